@@ -104,7 +104,7 @@ fn run(words: &[&str]) -> Result<u8> {
         }
         ["resolve", name] => println!("{}", resolve(name)?.join(" ")),
         ["send", address, text] => {
-            drop(UdpSocket::bind("0.0.0.0:0")?.send_to(text.as_bytes(), address)?)
+            UdpSocket::bind("0.0.0.0:0")?.send_to(text.as_bytes(), address)?;
         }
         ["connect", address, seconds] => {
             return Ok(u8::from(!can_connect(address, seconds.parse()?)?));
