@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use api_typed::object::Object as _;
+use api_typed::pull_secrets::Keyring;
 use client::core::event_correlator::{EventInfo, EventType};
 use cri::{Image, RuntimeError};
 use k8s_openapi::api::core::v1::Pod;
 use nodeagent_core::image_pull::{self, ImageRequest};
-use nodeagent_core::keyring::Keyring;
 use nodeagent_core::lifecycle::ImagePullError;
 use nodeagent_core::pod;
 use registry_core::isolation;

@@ -20,7 +20,6 @@ pub mod heartbeat;
 pub mod history;
 pub mod image_gc;
 pub mod image_pull;
-pub mod keyring;
 pub mod lifecycle;
 pub mod local_volume;
 pub mod log_retention;

@@ -10,12 +10,12 @@ use api_typed::app::follow::{
 };
 use api_typed::app::{APP_LABEL, App, AppSpec, CHANGE_CAUSE};
 use api_typed::object::Object as _;
+use api_typed::pull_secrets::Keyring;
 use axum::body::Body;
 use futures::{StreamExt as _, stream};
 use http::{Method, StatusCode};
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::Secret;
-use nodeagent_core::keyring::Keyring;
 use oci::name::{DEFAULT_TAG, FETCHED_PREFIX};
 use oci::{Digest, ImageName};
 use registry_core::node_api::{TAG_PATH, TagQuery};
