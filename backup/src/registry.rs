@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, anyhow};
 use bytes::Bytes;
 use client::{Client, unless_missing};
 use futures::StreamExt as _;
-use image_commands::{Document, verified};
+use image_repository::{Document, verified};
 use oci::{Descriptor, Digest, ImageName, Reference};
 use registry_core::image::{ImageStatus, ManifestEntry};
 use registry_core::{API_VERSION, Image};
@@ -73,8 +73,8 @@ impl ClusterRegistry {
         }
     }
 
-    fn repository(&self) -> image_commands::Repository {
-        image_commands::Repository::in_cluster(&self.client, &self.name)
+    fn repository(&self) -> image_repository::Repository {
+        image_repository::Repository::in_cluster(&self.client, &self.name)
     }
 
     async fn send_chunks(

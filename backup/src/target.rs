@@ -2,8 +2,8 @@
 
 use std::str::FromStr;
 
+use admin_types::restore::RECOVERY_FILE_TITLE;
 use anyhow::{Context as _, Result, ensure};
-use image_commands::RECOVERY_FILE_TITLE;
 
 use crate::storage::{Credentials, Location};
 

@@ -6,6 +6,9 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+/// Start of every recovery file of the backups, by which the file is recognized under any name.
+pub const RECOVERY_FILE_TITLE: &str = "# Recovery file of an Orlop cluster.";
+
 /// Annotation of a Namespace whose restore has not finished. The value is a [`RestoreLock`] as JSON.
 pub const RESTORING: &str = "backup.orlop.dev/restoring";
 /// Annotation of an object in a create request: the object is exempt from the [`RestoreLock`], and keeps its status.

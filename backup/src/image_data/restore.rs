@@ -36,7 +36,7 @@ pub(crate) fn add_linked_images(restore: &Restore, report: &mut Report) -> Resul
         let reason = "it no longer exists; use `orlop backup restore-namespace`";
         report.set(Subject::image(name), Outcome::LeftOut, reason);
     }
-    let present = cluster.block_on(image_commands::list_images(&cluster.client, None))?;
+    let present = cluster.block_on(image_repository::list_images(&cluster.client, None))?;
     for name in present
         .iter()
         .filter(|it| !it.status.blobs.is_empty())

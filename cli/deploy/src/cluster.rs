@@ -70,7 +70,7 @@ pub async fn list<K: TypedObject>(
 
 /// Returns the Images of a namespace, or none if the user may not list them.
 pub async fn list_images(client: &Client, namespace: &str) -> Result<Vec<Image>> {
-    match image_commands::list_images(client, Some(namespace)).await {
+    match image_repository::list_images(client, Some(namespace)).await {
         Err(error)
             if error
                 .downcast_ref()

@@ -5,12 +5,12 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use client::Client;
 use futures::{StreamExt as _, TryStreamExt as _};
+use image_repository::response::Transient;
+use image_repository::{Document, Repository, verified};
 use oci::{Descriptor, Digest, ImageName, Reference};
 
 use crate::output::Report;
 use crate::progress::Progress;
-use crate::registry::response::Transient;
-use crate::registry::{Document, Repository, verified};
 use crate::tree::{ImageTree, Source};
 
 /// Number of blobs that are copied at the same time.

@@ -17,12 +17,8 @@ mod output;
 pub mod pack;
 mod progress;
 mod recovery_file;
-mod registry;
 #[cfg(test)]
 mod tests;
 mod tree;
 
 pub use error::command_error;
-pub use image::objects::list as list_images;
-pub use recovery_file::RECOVERY_FILE_TITLE;
-pub use registry::{Document, Repository, verified};

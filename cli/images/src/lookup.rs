@@ -3,6 +3,7 @@
 use anyhow::Result;
 use client::Client;
 use futures::future::LocalBoxFuture;
+use image_repository::{Document, RemoteArgs, Repository};
 use oci::{Digest, ImageName};
 use registry_core::Image;
 use serde_json::Value;
@@ -10,7 +11,6 @@ use serde_json::Value;
 use crate::image::objects::Health;
 pub use crate::names::adopted as name_in_namespace;
 use crate::progress::Progress;
-use crate::registry::{Document, RemoteArgs, Repository};
 use crate::{copy, names, tree};
 
 /// Returns the digest that a name has among the Images of its namespace, unless no node has its content any more.

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 use client::Client;
 use futures::future::LocalBoxFuture;
+use image_repository::{Document, Repository};
 use oci::{Descriptor, Digest, ImageName, Manifest, media_type};
 use serde_json::json;
 use tar::{Builder, EntryType, Header};
@@ -20,7 +21,6 @@ use crate::copy::copy;
 use crate::file_mode::mode_and_inode;
 use crate::progress::Progress;
 use crate::recovery_file;
-use crate::registry::{Document, Repository};
 
 /// Maximum size of the files of an image.
 const MAX_BYTES: u64 = 1 << 30;
@@ -265,7 +265,10 @@ mod tests {
             ("\u{feff}\r\n  ", true),
             ("The file begins with ", false),
         ] {
-            let text = format!("{prefix}{}\nkey: ab\n", recovery_file::RECOVERY_FILE_TITLE);
+            let text = format!(
+                "{prefix}{}\nkey: ab\n",
+                admin_types::restore::RECOVERY_FILE_TITLE
+            );
             fs::write(dir.path().join("notes"), text).unwrap();
             assert_eq!(
                 PackedImage::new(dir.path(), "").is_err(),

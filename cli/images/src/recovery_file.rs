@@ -2,10 +2,9 @@
 
 use std::path::Path;
 
+use admin_types::restore::RECOVERY_FILE_TITLE;
 use anyhow::{Result, ensure};
 
-/// Start of every recovery file, by which it is recognized under any name.
-pub const RECOVERY_FILE_TITLE: &str = "# Recovery file of an Orlop cluster.";
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// Fails if the file at `path`, which begins with the bytes `start`, is a recovery file.

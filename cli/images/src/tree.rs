@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use image_repository::response::{self, Chunks};
+use image_repository::{Document, Repository, verified};
 use oci::{Descriptor, Digest, Manifest, Platform, Reference, media_type};
 use serde_json::Value;
-
-use crate::registry::response::{self, Chunks};
-use crate::registry::{Document, Repository, verified};
 
 /// Maximum number of manifests of an image.
 const MAX_MANIFESTS: usize = 512;

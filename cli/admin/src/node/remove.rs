@@ -399,7 +399,7 @@ fn with_replicas(mut plan: Plan, replicas: Plan) -> Plan {
 }
 
 pub(super) async fn list_images(client: &Client) -> Result<Vec<Image>> {
-    image_commands::list_images(client, None)
+    image_repository::list_images(client, None)
         .await
         .map_err(image_commands::command_error)
 }

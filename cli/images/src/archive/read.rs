@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::io::{BufReader, Read as _};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use image_repository::Document;
+use image_repository::response::MAX_DOCUMENT_BYTES;
 use indicatif::ProgressBar;
 use oci::archive::{DockerImage, image_name};
 use oci::{Descriptor, Digest, Manifest, media_type};
@@ -11,8 +13,6 @@ use serde_json::Value;
 
 use super::layer::{self, Layer};
 use super::spool::{LocalBlobs, Slice};
-use crate::registry::Document;
-use crate::registry::response::MAX_DOCUMENT_BYTES;
 
 /// Maximum number of entries in an archive.
 const MAX_ENTRIES: usize = 100_000;

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use futures::StreamExt as _;
+use image_repository::Document;
+use image_repository::response::{Chunks, MAX_DOCUMENT_BYTES};
 use indicatif::ProgressBar;
 use oci::{Descriptor, Digest, media_type};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
-use crate::registry::Document;
-use crate::registry::response::{Chunks, MAX_DOCUMENT_BYTES};
 use crate::tree::Source;
 
 const READ_BYTES: u64 = 256 << 10;

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use futures::StreamExt as _;
+use image_repository::response::Chunks;
+use image_repository::{Document, verified};
 use indicatif::ProgressBar;
 use oci::archive::{DockerImage, LAYOUT, NAME_ANNOTATION, REFERENCE_ANNOTATION, blob_path};
 use oci::{Descriptor, Digest, ImageName, Manifest, media_type};
@@ -13,8 +15,6 @@ use tempfile::TempPath;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 
 use crate::progress::Progress;
-use crate::registry::response::Chunks;
-use crate::registry::{Document, verified};
 use crate::tree::{self, ImageTree, Source};
 
 const BLOCK_BYTES: usize = 512;

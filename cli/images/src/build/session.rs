@@ -12,6 +12,7 @@ use build_protocol::{
 use client::Client;
 use http::{HeaderValue, Method, StatusCode, header};
 use hyper_util::rt::TokioIo;
+use image_repository::response;
 use oci::Digest;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
@@ -20,7 +21,6 @@ use tokio::time::{Instant, timeout};
 use super::BuiltImage;
 use super::context::Context;
 use super::display::Display;
-use crate::registry::response;
 
 /// Time after which a silent cluster is given up.
 const SILENCE_TIMEOUT: Duration = response::IDLE_TIMEOUT;

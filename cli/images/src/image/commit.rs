@@ -5,6 +5,8 @@ use std::io::Write as _;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use futures::StreamExt as _;
+use image_repository::response::{self, Chunks};
+use image_repository::{Document, Repository};
 use kubectl::client_config::CliSession;
 use oci::name::is_in_cluster;
 use oci::{Descriptor, Digest, ImageName};
@@ -18,8 +20,6 @@ use crate::copy::copy_into_cluster;
 use crate::names;
 use crate::output::{OutputArgs, Report};
 use crate::progress::Progress;
-use crate::registry::response::{self, Chunks};
-use crate::registry::{Document, Repository};
 use crate::tree::{self, Source};
 
 /// Make an image of a container's file system, without its volumes. The container is not paused

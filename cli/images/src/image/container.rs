@@ -3,11 +3,10 @@
 use anyhow::Result;
 use client::Client;
 use http::Method;
+use image_repository::call_cluster;
+use image_repository::response::{self, Chunks};
 use kubectl::client_config::{CliSession, text_at};
 use kubectl::pod_lookup;
-
-use crate::registry::call_cluster;
-use crate::registry::response::{self, Chunks};
 
 /// Container of a pod.
 pub struct Container {

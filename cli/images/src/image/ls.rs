@@ -52,7 +52,7 @@ pub async fn run(arguments: &LsArgs, session: &CliSession, report: &mut Report) 
             Vec::from_iter(objects::get(&session.client, name).await?)
         }
         _ => {
-            objects::list(
+            image_repository::list_images(
                 &session.client,
                 Some(namespace.as_str()).filter(|_| !arguments.all_namespaces),
             )

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use builder_core::{BuildOptions, Planned};
+use image_repository::Document;
 use jiff::Timestamp;
 use oci::{Descriptor, Manifest, media_type};
 use serde_json::{Value, json};
@@ -11,7 +12,6 @@ use serde_json::{Value, json};
 use crate::archive::layer;
 use crate::archive::spool::{LocalBlobs, Slice};
 use crate::progress::Progress;
-use crate::registry::Document;
 
 /// Instructions that `--change` allows, as in Docker.
 const CHANGES: [&str; 11] = [

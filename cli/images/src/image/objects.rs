@@ -2,19 +2,12 @@
 
 use anyhow::{Context as _, Result};
 use client::{Client, unless_missing};
-use futures::future::BoxFuture;
+use image_repository::{Document, Repository};
 use kubectl::client_config::CliSession;
 use oci::{Digest, ImageName};
 use registry_core::{API_VERSION, Image, health};
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 use crate::names;
-use crate::registry::{Document, Repository};
-
-/// Number of objects in a page of a list.
-const PAGE_SIZE: usize = 100;
 
 /// An image of the cluster that the user has named.
 pub struct NamedImage {
@@ -34,55 +27,6 @@ pub struct Health {
     pub status: &'static str,
     /// Why the status is not `Ready`.
     pub message: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct Page<T> {
-    metadata: Value,
-    items: Vec<T>,
-}
-
-/// Returns the Images of a namespace, or of all.
-pub fn list<'a>(
-    client: &'a Client,
-    namespace: Option<&'a str>,
-) -> BoxFuture<'a, Result<Vec<Image>>> {
-    Box::pin(async move {
-        let scope = namespace
-            .map(|namespace| format!("/namespaces/{namespace}"))
-            .unwrap_or_default();
-        let mut images = Vec::new();
-        let path = format!("/apis/{API_VERSION}{scope}/images");
-        for_each(client, &path, |image| images.push(image))
-            .await
-            .context("cannot list the images")?;
-        Ok(images)
-    })
-}
-
-/// Calls `visit` for each object of a collection, which is read in pages.
-pub async fn for_each<T: DeserializeOwned>(
-    client: &Client,
-    path: &str,
-    mut visit: impl FnMut(T),
-) -> Result<(), client::ClientError> {
-    let mut token = String::new();
-    loop {
-        let page: Page<T> = client
-            .get_path(&format!("{path}?limit={PAGE_SIZE}{token}"))
-            .await?;
-        page.items.into_iter().for_each(&mut visit);
-        let Some(next) = page.metadata["continue"]
-            .as_str()
-            .filter(|next| !next.is_empty())
-        else {
-            return Ok(());
-        };
-        token = format!(
-            "&continue={}",
-            url::form_urlencoded::byte_serialize(next.as_bytes()).collect::<String>()
-        );
-    }
 }
 
 /// Returns the Image of a repository, if it exists.

@@ -7,12 +7,12 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use formats::units::format_size;
 use http::Method;
+use image_repository::{call_cluster, response};
 use kubectl::client_config::CliSession;
 use registry_core::Outcome;
 use serde_json::json;
 
 use crate::output::{OutputArgs, Report};
-use crate::registry::{call_cluster, response};
 
 /// Remove the unused images without a tag and the build cache of a namespace, and free their space at once
 #[derive(Args, Debug)]

@@ -4,6 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use client::Client;
 use client::params::ListParams;
+use image_repository::{Document, RemoteArgs, Repository};
 use k8s_openapi::api::core::v1::Node;
 use kubectl::client_config::CliSession;
 use oci::Platform;
@@ -12,7 +13,6 @@ use crate::copy::copy_into_cluster;
 use crate::names;
 use crate::output::{OutputArgs, Report};
 use crate::progress::Progress;
-use crate::registry::{Document, RemoteArgs, Repository};
 use crate::tree;
 
 /// Label of a node with its architecture.

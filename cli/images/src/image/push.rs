@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
+use image_repository::{RemoteArgs, Repository};
 use kubectl::client_config::CliSession;
 use oci::{Platform, Reference};
 
@@ -9,7 +10,6 @@ use super::objects::NamedImage;
 use crate::copy::copy;
 use crate::output::{OutputArgs, Report};
 use crate::progress::Progress;
-use crate::registry::{RemoteArgs, Repository};
 use crate::{names, tree};
 
 /// Copy an image of the cluster to another registry, through this host and with its credentials

@@ -3,6 +3,7 @@
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use client::Client;
+use image_repository::Repository;
 use kubectl::client_config::CliSession;
 use kubectl::error::Error;
 use oci::{ImageName, Reference};
@@ -13,7 +14,6 @@ use super::objects;
 use crate::error::command_error;
 use crate::names;
 use crate::output::{OutputArgs, Report};
-use crate::registry::Repository;
 
 /// Remove tags, or images by their digest. `orlop image prune` frees their space at once, garbage collection within hours
 #[derive(Args, Debug)]
@@ -100,7 +100,7 @@ async fn require_unused(client: &Client, name: &ImageName, references: &[Referen
             "{}/namespaces/{}/{}",
             resource.api, name.namespace, resource.plural
         );
-        match objects::for_each(client, &path, add).await {
+        match image_repository::for_each_object(client, &path, add).await {
             Err(error) if error.code() == Some(403) => forbidden.push(resource.plural),
             listed => listed.with_context(|| {
                 format!(

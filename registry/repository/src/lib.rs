@@ -3,6 +3,7 @@
 //! See <https://github.com/opencontainers/distribution-spec/blob/v1.1.1/spec.md>.
 
 mod credentials;
+mod listing;
 mod remote;
 pub mod response;
 mod upload;
@@ -16,6 +17,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use oci::{Descriptor, Digest, ImageName, Manifest, QualifiedName, Reference, media_type};
 use sha2::{Digest as _, Sha256};
 
+pub use self::listing::{for_each_object, list_images};
 use self::remote::Remote;
 pub use self::remote::RemoteArgs;
 use self::response::{Chunks, Response, Transient};
