@@ -10,19 +10,13 @@ use std::fs;
 use std::path::Path;
 
 /// Generates the code of one package, and compares it with the file in the repository.
-fn check(proto: &str, package: &str, file: &str) {
+fn check(name: &str, package: &str, file: &str) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let (folder, name) = proto
-        .split_once("/proto/")
-        .expect("a path with the folder `proto`");
-    let files =
-        protox::compile([name], [root.join(folder).join("proto")]).expect("valid .proto files");
+    let files = protox::compile([name], [root.join("proto")]).expect("valid .proto files");
     let out = Path::new(env!("CARGO_TARGET_TMPDIR")).join(package);
     fs::create_dir_all(&out).expect("a directory");
     // Use `Bytes` for the data of snapshots and values, so that it is not copied.
-    let builder = tonic_prost_build::configure()
-        .bytes(".orlop.peer.v1")
-        .bytes(".etcdserverpb");
+    let builder = tonic_prost_build::configure().bytes(".orlop.peer.v1");
     // Orlop only calls these services.
     let builder = builder.build_server(!["csi.v1", "pluginregistration"].contains(&package));
     // The node agent's maps are ordered.
@@ -47,7 +41,7 @@ fn check(proto: &str, package: &str, file: &str) {
 #[test]
 fn tunnel_is_current() {
     check(
-        "./proto/orlop/tunnel/v1/tunnel.proto",
+        "orlop/tunnel/v1/tunnel.proto",
         "orlop.tunnel.v1",
         "src/tunnel.rs",
     );
@@ -55,22 +49,18 @@ fn tunnel_is_current() {
 
 #[test]
 fn peer_is_current() {
-    check(
-        "./proto/orlop/peer/v1/peer.proto",
-        "orlop.peer.v1",
-        "src/peer.rs",
-    );
+    check("orlop/peer/v1/peer.proto", "orlop.peer.v1", "src/peer.rs");
 }
 
 #[test]
 fn csi_is_current() {
-    check("./proto/csi/v1/csi.proto", "csi.v1", "src/csi.rs");
+    check("csi/v1/csi.proto", "csi.v1", "src/csi.rs");
 }
 
 #[test]
 fn device_plugin_is_current() {
     check(
-        "./proto/kubelet/device_plugin.proto",
+        "kubelet/device_plugin.proto",
         "v1beta1",
         "src/device_plugin.rs",
     );
@@ -78,13 +68,13 @@ fn device_plugin_is_current() {
 
 #[test]
 fn dra_is_current() {
-    check("./proto/kubelet/dra.proto", "dra", "src/dra.rs");
+    check("kubelet/dra.proto", "dra", "src/dra.rs");
 }
 
 #[test]
 fn plugin_registration_is_current() {
     check(
-        "./proto/kubelet/plugin_registration.proto",
+        "kubelet/plugin_registration.proto",
         "pluginregistration",
         "src/plugin_registration.rs",
     );
@@ -93,17 +83,8 @@ fn plugin_registration_is_current() {
 #[test]
 fn health_is_current() {
     check(
-        "./proto/grpc/health/v1/health.proto",
+        "grpc/health/v1/health.proto",
         "grpc.health.v1",
         "src/health.rs",
-    );
-}
-
-#[test]
-fn etcd_service_of_benchmarks_is_current() {
-    check(
-        "../e2e/bench/proto/kv.proto",
-        "etcdserverpb",
-        "../e2e/bench/src/store_bench/wire.rs",
     );
 }

@@ -24,7 +24,6 @@ mod retry;
 mod scale;
 mod schedule;
 mod server;
-mod store_bench;
 mod target;
 mod tracker;
 mod watchers;
@@ -39,7 +38,7 @@ use crate::cluster::Orlop;
 use crate::peers::{PeerArguments, Peers};
 use crate::report::Report;
 
-/// The same allocator as in `orlop`, for the store members and the baseline server.
+/// The same allocator as in `orlop`, for the baseline server.
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -117,33 +116,6 @@ enum Benchmark {
         #[arg(long, default_value_t = 100)]
         objects: usize,
     },
-    /// Durable writes and linearizable reads with three store members, compared with three etcd members.
-    Store {
-        /// Duration of each run in seconds.
-        #[arg(long, default_value_t = 4)]
-        seconds: u64,
-        /// Run only loads whose name contains this text, for example "writes of 1024 B, 64".
-        #[arg(long, default_value = "")]
-        only: String,
-        /// Number of runs of each load, alternating between the store and etcd. The result is the median.
-        #[arg(long, default_value_t = 1)]
-        rounds: usize,
-    },
-    /// Large data set in three store members: memory, restart time, and catching up from a snapshot under load.
-    StoreSize {
-        /// Number of objects of 1 KiB.
-        #[arg(long, default_value_t = 1_000_000)]
-        objects: u64,
-        /// Also measure etcd.
-        #[arg(long)]
-        with_etcd: bool,
-    },
-    /// Time from `kill -9` of the store's leader to the next acknowledged write.
-    Failover {
-        /// Number of kills.
-        #[arg(long, default_value_t = 50)]
-        kills: usize,
-    },
     /// Requests with TLS through the gateway, and memory of idle connections, compared with nginx and HAProxy. Needs root
     /// and h2load.
     Gateway(network::Rounds),
@@ -158,9 +130,6 @@ enum Benchmark {
     /// Backend of the gateway and the Service, started by other benchmarks.
     #[command(hide = true)]
     BackendServer,
-    /// One store member, started by other benchmarks.
-    #[command(hide = true)]
-    StoreMember(store_bench::member::Arguments),
     /// HTTP server that returns constant bytes, started by other benchmarks.
     #[command(hide = true)]
     BaselineServer {
@@ -200,16 +169,6 @@ async fn run(benchmark: Benchmark, orlop: &Orlop, report: &mut Report) -> Result
     let rows = match benchmark {
         Benchmark::BaselineServer { folder } => return baseline::serve(&folder).await,
         Benchmark::BackendServer => return network::backend::serve().await,
-        Benchmark::StoreMember(arguments) => return store_bench::member::run(arguments).await,
-        Benchmark::Store {
-            seconds,
-            only,
-            rounds,
-        } => store_bench::measure::run(seconds, &only, rounds).await?,
-        Benchmark::StoreSize { objects, with_etcd } => {
-            store_bench::size::run(objects, with_etcd).await?
-        }
-        Benchmark::Failover { kills } => store_bench::failover::run(kills).await?,
         Benchmark::Baseline(loads) => until_signal(api::run(&Peers::baseline(), loads)).await?,
         Benchmark::Api { peers, loads } => {
             until_signal(api::run(&peers.find(orlop, report).await?, loads)).await?

@@ -66,11 +66,6 @@ fn field_kib(pid: u32, file: &str, field: &str) -> Option<u64> {
     rest.trim().trim_end_matches(" kB").trim().parse().ok()
 }
 
-/// Peak resident memory of a process in KiB.
-pub fn peak_rss_kib(pid: u32) -> u64 {
-    field_kib(pid, "status", "VmHWM:").unwrap_or(0)
-}
-
 /// Proportional set size (PSS) of a process in KiB: shared pages are divided by the number of processes.
 pub fn pss_kib(pid: u32) -> u64 {
     field_kib(pid, "smaps_rollup", "Pss:").unwrap_or(0)
