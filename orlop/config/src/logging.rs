@@ -1,6 +1,7 @@
 //! Log of a process: its level, its format, and the variables with which its child processes inherit them.
 
 mod queue;
+mod rate_limit;
 mod span_fields;
 
 use std::fmt::Display;
@@ -15,14 +16,16 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use self::queue::{LogQueue, QueueWriter};
+use self::rate_limit::RateLimit;
 use self::span_fields::SpanFields;
 
 const FILTER_VARIABLE: &str = "ORLOP_LOG";
 const FORMAT_VARIABLE: &str = "ORLOP_LOG_FORMAT";
 
-/// Default filter of services: warnings, and the targets `orlop::{process,leadership,membership}`.
-pub const SERVICE_FILTER: &str =
-    "warn,orlop::process=info,orlop::leadership=info,orlop::membership=info";
+/// Default filter of services: warnings, and the few targets whose lines tell an administrator what
+/// has happened. `docs/guides/logs.md` describes them.
+pub const SERVICE_FILTER: &str = "warn,orlop::process=info,orlop::leadership=info,\
+    orlop::membership=info,orlop::pods=info,orlop::volumes=info";
 
 /// Filter for libraries. kube-client also logs errors that it returns, so they would be reported twice. The others warn of
 /// each mistake of a peer, so any client could fill the log.
@@ -85,7 +88,9 @@ pub fn start(default_filter: &str, format: LogFormat) {
     let levels = EnvFilter::new(format!("{filter},orlop::exit=error"));
     let has_colors = std::io::stderr().is_terminal();
     let is_plain_text = format == LogFormat::Text && !has_colors;
-    let spans = tracing_subscriber::registry().with(SpanFields { is_plain_text });
+    let spans = tracing_subscriber::registry()
+        .with(RateLimit::default())
+        .with(SpanFields { is_plain_text });
     match format {
         LogFormat::Text => spans.with(lines.with_ansi(has_colors)).with(levels).init(),
         LogFormat::Json => spans
