@@ -125,7 +125,10 @@ fn measure(target: &Path) -> Result<Table> {
 
     let mut table = Table::new();
     for (name, cost) in packages {
-        let is_own = name == "orlop" || name.starts_with("orlop-");
+        let is_own = metadata
+            .workspace_packages()
+            .iter()
+            .any(|package| *package.name == name);
         table
             .entry(if is_own { name } else { LIBRARIES.to_owned() })
             .or_default()

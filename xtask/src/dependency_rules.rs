@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result};
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, PackageId};
 
+use crate::layers;
 use crate::sources::{self, Source};
 
 /// Crates that core crates, `api`, `cri` and `oci` must not depend on: async runtimes, network and process libraries.
@@ -69,7 +70,8 @@ const BANNED_NAMES: &[(&str, &str)] = &[
 ];
 
 /// Crates that must not depend on each other, because they communicate only through API objects.
-const ISOLATED_CRATES: &[&str] = &["scheduler", "controller", "nodeagent", "proxy"];
+/// So a change to a controller, for example, does not recompile the API server.
+const ISOLATED_CRATES: &[&str] = &["apiserver", "scheduler", "controller", "nodeagent", "proxy"];
 
 /// Crates that must not depend on another crate of this workspace, with the reason.
 const BOUNDARIES: &[(&str, &str, &str)] = &[
@@ -136,21 +138,26 @@ const CONTROL_PLANE_CRATES: &[&str] = &[
 /// Crates that every node runs. They must depend neither on the control plane nor on the clients in `cli/`.
 const NODE_CRATES: &[&str] = &["agent-process", "config", "upgrade"];
 
-/// Crates that must be free of I/O although their names do not end with `-core`, with their directories.
-const OTHER_CORES: &[(&str, &str)] = &[
-    ("api", "api/src/"),
-    ("admin-types", "api/admin/src/"),
-    ("api-typed", "api/typed/src/"),
-    ("command-plan", "api/plan/src/"),
-    ("cri", "api/cri/src/"),
-    ("explain-types", "api/explain/src/"),
-    ("oci", "host/oci/src/"),
+/// Crates that must be free of I/O although their names do not end with `-core`.
+const OTHER_CORES: &[&str] = &[
+    "admin-types",
+    "api",
+    "api-typed",
+    "command-plan",
+    "compose-model",
+    "cri",
+    "explain-types",
+    "formats",
+    "oci",
 ];
 
 /// Returns all violations, one line each.
 pub fn check() -> Result<Vec<String>> {
-    let mut violations = check_dependencies(&metadata()?)?;
-    violations.extend(check_names(&sources::all(&["rs"])?));
+    let metadata = metadata()?;
+    let mut violations = layers::check(&metadata)?;
+    violations.extend(check_dependencies(&metadata)?);
+    violations.extend(check_names(&metadata, &sources::all(&["rs"])?)?);
+    violations.extend(check_import_names(&metadata));
     Ok(violations)
 }
 
@@ -164,14 +171,28 @@ pub fn metadata() -> Result<Metadata> {
         .context("cargo metadata")
 }
 
-/// Whether the package of this workspace with the short name `name` must be free of I/O.
+/// Whether a package of this workspace must be free of I/O.
 pub fn is_core(name: &str) -> bool {
-    OTHER_CORES.iter().any(|(core, _)| *core == name) || name.ends_with("-core")
+    OTHER_CORES.contains(&name) || name.ends_with("-core")
 }
 
-/// Returns the name of a package without the prefix of this workspace.
-pub fn short_name(package: &str) -> &str {
-    package.strip_prefix("orlop-").unwrap_or(package)
+/// Checks that each crate of the workspace is imported under the name of its package.
+fn check_import_names(metadata: &Metadata) -> Vec<String> {
+    let mut violations = Vec::new();
+    for package in metadata.workspace_packages() {
+        let name = &package.name;
+        for target in &package.targets {
+            if target.is_lib() && target.name != name.replace('-', "_") {
+                violations.push(format!("{name}: remove `name` from the section [lib]"));
+            }
+        }
+        for dependency in &package.dependencies {
+            if dependency.path.is_some() && dependency.rename.is_some() {
+                violations.push(format!("{name}: must not rename {}", dependency.name));
+            }
+        }
+    }
+    violations
 }
 
 fn check_dependencies(metadata: &Metadata) -> Result<Vec<String>> {
@@ -182,7 +203,7 @@ fn check_dependencies(metadata: &Metadata) -> Result<Vec<String>> {
     let names: BTreeMap<&PackageId, &str> = metadata
         .packages
         .iter()
-        .map(|package| (&package.id, short_name(&package.name)))
+        .map(|package| (&package.id, package.name.as_str()))
         .collect();
     let edges: BTreeMap<&PackageId, Vec<&PackageId>> = resolve
         .nodes
@@ -205,65 +226,59 @@ fn check_dependencies(metadata: &Metadata) -> Result<Vec<String>> {
             .iter()
             .filter_map(|id| names.get(id).copied())
             .collect();
-        violations.extend(check_layers(name, &dependencies, &clients));
-        if clients.contains(name) {
-            let linux = LINUX_CRATES
-                .iter()
-                .filter(|other| dependencies.contains(**other));
-            violations.extend(linux.map(|other| {
-                format!("{name}: a client must not depend on {other}, which needs Linux")
-            }));
-        }
-        if is_core(name) {
-            violations.extend(BANNED_CRATES.iter().filter(|banned| dependencies.contains(**banned)).map(
-                |banned| {
-                    format!(
-                        "{name}: a core crate must not depend on {banned} (see cargo tree -p orlop-{name})"
-                    )
-                },
-            ));
-        }
-        violations.extend(
-            BOUNDARIES
-                .iter()
-                .filter(|(crate_name, other, _)| {
-                    name == *crate_name && dependencies.contains(other)
-                })
-                .map(|(_, other, reason)| format!("{name}: must not depend on {other}: {reason}")),
-        );
-        for isolated in ISOLATED_CRATES {
-            let is_part = name == *isolated || name == format!("{isolated}-core");
-            let others = ISOLATED_CRATES.iter().filter(|other| *other != isolated);
-            violations.extend(
-                others
-                    .filter(|other| {
-                        is_part
-                            && (dependencies.contains(**other)
-                                || dependencies.contains(format!("{other}-core").as_str()))
-                    })
-                    .map(|other| {
-                        format!(
-                            "{name}: must not depend on {other}; they communicate only through API objects"
-                        )
-                    }),
-            );
+        violations.extend(check_control_plane(name, &dependencies, &clients));
+
+        let is_client = clients.contains(name);
+        for dependency in dependencies {
+            violations.extend(check_dependency(name, dependency, is_client));
         }
     }
     Ok(violations)
 }
 
-/// Returns the short names of the crates in `cli/`.
+/// Returns the violation if the crate `name` must not depend on `dependency`, even indirectly.
+fn check_dependency(name: &str, dependency: &str, is_client: bool) -> Option<String> {
+    let violation = format!("must not depend on {dependency}");
+    if is_client && LINUX_CRATES.contains(&dependency) {
+        return Some(format!("{name}: a client {violation}, which needs Linux"));
+    }
+    if is_core(name) && BANNED_CRATES.contains(&dependency) {
+        return Some(format!(
+            "{name}: a core crate {violation} (see cargo tree -p {name})"
+        ));
+    }
+
+    for &(user, forbidden, reason) in BOUNDARIES {
+        if user == name && forbidden == dependency {
+            return Some(format!("{name}: {violation}: {reason}"));
+        }
+    }
+
+    let component = name.trim_end_matches("-core");
+    let used_component = dependency.trim_end_matches("-core");
+    if component != used_component
+        && ISOLATED_CRATES.contains(&component)
+        && ISOLATED_CRATES.contains(&used_component)
+    {
+        return Some(format!(
+            "{name}: {violation}; they communicate only through API objects"
+        ));
+    }
+    None
+}
+
+/// Returns the names of the crates in `cli/`.
 fn clients(metadata: &Metadata) -> BTreeSet<&str> {
     let dir = metadata.workspace_root.join("cli");
     let packages = metadata.workspace_packages().into_iter();
     packages
         .filter(|package| package.manifest_path.starts_with(&dir))
-        .map(|package| short_name(&package.name))
+        .map(|package| package.name.as_str())
         .collect()
 }
 
 /// Checks that a client or a crate of nodes does not link the control plane, and that the latter links no client.
-fn check_layers(
+fn check_control_plane(
     name: &str,
     dependencies: &BTreeSet<&str>,
     clients: &BTreeSet<&str>,
@@ -278,11 +293,7 @@ fn check_layers(
     };
     let forbidden = dependencies.iter().filter(|other| is_forbidden(other));
     forbidden
-        .map(|other| {
-            format!(
-                "{name}: must not depend on {other}; move what both need to api/ or api/explain"
-            )
-        })
+        .map(|other| format!("{name}: must not depend on {other}; move what both need to api/"))
         .collect()
 }
 
@@ -302,17 +313,26 @@ fn transitive_dependencies<'a>(
     found
 }
 
-fn check_names(all: &[Source]) -> Vec<String> {
-    all.iter()
-        .filter(|source| in_core(&source.path))
-        .flat_map(banned_names)
-        .collect()
-}
+/// Finds the [`BANNED_NAMES`] in the code of core crates, except in their tests.
+fn check_names(metadata: &Metadata, files: &[Source]) -> Result<Vec<String>> {
+    let mut core_folders = Vec::new();
+    for package in metadata.workspace_packages() {
+        if is_core(&package.name) {
+            core_folders.push(sources::package_folder(metadata, package)? + "src/");
+        }
+    }
 
-fn in_core(path: &str) -> bool {
-    let core =
-        OTHER_CORES.iter().any(|(_, dir)| path.starts_with(dir)) || path.contains("/core/src/");
-    core && !path.ends_with("/tests.rs") && !path.contains("/tests/")
+    let mut violations = Vec::new();
+    for file in files {
+        let is_test = file.path.ends_with("/tests.rs") || file.path.contains("/tests/");
+        let is_in_core = core_folders
+            .iter()
+            .any(|folder| file.path.starts_with(folder));
+        if is_in_core && !is_test {
+            violations.extend(banned_names(file));
+        }
+    }
+    Ok(violations)
 }
 
 fn banned_names(source: &Source) -> Vec<String> {
@@ -348,7 +368,7 @@ mod tests {
             let packages = metadata.workspace_packages();
             packages
                 .into_iter()
-                .find(|package| short_name(&package.name) == name)
+                .find(|package| package.name.as_str() == name)
                 .unwrap()
                 .id
                 .clone()
@@ -390,6 +410,11 @@ mod tests {
             "apiserver",
             "agent-process: must not depend on apiserver;",
         );
+        check(
+            "registry",
+            "controller-core",
+            "apiserver: must not depend on controller-core;",
+        );
         check("config", "kubectl", "upgrade: must not depend on kubectl;");
         check(
             "admin-types",
@@ -406,7 +431,7 @@ mod tests {
             text: "fn f() { let t = Timestamp::now(); }\n// SystemTime in a comment\n".to_owned(),
         };
         assert_eq!(
-            check_names(&[source]),
+            check_names(&metadata().unwrap(), &[source]).unwrap(),
             [
                 "scheduler/core/src/queue.rs:1: a core crate must not use `::now(`: pass the time as an argument"
             ]
@@ -423,6 +448,7 @@ mod tests {
             path: "api/src/quantity.rs".to_owned(),
             text: "#[cfg(test)]\nmod tests { use std::collections::HashMap; }".to_owned(),
         };
-        assert!(check_names(&[other, test]).is_empty());
+        let violations = check_names(&metadata().unwrap(), &[other, test]).unwrap();
+        assert!(violations.is_empty());
     }
 }

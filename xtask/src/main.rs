@@ -25,6 +25,7 @@ mod endurance;
 mod fuzz;
 mod import_cycles;
 mod kind_names;
+mod layers;
 mod licenses;
 #[cfg(target_os = "linux")]
 mod nightly;

@@ -21,9 +21,7 @@ pub fn check() -> Result<Vec<String>> {
     // All packages would take half a minute. The cores have the fewest dependencies, so they lack a feature first.
     let metadata = dependency_rules::metadata()?;
     let packages = metadata.workspace_packages().into_iter();
-    for package in
-        packages.filter(|it| dependency_rules::is_core(dependency_rules::short_name(&it.name)))
-    {
+    for package in packages.filter(|package| dependency_rules::is_core(&package.name)) {
         let tests = tree(&["--package", &package.name, "--edges=normal,build,dev"])?;
         found.extend(violations(
             &tests,

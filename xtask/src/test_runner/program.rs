@@ -33,7 +33,7 @@ pub enum Harness {
 /// Tests that one command runs.
 #[derive(Clone, Debug)]
 pub struct Program {
-    /// Name of the package without `orlop-`. Unless it has the tests of the library, `/` and the target or suite follow.
+    /// Name of the package. Unless it has the tests of the library, `/` and the target or suite follow.
     pub name: String,
     /// What runs the tests.
     pub harness: Harness,
@@ -70,8 +70,7 @@ pub fn build(selection: &[String]) -> Result<Vec<Program>> {
         .with_context(|| format!("cannot create {}", log_dir.display()))?;
 
     let tests = artifacts.iter().filter(|artifact| artifact.profile.test);
-    let package =
-        |artifact: &Artifact| dependency_rules::short_name(&metadata[&artifact.package_id].name);
+    let package = |artifact: &Artifact| metadata[&artifact.package_id].name.as_str();
     let orlop = match cargo::binary(&artifacts, "orlop") {
         Some(path) => Some(path.to_owned()),
         None if tests.clone().any(|test| package(test) == "e2e") => {

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use cargo_metadata::MetadataCommand;
 
 use super::results::{Outcome, ProgramResult};
-use crate::dependency_rules::{is_core, short_name};
+use crate::dependency_rules::is_core;
 use crate::sources;
 
 /// Program that takes one cluster through a release cycle.
@@ -23,7 +23,7 @@ pub fn selection() -> Result<Vec<String>> {
         .into_iter()
         .map(|package| package.name.as_str());
     let cores = names
-        .filter(|name| is_core(short_name(name)))
+        .filter(|name| is_core(name))
         .flat_map(|name| ["-p", name]);
     Ok(cores
         .chain(["--lib", "-p", "orlop", "--test", "smoke"])
