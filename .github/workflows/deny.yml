@@ -23,4 +23,4 @@ jobs:
         with:
           persist-credentials: false
       - run: .ci/install cargo-deny
-      - run: cargo xtask deny
+      - run: cargo deny --workspace --all-features --locked check

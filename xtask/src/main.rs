@@ -1,6 +1,6 @@
 //! Project automation: `test` runs the tests, `nightly` the long tier, and `endurance` the endurance test.
 //!
-//! `tidy`, `layers`, `licenses`, `deny` and `unused-dependencies` check the code rules, `codegen` generates the type
+//! `tidy`, `layers` and `unused-dependencies` check the code rules, `codegen` generates the type
 //! table of `api::schema`, `docs` builds the documentation, `dist`, `release-notes` and `release-files` make a release,
 //! `release-data` keeps data of this version for the upgrade test, `sim-sweep` and `sim-mutants` run many simulations,
 //! `fuzz` runs the fuzz targets, and `build-stats` measures the time and code size of each crate.
@@ -26,7 +26,6 @@ mod fuzz;
 mod import_cycles;
 mod kind_names;
 mod layers;
-mod licenses;
 #[cfg(target_os = "linux")]
 mod nightly;
 mod release_data;
@@ -50,9 +49,8 @@ usage: cargo xtask test [--all] [--no-run] [--jobs N] [--changed[=REVISION]] [-p
        cargo xtask nightly [--only STAGE,STAGE] [--again] [--status]
        cargo xtask endurance [--seed N] [--minutes M] [--script FILE] [--shorten FILE] [--checked-in [NAME]] [--help]
        cargo xtask build-stats [--record]
-       cargo xtask tidy | layers | shared-features | test-targets | licenses | unused-dependencies
+       cargo xtask tidy | layers | shared-features | test-targets | unused-dependencies
        cargo xtask codegen KUBERNETES_VERSION
-       cargo xtask deny
        cargo xtask docs
        cargo xtask dist [--arch amd64|arm64|all] [--client darwin-amd64|darwin-arm64|windows-amd64]
                         [--profile PROFILE] [--binary FILE] [--out DIR]
@@ -97,10 +95,8 @@ fn main() -> ExitCode {
         "tidy" => tidy::check().and_then(|found| Ok([found, import_cycles::check()?].concat())),
         "layers" => dependency_rules::check(),
         "codegen" => codegen::run(arguments.get(1..).unwrap_or_default()).map(|()| Vec::new()),
-        "licenses" => licenses::check(),
         "unused-dependencies" => unused_dependencies::check(),
         "dist" => dist::run(arguments.get(1..).unwrap_or_default()),
-        "deny" => licenses::run_cargo_deny().map(|()| Vec::new()),
         "docs" => docs::run(),
         "release-notes" => dist::release::write_notes(arguments.get(1..).unwrap_or_default()),
         "release-files" => dist::release::write_files(arguments.get(1..).unwrap_or_default()),
