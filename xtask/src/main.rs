@@ -131,4 +131,6 @@ fn exit_code(task: &str, result: anyhow::Result<bool>) -> ExitCode {
 }
 
 #[cfg(test)]
+mod function_order;
+#[cfg(test)]
 mod workflows;
