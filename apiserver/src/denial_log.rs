@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use api_typed::observation::DeniedRequest;
 use apiserver_core::User;
-use explain_core::denials::{Denials, DenialsByUser};
-use explain_core::observation::DeniedRequest;
+use apiserver_core::denials::{Denials, DenialsByUser};
 use parking_lot::Mutex;
 use store::Store;
 

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 use api::status::Status;
 use api::work;
 use apiserver_core::authn::impersonation;
+use apiserver_core::denials::{self, Denials};
 use apiserver_core::errors;
 use apiserver_core::keyring::KeyUsers;
 use apiserver_core::plan_types::explain_plan::ExplainPlan;
 use apiserver_core::{ParsedRequest, Response, User};
 use explain::{Cluster, ExplainError, Job, JobResult, Source};
 use explain_core::Unavailable;
-use explain_core::denials::{self, Denials};
 use explain_core::observation::{
     ControlPlane, NetworkStatus, NodeHeartbeat, NodeQuery, Observation, PodRef, unless_partial,
 };

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use api_typed::heartbeat;
 use apiserver_core::heartbeats::{Heartbeat, HeartbeatTable, NodeUsage, ServerStatus};
 use apiserver_core::{RequestInfo, Response, User, node_names};
-use explain_core::observation;
 use parking_lot::Mutex;
 use proto::tunnel::{HeartbeatAck, NodeHeartbeat};
 use store::{LeaderStatus, Store};
@@ -65,11 +65,11 @@ impl NodeHeartbeats {
     }
 
     /// Returns the last heartbeats without their usage, sorted by the names of their nodes.
-    pub(crate) fn list(&self) -> Vec<observation::NodeHeartbeat> {
+    pub(crate) fn list(&self) -> Vec<heartbeat::NodeHeartbeat> {
         let table = self.table.lock();
         let list = table
             .heartbeats(self.started.elapsed())
-            .map(|(node, heartbeat, age)| observation::NodeHeartbeat {
+            .map(|(node, heartbeat, age)| heartbeat::NodeHeartbeat {
                 node: node.to_owned(),
                 age_millis: age.as_millis().try_into().unwrap_or(u64::MAX),
                 usage: None,

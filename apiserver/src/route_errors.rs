@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use api_typed::observation::NodeQuery;
 use apiserver_core::Response;
 use apiserver_core::plan_types::route_errors_plan::RouteErrorsPlan;
 use bytes::Bytes;
-use explain_core::observation::NodeQuery;
 use futures::StreamExt as _;
 use http::StatusCode;
 use tokio::sync::Semaphore;

@@ -6,10 +6,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use api_typed::observation::{AGENT_METHOD, AGENT_PATH, NodeQuery};
 use apiserver_core::Response;
 use apiserver_core::plan_types::metrics_plan::{MetricsPlan, StatsSummary};
 use bytes::Bytes;
-use explain_core::observation::{AGENT_METHOD, AGENT_PATH, NodeQuery};
 use futures::StreamExt as _;
 use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Empty, Limited};

@@ -9,6 +9,7 @@ pub mod finding;
 pub mod fix;
 pub mod network;
 pub mod object_id;
+pub mod observation;
 pub mod permission;
 pub mod plan;
 pub mod render;

@@ -17,6 +17,7 @@ pub mod cluster_state;
 pub mod config;
 pub mod crd_conversion;
 mod crd_names;
+pub mod denials;
 mod discovery;
 pub mod fencing;
 pub mod flow_control;

@@ -6,7 +6,6 @@
 pub mod alerts;
 pub mod answer;
 pub mod context;
-pub mod denials;
 pub mod destination;
 mod kinds;
 pub mod near_match;

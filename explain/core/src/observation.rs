@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use admin_types::keys::KeyringStatus;
 pub use api_typed::heartbeat::NodeHeartbeat;
 pub use api_typed::observation::{
-    AGENT_METHOD, AGENT_PATH, ContainerRun, ContainerUsage, DeniedRequest, FailedLookup,
-    ListeningSocket, NodeQuery, NodeStorage, PodUsage, PolicyDrop, Shortage, VolumeUsage,
+    ContainerRun, ContainerUsage, DeniedRequest, FailedLookup, ListeningSocket, NodeQuery,
+    NodeStorage, PodUsage, PolicyDrop, Shortage, VolumeUsage,
 };
 use explain_types::Permission;
-use explain_types::servers::Members;
+pub use explain_types::observation::{ControlPlane, PodRef, Unavailable};
 pub use gateway_core::error_counts::failures::{Failures, GatewayError};
 pub use gateway_core::error_counts::{Query as GatewayQuery, Report as GatewayReport};
 pub use overlay::status::NetworkStatus;
@@ -20,19 +19,6 @@ pub use upgrade_core::api::Cluster as UpgradeState;
 pub const LOG_LINES: usize = 20;
 /// Maximum number of lines of [`Observation::TimedLog`]. A program that keeps running logs much between its errors.
 pub const TIMED_LOG_LINES: usize = 60;
-
-/// Pod on a node.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PodRef {
-    /// Node that runs the pod.
-    pub node: String,
-    /// Namespace.
-    pub namespace: String,
-    /// Name.
-    pub name: String,
-    /// UID.
-    pub uid: String,
-}
 
 /// Request for an observation. The core has authorized it as the caller.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -127,40 +113,6 @@ pub enum Observation {
     Heartbeats(Vec<NodeHeartbeat>),
     /// What some of the sources have found, and why the others are missing.
     Partial(Box<Observation>, String),
-}
-
-/// What the responding server knows about the servers, keys and versions of the cluster.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
-pub struct ControlPlane {
-    /// Servers.
-    pub members: Members,
-    /// Rotations of keys.
-    pub keys: KeyringStatus,
-    /// Trusted CAs as PEM, the current one first.
-    pub ca: String,
-    /// Versions of the hosts, and the last upgrade.
-    pub upgrade: UpgradeState,
-}
-
-/// Why there is no observation. It is displayed as the end of a sentence with "because".
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unavailable {
-    /// It was not collected: not yet, not in a simulation, or because the answer has reached its limit.
-    #[error("it was not observed")]
-    NotCollected,
-    /// The pod has no node.
-    #[error("the pod is not on a node")]
-    NotScheduled,
-    /// The caller lacks a permission.
-    #[error("you may not {0}")]
-    Forbidden(Permission),
-    /// The source did not answer before the deadline.
-    #[error("there was no answer in time")]
-    Timeout,
-    /// The source failed. The text must not name objects that the caller has not read.
-    #[error("{0}")]
-    Failed(String),
 }
 
 /// Results of the requests that were made for one answer.

@@ -3,13 +3,13 @@
 use api::json::fields::text;
 use api_typed::object::Object as _;
 use apiserver_core::User;
+use apiserver_core::denials::Denials;
 use explain_types::fix::{Fix, Risk};
 use explain_types::{Finding, ObjectId, Permission};
 use k8s_openapi::api::core::v1::ServiceAccount;
 use serde_json::Value;
 
 use crate::context::{Context, ExplainResult};
-use crate::denials::Denials;
 use crate::near_match;
 use crate::observation::DeniedRequest;
 

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use api_typed::observation::DeniedRequest;
 use api_typed::observation::recent::Recent;
-use apiserver_core::authz::{self, AuthzAttributes};
-use apiserver_core::{ClusterState, RequestInfo, User};
+
+use crate::authz::{self, AuthzAttributes};
+use crate::{ClusterState, RequestInfo, User};
 
 /// Maximum number of different requests of one ServiceAccount.
 const MAX_REQUESTS: usize = 16;
@@ -116,11 +117,11 @@ impl Denials {
 
 #[cfg(test)]
 mod tests {
-    use apiserver_core::{ApiServerConfig, StateIndexes, storage_keys};
     use serde_json::json;
     use store_core::Snapshot;
 
     use super::*;
+    use crate::{ApiServerConfig, StateIndexes, storage_keys};
 
     #[test]
     fn requests_that_several_servers_have_denied_are_listed_once() {
