@@ -1,25 +1,27 @@
-//! Handles `Explanation` in `orlop.dev`: gives the crate `explain` a snapshot, a thread and the tunnels to the nodes.
+//! Handles `Explanation` in `orlop.dev`.
+//!
+//! The [`Explainer`](crate::explainer::Explainer) computes the answer. This module gives it a
+//! snapshot, a worker thread, and access to the nodes and the other servers.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::status::Status;
 use api::work;
+use api_typed::heartbeat::NodeHeartbeat;
+use api_typed::observation::NodeQuery;
 use apiserver_core::authn::impersonation;
 use apiserver_core::denials::{self, Denials};
 use apiserver_core::errors;
 use apiserver_core::keyring::KeyUsers;
 use apiserver_core::plan_types::explain_plan::ExplainPlan;
 use apiserver_core::{ParsedRequest, Response, User};
-use explain::{Cluster, ExplainError, Job, JobResult, Source};
-use explain_core::Unavailable;
-use explain_core::observation::{
-    ControlPlane, NetworkStatus, NodeHeartbeat, NodeQuery, Observation, PodRef, unless_partial,
-};
+use explain_types::observation::{ControlPlane, PodRef, Unavailable};
 use explain_types::review::Question;
 use explain_types::servers::Members;
 use futures::future::BoxFuture;
 use http::StatusCode;
+use overlay::status::NetworkStatus;
 use proto::tunnel::{Logs, frame, session_request};
 use serde::Deserialize as _;
 use store::{MemberStatus, Snapshot, Store};
@@ -27,6 +29,7 @@ use tokio::sync::OnceCell;
 
 use crate::admin_handlers::to_member_info;
 use crate::denial_log::ClusterDenials;
+use crate::explainer::{Cluster, DeniedRequests, ExplainError, Job, LogOptions, Source};
 use crate::server_state::{AuthenticatedUser, ServerState};
 use crate::{stats_client, upgrades};
 
@@ -34,16 +37,16 @@ use crate::{stats_client, upgrades};
 const MAX_WORK: u64 = 4 << 30;
 /// Maximum size of a node's answer to a [`NodeQuery`].
 const MAX_ANSWER_BYTES: usize = 128 << 10;
-/// Time that a member gets to apply what this server has, before it counts as lagging.
+/// How long a member may take to catch up with this server before it counts as lagging.
 const CATCH_UP_TIME: Duration = Duration::from_millis(1500);
 /// Interval at which the members are asked during [`CATCH_UP_TIME`].
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(100);
 
-/// This server, for the question of one user.
+/// [`Source`] for one question of one user.
 struct ServerSource<'a> {
     state: &'a ServerState,
     caller: &'a AuthenticatedUser,
-    /// The other servers are asked once for all ServiceAccounts.
+    /// Cached, so that the other servers are asked only once for all ServiceAccounts.
     denials: OnceCell<ClusterDenials>,
 }
 
@@ -54,6 +57,9 @@ pub(crate) async fn respond(
     snapshot: Arc<Snapshot>,
     plan: ExplainPlan,
 ) -> Response {
+    let Some(explainer) = &state.explainer else {
+        return *errors::internal("this server cannot compute explanations");
+    };
     let question = match Option::<Question>::deserialize(plan.spec()) {
         Ok(question) => question.unwrap_or_default(),
         Err(error) => {
@@ -62,6 +68,7 @@ pub(crate) async fn respond(
             ));
         }
     };
+
     let cluster = Cluster {
         snapshot,
         indexes: state.derived.load_full(),
@@ -72,11 +79,9 @@ pub(crate) async fn respond(
         caller,
         denials: OnceCell::new(),
     };
-    match state
-        .explainer
-        .answer(&source, cluster, caller.user.clone(), question)
-        .await
-    {
+    let answer = explainer.answer(&source, cluster, caller.user.clone(), question);
+
+    match answer.await {
         Ok(answer) => match serde_json::to_value(answer) {
             Ok(status) => plan.render(status),
             Err(error) => *errors::internal(&format!("cannot encode the explanation: {error}")),
@@ -89,7 +94,7 @@ pub(crate) async fn respond(
     }
 }
 
-/// Records a request that got status 403.
+/// Records a request that was rejected with status 403, so that explanations can mention it.
 pub(crate) fn record_denial(state: &ServerState, user: &User, request: &ParsedRequest) {
     // An impersonated request does not come from a pod of the ServiceAccount.
     if impersonation::is_requested(&request.headers) {
@@ -105,16 +110,21 @@ pub(crate) fn record_denial(state: &ServerState, user: &User, request: &ParsedRe
 // === impl ServerSource ===
 
 impl Source for ServerSource<'_> {
-    fn compute(&self, job: Job) -> BoxFuture<'_, Option<JobResult>> {
+    fn compute(&self, job: Job) -> BoxFuture<'_, Result<(), ExplainError>> {
         Box::pin(async move {
-            let limited = move || work::limited(MAX_WORK, job);
-            // Error ignored: `None` tells the caller that the work was not done.
-            self.state
-                .workers
-                .run(self.caller.limit.user_key(), limited)
-                .await
-                .ok()?
-                .ok()
+            let limited_job = move || work::limited(MAX_WORK, job);
+            let queue = self.caller.limit.user_key();
+            match self.state.workers.run(queue, limited_job).await {
+                Ok(Ok(())) => Ok(()),
+                Ok(Err(_)) => {
+                    tracing::debug!("explanation exceeds its work limit; aborting it");
+                    Err(ExplainError::Aborted)
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot compute an explanation; aborting it");
+                    Err(ExplainError::Aborted)
+                }
+            }
         })
     }
 
@@ -122,22 +132,21 @@ impl Source for ServerSource<'_> {
         &'a self,
         pod: &'a PodRef,
         container: &'a str,
-        previous: bool,
-        timestamps: bool,
-        lines: usize,
-        max_bytes: usize,
+        options: LogOptions,
     ) -> BoxFuture<'a, Result<Vec<u8>, Unavailable>> {
+        let max_bytes = options.max_bytes;
         let request = session_request::Request::Logs(Logs {
             namespace: pod.namespace.clone(),
             pod: pod.name.clone(),
             uid: pod.uid.clone(),
             container: container.to_owned(),
-            previous,
-            timestamps,
-            tail_lines: i64::try_from(lines).ok(),
+            previous: options.previous,
+            timestamps: options.timestamps,
+            tail_lines: i64::try_from(options.tail_lines).ok(),
             limit_bytes: i64::try_from(max_bytes).ok(),
             ..Logs::default()
         });
+
         Box::pin(async move {
             let session = self
                 .state
@@ -147,6 +156,7 @@ impl Source for ServerSource<'_> {
                 .map_err(failed)?;
             // The session ends when its sender is dropped.
             let (_sender, mut receiver) = session.split();
+
             let mut log = Vec::new();
             while log.len() < max_bytes {
                 match receiver.next().await.map_err(failed)? {
@@ -190,26 +200,25 @@ impl Source for ServerSource<'_> {
         &'a self,
         namespace: &'a str,
         service_account: &'a str,
-    ) -> BoxFuture<'a, Result<Observation, Unavailable>> {
+    ) -> BoxFuture<'a, DeniedRequests> {
         Box::pin(async move {
             let state = self.state;
-            let all = self
+            let reports = self
                 .denials
                 .get_or_init(|| state.denials.collect(&state.store))
                 .await;
             let user = User::service_account(namespace, service_account);
-            let mut denied = denials::merge(&all.answers, &user);
+            let mut requests = denials::merge(&reports.answers, &user);
 
+            // The permission may have been granted since the denial.
             state.with_cluster(|cluster| {
-                denied.retain(|request| Denials::is_still_denied(cluster, &user, request))
+                requests.retain(|request| Denials::is_still_denied(cluster, &user, request));
             });
-            unless_partial(
-                denied,
-                Observation::DeniedRequests,
-                all.answers.len(),
-                all.servers,
-                "servers",
-            )
+            DeniedRequests {
+                requests,
+                answered_servers: reports.answers.len(),
+                total_servers: reports.servers,
+            }
         })
     }
 
@@ -225,13 +234,12 @@ impl Source for ServerSource<'_> {
     fn control_plane(&self) -> BoxFuture<'_, ControlPlane> {
         Box::pin(async {
             let state = self.state;
-            let (statuses, members) = members(&state.store).await;
+            let (statuses, members) = poll_members(&state.store).await;
             let snapshot = state.store.snapshot();
-            let names = Vec::from_iter(
-                statuses
-                    .iter()
-                    .map(|member| (member.id, member.name.clone())),
-            );
+            let names: Vec<_> = statuses
+                .iter()
+                .map(|member| (member.id, member.name.clone()))
+                .collect();
 
             ControlPlane {
                 members,
@@ -250,15 +258,16 @@ impl Source for ServerSource<'_> {
     }
 }
 
-/// Asks the members. They answer at slightly different times, so one that is behind this server is asked again.
-async fn members(store: &Store) -> (Vec<MemberStatus>, Members) {
+/// Asks all members for their status. They answer at slightly different times, so a healthy member
+/// can seem to lag. In that case the members are asked again, for up to [`CATCH_UP_TIME`].
+async fn poll_members(store: &Store) -> (Vec<MemberStatus>, Members) {
     let own_id = store.leadership().borrow().member;
     let deadline = Instant::now() + CATCH_UP_TIME;
     let mut statuses = store.members().await;
     let expected_index = statuses
         .iter()
-        .find(|it| it.id == own_id)
-        .and_then(|it| it.applied)
+        .find(|member| member.id == own_id)
+        .and_then(|member| member.applied)
         .unwrap_or(0);
 
     loop {
@@ -266,9 +275,8 @@ async fn members(store: &Store) -> (Vec<MemberStatus>, Members) {
             list: statuses.iter().cloned().map(to_member_info).collect(),
             expected_index,
         };
-        if Instant::now() >= deadline
-            || !members.list.iter().any(|member| members.is_lagging(member))
-        {
+        let any_lagging = members.list.iter().any(|member| members.is_lagging(member));
+        if !any_lagging || Instant::now() >= deadline {
             return (statuses, members);
         }
 

@@ -15,6 +15,7 @@ mod connection;
 mod conversion_cache;
 mod denial_log;
 mod endpoint_reconciler;
+pub mod explainer;
 mod explanations;
 mod flow_control;
 mod handler;

@@ -1,29 +1,34 @@
-//! Handles `Plan` in `orlop.dev`: simulates a change on a snapshot, on threads that no other request needs.
+//! Handles `Plan` in `orlop.dev`: simulates a change on a snapshot of the store.
+//!
+//! Simulations have their own worker pool, so no other request waits for them.
 
 use std::sync::Arc;
 
 use api::work;
 use apiserver_core::plan_types::explain_plan::ExplainPlan;
-use apiserver_core::{ClusterState, Response, errors};
-use explain_core::plan::{self, Input};
+use apiserver_core::{Response, errors};
 use explain_types::plan::{PlanSpec, Voter};
-use store::{Role, Snapshot};
+use store::{Role, Snapshot, Store};
 
+use crate::explainer::Cluster;
 use crate::server_state::{AuthenticatedUser, ServerState};
 use crate::worker_pool::UserKey;
 
 /// Maximum work of the requests of one simulation, as [`work::charge`] measures it.
 const MAX_WORK: u64 = 4 << 30;
-/// Queue of the administrators. Their plans have the same low priority as those of other users.
+/// Worker queue that all administrators share. It has the same low priority as any user's queue.
 const ADMINISTRATORS: UserKey = 0;
 
-/// Simulates a scenario, and returns the response. Users take turns, each with one simulation at a time.
+/// Simulates a scenario, and returns the response. Each user runs one simulation at a time.
 pub(crate) async fn respond(
     state: &ServerState,
     caller: &AuthenticatedUser,
     snapshot: Arc<Snapshot>,
     mut review: ExplainPlan,
 ) -> Response {
+    let Some(explainer) = state.explainer.clone() else {
+        return *errors::internal("this server cannot compute plans");
+    };
     // The writes can contain Secrets, so the response does not repeat them.
     let spec: PlanSpec = match serde_json::from_value(review.take_spec()) {
         Ok(spec) => spec,
@@ -31,49 +36,50 @@ pub(crate) async fn respond(
             return Response::bad_request(&format!("the spec of the Plan is invalid: {error}"));
         }
     };
-    let indexes = state.derived.load_full();
-    let config = state.config.load_full();
+
+    let cluster = Cluster {
+        snapshot,
+        indexes: state.derived.load_full(),
+        config: state.config.load_full(),
+    };
     let user = caller.user.clone();
     let now = jiff::Timestamp::now();
-    let members = if spec.node().is_some() {
-        state.store.members().await
+    // Only the loss or drain of a node can affect the quorum.
+    let voters = if spec.node().is_some() {
+        voters(&state.store).await
     } else {
         Vec::new()
     };
-    let voters = members
+
+    let simulate = move || {
+        work::limited(MAX_WORK, || {
+            explainer.plan(&cluster, &user, now, &voters, &spec)
+        })
+    };
+    let queue = caller.limit.user_key().unwrap_or(ADMINISTRATORS);
+    let outcome = match state.plan_workers.run(Some(queue), simulate).await {
+        Ok(outcome) => outcome,
+        Err(error) => return *errors::internal(&error.to_string()),
+    };
+
+    match outcome {
+        Ok(Ok(report)) => review.render(serde_json::json!(report)),
+        Ok(Err(invalid_spec)) => Response::bad_request(&invalid_spec.to_string()),
+        Err(_) => {
+            Response::bad_request("the plan needs too much processing time; plan fewer objects")
+        }
+    }
+}
+
+/// Returns the servers that count towards the quorum.
+async fn voters(store: &Store) -> Vec<Voter> {
+    let members = store.members().await;
+    members
         .into_iter()
-        .filter(|member| member.role == Role::Voter);
-    let voters: Vec<Voter> = voters
+        .filter(|member| member.role == Role::Voter)
         .map(|member| Voter {
             is_reachable: member.applied.is_some(),
             name: member.name,
         })
-        .collect();
-    let simulate = move || {
-        let state = ClusterState {
-            snapshot: &snapshot,
-            derived: &indexes,
-            config: &config,
-        };
-        work::limited(MAX_WORK, || {
-            plan::plan(
-                Input {
-                    state,
-                    user: &user,
-                    now,
-                    voters: &voters,
-                },
-                &spec,
-            )
-        })
-    };
-    let queue = caller.limit.user_key().unwrap_or(ADMINISTRATORS);
-    match state.plan_workers.run(Some(queue), simulate).await {
-        Ok(Ok(Ok(report))) => review.render(serde_json::json!(report)),
-        Ok(Ok(Err(invalid))) => Response::bad_request(&invalid.to_string()),
-        Ok(Err(_)) => {
-            Response::bad_request("the plan needs too much processing time; plan fewer objects")
-        }
-        Err(error) => *errors::internal(&error.to_string()),
-    }
+        .collect()
 }

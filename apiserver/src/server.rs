@@ -31,6 +31,7 @@ use crate::backup_runner::BackupRunner;
 use crate::connection::{self, ConnectionAcceptor, HttpBuilders};
 use crate::conversion_cache::ConversionCache;
 use crate::denial_log::DenialLog;
+use crate::explainer::Explainer;
 use crate::flow_control::FlowController;
 use crate::heartbeats::NodeHeartbeats;
 use crate::history::Histories;
@@ -98,6 +99,8 @@ pub struct ServerOptions {
     pub backup_runner: Option<BackupRunner>,
     /// Settings of the image registry.
     pub registry: registry::Options,
+    /// Computes explanations and plans. If it is `None`, requests for them fail.
+    pub explainer: Option<Arc<dyn Explainer>>,
 }
 
 /// A running API server.
@@ -159,6 +162,7 @@ impl ServerOptions {
             binaries_dir: None,
             backup_runner: None,
             registry: registry::Options::default(),
+            explainer: None,
         }
     }
 }
@@ -204,7 +208,7 @@ impl Server {
             sessions: Sessions::new(&store),
             heartbeats: NodeHeartbeats::new(&store, options.needs_node_leases),
             stats: StatsCache::default(),
-            explainer: explain::Explainer::default(),
+            explainer: options.explainer,
             denials: DenialLog::new(&store),
             histories: Histories::new(),
             plan_workers: Arc::default(),

@@ -19,6 +19,7 @@ use crate::audit_log::{AuditLog, RequestAudit};
 use crate::backup_runner::BackupRunner;
 use crate::conversion_cache::ConversionCache;
 use crate::denial_log::DenialLog;
+use crate::explainer::Explainer;
 use crate::flow_control::FlowController;
 use crate::heartbeats::NodeHeartbeats;
 use crate::history::Histories;
@@ -73,7 +74,7 @@ pub(crate) struct ServerState {
     pub(crate) sessions: Sessions,
     pub(crate) heartbeats: Arc<NodeHeartbeats>,
     pub(crate) stats: StatsCache,
-    pub(crate) explainer: explain::Explainer,
+    pub(crate) explainer: Option<Arc<dyn Explainer>>,
     pub(crate) denials: Arc<DenialLog>,
     pub(crate) histories: Histories,
     /// Threads for simulations. No other request waits for them.

@@ -1,17 +1,18 @@
-//! Collects observations. The core has authorized each request as the caller, and bounds their number.
+//! Collects the observations that a pass of the core has requested.
+//!
+//! This module assumes that the core has checked the caller's permission for each request, and has
+//! limited the number of requests.
 
 use std::time::Duration;
 
+use apiserver::explainer::{LogOptions, Source};
 use explain_core::Unavailable;
 use explain_core::observation::{
     ContainerRun, Failures, GatewayError, GatewayQuery, GatewayReport, LOG_LINES, NodeQuery,
-    Observation, ObservationRequest, Observations, TIMED_LOG_LINES,
+    Observation, ObservationRequest, Observations, PodRef, TIMED_LOG_LINES, unless_partial,
 };
-use futures::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
-
-use crate::source::Source;
 
 /// Maximum size of the tail of a log.
 const MAX_LOG_BYTES: usize = 16 * 1024;
@@ -20,13 +21,14 @@ const MAX_TIMED_LOG_BYTES: usize = 48 * 1024;
 /// Maximum number of gateways that are asked.
 const MAX_GATEWAYS: usize = 128;
 
-/// Observations that are collected together.
+/// Source and deadline that all requests of one round share.
 struct Round<'a> {
     source: &'a dyn Source,
     deadline: Instant,
 }
 
-/// Returns a result for each request. They run concurrently, so a silent node costs `timeout` only once.
+/// Returns a result for each request. The requests run concurrently, so unresponsive nodes delay
+/// the round by `timeout` only once.
 pub(crate) async fn collect(
     source: &dyn Source,
     requests: Vec<ObservationRequest>,
@@ -37,27 +39,28 @@ pub(crate) async fn collect(
         source,
         deadline: Instant::now() + timeout,
     };
+
     let results = requests.into_iter().map(|request| async move {
-        if without_logs
-            && matches!(
-                request,
-                ObservationRequest::Log { .. }
-                    | ObservationRequest::TimedLog { .. }
-                    | ObservationRequest::KeptLog { .. }
-            )
-        {
-            return (
-                request,
-                Err(Unavailable::Failed("the question excludes logs".into())),
-            );
-        }
-        let result = observe(round, &request).await;
+        let result = if without_logs && reads_log(&request) {
+            Err(Unavailable::Failed("the question excludes logs".into()))
+        } else {
+            observe(round, &request).await
+        };
         (request, result)
     });
     futures::future::join_all(results)
         .await
         .into_iter()
         .collect()
+}
+
+fn reads_log(request: &ObservationRequest) -> bool {
+    matches!(
+        request,
+        ObservationRequest::Log { .. }
+            | ObservationRequest::TimedLog { .. }
+            | ObservationRequest::KeptLog { .. }
+    )
 }
 
 async fn observe(
@@ -70,30 +73,24 @@ async fn observe(
             container,
             previous,
         } => {
-            let log = round
-                .source
-                .log(pod, container, *previous, false, LOG_LINES, MAX_LOG_BYTES);
-            Ok(Observation::Log(complete_lines(
-                &round.wait(log).await?,
-                LOG_LINES,
-                MAX_LOG_BYTES,
-            )))
+            let options = LogOptions {
+                previous: *previous,
+                timestamps: false,
+                tail_lines: LOG_LINES,
+                max_bytes: MAX_LOG_BYTES,
+            };
+            let lines = round.log_lines(pod, container, options).await?;
+            Ok(Observation::Log(lines))
         }
         ObservationRequest::TimedLog { pod, container } => {
-            let log = round.source.log(
-                pod,
-                container,
-                false,
-                true,
-                TIMED_LOG_LINES,
-                MAX_TIMED_LOG_BYTES,
-            );
-            let bytes = round.wait(log).await?;
-            Ok(Observation::TimedLog(complete_lines(
-                &bytes,
-                TIMED_LOG_LINES,
-                MAX_TIMED_LOG_BYTES,
-            )))
+            let options = LogOptions {
+                previous: false,
+                timestamps: true,
+                tail_lines: TIMED_LOG_LINES,
+                max_bytes: MAX_TIMED_LOG_BYTES,
+            };
+            let lines = round.log_lines(pod, container, options).await?;
+            Ok(Observation::TimedLog(lines))
         }
         ObservationRequest::KeptLog {
             pod,
@@ -138,67 +135,73 @@ async fn observe(
             service_account,
         } => {
             let denied = round.source.denied_requests(namespace, service_account);
-            tokio::time::timeout_at(round.deadline, denied)
-                .await
-                .unwrap_or(Err(Unavailable::Timeout))
+            let denied = round.with_deadline(denied).await?;
+            unless_partial(
+                denied.requests,
+                Observation::DeniedRequests,
+                denied.answered_servers,
+                denied.total_servers,
+                "servers",
+            )
         }
         ObservationRequest::Network => {
             let (status, servers) = round.source.network().await;
             Ok(Observation::Network { status, servers })
         }
         ObservationRequest::ControlPlane => {
-            // It has a time limit of its own, which grows with the distance between the servers.
-            Ok(Observation::ControlPlane(Box::new(
-                round.source.control_plane().await,
-            )))
+            // This call has its own timeout, which grows with the latency between the servers.
+            let control_plane = round.source.control_plane().await;
+            Ok(Observation::ControlPlane(Box::new(control_plane)))
         }
         ObservationRequest::Heartbeats => Ok(Observation::Heartbeats(round.source.heartbeats())),
     }
-}
-
-/// Returns the lines of a log that was read with these limits.
-fn complete_lines(log: &[u8], max_lines: usize, max_bytes: usize) -> Vec<String> {
-    let text = String::from_utf8_lossy(log);
-    let mut lines: Vec<String> = text.lines().take(max_lines).map(str::to_owned).collect();
-    // A line that was cut can end with a part of a Secret, which the core would not recognize.
-    if log.len() >= max_bytes {
-        lines.pop();
-    }
-    lines
 }
 
 /// Asks each gateway once, about all its routes and Services.
 async fn gateway_errors(round: &Round<'_>) -> Observation {
     let mut nodes = round.source.connected_nodes();
     nodes.sort();
-    let mut asked = Vec::new();
+    let mut requests = Vec::new();
     for node in nodes.iter().take(MAX_GATEWAYS) {
-        asked.push(gateway_failures(round, node));
+        requests.push(gateway_failures(round, node));
+    }
+    let answers = futures::future::join_all(requests).await;
+
+    let mut total = Failures::default();
+    let mut complete_answers = 0;
+    for (node, answer) in nodes.iter().zip(answers) {
+        let failures = match answer {
+            Ok(failures) => failures,
+            Err(error) => {
+                tracing::debug!(%error, node, "cannot get the errors of a gateway; omitting them");
+                if error == Unavailable::Timeout {
+                    total.silent_gateways += 1;
+                }
+                continue;
+            }
+        };
+
+        if !failures.is_truncated {
+            complete_answers += 1;
+        }
+        total.series.extend(failures.series);
+        for error in failures.unanswered {
+            total.unanswered.push(GatewayError {
+                node: node.clone(),
+                ..error
+            });
+        }
     }
 
-    let mut sum = Failures::default();
-    let mut complete = 0;
-    for (node, answer) in nodes.iter().zip(futures::future::join_all(asked).await) {
-        sum.silent_gateways += usize::from(matches!(answer, Err(Unavailable::Timeout)));
-        let Ok(failures) = answer else { continue };
-        complete += usize::from(!failures.is_truncated);
-        sum.series.extend(failures.series);
-        let errors = failures.unanswered.into_iter();
-        sum.unanswered.extend(errors.map(|error| GatewayError {
-            node: node.clone(),
-            ..error
-        }));
-    }
-
-    let found = Observation::GatewayErrors(sum);
-    if complete == nodes.len() {
-        return found;
+    let observation = Observation::GatewayErrors(total);
+    if complete_answers == nodes.len() {
+        return observation;
     }
     let reason = format!(
-        "only {complete} of {} nodes have answered in full",
+        "only {complete_answers} of {} nodes have answered in full",
         nodes.len()
     );
-    Observation::Partial(Box::new(found), reason)
+    Observation::Partial(Box::new(observation), reason)
 }
 
 async fn gateway_failures(round: &Round<'_>, node: &str) -> Result<Failures, Unavailable> {
@@ -212,28 +215,47 @@ async fn gateway_failures(round: &Round<'_>, node: &str) -> Result<Failures, Una
     Ok(report.failures)
 }
 
-fn invalid(error: serde_json::Error) -> Unavailable {
-    Unavailable::Failed(format!("the answer of the node is invalid: {error}"))
-}
-
 // === impl Round ===
 
 impl Round<'_> {
+    /// Sends a query to the agent of a node, and decodes the answer.
     async fn ask<T: DeserializeOwned>(
         &self,
         node: &str,
         query: NodeQuery,
     ) -> Result<T, Unavailable> {
-        serde_json::from_slice(&self.wait(self.source.ask_node(node, query)).await?)
-            .map_err(invalid)
+        let request = self.source.ask_node(node, query);
+        let json = self.with_deadline(request).await??;
+        serde_json::from_slice(&json).map_err(|error| {
+            Unavailable::Failed(format!("the answer of the node is invalid: {error}"))
+        })
     }
 
-    async fn wait(
+    /// Returns the last complete lines of a container's log.
+    async fn log_lines(
         &self,
-        answer: BoxFuture<'_, Result<Vec<u8>, Unavailable>>,
-    ) -> Result<Vec<u8>, Unavailable> {
-        tokio::time::timeout_at(self.deadline, answer)
+        pod: &PodRef,
+        container: &str,
+        options: LogOptions,
+    ) -> Result<Vec<String>, Unavailable> {
+        let request = self.source.log(pod, container, options);
+        let log = self.with_deadline(request).await??;
+        let mut lines: Vec<String> = String::from_utf8_lossy(&log)
+            .lines()
+            .take(options.tail_lines)
+            .map(str::to_owned)
+            .collect();
+
+        // A truncated line can end with a part of a Secret, which the core would fail to redact.
+        if log.len() >= options.max_bytes {
+            lines.pop();
+        }
+        Ok(lines)
+    }
+
+    async fn with_deadline<T>(&self, request: impl Future<Output = T>) -> Result<T, Unavailable> {
+        tokio::time::timeout_at(self.deadline, request)
             .await
-            .unwrap_or(Err(Unavailable::Timeout))
+            .map_err(|_| Unavailable::Timeout)
     }
 }

@@ -1,75 +1,67 @@
-//! Alternates between passes of the core and the collection of observations, within limits.
+//! Answers a question in rounds.
+//!
+//! The core does no I/O. A *pass* of the core returns either the answer, or requests for
+//! *observations*: facts that are not in the store, such as logs. Each round runs one pass and
+//! collects the requested observations for the next pass. The last pass may not request any, so it
+//! answers with the observations that it has. All passes see the same snapshot and the same time.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use apiserver_core::{ApiServerConfig, ClusterState, StateIndexes, User};
-use explain_core::ObjectCache;
-use explain_core::answer::{self, Input, InvalidQuestion, Step};
+use apiserver::explainer::{Cluster, ExplainError, Explainer, InvalidSpec, Source};
+use apiserver_core::User;
+use explain_core::answer::{self, InvalidQuestion, Step};
 use explain_core::observation::Observations;
+use explain_core::{ObjectCache, plan};
+use explain_types::plan::{PlanSpec, Report, Voter};
 use explain_types::review::{Answer, Question};
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use store_core::Snapshot;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 
 use crate::collect::collect;
-use crate::source::{Job, Source};
 
 /// Maximum number of questions in progress. Each holds a snapshot and its observations.
 const MAX_QUESTIONS: usize = 32;
-/// How long a question waits for others.
+/// How long a question waits for a permit while [`MAX_QUESTIONS`] others are in progress.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of times that observations are collected. One can lead to the next: a failed lookup to a Service.
+/// Maximum number of times that observations are collected. One observation can lead to another,
+/// for example from a failed DNS lookup to the pods of a Service.
 const MAX_ROUNDS: usize = 3;
-/// Time for the observations of one answer.
+/// Total time for collecting the observations of one answer.
 const OBSERVATION_TIME: Duration = Duration::from_secs(2);
-/// Time that a round gets even if a silent node has used up [`OBSERVATION_TIME`].
+/// Time that a round may take even if an unresponsive node has used up [`OBSERVATION_TIME`].
 const MIN_ROUND_TIME: Duration = Duration::from_millis(250);
-/// Time for which an unused object stays decoded, at least. Twice as much is less than the interval of alerts, so that
-/// they hold no memory between their rounds.
+/// Minimum time for which an unused object stays in the cache. Alerts are checked more than two
+/// intervals apart, so the cache is freed between their checks.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Limits of the concurrent questions of one server.
-pub struct Explainer {
+/// Explainer of one server. It limits the number of concurrent questions.
+pub struct ClusterExplainer {
+    /// Permits for the questions of ordinary users.
     users: Semaphore,
-    /// Other users must not be able to keep administrators and the alerts from asking.
+    /// Separate permits for administrators and alerts, so that other users cannot starve them.
     administrators: Semaphore,
-    /// Exists only while questions are asked.
+    /// Decoded objects. The cache is freed soon after the last question.
     cache: Mutex<Weak<ObjectCache>>,
 }
 
-/// State from which a question is answered. Cheap to clone.
-#[derive(Clone)]
-pub struct Cluster {
-    /// Snapshot of the store.
-    pub snapshot: Arc<Snapshot>,
-    /// Indexes of the snapshot, or of a similar revision.
-    pub indexes: Arc<StateIndexes>,
-    /// Settings of the cluster.
-    pub config: Arc<ApiServerConfig>,
+/// Input of one pass of the core. It owns its data, so that it can move to a worker thread.
+struct Pass {
+    cluster: Cluster,
+    user: Arc<User>,
+    question: Question,
+    now: Timestamp,
+    observations: Observations,
+    /// Whether the pass may request more observations instead of answering.
+    can_observe: bool,
+    cache: Arc<ObjectCache>,
 }
 
-/// Why a question has no answer.
-#[derive(Debug, thiserror::Error)]
-pub enum ExplainError {
-    /// The question is invalid.
-    #[error(transparent)]
-    Invalid(#[from] InvalidQuestion),
-    /// Too many questions are in progress.
-    #[error("too many explanations are in progress, please try again later")]
-    Busy,
-    /// The computation did not finish.
-    #[error(
-        "the explanation was aborted: it needs too much processing time, or has failed; ask about one object"
-    )]
-    Aborted,
-}
+// === impl ClusterExplainer ===
 
-// === impl Explainer ===
-
-impl Default for Explainer {
+impl Default for ClusterExplainer {
     fn default() -> Self {
         Self {
             users: Semaphore::new(MAX_QUESTIONS),
@@ -79,9 +71,8 @@ impl Default for Explainer {
     }
 }
 
-impl Explainer {
-    /// Answers a question with the permissions of `user`.
-    pub fn answer<'a>(
+impl Explainer for ClusterExplainer {
+    fn answer<'a>(
         &'a self,
         source: &'a dyn Source,
         cluster: Cluster,
@@ -91,6 +82,25 @@ impl Explainer {
         Box::pin(self.compute_answer(source, cluster, user, question))
     }
 
+    fn plan(
+        &self,
+        cluster: &Cluster,
+        user: &User,
+        now: Timestamp,
+        voters: &[Voter],
+        spec: &PlanSpec,
+    ) -> Result<Report, InvalidSpec> {
+        let input = plan::Input {
+            state: cluster.state(),
+            user,
+            now,
+            voters,
+        };
+        plan::plan(input, spec).map_err(|error| InvalidSpec(error.into()))
+    }
+}
+
+impl ClusterExplainer {
     async fn compute_answer(
         &self,
         source: &dyn Source,
@@ -103,48 +113,25 @@ impl Explainer {
         else {
             return Err(ExplainError::Busy);
         };
+
         let now = Timestamp::now();
         let mut time_left = OBSERVATION_TIME;
         let mut observations = Observations::new();
         for round in 0..=MAX_ROUNDS {
-            let owned = (
-                cluster.clone(),
-                user.clone(),
-                question.clone(),
-                observations.clone(),
-            );
-            let cache = self.cache();
-            let job: Job = Box::new(move || {
-                let (
-                    Cluster {
-                        snapshot,
-                        indexes,
-                        config,
-                    },
-                    user,
-                    question,
-                    observations,
-                ) = owned;
-                let state = ClusterState {
-                    snapshot: &snapshot,
-                    derived: &indexes,
-                    config: &config,
-                };
-                let can_observe = round < MAX_ROUNDS;
-                let input = Input {
-                    state,
-                    user: &user,
-                    now,
-                    observations: &observations,
-                    can_observe,
-                    cache: &cache,
-                };
-                answer::answer(input, &question)
-            });
-            let requests = match source.compute(job).await.ok_or(ExplainError::Aborted)?? {
+            let pass = Pass {
+                cluster: cluster.clone(),
+                user: user.clone(),
+                question: question.clone(),
+                now,
+                observations: observations.clone(),
+                can_observe: round < MAX_ROUNDS,
+                cache: self.cache(),
+            };
+            let requests = match pass.run_on_worker(source).await? {
                 Step::Done(answer) => return Ok(*answer),
                 Step::Observe(requests) => requests,
             };
+
             let start = Instant::now();
             let collected = collect(
                 source,
@@ -159,16 +146,20 @@ impl Explainer {
         Err(ExplainError::Aborted)
     }
 
+    /// Returns the cache, and creates it if it has been freed.
     fn cache(&self) -> Arc<ObjectCache> {
         let mut current = self.cache.lock();
-        current.upgrade().unwrap_or_else(|| {
-            let cache = Arc::default();
-            *current = Arc::downgrade(&cache);
-            tokio::spawn(evict_until_unused(Arc::clone(&cache)));
-            cache
-        })
+        if let Some(cache) = current.upgrade() {
+            return cache;
+        }
+
+        let cache = Arc::default();
+        *current = Arc::downgrade(&cache);
+        tokio::spawn(evict_until_unused(Arc::clone(&cache)));
+        cache
     }
 
+    /// Returns the semaphore that limits the questions of `user`.
     fn limit(&self, user: &User) -> &Semaphore {
         if user.is_exempt_from_limits() {
             &self.administrators
@@ -178,14 +169,51 @@ impl Explainer {
     }
 }
 
+// === impl Pass ===
+
+impl Pass {
+    async fn run_on_worker(self, source: &dyn Source) -> Result<Step, ExplainError> {
+        let (sender, receiver) = oneshot::channel();
+        let job = Box::new(move || {
+            // An error means that the client no longer waits for the answer.
+            let _ = sender.send(self.run());
+        });
+        source.compute(job).await?;
+
+        match receiver.await {
+            Ok(Ok(step)) => Ok(step),
+            Ok(Err(error)) => Err(InvalidSpec(error.into()).into()),
+            Err(_) => Err(ExplainError::Aborted),
+        }
+    }
+
+    fn run(&self) -> Result<Step, InvalidQuestion> {
+        let input = answer::Input {
+            state: self.cluster.state(),
+            user: &self.user,
+            now: self.now,
+            observations: &self.observations,
+            can_observe: self.can_observe,
+            cache: &self.cache,
+        };
+        answer::answer(input, &self.question)
+    }
+}
+
+/// Evicts unused objects periodically, and frees the cache once it is empty and no pass uses it.
 async fn evict_until_unused(cache: Arc<ObjectCache>) {
     loop {
         tokio::time::sleep(EVICTION_INTERVAL).await;
-        // Freeing thousands of objects would delay requests.
+
+        // Freeing thousands of objects on this thread would delay requests.
         let shared = Arc::clone(&cache);
-        let has_entries = tokio::task::spawn_blocking(move || shared.evict_unused())
-            .await
-            .unwrap_or(false);
+        let has_entries = match tokio::task::spawn_blocking(move || shared.evict_unused()).await {
+            Ok(has_entries) => has_entries,
+            Err(error) => {
+                tracing::debug!(%error, "cannot evict decoded objects; dropping the cache");
+                false
+            }
+        };
         if !has_entries && Arc::strong_count(&cache) == 1 {
             return;
         }
@@ -195,7 +223,7 @@ async fn evict_until_unused(cache: Arc<ObjectCache>) {
 #[test]
 fn users_leave_room_for_administrators() {
     use apiserver_core::user::{ALERTS, MASTERS};
-    let explainer = Explainer::default();
+    let explainer = ClusterExplainer::default();
     let masters = [MASTERS.to_owned()];
     explainer
         .limit(&User::authenticated("ann", &[]))

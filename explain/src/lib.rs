@@ -1,10 +1,10 @@
-//! Answers why an object does not work: runs `explain-core`, and collects the observations that it asks for (ADR 045).
+//! Computes explanations and plans for the API server (ADR 045).
 //!
-//! Nothing is kept between two questions.
+//! [`ClusterExplainer`] implements [`apiserver::explainer::Explainer`]. It runs `explain-core`, and
+//! collects the observations that the core asks for. Between two questions, it keeps only a
+//! short-lived cache of decoded objects.
 
 mod collect;
 mod explainer;
-mod source;
 
-pub use explainer::{Cluster, ExplainError, Explainer};
-pub use source::{Job, JobResult, Source};
+pub use explainer::ClusterExplainer;

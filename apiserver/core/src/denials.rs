@@ -6,7 +6,9 @@ use api_typed::observation::DeniedRequest;
 use api_typed::observation::recent::Recent;
 
 use crate::authz::{self, AuthzAttributes};
-use crate::{ClusterState, RequestInfo, User};
+use crate::cluster_state::ClusterState;
+use crate::request::RequestInfo;
+use crate::user::User;
 
 /// Maximum number of different requests of one ServiceAccount.
 const MAX_REQUESTS: usize = 16;

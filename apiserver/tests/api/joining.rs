@@ -4,19 +4,15 @@ use std::time::{Duration, SystemTime};
 
 use admin_types::{JOIN_SERVER, NODE_BOOTSTRAPPERS, SERVER_BOOTSTRAPPERS, bootstrap_token};
 use http::{Method, StatusCode};
-use overlay::peers::{PublicKey, Registration};
-use overlay::protocol::{ALPN, ToServer, encode_message};
 use overlay::status::{HostReport, ServerReport};
 use preconditions::wait::until;
 use rcgen::{CertificateParams, DistinguishedName, DnType, Issuer, KeyPair};
 use serde_json::{Value, json};
-use tokio::io::AsyncWriteExt as _;
-use tokio_util::task::AbortOnDropHandle;
 
+use crate::relay_client::{JOIN, connect_to_relay, wait_for_hosts};
 use crate::support::{Client, Cluster};
 
 const NODE: &str = "/api/v1/nodes/n1";
-const JOIN: &str = "/orlop/v1/join/node";
 const RENEW: &str = "/orlop/v1/certificate";
 
 /// Joins as `n1`, or renews the certificate. Returns the status, the response and a client with the certificate.
@@ -361,78 +357,6 @@ async fn annotated_node_passes_only_to_the_server_of_its_name() {
     cluster.stop().await;
 }
 
-/// Joins as the node of a server, and connects to the relay with a WireGuard key and a report.
-async fn connect_to_relay(
-    cluster: &Cluster,
-    server: &str,
-    key: u8,
-    report: HostReport,
-) -> AbortOnDropHandle<()> {
-    let user = apiserver::node_names::server_node_user(server);
-    let issued = cluster.ca.issue_client(
-        &user.name,
-        Some("system:masters"),
-        Duration::from_secs(3600),
-    );
-    let pair = KeyPair::generate().expect("a key");
-    let csr = CertificateParams::default()
-        .serialize_request(&pair)
-        .expect("a request")
-        .pem()
-        .expect("PEM");
-    let mut client = cluster.client(Some(&issued.expect("issued"))).await;
-    let (_, response) = client
-        .post(JOIN, &json!({"name": server, "csr": csr}))
-        .await;
-    let certificate = response["certificate"].as_str().expect("a certificate");
-    let protocol = std::str::from_utf8(ALPN).expect("text");
-    let mut stream = cluster
-        .connect_with_key(certificate, &pair.serialize_pem(), protocol)
-        .await;
-    let registration = Registration {
-        keys: vec![PublicKey([key; 32])],
-        ..Registration::default()
-    };
-    let mut messages = vec![
-        ToServer::Hello {
-            version: String::new(),
-            protocol: 0,
-            relays: true,
-        },
-        ToServer::Register(registration),
-    ];
-    // A report counts only once the host is in the peer list.
-    AbortOnDropHandle::new(tokio::spawn(async move {
-        loop {
-            for frame in messages.iter().map(encode_message) {
-                let length = u32::try_from(frame.len())
-                    .expect("a small frame")
-                    .to_be_bytes();
-                if stream
-                    .write_all(&[&length[..], &frame].concat())
-                    .await
-                    .and(stream.flush().await)
-                    .is_err()
-                {
-                    return;
-                }
-            }
-            messages = vec![ToServer::Report(report.clone())];
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    }))
-}
-
-/// Waits until exactly this number of hosts is in the overlay network, and each has reported.
-async fn wait_for_hosts(admin: &mut Client, count: usize) {
-    until("the peer list is updated", async || {
-        let status = admin.get(overlay::status::PATH).await.1;
-        let hosts = status["hosts"].as_array().expect("hosts");
-        hosts.len() == count && hosts.iter().all(|host| host["report"].is_object())
-    })
-    .await;
-}
-
 async fn cluster_with_overlay() -> Cluster {
     Cluster::start_with(|options| {
         options.overlay.overlay_cidrs = vec!["10.243.0.0/16".parse().unwrap()]
@@ -557,44 +481,5 @@ async fn token_for_a_single_use_joins_one_host() {
             );
         }
     }
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn learners_are_no_quorum_that_depends_on_a_relay() {
-    let cluster = cluster_with_overlay().await;
-    let mut admin = cluster.admin_client().await;
-    let mut connections = Vec::new();
-    // With the server of this test, which has no node and no name, these would be three voters.
-    for (key, name, other) in [(1, "n1", "n2"), (2, "n2", "n1")] {
-        cluster
-            .store
-            .add_member(name, format!("127.0.0.1:{key}"))
-            .await
-            .expect("a learner");
-        let report = json!({"servers": [{"name": "", "address": ""}],
-            "peers": [{"name": other, "path": {"type": "Relayed", "server": ""}, "reason": "NoAnswer", "mtu": 1280}]});
-        connections.push(
-            connect_to_relay(&cluster, name, key, serde_json::from_value(report).unwrap()).await,
-        );
-        let node = json!({"metadata": {"name": name}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
-        assert_eq!(
-            admin.post("/api/v1/nodes", &node).await.0,
-            StatusCode::CREATED
-        );
-    }
-    wait_for_hosts(&mut admin, 2).await;
-    let answer = admin
-        .post(
-            explain_types::review::PATH,
-            &json!({"spec": {"resource": "nodes", "name": "n1"}}),
-        )
-        .await
-        .1
-        .to_string();
-    assert!(
-        answer.contains("only through a relay") && !answer.contains("QuorumDependsOnRelay"),
-        "{answer}"
-    );
     cluster.stop().await;
 }

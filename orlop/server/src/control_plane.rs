@@ -236,6 +236,7 @@ fn spawn_components(
 
 fn set_options_without_flags(options: &mut apiserver::ServerOptions) -> Result<()> {
     options.config.component_roles = controller_roles();
+    options.explainer = Some(Arc::new(explain::ClusterExplainer::default()));
     let memory_bytes = config::resource_limits::memory_bytes();
     options.limits = apiserver::ConnectionLimits::for_process(
         memory_bytes,

@@ -86,9 +86,9 @@ async fn an_alert_outlasts_a_failing_receiver_and_changes_of_the_leader() {
     let key = store::EncryptionKey::new(1, *ca.store_keys()[0].material);
     let store = store::Store::open(store::Options::new(folder.path().join("store"), key)).unwrap();
     let loopback = SocketAddr::from(([127, 0, 0, 1], 0));
-    let server = Server::start(ServerOptions::new(vec![loopback], store.clone(), ca))
-        .await
-        .unwrap();
+    let mut options = ServerOptions::new(vec![loopback], store.clone(), ca);
+    options.explainer = Some(Arc::new(explain::ClusterExplainer::default()));
+    let server = Server::start(options).await.unwrap();
     let client = in_process_client(
         server.service(),
         User::authenticated("a", &["system:masters".to_owned()]),
