@@ -1,8 +1,8 @@
-//! TLS client configuration with a custom check of the server's certificate. The handshake signature is verified as
-//! usual, so the server must own the certificate's private key.
+//! TLS client configuration with a custom check of the server's certificate. The handshake
+//! signature is verified as usual, so the server must own the certificate's private key.
 //!
-//! As in Go, a certificate that is itself in a `caBundle` is accepted too: many webhooks have self-signed certificates
-//! and configure them as their CA.
+//! As in Go, a certificate that is itself in a `caBundle` is accepted too: many webhooks have
+//! self-signed certificates and configure them as their CA.
 
 use std::sync::{Arc, OnceLock};
 
@@ -22,7 +22,7 @@ enum Trust {
     Bundle {
         /// Certificates in the bundle. The webhook may present one of them.
         pinned: Vec<CertificateDer<'static>>,
-        /// Verifies certificates that a trusted CA has signed.
+        /// Verifies certificates that a trusted CA has signed. `None` if no CA is trusted.
         verifier: Option<Arc<WebPkiServerVerifier>>,
     },
 }
@@ -37,16 +37,24 @@ pub(crate) fn for_any_certificate() -> Result<ClientConfig, Error> {
     client_config(Trust::Any)
 }
 
-/// Returns the TLS configuration for a webhook. The bundle is PEM; if it is empty, the machine's trusted CAs are used.
+/// Returns the TLS configuration for a webhook. The bundle is PEM; if it is empty, the machine's
+/// trusted CAs are used.
 pub(crate) fn for_ca_bundle(ca_bundle: &[u8]) -> Result<ClientConfig, Error> {
-    let pinned: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(ca_bundle)
-        .filter_map(Result::ok)
-        .collect();
+    let mut pinned = Vec::new();
+    for certificate in CertificateDer::pem_slice_iter(ca_bundle) {
+        match certificate {
+            Ok(certificate) => pinned.push(certificate),
+            // The error can quote the bundle, into which a private key may have been pasted.
+            Err(_) => tracing::debug!("skipping an invalid PEM section of a caBundle"),
+        }
+    }
+
     let roots = if ca_bundle.is_empty() {
         system_roots()
     } else {
         let mut roots = RootCertStore::empty();
-        // Certificates that are not valid CAs are skipped here, but can still match the webhook's own certificate.
+        // Certificates that are not valid CAs are skipped here, but can still match the webhook's
+        // own certificate.
         roots.add_parsable_certificates(pinned.iter().cloned());
         Arc::new(roots)
     };
@@ -75,12 +83,19 @@ fn client_config(trust: Trust) -> Result<ClientConfig, Error> {
 /// Returns the CAs that this machine trusts. They are read once.
 fn system_roots() -> Arc<RootCertStore> {
     static ROOTS: OnceLock<Arc<RootCertStore>> = OnceLock::new();
-    let load = || {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        Arc::new(roots)
-    };
-    ROOTS.get_or_init(load).clone()
+    ROOTS.get_or_init(|| Arc::new(load_system_roots())).clone()
+}
+
+/// Reads the CAs that this machine trusts, and skips unreadable certificates.
+pub(crate) fn load_system_roots() -> RootCertStore {
+    let result = rustls_native_certs::load_native_certs();
+    for error in &result.errors {
+        tracing::warn!(%error, "cannot read some CA certificates of this host; skipping them");
+    }
+
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(result.certs);
+    roots
 }
 
 /// Checks the name and the validity period of a certificate that is in the bundle.
@@ -90,6 +105,7 @@ fn check_pinned(
     now: UnixTime,
 ) -> Result<(), Error> {
     rustls::client::verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
+
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
         .map_err(|_| Error::InvalidCertificate(CertificateError::BadEncoding))?;
     let now = i64::try_from(now.as_secs())
@@ -112,18 +128,20 @@ impl ServerCertVerifier for Verifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        match &self.trust {
-            Trust::Any => Ok(ServerCertVerified::assertion()),
-            Trust::Bundle { pinned, .. } if pinned.iter().any(|pinned| pinned == certificate) => {
-                check_pinned(certificate, name, now).map(|()| ServerCertVerified::assertion())
+        let Trust::Bundle { pinned, verifier } = &self.trust else {
+            return Ok(ServerCertVerified::assertion());
+        };
+
+        if pinned.iter().any(|trusted| trusted == certificate) {
+            check_pinned(certificate, name, now)?;
+            return Ok(ServerCertVerified::assertion());
+        }
+
+        match verifier {
+            Some(verifier) => {
+                verifier.verify_server_cert(certificate, intermediates, name, ocsp_response, now)
             }
-            Trust::Bundle {
-                verifier: Some(verifier),
-                ..
-            } => verifier.verify_server_cert(certificate, intermediates, name, ocsp_response, now),
-            Trust::Bundle { verifier: None, .. } => {
-                Err(Error::InvalidCertificate(CertificateError::UnknownIssuer))
-            }
+            None => Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)),
         }
     }
 

@@ -1,4 +1,7 @@
-//! Verification of client certificates. Those of nodes pass the handshake at any time, so that they can be renewed.
+//! Verification of client certificates.
+//!
+//! The certificate of a node passes the TLS handshake even outside its validity period. Otherwise a
+//! node that was switched off for a long time could not connect to renew it.
 
 use std::sync::Arc;
 
@@ -9,7 +12,8 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DistinguishedName, Error};
 use sha2::{Digest as _, Sha256};
 
-/// Verifier that ignores the validity period of some certificates. The connection must check it afterwards.
+/// Verifier that ignores the validity period of some certificates. The connection must check it
+/// afterwards.
 #[derive(Debug)]
 pub(crate) struct RenewableCertVerifier {
     pub(crate) inner: Arc<dyn ClientCertVerifier>,
@@ -19,7 +23,7 @@ pub(crate) struct RenewableCertVerifier {
 
 /// Returns the public key and validity of a certificate; `None` if it cannot be parsed.
 pub(crate) fn certified_key(certificate: &CertificateDer<'_>) -> Option<CertifiedKey> {
-    // Error ignored: `None` means invalid to the callers.
+    // Error ignored: callers treat `None` as an invalid certificate.
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
     let validity = parsed.validity();
     Some(CertifiedKey {
@@ -36,17 +40,26 @@ impl ClientCertVerifier for RenewableCertVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.inner
+        let error = match self
+            .inner
             .verify_client_cert(certificate, intermediates, now)
-            .or_else(|error| {
-                let renewable =
-                    certified_key(certificate).filter(|_| (self.is_renewable)(certificate));
-                let end = renewable
-                    .and_then(|key| key.not_after.as_duration().try_into().ok())
-                    .ok_or(error)?;
-                self.inner
-                    .verify_client_cert(certificate, &[], UnixTime::since_unix_epoch(end))
-            })
+        {
+            Ok(verified) => return Ok(verified),
+            Err(error) => error,
+        };
+        if !(self.is_renewable)(certificate) {
+            return Err(error);
+        }
+
+        // Verify again, at the last moment of the certificate's validity.
+        let Some(key) = certified_key(certificate) else {
+            return Err(error);
+        };
+        let Ok(expiry) = key.not_after.as_duration().try_into() else {
+            return Err(error);
+        };
+        self.inner
+            .verify_client_cert(certificate, &[], UnixTime::since_unix_epoch(expiry))
     }
 
     fn client_auth_mandatory(&self) -> bool {

@@ -1,5 +1,5 @@
-//! OIDC authentication. An issuer's keys are fetched at start, periodically, and when a token is signed with an
-//! unknown key.
+//! OIDC authentication. An issuer's keys are fetched at start, periodically, and when a token is
+//! signed with an unknown key.
 
 use std::{
     io::{self, Error},
@@ -24,10 +24,14 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 
+use crate::cert_verifier;
+
+/// Port of an HTTPS URL that names no port.
+const HTTPS_PORT: u16 = 443;
 /// Interval for refreshing the keys.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
-/// Minimum time between fetches, so that tokens with unknown keys do not cause many requests. Also the interval between
-/// attempts while there are no keys.
+/// Minimum time between fetches, so that tokens with unknown keys do not cause many requests. Also
+/// the interval between attempts while there are no keys.
 const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout for fetching an issuer's keys.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,8 +46,9 @@ pub(crate) struct OidcAuthenticator(Vec<Arc<IssuerState>>);
 struct IssuerState {
     issuer: OidcIssuer,
     tls: TlsConnector,
+    /// Signing keys of the issuer. `None` until the first successful fetch.
     keys: ArcSwapOption<JwkSet>,
-    /// When the keys were last fetched.
+    /// Time of the last attempt to fetch the keys. The lock is held during a fetch.
     fetched_at: tokio::sync::Mutex<Option<Instant>>,
 }
 
@@ -66,13 +71,15 @@ impl OidcAuthenticator {
     /// # Errors
     /// If the CA certificates for an issuer cannot be read.
     pub(crate) fn new(issuers: Vec<OidcIssuer>) -> Result<OidcAuthenticator, OidcSetupError> {
-        let known = issuers
-            .into_iter()
-            .map(|issuer| IssuerState::new(issuer).map(Arc::new));
-        known.collect::<Result<_, _>>().map(OidcAuthenticator)
+        let mut states = Vec::new();
+        for issuer in issuers {
+            states.push(Arc::new(IssuerState::new(issuer)?));
+        }
+        Ok(OidcAuthenticator(states))
     }
 
-    fn issuer_of(&self, token: &str) -> Option<&Arc<IssuerState>> {
+    /// Returns the configured issuer that a token names. The token is not verified.
+    fn find_issuer(&self, token: &str) -> Option<&Arc<IssuerState>> {
         if self.0.is_empty() {
             return None;
         }
@@ -80,39 +87,33 @@ impl OidcAuthenticator {
         self.0.iter().find(|state| state.issuer.url == url)
     }
 
-    /// Returns the user that a token identifies, or `None` if the token belongs to none of these issuers.
+    /// Returns the user that a token identifies, or `None` if the token belongs to none of these
+    /// issuers.
     pub(crate) fn authenticate(
         &self,
         token: &str,
         now: Timestamp,
     ) -> Option<Result<User, IdTokenError>> {
-        let state = self.issuer_of(token)?;
-        Some(
-            state
-                .keys
-                .load()
-                .as_ref()
-                .map_or(Err(IdTokenError::NoKeys), |keys| {
-                    state.issuer.verify(token, keys, now)
-                }),
-        )
+        let state = self.find_issuer(token)?;
+        Some(state.verify(token, now))
     }
 
-    /// Fetches the issuer's keys if the token is signed with an unknown one. Returns whether the keys have changed.
+    /// Fetches the issuer's keys if the token is signed with an unknown key. Returns whether the
+    /// keys have changed.
     pub(crate) async fn refresh_for(&self, token: &str, now: Timestamp) -> bool {
-        let unknown = matches!(
-            self.authenticate(token, now),
-            Some(Err(IdTokenError::UnknownKey | IdTokenError::NoKeys))
-        );
-        match self.issuer_of(token).filter(|_| unknown) {
-            Some(state) => state.refresh().await,
-            None => false,
+        let Some(state) = self.find_issuer(token) else {
+            return false;
+        };
+
+        match state.verify(token, now) {
+            Err(IdTokenError::UnknownKey | IdTokenError::NoKeys) => state.refresh().await,
+            _ => false,
         }
     }
 
     /// Refreshes the keys of all issuers until `stop`.
     pub(crate) async fn refresh_loop(self: Arc<Self>, stop: CancellationToken) {
-        let each = self.0.iter().map(|state| async {
+        let loops = self.0.iter().map(|state| async {
             loop {
                 state.refresh().await;
                 let pause = if state.keys.load().is_some() {
@@ -123,7 +124,7 @@ impl OidcAuthenticator {
                 tokio::time::sleep(pause).await;
             }
         });
-        stop.run_until_cancelled(futures::future::join_all(each))
+        stop.run_until_cancelled(futures::future::join_all(loops))
             .await;
     }
 }
@@ -140,13 +141,12 @@ impl IssuerState {
                     roots.add(certificate.map_err(|_| unreadable())?)?;
                 }
             }
-            None => drop(
-                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs),
-            ),
+            None => roots = cert_verifier::load_system_roots(),
         }
         if roots.is_empty() {
             return Err(unreadable());
         }
+
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
@@ -160,59 +160,75 @@ impl IssuerState {
         })
     }
 
+    fn verify(&self, token: &str, now: Timestamp) -> Result<User, IdTokenError> {
+        match self.keys.load().as_ref() {
+            Some(keys) => self.issuer.verify(token, keys, now),
+            None => Err(IdTokenError::NoKeys),
+        }
+    }
+
     /// Fetches the keys, unless that was done recently. Returns whether they have changed.
     async fn refresh(&self) -> bool {
-        let before = self.keys.load_full();
+        let previous_keys = self.keys.load_full();
         let mut fetched_at = self.fetched_at.lock().await;
-        // Another task may have fetched them while this one waited for the lock.
+        // Another task may have fetched the keys while this task waited for the lock.
         if fetched_at.is_some_and(|fetched_at| fetched_at.elapsed() < MIN_FETCH_INTERVAL) {
-            return self.keys.load_full() != before;
+            return self.keys.load_full() != previous_keys;
         }
+
+        // If the fetch fails, the previous keys stay in use.
         *fetched_at = Some(Instant::now());
         let fetched = tokio::time::timeout(FETCH_TIMEOUT, self.fetch()).await;
         match fetched.unwrap_or_else(|_| Err(Error::other("request timed out"))) {
             Ok(keys) => self.keys.store(Some(Arc::new(keys))),
             Err(error) => {
-                tracing::warn!(issuer = self.issuer.url, %error, "cannot fetch the OIDC issuer's keys");
+                let issuer = &self.issuer.url;
+                tracing::warn!(issuer, %error, "cannot fetch the OIDC issuer's keys");
             }
         }
-        self.keys.load_full() != before
+        self.keys.load_full() != previous_keys
     }
 
+    /// Fetches the issuer's discovery document, and then the key set that the document points to.
     async fn fetch(&self) -> io::Result<JwkSet> {
         let default_url = format!(
             "{}/.well-known/openid-configuration",
             self.issuer.url.trim_end_matches('/')
         );
-        let discovery = self
-            .get(self.issuer.discovery_url.as_deref().unwrap_or(&default_url))
-            .await?;
-        if discovery["issuer"].as_str() != Some(&self.issuer.url) {
-            let found = &discovery["issuer"];
+        let url = self.issuer.discovery_url.as_deref().unwrap_or(&default_url);
+        let discovery = self.get_json(url).await?;
+
+        let issuer = &discovery["issuer"];
+        if issuer.as_str() != Some(&self.issuer.url) {
             return Err(Error::other(format!(
-                "discovery document has a different issuer: {found}"
+                "discovery document has a different issuer: {issuer}"
             )));
         }
+
         let uri = discovery["jwks_uri"]
             .as_str()
             .ok_or_else(|| Error::other("discovery document has no jwks_uri"))?;
-        Ok(JwkSet::parse(&self.get(uri).await?))
+        Ok(JwkSet::parse(&self.get_json(uri).await?))
     }
 
-    async fn get(&self, url: &str) -> io::Result<Value> {
+    /// Fetches a JSON document over a new HTTPS connection.
+    async fn get_json(&self, url: &str) -> io::Result<Value> {
         let uri: Uri = url.parse().map_err(Error::other)?;
-        let host = uri.host().filter(|_| uri.scheme_str() == Some("https"));
-        let host = host.ok_or_else(|| Error::other(format!("{url:?} is not an https URL")))?;
+        let (Some("https"), Some(host)) = (uri.scheme_str(), uri.host()) else {
+            return Err(Error::other(format!("{url:?} is not an https URL")));
+        };
+
+        // A URL has brackets around an IPv6 address, which the resolver does not accept.
         let name = host
             .trim_start_matches('[')
             .trim_end_matches(']')
             .to_owned();
-        let stream = TcpStream::connect((name.as_str(), uri.port_u16().unwrap_or(443))).await?;
-        let stream = self
-            .tls
-            .connect(ServerName::try_from(name).map_err(Error::other)?, stream)
-            .await?;
+        let port = uri.port_u16().unwrap_or(HTTPS_PORT);
+        let stream = TcpStream::connect((name.as_str(), port)).await?;
+        let server_name = ServerName::try_from(name).map_err(Error::other)?;
+        let stream = self.tls.connect(server_name, stream).await?;
         let (mut sender, connection) = hosthttp::connect(stream).await.map_err(Error::other)?;
+
         let path = uri.path_and_query().map_or("/", |path| path.as_str());
         let authority = uri.authority().map_or(host, |authority| authority.as_str());
         let request = Request::get(path)
@@ -220,6 +236,7 @@ impl IssuerState {
             .header(header::ACCEPT, "application/json")
             .body(Empty::<Bytes>::new())
             .map_err(Error::other)?;
+
         let exchange = async {
             let response = sender
                 .send_request(request.map(hosthttp::box_body))
@@ -231,14 +248,15 @@ impl IssuerState {
                     response.status()
                 )));
             }
+
             let body = Limited::new(response.into_body(), MAX_DOCUMENT_BYTES)
                 .collect()
-                .await;
-            let body = body
+                .await
                 .map_err(|error| Error::other(error.to_string()))?
                 .to_bytes();
             serde_json::from_slice(&body).map_err(Error::other)
         };
+
         // The request makes progress only while the connection is polled.
         tokio::pin!(exchange, connection);
         tokio::select! {

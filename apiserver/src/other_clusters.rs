@@ -1,4 +1,9 @@
-//! Refuses the nodes and servers of another cluster with the same CA: the original of this one, or a copy (ADR 072).
+//! Refuses the nodes and servers of another cluster with the same CA (ADR 072).
+//!
+//! A cluster that is restored from a backup shares its CA with the original, so the hosts of either
+//! cluster pass the TLS handshake of the other. The certificates of a restored cluster therefore
+//! contain a cluster ID, from which this module derives the [`Origin`] of a host. An administrator
+//! can let the restored cluster *take over* the nodes of the original.
 
 use admin_types::certificates::cluster_of;
 use admin_types::restored_cluster::{OTHER_CLUSTER, TAKE_OVER};
@@ -13,22 +18,29 @@ use crate::response_body::ServerBody;
 use crate::server_state::ServerState;
 use crate::{peer_tls, tls};
 
-/// Returns the origin of the client with this verified certificate. Users work with each cluster of their CA.
+/// Returns the origin of the client with this verified certificate. Clients that are not hosts
+/// always count as [`Origin::Own`], so a user's certificate works with both clusters.
 pub(crate) fn origin(ca: &CertificateAuthority, certificate: &CertificateDer<'_>) -> Origin {
-    let user = tls::certificate_user(certificate);
-    let host = user.filter(|user| tls::has_joined(user) || peer_tls::member(user).is_some());
-    let Some(host) = host else { return Origin::Own };
+    let Some(user) = tls::certificate_user(certificate) else {
+        return Origin::Own;
+    };
+    let is_host = tls::has_joined(&user) || peer_tls::member(&user).is_some();
+    if !is_host {
+        return Origin::Own;
+    }
 
     Origin::of_host(
         cluster_of(certificate).as_deref(),
         ca.cluster(),
-        host.node().is_some(),
+        user.node().is_some(),
     )
 }
 
-/// Answers a request of a host of another cluster. Returns `None` if the request is handled as usual.
+/// Answers a request of a host of another cluster. Returns `None` if the request is handled as
+/// usual.
 ///
-/// A node that is taken over can only renew its certificate. So it obeys this cluster only once its former one refuses it.
+/// A node that is being taken over may only renew its certificate. The original cluster refuses the
+/// new certificate, so the node never obeys both clusters.
 pub(crate) fn answer(
     state: &ServerState,
     origin: Origin,
@@ -36,20 +48,26 @@ pub(crate) fn answer(
 ) -> Option<Response<ServerBody>> {
     let message = match (origin, state.ca.restored()) {
         (Origin::Own, _) => return None,
-        (Origin::EarlierNode, Some(cluster)) if takes_over(&state.store.snapshot(), cluster) => match path {
-            admin_types::CERTIFICATE => return None,
-            // Agents of all releases renew their certificate when this text differs from the one that they have.
-            admin_types::CA => {
-                return Some(CoreResponse::text(StatusCode::OK, state.ca.ca_pem() + "\n").into_http());
+        (Origin::EarlierNode, Some(cluster)) if takes_over(&state.store.snapshot(), cluster) => {
+            match path {
+                admin_types::CERTIFICATE => return None,
+                // Agents of all releases renew their certificate when the CA bundle differs from
+                // their copy. The extra newline triggers that.
+                admin_types::CA => {
+                    let bundle = state.ca.ca_pem() + "\n";
+                    return Some(CoreResponse::text(StatusCode::OK, bundle).into_http());
+                }
+                _ => "this server's restored cluster takes the node over when it has renewed its \
+                      certificate"
+                    .to_owned(),
             }
-            _ => "this server's restored cluster takes the node over when it has renewed its certificate"
-                .to_owned(),
-        },
+        }
         (_, Some(cluster)) if cluster.mode.is_test() => {
             "this server belongs to a test restore, which never takes over nodes".to_owned()
         }
         (Origin::EarlierNode, _) => format!(
-            "this server belongs to a restored copy of the node's cluster; if the original is lost, run `{TAKE_OVER}` in the copy"
+            "this server belongs to a restored copy of the node's cluster; if the original is \
+             lost, run `{TAKE_OVER}` in the copy"
         ),
         (Origin::Other, _) => "this server belongs to another cluster with the same CA".to_owned(),
     };

@@ -1,4 +1,9 @@
-//! TLS between servers: client certificates that identify members, and connections to other members.
+//! TLS between servers: client certificates that identify members, and connections to other
+//! members.
+//!
+//! Both sides of a connection state their member ID. For member 7, the client certificate has the
+//! user `system:orlop:server:7`, and the server certificate has the DNS name
+//! `7.member.orlop.invalid`.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +21,7 @@ use crate::pki::CertificateAuthority;
 const GROUP: &str = "system:orlop:servers";
 /// Prefix of a server's user name, followed by its member id.
 const USER_PREFIX: &str = "system:orlop:server:";
-/// End of the DNS name with which the certificate of a server names its member id.
+/// Suffix of the DNS name that states the member ID in a server certificate.
 const MEMBER_SUFFIX: &str = ".member.orlop.invalid";
 
 /// Function that returns further addresses of a member.
@@ -41,7 +46,7 @@ enum ConnectError {
 // === impl PeerConnector ===
 
 impl PeerConnector {
-    /// Returns the connector of a member.
+    /// Creates the connector for this server, whose member ID is `member`.
     pub fn new(ca: Arc<CertificateAuthority>, member: u64) -> PeerConnector {
         PeerConnector {
             ca,
@@ -65,6 +70,7 @@ impl PeerConnector {
     fn config(&self) -> Result<ClientConfig, ConnectError> {
         let user = format!("{USER_PREFIX}{}", self.member);
         let issued = self.ca.issue_in_memory(&user, GROUP)?;
+
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         Ok(ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
@@ -86,25 +92,38 @@ impl Connector for PeerConnector {
     }
 
     fn is_other_member(&self, certificate: &CertificateDer<'_>, member: u64) -> bool {
-        let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else {
-            return true;
+        let parsed = match x509_parser::parse_x509_certificate(certificate) {
+            Ok((_, parsed)) => parsed,
+            Err(error) => {
+                tracing::debug!(%error, member, "cannot parse a server's certificate; refusing it");
+                return true;
+            }
         };
-        let extension = parsed.subject_alternative_name().ok().flatten();
-        extension.iter().flat_map(|it| &it.value.general_names).any(|name| {
-            matches!(name, GeneralName::DNSName(name) if name.ends_with(MEMBER_SUFFIX) && *name != member_name(member))
+
+        // A certificate that names no member at all is accepted.
+        let Ok(Some(extension)) = parsed.subject_alternative_name() else {
+            return false;
+        };
+        let expected_name = member_name(member);
+        extension.value.general_names.iter().any(|name| match name {
+            GeneralName::DNSName(name) => name.ends_with(MEMBER_SUFFIX) && *name != expected_name,
+            _ => false,
         })
     }
 }
 
-/// Returns the DNS name with which the certificate of a server names its member id.
+/// Returns the DNS name that states the member ID in a server certificate.
 pub(crate) fn member_name(member: u64) -> String {
     format!("{member}{MEMBER_SUFFIX}")
 }
 
-/// Returns the member that a client certificate's user identifies.
+/// Returns the member ID of a client certificate's user, or `None` if the user is not a server.
 pub(crate) fn member(user: &User) -> Option<CallerId> {
     let id = user.name.strip_prefix(USER_PREFIX)?.parse().ok()?;
-    user.in_group(GROUP).then_some(CallerId(id))
+    if !user.in_group(GROUP) {
+        return None;
+    }
+    Some(CallerId(id))
 }
 
 #[cfg(test)]

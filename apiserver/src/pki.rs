@@ -1,4 +1,11 @@
 //! The cluster's CA, the certificates it issues, and the other secret keys in the same directory.
+//!
+//! The *keyring* holds the keys that all servers share: the CAs, and the keys that sign
+//! ServiceAccount tokens. During a rotation, several keys of a kind are trusted, but only the
+//! current key signs. *Store keys* encrypt the files of this server's store, and are not shared.
+//!
+//! A key is on disk before it is used. Once a server is set up, a missing key is an error: the key
+//! is never replaced silently.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -40,15 +47,18 @@ use key_files::{
 
 /// Lifetime of a short-lived client certificate.
 pub const COMPONENT_LIFETIME: Duration = Duration::from_secs(24 * 3600);
-/// Lifetime of the administrator's certificate in the kubeconfig. It is reissued at every start, and daily.
+/// Lifetime of the administrator's certificate in the kubeconfig. It is reissued at every start,
+/// and daily.
 pub const ADMIN_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
-/// Certificates of users and nodes are valid from this long before their issue, to tolerate clock differences.
+/// Certificates of users and nodes are valid from this long before their issue, to tolerate clock
+/// differences.
 const BACKDATE: Duration = Duration::from_secs(300);
 
 /// File that is created when the store is first used. From then on, a missing key is an error.
 pub const STORE_MARKER: &str = "store.begun";
 
-/// The cluster's CA and secret keys. The keys can change while the cluster runs; all methods use the current ones.
+/// The cluster's CA and secret keys. The keys can change while the cluster runs; all methods use
+/// the current ones.
 pub struct CertificateAuthority {
     dir: PathBuf,
     current: ArcSwap<LoadedKeys>,
@@ -64,7 +74,8 @@ struct LoadedKeys {
     issuer: Issuer<'static, KeyPair>,
     /// All trusted CAs, the issuing one first.
     trusted_cas: Vec<CertificateDer<'static>>,
-    /// Cross-signed certificates: clients that trust only the previous CA can verify the current one.
+    /// Cross-signed certificates: clients that trust only the previous CA can verify the current
+    /// one.
     cross_signed: Vec<CertificateDer<'static>>,
     front_proxy: FrontProxyCa,
     signing_keys: Vec<SigningKey>,
@@ -86,7 +97,8 @@ pub enum PkiError {
     },
     /// A file has invalid content.
     #[error(
-        "{path} is invalid ({reason}); restore it from a backup, or delete the directory to create a new CA"
+        "{path} is invalid ({reason}); restore it from a backup, or delete the directory to \
+         create a new CA"
     )]
     Damaged {
         /// Path of the file.
@@ -96,9 +108,10 @@ pub enum PkiError {
     },
     /// A file is missing, although the keys were complete before.
     #[error(
-        "{path} is missing, but this server was already set up with it; without it, existing certificates, tokens or data become invalid. \
-         Put the file back, for example from a copy of the directory or from another server; or remove this server and join it again; \
-         or restore a backup into an empty data directory"
+        "{path} is missing, but this server was already set up with it; without it, existing \
+         certificates, tokens or data become invalid. Put the file back, for example from a copy \
+         of the directory or from another server; or remove this server and join it again; or \
+         restore a backup into an empty data directory"
     )]
     KeyMissing {
         /// Path of the missing file.
@@ -132,7 +145,8 @@ pub enum PkiError {
 // === impl CertificateAuthority ===
 
 impl CertificateAuthority {
-    /// Loads the CA from `dir`, or creates a new one there at the first start. Only the owner can read the files.
+    /// Loads the CA from `dir`, or creates a new one there at the first start. Only the owner can
+    /// read the files.
     ///
     /// # Errors
     /// If a file is missing or invalid, or cannot be written.
@@ -143,6 +157,8 @@ impl CertificateAuthority {
             Some(keyring) => keyring,
             None => first_keyring(dir, is_used || Self::is_complete(dir))?,
         };
+
+        // Create the first store key, unless the store was already encrypted with a lost key.
         if store_key_numbers(dir).is_empty() {
             let path = store_key_file(dir, keyring.store_key);
             if is_used {
@@ -150,6 +166,7 @@ impl CertificateAuthority {
             }
             load_or_create_secret(&store_key_file(dir, 0))?;
         }
+
         let keys = LoadedKeys::new(keyring, store_keys(dir)?, dir)?;
         Ok(CertificateAuthority {
             dir: dir.to_owned(),
@@ -181,12 +198,13 @@ impl CertificateAuthority {
         !store_key_numbers(dir).is_empty()
     }
 
-    /// Writes the keys of another server to `dir`, which must not have any.
+    /// Writes the keyring of another server to `dir`, which must not contain keys yet.
     ///
     /// # Errors
     /// If the keys do not match, or a file cannot be written.
     pub fn install(dir: &Path, keyring: &Keyring) -> Result<(), PkiError> {
         create_private_dir(dir)?;
+        // Load the keys only to validate them.
         LoadedKeys::new(keyring.clone(), Vec::new(), dir)?;
         write_keyring(dir, keyring)
     }
@@ -200,11 +218,9 @@ impl CertificateAuthority {
         if self.current.load().keyring == *keyring {
             return Ok(false);
         }
-        let keys = LoadedKeys::new(
-            keyring.clone(),
-            self.current.load().store_keys.clone(),
-            &self.dir,
-        )?;
+
+        let store_keys = self.current.load().store_keys.clone();
+        let keys = LoadedKeys::new(keyring.clone(), store_keys, &self.dir)?;
         write_keyring(&self.dir, keyring)?;
         self.replace(keys);
         Ok(true)
@@ -216,17 +232,13 @@ impl CertificateAuthority {
     /// If a file is invalid.
     pub fn reload(&self) -> Result<(), PkiError> {
         let _guard = self.write_lock.lock();
-        match read_keyring(&self.dir)? {
-            Some(keyring) if keyring != self.current.load().keyring => {
-                self.replace(LoadedKeys::new(
-                    keyring,
-                    self.current.load().store_keys.clone(),
-                    &self.dir,
-                )?);
-                Ok(())
-            }
-            _ => Ok(()),
+        if let Some(keyring) = read_keyring(&self.dir)?
+            && keyring != self.current.load().keyring
+        {
+            let store_keys = self.current.load().store_keys.clone();
+            self.replace(LoadedKeys::new(keyring, store_keys, &self.dir)?);
         }
+        Ok(())
     }
 
     fn replace(&self, keys: LoadedKeys) {
@@ -267,17 +279,18 @@ impl CertificateAuthority {
         Ok(roots)
     }
 
-    /// Returns the keys that verify tokens. The first one also signs them.
+    /// Returns the keys that verify tokens. The first key also signs new tokens.
     pub fn signing_keys(&self) -> Vec<SigningKey> {
         self.current.load().signing_keys.clone()
     }
 
-    /// Returns the encryption keys of this server's store. The first one is for new files.
+    /// Returns the encryption keys of this server's store. The first key encrypts new files.
     pub fn store_keys(&self) -> Vec<StoreKey> {
         self.current.load().store_keys.clone()
     }
 
-    /// Creates the store's encryption key with this number, unless it exists. The key is on disk when this returns.
+    /// Creates the store's encryption key with this number, unless it exists. The key is on disk
+    /// when this returns.
     ///
     /// # Errors
     /// If the file cannot be written.
@@ -301,11 +314,8 @@ impl CertificateAuthority {
 
     fn read_store_keys(&self) -> Result<(), PkiError> {
         let keyring = self.current.load().keyring.clone();
-        self.current.store(Arc::new(LoadedKeys::new(
-            keyring,
-            store_keys(&self.dir)?,
-            &self.dir,
-        )?));
+        let keys = LoadedKeys::new(keyring, store_keys(&self.dir)?, &self.dir)?;
+        self.current.store(Arc::new(keys));
         Ok(())
     }
 
@@ -321,6 +331,7 @@ impl CertificateAuthority {
         let cross_signed = params
             .signed_by(&key, &self.current.load().issuer)
             .map_err(error)?;
+
         Ok(CaKey {
             id: id(certificate.der()),
             certificate: certificate.pem(),
@@ -376,40 +387,43 @@ pub fn authority_key(certificate: &str, key: &str) -> Result<CaKey, PkiError> {
 // === impl LoadedKeys ===
 
 impl LoadedKeys {
+    /// Parses and validates a keyring. `dir` is only used in error messages.
     fn new(
         keyring: Keyring,
         store_keys: Vec<StoreKey>,
         dir: &Path,
     ) -> Result<LoadedKeys, PkiError> {
         let path = keyring_file(dir);
-        let pem = &keyring.ca.current;
-        let key = KeyPair::from_pem(&pem.key).map_err(|error| damaged(&path, error))?;
-        check_pair(&path, &parse_cert(&path, &pem.certificate)?, &key)?;
-        let trusted_cas = keyring
-            .ca
-            .trusted_keys()
-            .map(|ca| parse_cert(&path, &ca.certificate));
-        let trusted_cas = trusted_cas.collect::<Result<_, _>>()?;
-        let issuer = Issuer::from_ca_cert_pem(&pem.certificate, key)
+        let current_ca = &keyring.ca.current;
+        let key = KeyPair::from_pem(&current_ca.key).map_err(|error| damaged(&path, error))?;
+        check_pair(&path, &parse_cert(&path, &current_ca.certificate)?, &key)?;
+
+        let mut trusted_cas = Vec::new();
+        for ca in keyring.ca.trusted_keys() {
+            trusted_cas.push(parse_cert(&path, &ca.certificate)?);
+        }
+        let issuer = Issuer::from_ca_cert_pem(&current_ca.certificate, key)
             .map_err(|error| damaged(&path, error))?;
-        // Skip the cross-signed certificate of the oldest trusted CA: it was signed by a CA that nobody trusts any
-        // more.
-        let retired = &keyring.ca.retired;
-        let newer = std::iter::once(pem)
-            .chain(retired.iter().map(|retired| &retired.key))
-            .take(retired.len());
-        let cross_signed_pems = newer.filter_map(|ca| ca.cross_signed.as_deref());
-        let cross_signed = cross_signed_pems
-            .map(|pem| parse_cert(&path, pem))
-            .collect::<Result<_, _>>()?;
-        // Error ignored: parsing an empty key fails below, and this error could quote the key.
-        let private_keys = keyring
-            .token_key
-            .trusted_keys()
-            .map(|key| STANDARD.decode(&key.private_key).unwrap_or_default());
-        let signing_keys = private_keys
-            .map(|key| SigningKey::parse(&key, SystemRandom::new()))
-            .collect::<Result<_, _>>()?;
+
+        // Skip the cross-signed certificate of the oldest CA, because its signer is no longer
+        // trusted.
+        let mut cas_newest_first = vec![current_ca];
+        cas_newest_first.extend(keyring.ca.retired.iter().map(|retired| &retired.key));
+        cas_newest_first.pop();
+        let mut cross_signed = Vec::new();
+        for ca in cas_newest_first {
+            if let Some(pem) = &ca.cross_signed {
+                cross_signed.push(parse_cert(&path, pem)?);
+            }
+        }
+
+        let mut signing_keys = Vec::new();
+        for key in keyring.token_key.trusted_keys() {
+            // Error ignored: it could quote the key, and parsing an empty key fails below.
+            let private_key = STANDARD.decode(&key.private_key).unwrap_or_default();
+            signing_keys.push(SigningKey::parse(&private_key, SystemRandom::new())?);
+        }
+
         let front_proxy = FrontProxyCa::derive(&keyring.ca)
             .map_err(|source| issue_error("the front proxy CA", source))?;
         Ok(LoadedKeys {

@@ -1,4 +1,9 @@
-//! TLS configuration of the server, renewal of its certificate, and the subject of client certificates.
+//! TLS configuration of the server, renewal of its certificate, and the subject of client
+//! certificates.
+//!
+//! Each renewal starts a new *generation* of the configuration, which may trust other CAs. An open
+//! connection remembers the generation that verified its client certificate. So the certificate is
+//! verified again after a CA rotation, but not for every request.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -23,19 +28,21 @@ use crate::pki::{CertificateAuthority, PkiError};
 /// Attribute of a certificate's subject with the UID of the user, as in Kubernetes.
 const X509_UID: Oid<'static> = oid!(1.3.6.1.4.1.57683.2);
 
-/// TLS configuration of the server. It can change while the server runs; each handshake uses the current one.
+/// TLS configuration of the server. It can change while the server runs; each handshake uses the
+/// current one.
 pub(crate) struct TlsConfig {
     ca: Arc<CertificateAuthority>,
     /// IP addresses and DNS names in the certificate.
     names: Vec<String>,
-    /// Overlay addresses of the server's node, which are in the certificate too. Locked during a renewal.
+    /// Overlay addresses of the server's node, which are in the certificate too. Locked during a
+    /// renewal.
     overlay_addresses: Mutex<Vec<IpAddr>>,
     current: ArcSwap<ActiveTls>,
     /// Number of renewals. It is incremented after `current` was replaced.
     generation: AtomicU64,
 }
 
-/// Certificates that a client has presented in a successful handshake, its own first.
+/// Certificates that a client presented in a successful handshake, the leaf certificate first.
 pub(crate) struct ClientChain {
     certificates: Vec<CertificateDer<'static>>,
     presented_at: UnixTime,
@@ -72,8 +79,8 @@ pub enum TlsError {
     Verifier(#[from] rustls::server::VerifierBuilderError),
 }
 
-/// Returns the user with the name (CN), UID and groups (O) of a client certificate; `None` if it has no user name, or
-/// more than one UID.
+/// Returns the user with the name (CN), UID and groups (O) of a client certificate; `None` if it
+/// has no user name, or more than one UID.
 pub(crate) fn certificate_user(cert: &CertificateDer<'_>) -> Option<User> {
     // Error ignored: an invalid certificate authenticates nobody.
     let (_, parsed) = x509_parser::parse_x509_certificate(cert).ok()?;
@@ -82,17 +89,16 @@ pub(crate) fn certificate_user(cert: &CertificateDer<'_>) -> Option<User> {
     if name.is_empty() {
         return None;
     }
+
     let mut uids = subject.iter_by_oid(&X509_UID);
-    let uid = uids
-        .next()
-        .map(|uid| uid.as_str())
-        .transpose()
-        .ok()?
-        .unwrap_or_default()
-        .to_owned();
+    let uid = match uids.next() {
+        Some(uid) => uid.as_str().ok()?.to_owned(),
+        None => String::new(),
+    };
     if uids.next().is_some() {
         return None;
     }
+
     let groups: Vec<String> = subject
         .iter_organization()
         .filter_map(|organization| organization.as_str().ok().map(str::to_owned))
@@ -103,7 +109,8 @@ pub(crate) fn certificate_user(cert: &CertificateDer<'_>) -> Option<User> {
     })
 }
 
-/// Whether the user is a node that has joined with a token. Only such a node can renew an expired certificate.
+/// Whether the user is a node that has joined with a token. Only such a node can renew an expired
+/// certificate.
 pub(crate) fn has_joined(user: &User) -> bool {
     user.node().is_some() && !user.uid.is_empty()
 }
@@ -111,7 +118,8 @@ pub(crate) fn has_joined(user: &User) -> bool {
 // === impl ClientChain ===
 
 impl ClientChain {
-    /// Wraps the certificates of a handshake that has begun at this generation of the configuration.
+    /// Wraps the certificates of a handshake that has begun at this generation of the
+    /// configuration.
     pub(crate) fn new(certificates: &[CertificateDer<'_>], generation: u64) -> ClientChain {
         let certificates = certificates
             .iter()
@@ -148,31 +156,31 @@ impl TlsConfig {
         TlsAcceptor::from(self.current.load().config.clone())
     }
 
-    /// Returns the generation of the configuration. An acceptor that is taken afterwards is at least as recent.
+    /// Returns the generation of the configuration. An acceptor that is taken afterwards is at
+    /// least as recent.
     pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }
 
-    /// Whether the CA of a client is still trusted. Signatures are verified only after the configuration has changed.
+    /// Whether the CA of a client is still trusted. Signatures are verified only after the
+    /// configuration has changed.
     pub(crate) fn trusts(&self, chain: &ClientChain) -> bool {
         let generation = self.generation();
         if chain.verified_by.load(Ordering::Relaxed) == generation {
             return true;
         }
 
-        let Some((own, intermediates)) = chain.certificates.split_first() else {
+        let Some((leaf, intermediates)) = chain.certificates.split_first() else {
             return false;
         };
-        let is_trusted = self
-            .current
-            .load()
-            .verifier
-            .verify_client_cert(own, intermediates, chain.presented_at)
-            .is_ok();
-        if is_trusted {
-            chain.verified_by.store(generation, Ordering::Relaxed);
+        let verifier = &self.current.load().verifier;
+        if let Err(error) = verifier.verify_client_cert(leaf, intermediates, chain.presented_at) {
+            tracing::debug!(%error, "client certificate is no longer trusted");
+            return false;
         }
-        is_trusted
+
+        chain.verified_by.store(generation, Ordering::Relaxed);
+        true
     }
 
     /// Returns information about the certificate for the next connection.
@@ -183,12 +191,9 @@ impl TlsConfig {
     /// Issues a new certificate, and trusts the current CAs.
     pub(crate) fn renew(&self) -> Result<(), TlsError> {
         let addresses = self.overlay_addresses.lock();
-        let names: Vec<String> = self
-            .names
-            .iter()
-            .cloned()
-            .chain(addresses.iter().map(IpAddr::to_string))
-            .collect();
+        let mut names = self.names.clone();
+        names.extend(addresses.iter().map(IpAddr::to_string));
+
         self.current
             .store(Arc::new(ActiveTls::create(&self.ca, &names)?));
         self.generation.fetch_add(1, Ordering::Release);
@@ -196,7 +201,7 @@ impl TlsConfig {
         Ok(())
     }
 
-    /// Renews the certificate, unless it has these overlay addresses.
+    /// Sets the overlay addresses, and renews the certificate if they have changed.
     pub(crate) fn set_overlay_addresses(&self, addresses: &[IpAddr]) -> Result<(), TlsError> {
         let previous = std::mem::replace(&mut *self.overlay_addresses.lock(), addresses.to_vec());
         if previous == addresses {
@@ -206,7 +211,8 @@ impl TlsConfig {
         }
     }
 
-    /// Renews the certificate whenever the CAs change, until `stop`. It does not expire.
+    /// Renews the certificate whenever the CAs change, until `stop`. The certificate does not
+    /// expire, so it needs no periodic renewal.
     pub(crate) async fn renew_loop(self: Arc<Self>, stop: CancellationToken) {
         const RETRY_INTERVAL: Duration = Duration::from_secs(10);
         let mut changes = self.ca.changes();
@@ -230,6 +236,8 @@ impl TlsConfig {
 impl ActiveTls {
     fn create(ca: &CertificateAuthority, names: &[String]) -> Result<ActiveTls, TlsError> {
         let provider = Arc::new(ring::default_provider());
+
+        // A client certificate is optional, because clients can also send a token.
         let roots = Arc::new(ca.roots()?);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone())
             .allow_unauthenticated()
@@ -240,19 +248,19 @@ impl ActiveTls {
             inner: verifier,
             is_renewable,
         });
+
         let issued = ca.issue_server(names)?;
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(verifier.clone())
             .with_single_cert(issued.chain(), issued.key_der())?;
-        config.alpn_protocols = [
-            b"h2",
-            &b"http/1.1"[..],
-            store::PEER_PROTOCOL,
-            overlay::protocol::ALPN,
-        ]
-        .map(<[u8]>::to_vec)
-        .into();
+        config.alpn_protocols = vec![
+            b"h2".to_vec(),
+            b"http/1.1".to_vec(),
+            store::PEER_PROTOCOL.to_vec(),
+            overlay::protocol::ALPN.to_vec(),
+        ];
+
         let certificate = CertInfo {
             not_after: issued.not_after,
             issuer: issued.issuer,

@@ -1,4 +1,5 @@
-//! File access for the CA: atomic writes, permissions for the owner only, and checks of the content.
+//! File access for the CA: atomic writes, permissions for the owner only, and checks of the
+//! content.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -29,6 +30,7 @@ pub(super) fn load_or_create_key(path: &Path, certificate: &Path) -> Result<KeyP
             path: path.to_owned(),
         });
     }
+
     let key = KeyPair::generate()
         .map_err(|source| super::issue_error(&path.display().to_string(), source))?;
     write_private(path, Zeroizing::new(key.serialize_pem()).as_bytes())?;
@@ -40,6 +42,7 @@ pub(super) fn load_or_create_secret(path: &Path) -> Result<Zeroizing<[u8; 32]>, 
     if let Some(bytes) = read_optional(path)? {
         return parse_secret(path, &bytes);
     }
+
     let mut key = Zeroizing::new([0; 32]);
     rand::Rng::fill(&mut rand::rng(), &mut key[..]);
     write_private(path, &key[..])?;
@@ -48,8 +51,13 @@ pub(super) fn load_or_create_secret(path: &Path) -> Result<Zeroizing<[u8; 32]>, 
 
 /// Returns a file's content as a secret of 32 bytes.
 pub(super) fn parse_secret(path: &Path, bytes: &[u8]) -> Result<Zeroizing<[u8; 32]>, PkiError> {
-    let key = <[u8; 32]>::try_from(bytes).map(Zeroizing::new);
-    key.map_err(|_| damaged(path, format!("{} bytes instead of 32", bytes.len())))
+    match <[u8; 32]>::try_from(bytes) {
+        Ok(key) => Ok(Zeroizing::new(key)),
+        Err(_) => Err(damaged(
+            path,
+            format!("{} bytes instead of 32", bytes.len()),
+        )),
+    }
 }
 
 /// Returns the first certificate in the PEM content of `path`.
@@ -58,7 +66,8 @@ pub(super) fn parse_cert(path: &Path, pem: &str) -> Result<CertificateDer<'stati
     CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| damaged(path, error))
 }
 
-/// Checks that a certificate belongs to a private key. A mismatch would otherwise only cause failing handshakes.
+/// Checks that a certificate belongs to a private key. A mismatch would otherwise only cause
+/// failing handshakes.
 pub(super) fn check_pair(
     path: &Path,
     cert: &CertificateDer<'_>,
@@ -89,7 +98,7 @@ pub(super) fn remove(path: &Path) -> Result<(), PkiError> {
 /// # Errors
 /// If the file cannot be written.
 pub fn write_private(path: &Path, content: &[u8]) -> Result<(), PkiError> {
-    // A key that a killed process has left behind would outlast its rotation.
+    // A killed process can leave a key in a temporary file, where it would survive its rotation.
     atomic_file::remove_leftovers(path);
     atomic_file::write(path, content, Access::Owner, Durability::Synced)
         .map_err(|source| file_error(path, "writing", source))
@@ -99,6 +108,7 @@ pub(super) fn utf8(path: &Path, bytes: Vec<u8>) -> Result<String, PkiError> {
     String::from_utf8(bytes).map_err(|_| damaged(path, "not valid UTF-8"))
 }
 
+/// Returns the error for a file with invalid content.
 pub(super) fn damaged(path: &Path, reason: impl ToString) -> PkiError {
     PkiError::Damaged {
         path: path.to_owned(),

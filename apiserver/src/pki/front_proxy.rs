@@ -1,7 +1,10 @@
 //! Front proxy CA: signs the client certificate for the servers of aggregated APIs.
 //!
-//! It must differ from the cluster's CA, so that no certificate of a user can assert other identities. Each cluster CA
-//! has one that is derived from its key. So all servers have the same one, and rotation and backups include it.
+//! An aggregated API server lets a client of this CA act as any user. So this CA must differ from
+//! the cluster's CA, which signs the certificates of ordinary users.
+//!
+//! A front proxy CA is derived from the key of each cluster CA, instead of being stored. All
+//! servers therefore agree on it, and rotations and backups cover it automatically.
 
 use apiserver_core::aggregator::front_proxy::CLIENT_NAME;
 use apiserver_core::keyring::{CaKey, KeyRotation};
@@ -20,6 +23,7 @@ const ED25519_PKCS8_PREFIX: &[u8] =
 /// The front proxy CAs of all trusted cluster CAs.
 pub(super) struct FrontProxyCa {
     issuer: Issuer<'static, KeyPair>,
+    /// Certificates of all front proxy CAs, in PEM format.
     bundle: String,
 }
 
@@ -29,15 +33,17 @@ impl FrontProxyCa {
     pub(super) fn derive(cluster_cas: &KeyRotation<CaKey>) -> Result<FrontProxyCa, rcgen::Error> {
         let mut bundle = String::new();
         for ca in cluster_cas.trusted_keys() {
-            let (params, key) = derive_one(ca)?;
+            let (params, key) = derive_ca(ca)?;
             bundle.push_str(&params.self_signed(&key)?.pem());
         }
-        // The oldest CA issues, so that other servers have the whole overlap of a rotation to read the new bundle.
-        let oldest = cluster_cas
-            .retired
-            .last()
-            .map_or(&cluster_cas.current, |retired| &retired.key);
-        let (params, key) = derive_one(oldest)?;
+
+        // Issue with the oldest CA. Aggregated API servers then have the whole overlap of a
+        // rotation to read the new bundle.
+        let oldest_ca = match cluster_cas.retired.last() {
+            Some(retired) => &retired.key,
+            None => &cluster_cas.current,
+        };
+        let (params, key) = derive_ca(oldest_ca)?;
         Ok(FrontProxyCa {
             issuer: Issuer::new(params, key),
             bundle,
@@ -45,14 +51,16 @@ impl FrontProxyCa {
     }
 }
 
-/// Returns the parameters and key of a CA. With Ed25519 and a fixed validity, its certificate is always the same.
-fn derive_one(ca: &CaKey) -> Result<(CertificateParams, KeyPair), rcgen::Error> {
+/// Derives the parameters and the key of a front proxy CA from a cluster CA. Ed25519 signatures are
+/// deterministic and the validity is fixed, so the resulting certificate is always the same.
+fn derive_ca(ca: &CaKey) -> Result<(CertificateParams, KeyPair), rcgen::Error> {
     let secret = hmac::Key::new(
         hmac::HMAC_SHA256,
         KeyPair::from_pem(&ca.key)?.serialized_der(),
     );
     let seed = hmac::sign(&secret, b"orlop front proxy CA");
     let pkcs8 = Zeroizing::new([ED25519_PKCS8_PREFIX, seed.as_ref()].concat());
+
     let mut params = CertificateParams::default();
     params.distinguished_name.push(
         DnType::CommonName,
@@ -77,15 +85,13 @@ impl CertificateAuthority {
     ) -> Result<(CertificateDer<'static>, PrivateKeyDer<'static>), PkiError> {
         let error = |source| issue_error(CLIENT_NAME, source);
         let mut params = client_params();
-        set_common_params(
-            &mut params,
-            &Subject {
-                user: CLIENT_NAME,
-                uid: None,
-                group: None,
-            },
-            any_time(),
-        );
+        let subject = Subject {
+            user: CLIENT_NAME,
+            uid: None,
+            group: None,
+        };
+        set_common_params(&mut params, &subject, any_time());
+
         let key = KeyPair::generate().map_err(error)?;
         let certificate = params
             .signed_by(&key, &self.current.load().front_proxy.issuer)

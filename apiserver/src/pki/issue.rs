@@ -1,4 +1,7 @@
-//! Issues certificates.
+//! Issues certificates with the cluster's CA.
+//!
+//! The `issue_*` methods generate a new key pair. The `sign_*` methods certify the key in a
+//! client's signing request, so the private key never reaches the server.
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime};
@@ -57,53 +60,57 @@ pub struct IssuedCert {
 // === impl CertificateAuthority ===
 
 impl CertificateAuthority {
-    /// Issues the API server's certificate for `names` (IP addresses or DNS names) and the host names that every cluster uses.
+    /// Issues the API server's certificate for `names` (IP addresses or DNS names) and the host
+    /// names that every cluster uses.
+    ///
+    /// # Errors
+    /// If a name is invalid, or the key or the certificate cannot be created.
     pub fn issue_server(&self, names: &[String]) -> Result<IssuedCert, PkiError> {
-        let subject = "kube-apiserver";
-        let further = names
-            .iter()
-            .map(String::as_str)
-            .filter(|name| !SERVER_NAMES.contains(name));
-        let mut names: Vec<String> = SERVER_NAMES
-            .into_iter()
-            .chain(further)
-            .map(String::from)
-            .collect();
-        names.extend(self.cluster().map(|_| server_name(Some("*"))));
-        let mut params =
-            CertificateParams::new(names).map_err(|source| issue_error(subject, source))?;
+        let mut all_names = SERVER_NAMES.map(String::from).to_vec();
+        for name in names {
+            if !SERVER_NAMES.contains(&name.as_str()) {
+                all_names.push(name.clone());
+            }
+        }
+        // The servers of a restored cluster connect to a name that contains the cluster's ID.
+        if self.cluster().is_some() {
+            all_names.push(server_name(Some("*")));
+        }
+
+        let subject = Subject {
+            user: "kube-apiserver",
+            uid: None,
+            group: None,
+        };
+        let mut params = CertificateParams::new(all_names)
+            .map_err(|source| issue_error(subject.user, source))?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        self.issue(
-            params,
-            &Subject {
-                user: subject,
-                uid: None,
-                group: None,
-            },
-            any_time(),
-        )
+        self.issue(params, &subject, any_time())
     }
 
     /// Issues a client certificate for `user`, optionally in a group.
+    ///
+    /// # Errors
+    /// If the key or the certificate cannot be created.
     pub fn issue_client(
         &self,
         user: &str,
         group: Option<&str>,
         lifetime: Duration,
     ) -> Result<IssuedCert, PkiError> {
-        self.issue(
-            client_params(),
-            &Subject {
-                user,
-                uid: None,
-                group,
-            },
-            from_now(lifetime),
-        )
+        let subject = Subject {
+            user,
+            uid: None,
+            group,
+        };
+        self.issue(client_params(), &subject, from_now(lifetime))
     }
 
-    /// Issues the administrator's certificate. It expires after [`ADMIN_LIFETIME`], but stays valid when the clock is
-    /// set back.
+    /// Issues the administrator's certificate. It expires after [`ADMIN_LIFETIME`], but stays valid
+    /// when the clock is set back.
+    ///
+    /// # Errors
+    /// If the key or the certificate cannot be created.
     pub fn issue_administrator(&self, user: &str) -> Result<IssuedCert, PkiError> {
         let subject = Subject {
             user,
@@ -117,21 +124,25 @@ impl CertificateAuthority {
         )
     }
 
-    /// Issues a client certificate that is valid at any time. Its key must not leave the memory of this process.
+    /// Issues a client certificate that is valid at any time. Its key must not leave the memory of
+    /// this process.
+    ///
+    /// # Errors
+    /// If the key or the certificate cannot be created.
     pub fn issue_in_memory(&self, user: &str, group: &str) -> Result<IssuedCert, PkiError> {
-        self.issue(
-            client_params(),
-            &Subject {
-                user,
-                uid: None,
-                group: Some(group),
-            },
-            any_time(),
-        )
+        let subject = Subject {
+            user,
+            uid: None,
+            group: Some(group),
+        };
+        self.issue(client_params(), &subject, any_time())
     }
 
-    /// Issues a client certificate for the key in a PKCS#10 request (PEM). `subject` is the subject; everything else in
-    /// the request is ignored. Returns the certificate in PEM format.
+    /// Issues a client certificate (PEM) for `subject`. Only the public key is taken from the
+    /// PKCS#10 request; its subject and extensions are ignored.
+    ///
+    /// # Errors
+    /// If the request is malformed or wrongly signed, or the certificate cannot be created.
     pub fn sign_client(
         &self,
         request_pem: &str,
@@ -141,7 +152,11 @@ impl CertificateAuthority {
         self.sign(request_pem, subject, from_now(lifetime))
     }
 
-    /// Like [`Self::sign_client`], for a login. The certificate stays valid when the clock is set back.
+    /// Like [`Self::sign_client`], for a login. The certificate stays valid when the clock is set
+    /// back.
+    ///
+    /// # Errors
+    /// If the request is malformed or wrongly signed, or the certificate cannot be created.
     pub fn sign_login(&self, request_pem: &str, login: &Login) -> Result<String, PkiError> {
         let subject = Subject {
             user: &login.user,
@@ -163,17 +178,21 @@ impl CertificateAuthority {
     ) -> Result<String, PkiError> {
         let mut request = CertificateSigningRequestParams::from_pem(request_pem)
             .map_err(|source| PkiError::Request { source })?;
+
+        // Replace everything that the client has chosen, except its public key.
         let mut params = client_params();
         set_common_params(&mut params, subject, period);
         self.add_cluster(&mut params);
         request.params = params;
+
         let certificate = request
             .signed_by(&self.current.load().issuer)
             .map_err(|source| issue_error(subject.user, source))?;
         Ok(certificate.pem())
     }
 
-    /// Adds what [`admin_types::certificates::cluster_of`] reads.
+    /// Adds the ID of a restored cluster to the subject, where
+    /// [`admin_types::certificates::cluster_of`] reads it.
     fn add_cluster(&self, params: &mut CertificateParams) {
         if let Some(id) = self.cluster() {
             params
@@ -192,9 +211,11 @@ impl CertificateAuthority {
         let not_after = *period.end();
         set_common_params(&mut params, subject, period);
         self.add_cluster(&mut params);
+
         let key = KeyPair::generate().map_err(error)?;
         let keys = self.current.load();
         let cert = params.signed_by(&key, &keys.issuer).map_err(error)?;
+
         Ok(IssuedCert {
             cert_pem: cert.pem(),
             issuer: keys.keyring.ca.current.id.clone(),
@@ -215,7 +236,8 @@ impl IssuedCert {
         PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(self.key_der.to_vec()))
     }
 
-    /// Returns the certificate, followed by the cross-signed CA certificates for clients that trust only a previous CA.
+    /// Returns the certificate, followed by the cross-signed CA certificates for clients that trust
+    /// only a previous CA.
     pub fn chain(&self) -> Vec<CertificateDer<'static>> {
         std::iter::once(&self.cert_der)
             .chain(&self.cross_signed)
@@ -224,16 +246,21 @@ impl IssuedCert {
     }
 }
 
-/// Returns the validity of the CA, and of certificates whose key is only in the memory of a process that also has the
-/// key of the CA. An expiry would protect nothing there, and would make the cluster depend on clocks (ADR 033).
+/// Returns a validity period without an expiry.
+///
+/// It is for the CA, and for certificates whose key stays in the memory of a process that also
+/// holds the CA's key. An expiry would protect nothing there, and would make the cluster depend on
+/// clocks (ADR 033).
 pub(super) fn any_time() -> RangeInclusive<SystemTime> {
     SystemTime::UNIX_EPOCH..=SystemTime::from(NO_EXPIRY)
 }
 
-/// Returns the validity of a certificate that expires. Verifiers reject times before 1970.
+/// Returns a validity period from shortly before now until `lifetime` has passed.
 fn from_now(lifetime: Duration) -> RangeInclusive<SystemTime> {
     let now = SystemTime::now();
-    (now - BACKDATE).max(SystemTime::UNIX_EPOCH)..=now + lifetime
+    // Verifiers reject times before 1970, which a host without a clock would produce.
+    let not_before = (now - BACKDATE).max(SystemTime::UNIX_EPOCH);
+    not_before..=now + lifetime
 }
 
 /// Returns the parameters of a client certificate.
@@ -257,6 +284,7 @@ pub(super) fn set_common_params(
     if let Some(uid) = subject.uid {
         name.push(DnType::CustomDnType(X509_UID.to_vec()), uid);
     }
+
     params.distinguished_name = name;
     params.not_before = (*period.start()).into();
     params.not_after = (*period.end()).into();
@@ -275,6 +303,7 @@ pub(super) fn ca_params() -> CertificateParams {
         .as_millis();
     name.push(DnType::CommonName, format!("orlop-ca@{created_ms}"));
     params.distinguished_name = name;
+
     // No path length limit: the CA must be able to cross-sign its successor.
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![

@@ -1,5 +1,10 @@
-//! Key files: which file contains which key, before and after the first rotation.
+//! Names and contents of the key files.
+//!
+//! - `ca.crt`, `ca.key` and `sa.key` hold the CA and the token signing key of a new cluster.
+//! - `keyring.json` replaces them after the first rotation, and on servers that join.
+//! - `store.key` is the store's first encryption key, and `store-N.key` the key of rotation N.
 
+use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 
 use apiserver_core::keyring::{KeyRotation, Keyring, TokenKey};
@@ -45,8 +50,8 @@ pub(super) fn read_keyring(dir: &Path) -> Result<Option<Keyring>, PkiError> {
         .map_err(|error| damaged(&path, error))
 }
 
-/// Reads the separate key files that exist before the first rotation. Missing keys are created, unless all keys existed
-/// before (`was_complete`).
+/// Reads the separate key files that exist before the first rotation. Missing keys are created,
+/// unless all keys existed before (`was_complete`).
 pub(super) fn first_keyring(dir: &Path, was_complete: bool) -> Result<Keyring, PkiError> {
     let cert_path = dir.join("ca.crt");
     if was_complete {
@@ -69,6 +74,7 @@ pub(super) fn first_keyring(dir: &Path, was_complete: bool) -> Result<Keyring, P
             }
         }
     }
+
     let key = load_or_create_key(&dir.join("ca.key"), &cert_path)?;
     let pem = match read_optional(&cert_path)? {
         Some(pem) => utf8(&cert_path, pem)?,
@@ -81,6 +87,7 @@ pub(super) fn first_keyring(dir: &Path, was_complete: bool) -> Result<Keyring, P
         }
     };
     check_pair(&cert_path, &parse_cert(&cert_path, &pem)?, &key)?;
+
     Ok(Keyring {
         ca: KeyRotation::of(authority_key(&pem, &key.serialize_pem())?),
         token_key: KeyRotation::of(load_or_create_token_key(&dir.join("sa.key"))?),
@@ -100,17 +107,20 @@ fn load_or_create_token_key(path: &Path) -> Result<TokenKey, PkiError> {
     token_key(&private_key).map_err(|error| damaged(path, error))
 }
 
-/// Writes all keys to one file, because they change together. `ca.crt` still lists the trusted CAs, for people only.
+/// Writes all keys to one file, so that they change atomically, and removes the separate key files.
 pub(super) fn write_keyring(dir: &Path, keyring: &Keyring) -> Result<(), PkiError> {
     let path = keyring_file(dir);
     let text = serde_json::to_vec_pretty(keyring).map_err(|error| damaged(&path, error))?;
     write_private(&path, &Zeroizing::new(text))?;
+
+    // The server no longer reads `ca.crt`, but keeps it up to date for administrators.
     let bundle: String = keyring
         .ca
         .trusted_keys()
         .map(|ca| ca.certificate.as_str())
         .collect();
     write_private(&dir.join("ca.crt"), bundle.as_bytes())?;
+
     remove(&dir.join("ca.key"))?;
     remove(&dir.join("sa.key"))
 }
@@ -124,30 +134,48 @@ pub(super) fn store_key_file(dir: &Path, number: u64) -> PathBuf {
 
 /// Returns the numbers of the store's encryption keys, the newest first.
 pub(super) fn store_key_numbers(dir: &Path) -> Vec<u64> {
-    let names = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let number = |name: &str| match name {
-        "store.key" => Some(0),
-        name => name
-            .strip_prefix("store-")?
-            .strip_suffix(".key")?
-            .parse()
-            .ok(),
+    let entries = match std::fs::read_dir(dir) {
+        Ok(entries) => entries,
+        Err(error) => {
+            // This is normal before the first start.
+            tracing::debug!(%error, ?dir, "cannot list the store keys; assuming there are none");
+            return Vec::new();
+        }
     };
-    let mut numbers: Vec<u64> = names
-        .filter_map(|entry| number(entry.file_name().to_str()?))
-        .collect();
-    numbers.sort_unstable_by(|a, b| b.cmp(a));
+
+    let mut numbers = Vec::new();
+    for entry in entries {
+        match entry {
+            Ok(entry) => {
+                if let Some(number) = store_key_number(&entry.path()) {
+                    numbers.push(number);
+                }
+            }
+            Err(error) => tracing::warn!(%error, ?dir, "cannot list a key file; skipping it"),
+        }
+    }
+    numbers.sort_unstable_by_key(|number| Reverse(*number));
     numbers
 }
 
+/// Returns the number in the name of a store key's file, or `None` for any other file.
+fn store_key_number(path: &Path) -> Option<u64> {
+    let name = path.file_name()?.to_str()?;
+    if name == "store.key" {
+        return Some(0);
+    }
+    let number = name.strip_prefix("store-")?.strip_suffix(".key")?;
+    number.parse().ok()
+}
+
+/// Reads the store's encryption keys, the newest first.
 pub(super) fn store_keys(dir: &Path) -> Result<Vec<StoreKey>, PkiError> {
-    let read = |number: u64| {
+    let mut keys = Vec::new();
+    for number in store_key_numbers(dir) {
         let path = store_key_file(dir, number);
         let bytes = Zeroizing::new(read_optional(&path)?.unwrap_or_default());
-        Ok(StoreKey {
-            number,
-            material: parse_secret(&path, &bytes)?,
-        })
-    };
-    store_key_numbers(dir).into_iter().map(read).collect()
+        let material = parse_secret(&path, &bytes)?;
+        keys.push(StoreKey { number, material });
+    }
+    Ok(keys)
 }

@@ -5,7 +5,8 @@ use zeroize::Zeroizing;
 
 use super::IssuedCert;
 
-/// Returns a kubeconfig with one cluster, one user and one context. Certificates and the key are embedded.
+/// Returns a kubeconfig with one cluster, one user and one context. Certificates and the key are
+/// embedded.
 pub fn render(user: &str, server: &str, ca_pem: &str, identity: &IssuedCert) -> Zeroizing<String> {
     let ca = BASE64_STANDARD.encode(ca_pem);
     let cert = BASE64_STANDARD.encode(&identity.cert_pem);
@@ -13,6 +14,8 @@ pub fn render(user: &str, server: &str, ca_pem: &str, identity: &IssuedCert) -> 
     let cluster = quoted("orlop");
     let user = quoted(user);
     let server = quoted(server);
+
+    // `\x20` is a space. It keeps the line continuation from removing the YAML indentation.
     Zeroizing::new(format!(
         "apiVersion: v1\n\
          kind: Config\n\

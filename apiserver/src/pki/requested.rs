@@ -15,9 +15,12 @@ use yasna::models::ObjectIdentifier;
 use super::issue::SERVER_NAMES;
 use super::{CertificateAuthority, PkiError, issue_error};
 
-/// Prefix of the users and groups that servers use. A server's certificate gives direct access to the store.
+/// Prefix of the users and groups that servers use. A server's certificate gives direct access to
+/// the store.
 const RESERVED_PREFIX: &str = "system:orlop:";
+/// OID of the subject attribute that holds the user name.
 const COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
+/// OID of the subject attribute that holds a group.
 const ORGANIZATION: [u64; 4] = [2, 5, 4, 10];
 /// Position of the subject among the fields of a TBSCertificate (RFC 5280, section 4.1).
 const SUBJECT_FIELD: usize = 5;
@@ -25,11 +28,12 @@ const SUBJECT_FIELD: usize = 5;
 // === impl CertificateAuthority ===
 
 impl CertificateAuthority {
-    /// Issues a certificate (PEM) with the subject, names and key of a request, and the `usages` of a
-    /// CertificateSigningRequest. It expires no later than the CA.
+    /// Issues a certificate (PEM) with the subject, names and key of a request, and the `usages` of
+    /// a CertificateSigningRequest. It expires no later than the CA.
     ///
     /// # Errors
-    /// If the certificate would identify a server or an administrator, or the key or a name is not supported.
+    /// If the certificate would identify a server or an administrator, or the key or a name is not
+    /// supported.
     pub fn issue_requested(
         &self,
         request: &CertificateRequest,
@@ -41,17 +45,22 @@ impl CertificateAuthority {
                 name: name.to_owned(),
             });
         }
+
         let error = |source| issue_error(&request.common_name, source);
         let keys = self.current.load();
-        let ca_expiry = validity(&keys.keyring.ca.current.certificate)
-            .map_or(*period.end(), |(_, end)| end.into());
+        let not_after = match validity(&keys.keyring.ca.current.certificate) {
+            Some((_, ca_expiry)) => SystemTime::from(ca_expiry).min(*period.end()),
+            None => *period.end(),
+        };
         let mut params = params(request, usages).map_err(error)?;
         params.not_before = (*period.start()).max(SystemTime::UNIX_EPOCH).into();
-        params.not_after = ca_expiry.min(*period.end()).into();
+        params.not_after = not_after.into();
+
         let key = SubjectPublicKeyInfo::from_der(&request.public_key).map_err(error)?;
         let draft = params.signed_by(&key, &keys.issuer).map_err(error)?;
         let certificate =
             with_subject(draft.der(), subject(request), keys.issuer.key()).map_err(error)?;
+
         let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
         Ok(pem::encode_config(
             &pem::Pem::new("CERTIFICATE", certificate),
@@ -60,36 +69,41 @@ impl CertificateAuthority {
     }
 }
 
-/// Returns a user, group or host name of the request that only servers and their administrators may have.
+/// Returns a user, group or host name of the request that only servers and their administrators may
+/// have.
 fn reserved_name(request: &CertificateRequest) -> Option<&str> {
-    let is_reserved = |name: &&str| {
-        name.starts_with(RESERVED_PREFIX)
-            || [user::MASTERS, admin_types::SERVER_BOOTSTRAPPERS].contains(name)
-    };
-    let mut identities = request
-        .organizations
-        .iter()
-        .chain([&request.common_name])
-        .map(String::as_str);
-    let mut hosts = request
-        .alternative_names
-        .iter()
-        .filter_map(|name| match name {
-            AlternativeName::Dns(name) => Some(name.as_str()),
-            _ => None,
-        });
-    let is_server = |host: &&str| {
-        host.contains('*')
-            || host.to_ascii_lowercase().contains(".orlop.invalid")
-            || SERVER_NAMES
-                .iter()
-                .any(|name| name.eq_ignore_ascii_case(host.trim_end_matches('.')))
-    };
-    identities
-        .find(is_reserved)
-        .or_else(|| hosts.find(is_server))
+    for name in request.organizations.iter().chain([&request.common_name]) {
+        if is_reserved_identity(name) {
+            return Some(name);
+        }
+    }
+
+    for name in &request.alternative_names {
+        if let AlternativeName::Dns(host) = name
+            && is_reserved_host(host)
+        {
+            return Some(host);
+        }
+    }
+    None
 }
 
+/// Whether a user or group name grants the rights of a server or of an administrator.
+fn is_reserved_identity(name: &str) -> bool {
+    name.starts_with(RESERVED_PREFIX)
+        || name == user::MASTERS
+        || name == admin_types::SERVER_BOOTSTRAPPERS
+}
+
+/// Whether a certificate with this DNS name could pose as an API server.
+fn is_reserved_host(host: &str) -> bool {
+    let host = host.to_ascii_lowercase();
+    host.contains('*')
+        || host.contains(".orlop.invalid")
+        || SERVER_NAMES.contains(&host.trim_end_matches('.'))
+}
+
+/// Returns the parameters of the certificate, except its subject and validity.
 fn params(
     request: &CertificateRequest,
     usages: &[String],
@@ -98,6 +112,7 @@ fn params(
     params.serial_number = Some(rand::random::<[u8; 16]>().to_vec().into());
     params.is_ca = IsCa::ExplicitNoCa;
     params.use_authority_key_identifier_extension = true;
+
     for usage in usages {
         match usage.as_str() {
             "digital signature" => params.key_usages.push(KeyUsagePurpose::DigitalSignature),
@@ -112,6 +127,7 @@ fn params(
             _ => {}
         }
     }
+
     for name in &request.alternative_names {
         params.subject_alt_names.push(match name {
             AlternativeName::Dns(name) => SanType::DnsName(name.as_str().try_into()?),
@@ -123,7 +139,8 @@ fn params(
     Ok(params)
 }
 
-/// Returns the subject, DER. It is not copied from the request, so that it has only what approvers and signers have seen.
+/// Encodes the subject as DER. It is rebuilt from the parsed attributes instead of being copied
+/// from the request, so that it contains only what approvers and signers have seen.
 fn subject(request: &CertificateRequest) -> Vec<u8> {
     let others = request
         .other_attributes
@@ -136,6 +153,7 @@ fn subject(request: &CertificateRequest) -> Vec<u8> {
     let attributes = others
         .chain(groups)
         .chain([(&COMMON_NAME[..], &request.common_name)]);
+
     yasna::construct_der(|writer| {
         writer.write_sequence(|writer| {
             for (oid, value) in attributes.filter(|(_, value)| !value.is_empty()) {
@@ -150,7 +168,8 @@ fn subject(request: &CertificateRequest) -> Vec<u8> {
     })
 }
 
-/// Replaces the subject of a certificate, and signs it again. rcgen cannot write a subject with several groups.
+/// Replaces the subject of a certificate, and signs it again. rcgen cannot write a subject with
+/// several groups.
 fn with_subject(
     certificate: &[u8],
     subject: Vec<u8>,
@@ -161,25 +180,29 @@ fn with_subject(
             let fields = reader
                 .next()
                 .collect_sequence_of(|reader| reader.read_der())?;
-            Ok((fields, reader.next().read_der()?, reader.next().read_der()?))
+            let algorithm = reader.next().read_der()?;
+            let _signature = reader.next().read_der()?;
+            Ok((fields, algorithm))
         })
     });
-    let (mut fields, algorithm, _signature) =
-        parsed.map_err(|_| rcgen::Error::CouldNotParseCertificate)?;
-    *fields
-        .get_mut(SUBJECT_FIELD)
-        .ok_or(rcgen::Error::CouldNotParseCertificate)? = subject;
-    let signed = yasna::construct_der(|writer| {
+    let (mut fields, algorithm) = parsed.map_err(|_| rcgen::Error::CouldNotParseCertificate)?;
+
+    let Some(subject_field) = fields.get_mut(SUBJECT_FIELD) else {
+        return Err(rcgen::Error::CouldNotParseCertificate);
+    };
+    *subject_field = subject;
+    let tbs_certificate = yasna::construct_der(|writer| {
         writer.write_sequence(|writer| {
-            fields
-                .iter()
-                .for_each(|field| writer.next().write_der(field))
+            for field in &fields {
+                writer.next().write_der(field);
+            }
         });
     });
-    let signature = key.sign(&signed)?;
+
+    let signature = key.sign(&tbs_certificate)?;
     Ok(yasna::construct_der(|writer| {
         writer.write_sequence(|writer| {
-            writer.next().write_der(&signed);
+            writer.next().write_der(&tbs_certificate);
             writer.next().write_der(&algorithm);
             writer
                 .next()

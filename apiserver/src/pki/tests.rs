@@ -7,7 +7,8 @@ use rcgen::DnType;
 
 use super::*;
 
-/// Returns the keyrings during a rotation: the next CA is staged, then in use, then the previous CA is dropped.
+/// Returns the keyrings during a rotation: the next CA is staged, then in use, then the previous CA
+/// is dropped.
 fn rotation_steps(ca: &CertificateAuthority) -> [Keyring; 3] {
     let now = jiff::Timestamp::now();
     let mut staged = ca.keyring();
