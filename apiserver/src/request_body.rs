@@ -17,8 +17,8 @@ pub(crate) enum BodyReadError {
     Broken,
 }
 
-/// Reads the whole body, up to `limit` bytes. The rest of an oversized body is read and discarded, because a client
-/// that is still sending would not see the response.
+/// Reads the whole body, up to `limit` bytes. The rest of an oversized body is read and discarded,
+/// because a client that is still sending would not see the response.
 pub(crate) async fn collect<B>(body: B, limit: usize) -> Result<Bytes, BodyReadError>
 where
     B: HttpBody<Data = Bytes>,
@@ -27,32 +27,43 @@ where
     if body.is_end_stream() {
         return Ok(Bytes::new());
     }
+
+    // Most bodies arrive as one chunk, which is returned without a copy. `buffer` is only used once
+    // a second chunk arrives.
     let mut body = Box::pin(body);
-    let mut first = Bytes::new();
+    let mut first_chunk = Bytes::new();
     let mut buffer = BytesMut::new();
     let mut length = 0;
     while let Some(frame) = body.frame().await {
-        let Ok(data) = frame.map_err(|_| BodyReadError::Broken)?.into_data() else {
+        let frame = frame.map_err(|_| BodyReadError::Broken)?;
+        let Ok(data) = frame.into_data() else {
+            // Trailers have no meaning in this API.
             continue;
         };
+
         length += data.len();
         if length > MAX_DISCARDED_BYTES {
             break;
         }
+
         if length > limit {
-            (first, buffer) = (Bytes::new(), BytesMut::new());
-        } else if first.is_empty() {
-            first = data;
+            first_chunk = Bytes::new();
+            buffer = BytesMut::new();
+        } else if first_chunk.is_empty() {
+            first_chunk = data;
         } else {
             if buffer.is_empty() {
-                buffer.extend_from_slice(&first);
+                buffer.extend_from_slice(&first_chunk);
             }
             buffer.extend_from_slice(&data);
         }
     }
-    match length > limit {
-        true => Err(BodyReadError::TooLarge),
-        false if buffer.is_empty() => Ok(first),
-        false => Ok(buffer.freeze()),
+
+    if length > limit {
+        Err(BodyReadError::TooLarge)
+    } else if buffer.is_empty() {
+        Ok(first_chunk)
+    } else {
+        Ok(buffer.freeze())
     }
 }

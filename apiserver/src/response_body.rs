@@ -22,23 +22,28 @@ pub type BodyError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Smaller chunks are combined up to this size before they are sent.
 const CHUNK_BYTES: usize = 64 * 1024;
-/// Maximum size of a frame of a single buffer. Hyper takes whole frames, however slowly the client reads, and drops the
-/// body with its permits after the last one.
+/// Size of the frames into which a single large buffer is split. Hyper drops the body, and with it
+/// the permits, as soon as it has taken the last frame. With only one frame, a slow client could
+/// hold the memory without holding a permit.
 const FRAME_BYTES: usize = 256 * 1024;
 
 /// Body of a response.
 pub struct ServerBody {
     source: BodySource,
-    /// Permits of the request, released when the body is sent.
-    _permits: (Option<InflightPermit>, Option<Arc<InflightPermit>>),
+    /// Permit of the request, released when the body is sent.
+    _permit: Option<InflightPermit>,
+    /// Additional permit of an expensive request.
+    _expensive_permit: Option<Arc<InflightPermit>>,
 }
 
 enum BodySource {
     One(Bytes),
-    /// Buffers that other responses may share, and which of them is next.
+    /// Buffers that other responses may share.
     Many {
         chunks: Arc<[BodyChunk]>,
+        /// Index of the next chunk to send.
         next: usize,
+        /// Number of bytes that have not been sent.
         remaining: u64,
     },
     Gzip(GzipStream),
@@ -81,6 +86,7 @@ impl ServerBody {
     where
         B: HttpBody<Data = Bytes, Error = BodyError> + Send + 'static,
     {
+        // The closure changes nothing. It captures the guard, and the body owns the closure.
         let hold_guard = move |error: BodyError| {
             let _owned_by_the_body = &guard;
             error
@@ -98,7 +104,8 @@ impl ServerBody {
         matches!(self.source, BodySource::Stream(_))
     }
 
-    /// Returns the buffers of a body that has not been sent; `None` for a stream or a compressed body.
+    /// Returns the buffers of a body that has not been sent; `None` for a stream or a compressed
+    /// body.
     pub(crate) fn chunks(&self) -> Option<apiserver_core::BodyChunks> {
         match &self.source {
             BodySource::One(bytes) => Some(apiserver_core::BodyChunks::One(bytes.clone())),
@@ -112,14 +119,16 @@ impl ServerBody {
     fn from_source(source: BodySource) -> ServerBody {
         ServerBody {
             source,
-            _permits: (None, None),
+            _permit: None,
+            _expensive_permit: None,
         }
     }
 
-    /// Holds the permit of the request until the body is sent. Streams can take any time, so they do not hold it.
+    /// Holds the permit of the request until the body is sent. Streams can take any time, so they
+    /// do not hold it.
     pub(crate) fn with_permit(mut self, permit: Option<InflightPermit>) -> ServerBody {
-        if !matches!(self.source, BodySource::Stream(_)) {
-            self._permits.0 = permit;
+        if !self.is_stream() {
+            self._permit = permit;
         }
         self
     }
@@ -129,8 +138,8 @@ impl ServerBody {
         mut self,
         permit: Option<Arc<InflightPermit>>,
     ) -> ServerBody {
-        if !matches!(self.source, BodySource::Stream(_)) {
-            self._permits.1 = permit;
+        if !self.is_stream() {
+            self._expensive_permit = permit;
         }
         self
     }
@@ -164,13 +173,13 @@ impl HttpBody for ServerBody {
                 next,
                 remaining,
             } => {
-                let chunk = next_chunk(chunks, next);
-                *remaining -= chunk.as_ref().map_or(0, |bytes| bytes.len() as u64);
-                Poll::Ready(chunk.map(|bytes| Ok(Frame::data(bytes))))
+                let Some(chunk) = next_chunk(chunks, next) else {
+                    return Poll::Ready(None);
+                };
+                *remaining -= chunk.len() as u64;
+                Poll::Ready(Some(Ok(Frame::data(chunk))))
             }
-            BodySource::Gzip(stream) => stream
-                .poll_next_unpin(context)
-                .map(|chunk| chunk.map(|bytes| Ok(Frame::data(bytes?)))),
+            BodySource::Gzip(stream) => stream.poll_next_unpin(context).map_ok(Frame::data),
             BodySource::Stream(body) => body.as_mut().poll_frame(context),
         }
     }
@@ -194,27 +203,33 @@ impl HttpBody for ServerBody {
     }
 }
 
-/// Returns the next buffer. Small ones are combined up to about [`CHUNK_BYTES`].
+/// Returns the data from index `next` on, and advances the index. Small chunks are combined up to
+/// [`CHUNK_BYTES`]. Returns `None` at the end.
 pub(crate) fn next_chunk(chunks: &[BodyChunk], next: &mut usize) -> Option<Bytes> {
-    let rest = chunks.get(*next..)?;
-    let empty = rest.iter().take_while(|chunk| chunk.is_empty()).count();
-    let rest = &rest[empty..];
-    let first = rest.first()?;
-    let mut length = first.len();
-    let fitting = rest[1..].iter().take_while(|chunk| {
-        length += chunk.len();
-        length <= CHUNK_BYTES
-    });
-    let count = 1 + fitting.count();
-    *next += empty + count;
-    if count == 1 {
-        return Some(first.to_bytes());
+    let mut start = *next;
+    while chunks.get(start)?.is_empty() {
+        start += 1;
     }
-    let mut out = BytesMut::with_capacity(CHUNK_BYTES);
-    rest[..count]
-        .iter()
-        .for_each(|chunk| chunk.append_to(&mut out));
-    Some(out.freeze())
+
+    // Take the first chunk whatever its size, and the following chunks while they fit.
+    let mut end = start + 1;
+    let mut length = chunks[start].len();
+    while let Some(chunk) = chunks.get(end)
+        && length + chunk.len() <= CHUNK_BYTES
+    {
+        length += chunk.len();
+        end += 1;
+    }
+    *next = end;
+
+    if let [chunk] = &chunks[start..end] {
+        return Some(chunk.to_bytes());
+    }
+    let mut buffer = BytesMut::with_capacity(CHUNK_BYTES);
+    for chunk in &chunks[start..end] {
+        chunk.append_to(&mut buffer);
+    }
+    Some(buffer.freeze())
 }
 
 #[cfg(test)]

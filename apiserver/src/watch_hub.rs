@@ -1,11 +1,15 @@
-//! The watch hub distributes the applied events to all watches, like the watch cache of kube-apiserver.
+//! The watch hub distributes the applied events to all watches, like the watch cache of
+//! kube-apiserver.
 //!
-//! Watches are indexed by topic: a resource, a namespace of it, one object, or the pods of one node. An event is
-//! encoded at most once per format, and each watch is woken once per batch. Watches of custom resources are also
-//! indexed by the key of the CRD, because they end when it changes.
+//! Watches are indexed by topic: a resource, a namespace of it, one object, or the pods of one
+//! node. An event is encoded at most once per format, and each watch is woken once per batch.
+//! Watches of custom resources are also indexed by the key of the CRD, because they end when it
+//! changes.
 //!
-//! There are no gaps and no duplicates: a watch first subscribes, then reads the history up to the newest event, and
-//! then skips the events of the hub that it has already read.
+//! A *line* is one encoded event as the client receives it, in JSON or in Protobuf.
+//!
+//! There are no gaps and no duplicates: a watch first subscribes, then reads the history up to the
+//! newest event, and then skips the events of the hub that it has already read.
 //!
 //! Watches are only served while there is a leader. Without one, there are no new events.
 
@@ -35,6 +39,13 @@ mod watcher;
 pub(crate) use delivery::HubMessage;
 pub(crate) use watcher::{Convert, WatchStream};
 
+/// Key prefix of pods.
+const PODS: &[u8] = b"/core/pods/";
+/// Number of variants of [`SharedEncoding`].
+const ENCODINGS: usize = 4;
+/// Number of variants of [`WatchEventType`].
+const EVENT_TYPES: usize = 3;
+
 /// The history does not reach back to the requested revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct HistoryExpired;
@@ -55,8 +66,8 @@ pub(crate) enum WatchError {
 
 /// Source of events from before a watch has subscribed.
 pub(crate) trait EventSource: Send + Sync {
-    /// Returns the events after `revision` whose keys are `wanted`, up to the newest applied one. `wanted` can block
-    /// the store's thread.
+    /// Returns all applied events after `revision` whose keys are `wanted`. `wanted` must be fast,
+    /// because it can block the store's thread.
     fn events_after(
         &self,
         revision: u64,
@@ -103,14 +114,21 @@ struct Subscriptions {
 struct EncodedEvent {
     event: Arc<KvEvent>,
     /// Lines by [`SharedEncoding`], then by [`WatchEventType`].
-    lines: [[OnceLock<Bytes>; 3]; 4],
+    lines: [[OnceLock<Bytes>; EVENT_TYPES]; ENCODINGS],
+}
+
+/// Events that concern one topic, and the queues of the topic's watches.
+struct TopicEvents<'a> {
+    queues: &'a WatchQueues,
+    events: Vec<Arc<EncodedEvent>>,
 }
 
 /// Events of one topic that were applied together.
 struct EventBatch {
     events: Vec<Arc<EncodedEvent>>,
     /// All lines for watches without selectors, concatenated, by [`SharedEncoding`].
-    whole: [OnceLock<Bytes>; 4],
+    unfiltered_lines: [OnceLock<Bytes>; ENCODINGS],
+    /// Total size of the events before encoding.
     bytes: usize,
 }
 
@@ -145,12 +163,14 @@ impl WatchHub {
         let queue = Arc::new(WatchQueue::default());
         let topic = WatchTopic::from_plan(plan);
         let crd_key = plan.crd.as_ref().map(|crd| crd.key.clone());
+
         let mut subscriptions = self.subscriptions.lock();
         if subscriptions.no_leader {
             return Err(WatchError::NoLeader);
         }
         subscriptions.add(topic.clone(), crd_key.clone(), queue.clone());
         drop(subscriptions);
+
         Ok(Subscription {
             hub: self.clone(),
             topic,
@@ -159,80 +179,68 @@ impl WatchHub {
         })
     }
 
-    /// Delivers events in the order in which they were applied. Only one task may call this. Returns the largest number
-    /// of watches of one topic that got events.
+    /// Delivers events in the order in which they were applied. Only one task may call this.
+    /// Returns the fan-out: the largest number of watches that received the same batch.
     fn deliver(&self, events: &[Arc<KvEvent>]) -> usize {
         let Some(last) = events.last() else { return 0 };
         let revision = last.revision;
-        let mut fan_out = 0;
         let subscriptions = self.subscriptions.lock();
-        if !subscriptions.watchers.is_empty() {
-            let mut batches: Vec<(&WatchQueues, Vec<Arc<EncodedEvent>>)> = Vec::new();
-            let mut batch_indexes: HashMap<*const WatchQueues, usize> = HashMap::new();
-            for event in events {
-                let mut shared: Option<Arc<EncodedEvent>> = None;
-                subscriptions.matching_topics(event, |queues| {
-                    let shared = shared
-                        .get_or_insert_with(|| Arc::new(EncodedEvent::new(event.clone())))
-                        .clone();
-                    let index = *batch_indexes
-                        .entry(std::ptr::from_ref(queues))
-                        .or_insert_with(|| {
-                            batches.push((queues, Vec::new()));
-                            batches.len() - 1
-                        });
-                    batches[index].1.push(shared);
-                });
+
+        let mut fan_out = 0;
+        for TopicEvents { queues, events } in subscriptions.group_by_topic(events) {
+            let batch = Arc::new(EventBatch::new(events));
+            fan_out = fan_out.max(queues.len());
+            for queue in queues {
+                queue.put(&batch);
             }
-            for (queues, events) in batches {
-                let batch = Arc::new(EventBatch::new(events));
-                fan_out = fan_out.max(queues.len());
-                for queue in queues {
-                    queue.put(&batch);
+        }
+
+        // End the watches of custom resources whose CRD has changed.
+        if !subscriptions.by_crd.is_empty() {
+            for event in events {
+                if changes_crd(event)
+                    && let Some(queues) = subscriptions.by_crd.get(&event.key)
+                {
+                    for queue in queues {
+                        queue.close(revision);
+                    }
                 }
             }
         }
-        if !subscriptions.by_crd.is_empty() {
-            for event in events.iter().filter(|event| changes_crd(event)) {
-                let dependents = subscriptions.by_crd.get(&event.key);
-                dependents
-                    .into_iter()
-                    .flatten()
-                    .for_each(|queue| queue.close(revision));
-            }
-        }
-        // Update this after the queues: a watch that sees this revision must find all events up to it in its queue.
+
+        // Update this after the queues: a watch that sees this revision must find all events up to
+        // it in its queue.
         self.delivered.store(revision, Ordering::Release);
         fan_out
     }
 
-    /// Restarts at `revision`, because the whole state was replaced. No events lead there, so all watches are closed.
-    /// Clients that resume from an earlier revision are told that it has expired.
+    /// Restarts at `revision`, because the whole state was replaced. No events lead there, so all
+    /// watches are closed. Clients that resume from an earlier revision are told that it has
+    /// expired.
     fn reset(&self, revision: u64) {
         let subscriptions = self.subscriptions.lock();
-        subscriptions
-            .watchers
-            .values()
-            .flatten()
-            .for_each(|queue| queue.abort());
+        for queue in subscriptions.watchers.values().flatten() {
+            queue.abort();
+        }
         self.delivered.store(revision, Ordering::Release);
     }
 
-    /// Ends all watches after the delivered events, and rejects new ones. Returns `false` if this was already the case.
+    /// Ends all watches after the delivered events, and rejects new watches. Returns `false` if the
+    /// hub was already suspended.
     fn suspend(&self) -> bool {
         let mut subscriptions = self.subscriptions.lock();
         let revision = self.delivered.load(Ordering::Acquire);
-        subscriptions
-            .watchers
-            .values()
-            .flatten()
-            .for_each(|queue| queue.close(revision));
-        !std::mem::replace(&mut subscriptions.no_leader, true)
+        for queue in subscriptions.watchers.values().flatten() {
+            queue.close(revision);
+        }
+
+        let was_suspended = std::mem::replace(&mut subscriptions.no_leader, true);
+        !was_suspended
     }
 
-    /// Allows watches again. Returns `false` if this was already the case.
+    /// Allows watches again. Returns `false` if the hub was not suspended.
     fn resume(&self) -> bool {
-        std::mem::take(&mut self.subscriptions.lock().no_leader)
+        std::mem::replace(&mut self.subscriptions.lock().no_leader, false)
     }
 }
 
@@ -273,6 +281,7 @@ impl Subscriptions {
         if let Some(crd_key) = crd_key {
             self.by_crd.entry(crd_key).or_default().push(queue.clone());
         }
+
         let is_node = matches!(topic, WatchTopic::Node(_));
         let queues = self.watchers.entry(topic).or_default();
         if is_node && queues.is_empty() {
@@ -285,15 +294,16 @@ impl Subscriptions {
         if let Some(crd_key) = crd_key
             && let Some(dependents) = self.by_crd.get_mut(crd_key)
         {
-            dependents.retain(|other| !Arc::ptr_eq(other, queue));
+            dependents.retain(|candidate| !Arc::ptr_eq(candidate, queue));
             if dependents.is_empty() {
                 self.by_crd.remove(crd_key);
             }
         }
+
         let Some(queues) = self.watchers.get_mut(topic) else {
             return;
         };
-        queues.retain(|other| !Arc::ptr_eq(other, queue));
+        queues.retain(|candidate| !Arc::ptr_eq(candidate, queue));
         if queues.is_empty() {
             self.watchers.remove(topic);
             if matches!(topic, WatchTopic::Node(_)) {
@@ -302,47 +312,80 @@ impl Subscriptions {
         }
     }
 
-    /// Calls `found` once for each topic with watches that the event may concern.
-    fn matching_topics<'a>(&'a self, event: &KvEvent, mut found: impl FnMut(&'a WatchQueues)) {
+    /// Groups events by the watched topics that they concern. All topics share one [`EncodedEvent`]
+    /// per event, so that the event is encoded only once.
+    fn group_by_topic(&self, events: &[Arc<KvEvent>]) -> Vec<TopicEvents<'_>> {
+        let mut groups = Vec::new();
+        if self.watchers.is_empty() {
+            return groups;
+        }
+
+        // The address of its queue list identifies a topic, and is cheap to hash.
+        let mut group_indexes: HashMap<*const WatchQueues, usize> = HashMap::new();
+        for event in events {
+            let mut shared_event = None;
+            self.for_each_topic(event, |queues| {
+                let shared_event =
+                    shared_event.get_or_insert_with(|| Arc::new(EncodedEvent::new(event.clone())));
+
+                let address = std::ptr::from_ref(queues);
+                let index = *group_indexes.entry(address).or_insert(groups.len());
+                if index == groups.len() {
+                    groups.push(TopicEvents {
+                        queues,
+                        events: Vec::new(),
+                    });
+                }
+                groups[index].events.push(Arc::clone(shared_event));
+            });
+        }
+        groups
+    }
+
+    /// Calls `on_topic` with the queues of each watched topic that the event may concern.
+    fn for_each_topic<'a>(&'a self, event: &KvEvent, mut on_topic: impl FnMut(&'a WatchQueues)) {
         let mut visit = |topic: WatchTopic| {
             if let Some(queues) = self.watchers.get(&topic) {
-                found(queues);
+                on_topic(queues);
             }
         };
+
         let key = &event.key;
         visit(WatchTopic::Key(key.clone()));
-        // "/group/resource/" and "/group/resource/namespace/".
+
+        // The third slash ends "/group/resource/", and the fourth "/group/resource/namespace/".
         for slash in slashes(key).skip(2).take(2) {
             visit(WatchTopic::Prefix(key.slice(..=slash)));
         }
+
         if key.starts_with(storage_keys::NODES)
             && self.watchers.contains_key(&WatchTopic::NodePeers)
             && node_peer::is_changed_by(event)
         {
             visit(WatchTopic::NodePeers);
         }
+
+        // A pod concerns both the node that it is bound to and the node that it was bound to.
         if self.node_topics > 0 && key.starts_with(PODS) {
-            let (now, before) = match &event.change {
+            let (new_node, old_node) = match &event.change {
                 KvChange::Put { value, previous } => (
-                    Some(node_of(value)),
-                    previous.as_ref().map(|old| node_of(old)),
+                    bound_node(value),
+                    previous.as_ref().and_then(|pod| bound_node(pod)),
                 ),
-                KvChange::Delete { previous, .. } => (None, Some(node_of(previous))),
+                KvChange::Delete { previous, .. } => (None, bound_node(previous)),
             };
-            let now = now.flatten();
-            let before = before
-                .flatten()
-                .filter(|before| Some(before) != now.as_ref());
-            for node in [now, before].into_iter().flatten() {
+            let has_moved = new_node != old_node;
+            if let Some(node) = new_node {
+                visit(WatchTopic::Node(node));
+            }
+            if has_moved && let Some(node) = old_node {
                 visit(WatchTopic::Node(node));
             }
         }
     }
 }
 
-/// Key prefix of pods.
-const PODS: &[u8] = b"/core/pods/";
-
+/// Returns the positions of the slashes in a key.
 fn slashes(key: &[u8]) -> impl Iterator<Item = usize> {
     key.iter()
         .enumerate()
@@ -350,10 +393,13 @@ fn slashes(key: &[u8]) -> impl Iterator<Item = usize> {
         .map(|(index, _)| index)
 }
 
-/// Returns the node that a pod is bound to.
-fn node_of(pod: &[u8]) -> Option<Box<str>> {
+/// Returns the node that a stored pod is bound to, or `None` if the pod is not scheduled.
+fn bound_node(pod: &[u8]) -> Option<Box<str>> {
     let node = json_scan::text(pod, &["spec", "nodeName"])?;
-    (!node.is_empty()).then(|| node.as_ref().into())
+    if node.is_empty() {
+        return None;
+    }
+    Some(node.as_ref().into())
 }
 
 /// Returns the array index of the lines with this encoding.
@@ -389,7 +435,7 @@ impl EncodedEvent {
     }
 
     /// Returns the line for watches without selectors.
-    fn whole(&self, encoding: SharedEncoding) -> Bytes {
+    fn unfiltered_line(&self, encoding: SharedEncoding) -> Bytes {
         let kind = match &self.event.change {
             KvChange::Put { previous: None, .. } => WatchEventType::Added,
             KvChange::Put { .. } => WatchEventType::Modified,
@@ -406,26 +452,28 @@ impl EventBatch {
         let bytes = events.iter().map(|shared| shared.event.size()).sum();
         EventBatch {
             events,
-            whole: Default::default(),
+            unfiltered_lines: Default::default(),
             bytes,
         }
     }
 
     /// Returns the lines of all events for watches without selectors.
-    fn whole(&self, encoding: SharedEncoding) -> Bytes {
-        let join = || {
-            if let [only] = self.events.as_slice() {
-                return only.whole(encoding);
-            }
-            let mut out = BytesMut::with_capacity(self.bytes);
-            for shared in &self.events {
-                out.extend_from_slice(&shared.whole(encoding));
-            }
-            out.freeze()
-        };
-        self.whole[encoding_index(encoding)]
-            .get_or_init(join)
+    fn unfiltered_lines(&self, encoding: SharedEncoding) -> Bytes {
+        self.unfiltered_lines[encoding_index(encoding)]
+            .get_or_init(|| self.concatenate_lines(encoding))
             .clone()
+    }
+
+    fn concatenate_lines(&self, encoding: SharedEncoding) -> Bytes {
+        if let [event] = self.events.as_slice() {
+            return event.unfiltered_line(encoding);
+        }
+
+        let mut lines = BytesMut::with_capacity(self.bytes);
+        for event in &self.events {
+            lines.extend_from_slice(&event.unfiltered_line(encoding));
+        }
+        lines.freeze()
     }
 
     fn first_revision(&self) -> u64 {

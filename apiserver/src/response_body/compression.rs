@@ -32,12 +32,14 @@ pub(crate) fn accepts_gzip(headers: &HeaderMap) -> bool {
         .any(|coding| {
             let mut parts = coding.split(';').map(str::trim);
             let name = parts.next().unwrap_or_default();
+            // A quality of zero means "not acceptable" (RFC 9110).
             let refused = parts.any(|part| matches!(part, "q=0" | "q=0.0" | "q=0.00" | "q=0.000"));
             name.eq_ignore_ascii_case("gzip") && !refused
         })
 }
 
-/// Compresses a whole body; `None` if compression fails.
+/// Compresses a whole body. Returns `None` if the encoder fails, which writing to memory cannot
+/// cause.
 pub(crate) fn gzip(body: &[u8]) -> Option<Bytes> {
     let mut encoder = GzEncoder::new(Vec::with_capacity(body.len() / 8), Compression::fast());
     encoder.write_all(body).ok()?;
@@ -55,20 +57,17 @@ struct CompressionState {
     encoder: GzEncoder<Vec<u8>>,
 }
 
-/// A compressed part, and what follows; `None` at the end.
+/// A compressed part, and the state for the next part. The state is `None` after the last part.
 type CompressedPart = (Bytes, Option<Box<CompressionState>>);
 
-/// Compresses a body while it is sent, so that slow clients do not need a copy each. The threads for expensive requests
-/// do the work, one part at a time, when the client has received the previous part.
+/// Compresses a body while it is sent, so that the server holds no compressed copy for each slow
+/// client. The worker pool compresses one part at a time, once the client has received the previous
+/// part.
 pub(crate) fn gzip_stream(body: BodyChunks, pool: Arc<WorkerPool>, user: UserLimit) -> GzipStream {
     let chunks = match body {
         BodyChunks::One(bytes) => {
-            let part = |at: usize| bytes.slice(at..bytes.len().min(at + PART_BYTES));
-            (0..bytes.len())
-                .step_by(PART_BYTES)
-                .map(part)
-                .map(BodyChunk::from)
-                .collect()
+            let parts = bytes.chunks(PART_BYTES).map(|part| bytes.slice_ref(part));
+            parts.map(BodyChunk::from).collect()
         }
         BodyChunks::Many(chunks) => chunks,
     };
@@ -92,9 +91,8 @@ async fn compress_part(
     user: UserLimit,
 ) -> Result<Option<CompressedPart>, BodyError> {
     let Some(state) = state else { return Ok(None) };
-    Ok(Some(
-        pool.run(user.user_key(), move || state.next_part()).await?,
-    ))
+    let part = pool.run(user.user_key(), move || state.next_part()).await?;
+    Ok(Some(part))
 }
 
 // === impl CompressionState ===
@@ -102,17 +100,20 @@ async fn compress_part(
 impl CompressionState {
     /// Compresses at least [`PART_BYTES`], unless the body ends before.
     fn next_part(mut self: Box<Self>) -> CompressedPart {
-        let mut read = 0;
-        while read < PART_BYTES {
+        let mut input_bytes = 0;
+        while input_bytes < PART_BYTES {
             let Some(chunk) = response_body::next_chunk(&self.chunks, &mut self.next) else {
                 // Writing to memory cannot fail.
-                return (self.encoder.finish().unwrap_or_default().into(), None);
+                let output = self.encoder.finish().unwrap_or_default();
+                return (output.into(), None);
             };
-            read += chunk.len();
-            // Cannot fail either.
+            input_bytes += chunk.len();
+            // Writing to memory cannot fail.
             let _ = self.encoder.write_all(&chunk);
         }
-        (std::mem::take(self.encoder.get_mut()).into(), Some(self))
+
+        let output = std::mem::take(self.encoder.get_mut());
+        (output.into(), Some(self))
     }
 }
 

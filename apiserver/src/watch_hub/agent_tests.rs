@@ -53,7 +53,8 @@ impl Cluster {
         );
     }
 
-    /// Starts the watches of the agent of `own` after a revision: its pods, its Node, and the peer view.
+    /// Starts the watches of the agent of `own` after a revision: its pods, its Node, and the peer
+    /// view.
     fn watches(&self, after: u64) -> [WatchStream; 3] {
         let nodes = ResourceRegistry::builtin()
             .resource("", "v1", "nodes")
@@ -106,8 +107,9 @@ async fn agent_receives_of_other_nodes_only_changes_of_the_peer_view() {
         objects: HashMap::new(),
         revision: 0,
     };
-    let update_others =
-        |cluster: &mut Cluster| (0..NODES).for_each(|it| cluster.update(&it.to_string(), "True"));
+    let update_others = |cluster: &mut Cluster| {
+        (0..NODES).for_each(|node| cluster.update(&node.to_string(), "True"))
+    };
     cluster.update("own", "True");
     update_others(&mut cluster);
     let start = cluster.revision;

@@ -1,8 +1,8 @@
 //! The task that passes applied events to the hub.
 //!
-//! Each delivery costs one write to the connection of each watch, whether it has one event or fifty. So after a delivery
-//! to many watches of one topic, the next one waits a moment, and takes all events of that time. The first event after a
-//! quiet time never waits.
+//! Each delivery costs one socket write per watch, whether it contains one event or fifty. So after
+//! a delivery to many watches, the task pauses briefly, and then delivers all events of the pause
+//! together. The first event after a quiet period never waits.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,10 +11,10 @@ use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::WatchHub;
 
-/// Pause for each watch of a topic. The writes of a delivery run during the pause, so it must be several times as long
-/// as one of them (10 to 30 µs).
+/// Length of the pause for each watch that received a batch. The socket writes run during the
+/// pause, so this must be several times as long as one write (10 to 30 µs).
 const PAUSE_PER_WATCH: Duration = Duration::from_micros(100);
-/// Shorter pauses are skipped, so small clusters have none.
+/// Minimum pause. Shorter pauses are skipped, so small clusters never pause.
 const MIN_PAUSE: Duration = Duration::from_millis(3);
 /// Maximum pause. It also delays the events of other topics.
 const MAX_PAUSE: Duration = Duration::from_millis(10);
@@ -28,7 +28,8 @@ pub(crate) enum HubMessage {
 }
 
 impl WatchHub {
-    /// Delivers events until the channel is closed. Events that arrive in the meantime are delivered together.
+    /// Delivers events until the channel is closed. Events that arrive in the meantime are
+    /// delivered together.
     pub(crate) async fn forward_events(
         self: Arc<Self>,
         mut messages: UnboundedReceiver<HubMessage>,
@@ -38,7 +39,7 @@ impl WatchHub {
             let mut events = Vec::new();
             for message in std::mem::take(&mut received) {
                 match message {
-                    HubMessage::Applied(more) => events.extend(more),
+                    HubMessage::Applied(batch) => events.extend(batch),
                     HubMessage::Replaced(revision) => {
                         // The hub closes all watches, so they do not need the earlier events.
                         events.clear();
@@ -46,8 +47,10 @@ impl WatchHub {
                     }
                 }
             }
+
             let fan_out = self.deliver(&events);
             drop(events);
+
             let pause = PAUSE_PER_WATCH.saturating_mul(u32::try_from(fan_out).unwrap_or(u32::MAX));
             if pause >= MIN_PAUSE {
                 tokio::time::sleep(pause.min(MAX_PAUSE)).await;

@@ -1,5 +1,5 @@
-//! Suspends watches if there is no leader for a while, because they would not receive new events. Clients can then
-//! continue at a server that knows a leader.
+//! Suspends watches if there is no leader for a while, because they would not receive new events.
+//! Clients can then continue at a server that knows a leader.
 
 use std::{sync::Arc, time::Duration};
 
@@ -32,12 +32,15 @@ enum WatchPolicy {
 // === impl LeaderAbsence ===
 
 impl LeaderAbsence {
+    /// Records whether there is a leader now, and returns what follows for the watches.
     fn update(&mut self, has_leader: bool, now: Instant) -> WatchPolicy {
         if has_leader {
             self.since = None;
             return WatchPolicy::Serve;
         }
-        let until = *self.since.get_or_insert(now) + NO_LEADER_TIMEOUT;
+
+        let absent_since = *self.since.get_or_insert(now);
+        let until = absent_since + NO_LEADER_TIMEOUT;
         if now < until {
             WatchPolicy::Wait(until)
         } else {
@@ -60,14 +63,21 @@ impl WatchHub {
             let has_leader = leadership.borrow_and_update().leader.is_some();
             let policy = absence.update(has_leader, Instant::now());
             match policy {
-                WatchPolicy::Serve if self.resume() => {
-                    tracing::info!("leader elected, serving watches again");
+                WatchPolicy::Serve => {
+                    let has_changed = self.resume();
+                    if has_changed {
+                        tracing::info!("leader elected, serving watches again");
+                    }
                 }
-                WatchPolicy::Suspend if self.suspend() => {
-                    tracing::warn!("no leader: closing watches and rejecting new ones");
+                WatchPolicy::Suspend => {
+                    let has_changed = self.suspend();
+                    if has_changed {
+                        tracing::warn!("no leader: closing watches and rejecting new ones");
+                    }
                 }
-                _ => {}
+                WatchPolicy::Wait(_) => {}
             }
+
             let recheck = async {
                 match policy {
                     WatchPolicy::Wait(until) => tokio::time::sleep_until(until).await,

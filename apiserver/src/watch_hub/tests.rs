@@ -461,7 +461,8 @@ async fn bookmark_of_resumed_watch_includes_irrelevant_events() {
     );
 }
 
-/// Returns the revisions in each chunk that one of `watches` watches gets, if three events follow each other closely.
+/// Returns the revisions in each chunk that one of `watches` watches gets, if three events follow
+/// each other closely.
 async fn chunks_of_three_events(watches: usize) -> Vec<Vec<u64>> {
     let hub = WatchHub::new(Box::new(Log::default()), 0);
     let mut watchers: Vec<_> = (0..watches)

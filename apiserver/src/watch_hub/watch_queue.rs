@@ -1,4 +1,5 @@
-//! Bounded event queue of one watch. A watch that is too slow is closed, and the client resumes from its last revision.
+//! Bounded event queue of one watch. A watch that is too slow is closed, and the client resumes
+//! from its last revision.
 
 use std::{collections::VecDeque, sync::Arc, task::Waker};
 
@@ -18,10 +19,13 @@ pub(super) struct WatchQueue(Mutex<QueuedEvents>);
 #[derive(Default)]
 struct QueuedEvents {
     batches: VecDeque<Arc<EventBatch>>,
+    /// Total number of events in `batches`.
     events: usize,
+    /// Total size of the events in `batches`.
     bytes: usize,
+    /// Whether events were dropped, so that the watch must end.
     aborted: bool,
-    /// Set when the queue accepts no more events: the last revision.
+    /// Revision at which the queue was closed. `None` while the queue accepts events.
     closed: Option<u64>,
     waker: Option<Waker>,
 }
@@ -40,12 +44,13 @@ pub(super) enum QueueItem {
 // === impl WatchQueue ===
 
 impl WatchQueue {
-    /// Adds a batch and wakes the watch.
+    /// Adds a batch and wakes the watch. If the queue is full, aborts the watch instead.
     pub(super) fn put(&self, batch: &Arc<EventBatch>) {
         let mut queue = self.0.lock();
         if queue.aborted || queue.closed.is_some() {
             return;
         }
+
         queue.events += batch.events.len();
         queue.bytes += batch.bytes;
         if queue.events > MAX_EVENTS || queue.bytes > MAX_BYTES {
@@ -56,7 +61,7 @@ impl WatchQueue {
         wake(queue);
     }
 
-    /// Accepts no more events. The watch ends after the queued ones.
+    /// Stops accepting events. The watch ends after it has sent the queued events.
     pub(super) fn close(&self, revision: u64) {
         let mut queue = self.0.lock();
         queue.closed.get_or_insert(revision);
@@ -76,23 +81,22 @@ impl WatchQueue {
         if queue.aborted {
             return QueueItem::Overflowed;
         }
-        match queue.batches.pop_front() {
-            Some(batch) => {
-                queue.events -= batch.events.len();
-                queue.bytes -= batch.bytes;
-                QueueItem::Batch(batch)
-            }
-            None => {
-                if let Some(revision) = queue.closed {
-                    return QueueItem::Closed(revision);
-                }
-                match &mut queue.waker {
-                    Some(known) => known.clone_from(waker),
-                    none => *none = Some(waker.clone()),
-                }
-                QueueItem::Empty
-            }
+
+        if let Some(batch) = queue.batches.pop_front() {
+            queue.events -= batch.events.len();
+            queue.bytes -= batch.bytes;
+            return QueueItem::Batch(batch);
         }
+        if let Some(revision) = queue.closed {
+            return QueueItem::Closed(revision);
+        }
+
+        match &mut queue.waker {
+            // This skips the clone if the stored waker wakes the same task.
+            Some(stored_waker) => stored_waker.clone_from(waker),
+            None => queue.waker = Some(waker.clone()),
+        }
+        QueueItem::Empty
     }
 }
 

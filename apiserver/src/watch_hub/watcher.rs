@@ -1,7 +1,12 @@
-//! A watch as a response body: first the initial objects, then events from the history, then new events.
+//! A watch as a response body.
+//!
+//! The body sends the *initial* objects if the client asked for them, then the *backlog* of events
+//! from the store's history, and then new events from the hub. Events are encoded only when the
+//! client is ready to read them. A *bookmark* tells the client a revision from which it can resume.
 
 use std::{
     collections::VecDeque,
+    ops::Range,
     pin::Pin,
     sync::{Arc, atomic::Ordering},
     task::{Context, Poll, ready},
@@ -26,6 +31,8 @@ use crate::inflight_limit::{InflightPermit, UserLimit};
 use crate::response_body::BodyError;
 use crate::worker_pool::{Aborted, WorkerPool};
 
+/// Range of the timeout of a watch whose client sets none, in seconds.
+const DEFAULT_TIMEOUT_SECONDS: Range<u64> = 1800..3600;
 /// Interval between bookmarks, for watches that request them.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of events from the history that are converted together.
@@ -41,7 +48,7 @@ const CHUNK_BYTES: usize = 64 * 1024;
 pub(crate) struct WatchStream {
     subscription: Subscription,
     plan: Arc<WatchPlan>,
-    /// Whether `lines` has the last lines.
+    /// Whether the watch ends after the lines in `lines`.
     is_ending: bool,
     /// Lines that are ready to be sent.
     lines: VecDeque<Bytes>,
@@ -53,7 +60,9 @@ pub(crate) struct WatchStream {
     history_revision: u64,
     /// Time of the next bookmark. Unused if the watch requests no bookmarks.
     bookmark: Pin<Box<Sleep>>,
+    /// Timeout of the watch.
     end: Pin<Box<Sleep>>,
+    /// Completes when the server stops.
     stop: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     /// Converter for objects, if conversion needs a webhook.
     converter: Option<Box<dyn Convert>>,
@@ -113,15 +122,12 @@ impl WatchStream {
         }
     }
 
-    /// Returns about how much memory the initial objects and the backlog can hold, if the client does not read them.
+    /// Returns about how much memory the initial objects and the backlog can hold, if the client
+    /// does not read them.
     pub(crate) fn start_bytes(&self) -> usize {
-        self.initial.bytes()
-            + self
-                .backlog
-                .as_slice()
-                .iter()
-                .map(|event| event.size())
-                .sum::<usize>()
+        let backlog = self.backlog.as_slice();
+        let backlog_bytes: usize = backlog.iter().map(|event| event.size()).sum();
+        self.initial.bytes() + backlog_bytes
     }
 
     /// Holds the permit of an expensive request until the initial objects and the backlog are sent.
@@ -162,6 +168,7 @@ impl WatchStream {
         )
     }
 
+    /// Returns the next chunk of the response, or `None` when the watch has ended.
     fn poll_chunk(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         loop {
             if let Some(chunk) = next_chunk(&mut self.lines) {
@@ -170,6 +177,8 @@ impl WatchStream {
             if self.is_ending {
                 return Poll::Ready(None);
             }
+
+            // Finish the work in progress first, so that the events stay in order.
             if self.converting.is_some() {
                 ready!(self.poll_converted(context));
                 continue;
@@ -183,6 +192,7 @@ impl WatchStream {
                 self.encoding = None;
                 continue;
             }
+
             if !self.initial.is_empty() {
                 let events = self.initial.split_first(BACKLOG_BATCH_BYTES);
                 let plan = self.plan.clone();
@@ -192,18 +202,27 @@ impl WatchStream {
             if self.process_backlog() {
                 continue;
             }
+
+            // The watch has caught up. Free its buffer, because a server can have a hundred
+            // thousand watches, and most of them are idle.
             self.start_permit = None;
-            // Most watches are idle, and a server can have a hundred thousand.
             self.lines.shrink_to(0);
+
+            // Read the revision before the queue: if the queue is then empty, all events up to this
+            // revision have been sent.
             let revision = self.subscription.hub.delivered.load(Ordering::Acquire);
             match self.subscription.queue.take(context.waker()) {
                 QueueItem::Batch(batch) => match self.shared_encoding(&batch) {
-                    Some(encoding) => return Poll::Ready(Some(batch.whole(encoding))),
+                    Some(encoding) => return Poll::Ready(Some(batch.unfiltered_lines(encoding))),
                     None => self.push_batch(&batch),
                 },
                 // The hub may be behind the history.
                 QueueItem::Closed(revision) => self.finish(revision.max(self.history_revision)),
-                QueueItem::Overflowed => self.is_ending = true,
+                QueueItem::Overflowed => {
+                    let (group, _, resource) = self.plan.path();
+                    tracing::debug!(group, resource, "watch has missed events; ending it");
+                    self.is_ending = true;
+                }
                 QueueItem::Empty => ready!(self.poll_timers(revision, context)),
             }
         }
@@ -219,6 +238,8 @@ impl WatchStream {
             self.push_events(events);
             return true;
         }
+
+        // The history can contain the change of the CRD that ends this watch.
         if let Some(event) = self.backlog.as_slice().first()
             && self.plan.ends_by(event)
         {
@@ -227,15 +248,21 @@ impl WatchStream {
             self.finish(revision);
             return true;
         }
+
+        // Encode one batch, up to such a change.
         let mut bytes = 0;
-        let before_end = self.backlog.as_slice().iter().take_while(|event| {
-            let fits = bytes < BACKLOG_BATCH_BYTES;
+        let mut count = 0;
+        for event in self.backlog.as_slice() {
+            let is_full = bytes >= BACKLOG_BATCH_BYTES;
             bytes += event.size();
-            fits && !self.plan.ends_by(event)
-        });
-        let count = before_end.count();
+            if is_full || self.plan.ends_by(event) {
+                break;
+            }
+            count += 1;
+        }
         let events = self.backlog.by_ref().take(count).collect();
         self.encode(events, bytes);
+
         if self.backlog.len() == 0 {
             // Free the memory: a watch can run for long, and its backlog may have been large.
             self.backlog = Vec::new().into_iter();
@@ -243,32 +270,37 @@ impl WatchStream {
         true
     }
 
-    /// Returns the encoding if the watch gets the same bytes as all others of its topic.
+    /// Returns the encoding if this watch can send the batch's shared buffer as it is. Returns
+    /// `None` if the watch must filter or encode the events itself.
     fn shared_encoding(&self, batch: &EventBatch) -> Option<SharedEncoding> {
-        let whole =
-            self.plan.selector.is_everything() && batch.first_revision() > self.history_revision;
-        self.plan.common().filter(|_| whole)
+        let overlaps_backlog = batch.first_revision() <= self.history_revision;
+        if overlaps_backlog || !self.plan.selector.is_everything() {
+            return None;
+        }
+        self.plan.common()
     }
 
+    /// Queues the lines for a batch from the hub, except for events that were in the backlog.
     fn push_batch(&mut self, batch: &EventBatch) {
         let history_revision = self.history_revision;
-        let new = batch
+        let new_events = batch
             .events
             .iter()
             .filter(|shared| shared.event.revision > history_revision);
-        if self.converter.is_some() {
-            return self.push_events(new.map(|shared| shared.event.clone()).collect());
-        }
-
         let encoding = self.plan.common();
-        if encoding.is_none() && batch.bytes > MAX_INLINE_BYTES {
-            return self.encode(
-                new.map(|shared| shared.event.clone()).collect(),
-                batch.bytes,
-            );
-        }
-        for shared in new {
-            self.lines.extend(line(&self.plan, shared, encoding));
+
+        if self.converter.is_some() {
+            let events = new_events.map(|shared| shared.event.clone()).collect();
+            self.push_events(events);
+        } else if encoding.is_none() && batch.bytes > MAX_INLINE_BYTES {
+            let events = new_events.map(|shared| shared.event.clone()).collect();
+            self.encode(events, batch.bytes);
+        } else {
+            for event in new_events {
+                if let Some(line) = line(&self.plan, event, encoding) {
+                    self.lines.push_back(line);
+                }
+            }
         }
     }
 
@@ -283,7 +315,8 @@ impl WatchStream {
         });
     }
 
-    /// Queues the lines that `encode` returns for objects with this total size.
+    /// Queues the lines that `encode` returns. `bytes` is the size of its input; large inputs are
+    /// encoded in the worker pool.
     fn queue_lines(&mut self, bytes: usize, encode: impl FnOnce() -> Vec<Bytes> + Send + 'static) {
         match &self.workers {
             Some((workers, user)) if bytes > MAX_INLINE_BYTES => {
@@ -324,30 +357,37 @@ impl WatchStream {
         }
     }
 
-    /// Waits for the conversion. The watch ends if it fails, because later events would hide the missing ones.
+    /// Returns whether the server is stopping. If it is not, the task is woken when it stops.
+    fn poll_stopping(&mut self, context: &mut Context<'_>) -> bool {
+        match &mut self.stop {
+            Some(stop) => stop.as_mut().poll(context).is_ready(),
+            None => false,
+        }
+    }
+
+    /// Waits for the conversion. The watch ends if it fails, because later events would hide the
+    /// missing ones.
     fn poll_converted(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if self
-            .stop
-            .as_mut()
-            .is_some_and(|stop| stop.as_mut().poll(context).is_ready())
-        {
+        if self.poll_stopping(context) {
             self.is_ending = true;
             self.converting = None;
             return Poll::Ready(());
         }
-        let Some(waiting) = &mut self.converting else {
+
+        let Some(conversion) = &mut self.converting else {
             return Poll::Ready(());
         };
-        let converted = ready!(waiting.converted.as_mut().poll(context));
-        let events = std::mem::take(&mut waiting.events);
+        let result = ready!(conversion.converted.as_mut().poll(context));
+        let events = std::mem::take(&mut conversion.events);
         self.converting = None;
-        match converted {
-            Ok(converted) => {
-                self.lines.extend(
-                    events.iter().filter_map(|event| {
-                        self.plan.line_with(event, &converted, Timestamp::now())
-                    }),
-                );
+
+        match result {
+            Ok(objects) => {
+                for event in &events {
+                    if let Some(line) = self.plan.line_with(event, &objects, Timestamp::now()) {
+                        self.lines.push_back(line);
+                    }
+                }
             }
             Err(error) => {
                 self.lines.push_back(self.plan.failed(&error));
@@ -360,17 +400,14 @@ impl WatchStream {
     /// Sends a bookmark or ends the watch, if it is time for that.
     fn poll_timers(&mut self, revision: u64, context: &mut Context<'_>) -> Poll<()> {
         let revision = revision.max(self.history_revision);
-        let stopped = self
-            .stop
-            .as_mut()
-            .is_some_and(|stop| stop.as_mut().poll(context).is_ready());
-        if stopped || self.end.as_mut().poll(context).is_ready() {
+        if self.poll_stopping(context) || self.end.as_mut().poll(context).is_ready() {
             self.finish(revision);
             return Poll::Ready(());
         }
         if !self.plan.bookmarks {
             return Poll::Pending;
         }
+
         ready!(self.bookmark.as_mut().poll(context));
         self.bookmark
             .as_mut()
@@ -380,7 +417,8 @@ impl WatchStream {
     }
 }
 
-/// Returns the line of an event for one watch. Lines in a shared encoding are encoded only once.
+/// Returns the line of an event, or `None` if the watch does not select the event. Lines in a
+/// shared encoding are encoded only once.
 fn line(
     plan: &WatchPlan,
     shared: &EncodedEvent,
@@ -398,25 +436,28 @@ fn next_chunk(lines: &mut VecDeque<Bytes>) -> Option<Bytes> {
     if lines.is_empty() || first.len() >= CHUNK_BYTES {
         return Some(first);
     }
+
     let mut count = 0;
     let mut length = first.len();
-    while let Some(next) = lines
-        .get(count)
-        .filter(|next| length + next.len() <= CHUNK_BYTES)
+    while let Some(line) = lines.get(count)
+        && length + line.len() <= CHUNK_BYTES
     {
-        (count, length) = (count + 1, length + next.len());
+        count += 1;
+        length += line.len();
     }
-    let mut out = BytesMut::with_capacity(length);
-    out.extend_from_slice(&first);
-    lines
-        .drain(..count)
-        .for_each(|line| out.extend_from_slice(&line));
-    Some(out.freeze())
+
+    let mut chunk = BytesMut::with_capacity(length);
+    chunk.extend_from_slice(&first);
+    for line in lines.drain(..count) {
+        chunk.extend_from_slice(&line);
+    }
+    Some(chunk.freeze())
 }
 
 /// Returns a random timeout of 30 to 60 minutes, so that clients do not reconnect at the same time.
 fn default_timeout() -> Duration {
-    Duration::from_secs(rand::Rng::random_range(&mut rand::rng(), 1800..3600))
+    let seconds = rand::Rng::random_range(&mut rand::rng(), DEFAULT_TIMEOUT_SECONDS);
+    Duration::from_secs(seconds)
 }
 
 impl HttpBody for WatchStream {
