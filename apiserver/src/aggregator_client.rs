@@ -1,4 +1,5 @@
-//! HTTPS client for the servers of aggregated APIs. It presents the front proxy certificate, and reuses connections.
+//! HTTPS client for the servers of aggregated APIs. It presents the front proxy certificate, and
+//! reuses connections.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -29,13 +30,14 @@ struct Pool {
     client: Client<WebhookConnector, ServerBody>,
     service: ServiceBackend,
     route: WebhookRoute,
+    /// Reports a key rotation, after which the client certificate must be issued again.
     ca_changes: watch::Receiver<()>,
 }
 
 // === impl AggregatorClients ===
 
 impl AggregatorClients {
-    /// Sends a request, and returns the start of the response.
+    /// Sends a request, and returns as soon as the response headers have arrived.
     pub(crate) async fn send(
         &self,
         ca: &CertificateAuthority,
@@ -50,30 +52,38 @@ impl AggregatorClients {
             .uri(forwarded.url)
             .body(body)?;
         *request.headers_mut() = forwarded.headers;
+
         client
             .request(request)
             .await
             .map_err(|error| hosthttp::with_causes(&error).into())
     }
 
+    /// Returns the cached client for the request's API, or creates a client.
     fn client(
         &self,
         ca: &CertificateAuthority,
         tunnels: &Arc<TunnelRegistry>,
-        ForwardedRequest { api, route, .. }: &ForwardedRequest,
+        request: &ForwardedRequest,
     ) -> Result<Client<WebhookConnector, ServerBody>, BodyError> {
+        let ForwardedRequest { api, route, .. } = request;
         let mut pools = self.0.lock();
+
+        // Drop the pools whose client certificate was issued before the last key rotation.
         pools.retain(|_, pool| matches!(pool.ca_changes.has_changed(), Ok(false)));
-        if let Some(pool) = pools
-            .get(&api.name)
-            .filter(|pool| pool.service == api.service && pool.route == *route)
+        if let Some(pool) = pools.get(&api.name)
+            && pool.service == api.service
+            && pool.route == *route
         {
             return Ok(pool.client.clone());
         }
+
+        // Subscribe before the certificate is issued, so that no rotation is missed.
         let ca_changes = ca.changes();
         let tls = tls_config(ca, &api.service)?;
-        let client =
-            WebhookConnector::client(tunnels, Arc::new(ArcSwap::from_pointee(route.clone())), tls);
+        let shared_route = Arc::new(ArcSwap::from_pointee(route.clone()));
+        let client = WebhookConnector::client(tunnels, shared_route, tls);
+
         let pool = Pool {
             client: client.clone(),
             service: api.service.clone(),
@@ -93,6 +103,7 @@ fn tls_config(
         Some(bundle) => cert_verifier::for_ca_bundle(bundle)?,
         None => cert_verifier::for_any_certificate()?,
     };
+
     let (certificate, key) = ca.issue_front_proxy()?;
     let identity = CertifiedKey::from_der(vec![certificate], key, config.crypto_provider())?;
     config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));

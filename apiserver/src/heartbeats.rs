@@ -1,4 +1,7 @@
-//! Receives the heartbeats of nodes, and serves them. Neither needs the disk or a quorum.
+//! Receives the heartbeats of nodes, and serves them to clients.
+//!
+//! Agents send heartbeats through their tunnels. Each server keeps the last heartbeat of each node
+//! in memory, so a heartbeat causes no write to the store.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -17,13 +20,15 @@ pub(crate) struct NodeHeartbeats {
     store: Store,
     leadership: watch::Receiver<LeaderStatus>,
     needs_leases: bool,
+    /// Origin of the monotonic times in `table`.
     started: Instant,
 }
 
 // === impl NodeHeartbeats ===
 
 impl NodeHeartbeats {
-    /// Creates an empty table. With `needs_leases`, nodes are asked to renew their Leases at Kubernetes' rate.
+    /// Creates an empty table. With `needs_leases`, nodes are asked to renew their Leases at
+    /// Kubernetes' rate.
     pub(crate) fn new(store: &Store, needs_leases: bool) -> Arc<Self> {
         Arc::new(Self {
             table: Mutex::default(),
@@ -34,13 +39,16 @@ impl NodeHeartbeats {
         })
     }
 
-    /// Records a heartbeat for the node that `user` is. Returns `None` if the user may not send heartbeats.
+    /// Records a heartbeat of the node that authenticated as `user`. Returns `None` if the user is
+    /// not a node, or if another host has joined under the node's name.
     pub(crate) fn record(&self, user: &User, heartbeat: NodeHeartbeat) -> Option<HeartbeatAck> {
         let snapshot = self.store.snapshot();
         let raft = *self.leadership.borrow();
-        let node = user
-            .node()
-            .filter(|_| !node_names::is_replaced(&snapshot, user))?;
+        let node = user.node()?;
+        if node_names::is_replaced(&snapshot, user) {
+            return None;
+        }
+
         let usage = heartbeat.usage.map(|usage| NodeUsage {
             cpu_millis: usage.cpu_millis,
             memory_bytes: usage.memory_bytes,
@@ -49,6 +57,7 @@ impl NodeHeartbeats {
             usage,
             unreachable_nodes: heartbeat.unreachable_nodes,
         };
+
         // The time is read under the lock, so that it never decreases for the table.
         let mut table = self.table.lock();
         let server = ServerStatus {
@@ -57,6 +66,7 @@ impl NodeHeartbeats {
             snapshot: &snapshot,
         };
         let is_recorded = table.record(node, heartbeat, server);
+
         Some(HeartbeatAck {
             server: raft.member,
             servers: raft.members as u64,
@@ -67,21 +77,22 @@ impl NodeHeartbeats {
     /// Returns the last heartbeats without their usage, sorted by the names of their nodes.
     pub(crate) fn list(&self) -> Vec<heartbeat::NodeHeartbeat> {
         let table = self.table.lock();
-        let list = table
+        table
             .heartbeats(self.started.elapsed())
             .map(|(node, heartbeat, age)| heartbeat::NodeHeartbeat {
                 node: node.to_owned(),
                 age_millis: age.as_millis().try_into().unwrap_or(u64::MAX),
                 usage: None,
                 unreachable_nodes: heartbeat.unreachable_nodes.clone(),
-            });
-        list.collect()
+            })
+            .collect()
     }
 
     /// Responds to an authorized request.
     pub(crate) fn respond(&self, request: &RequestInfo) -> Response {
         let snapshot = self.store.snapshot();
         let has_quorum = self.leadership.borrow().leader.is_some();
+
         let mut table = self.table.lock();
         let server = ServerStatus {
             now: self.started.elapsed(),

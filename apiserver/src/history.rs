@@ -1,4 +1,8 @@
 //! Handles `history.orlop.dev`: queries the agents, and copies their totals periodically.
+//!
+//! Each node keeps its own history, and a query adds up the answers of all nodes. The server also
+//! keeps a *copy* of each node's totals in memory. The copy stands in for a node that does not
+//! answer or no longer exists.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -34,6 +38,7 @@ const MAX_RESPONSE_BYTES: usize = 24 << 20;
 pub(crate) struct Histories {
     copies: Mutex<HistoryCopies>,
     queries: Semaphore,
+    /// Origin of the monotonic times in `copies`.
     started: Instant,
 }
 
@@ -54,7 +59,7 @@ impl Histories {
         let deadline = tokio::time::Instant::now() + QUERY_TIMEOUT;
 
         let mut totals = Totals::default();
-        let mut silent = BTreeSet::new();
+        let mut unresponsive_nodes = BTreeSet::new();
         let mut answers = futures::stream::iter(plan.nodes.clone())
             .map(|node: String| async move {
                 let answer = ask(tunnels, &node, query, deadline).await;
@@ -63,13 +68,10 @@ impl Histories {
             .buffer_unordered(QUERY_CONCURRENCY);
         while let Some((node, answer)) = answers.next().await {
             if answer.is_none() {
-                silent.insert(node.clone());
+                unresponsive_nodes.insert(node.clone());
             }
-            totals.add_node(
-                self.copies
-                    .lock()
-                    .complete(self.now(), &node, query, answer),
-            );
+            let copies = self.copies.lock();
+            totals.add_node(copies.complete(self.now(), &node, query, answer));
         }
 
         // Nodes that were not asked contribute the totals that were copied from them.
@@ -79,7 +81,7 @@ impl Histories {
         }
         drop(copies);
 
-        plan.render(&totals, &silent)
+        plan.render(&totals, &unresponsive_nodes)
     }
 
     /// Copies the totals of the connected nodes periodically. Never returns.
@@ -95,38 +97,27 @@ impl Histories {
 
     async fn copy(&self, tunnels: &TunnelRegistry, node: String) {
         let query = self.copies.lock().next_query(self.now(), &node);
-        if let Some(report) = ask(
-            tunnels,
-            &node,
-            &query,
-            tokio::time::Instant::now() + COPY_TIMEOUT,
-        )
-        .await
-        {
+        let deadline = tokio::time::Instant::now() + COPY_TIMEOUT;
+        if let Some(report) = ask(tunnels, &node, &query, deadline).await {
             self.copies.lock().insert(self.now(), &node, report);
         }
     }
 
+    /// Returns the seconds since the server started.
     fn now(&self) -> u64 {
         self.started.elapsed().as_secs()
     }
 }
 
-/// Returns the answer of a node; `None` if there is none before the deadline.
+/// Returns the answer of a node, or `None` if the request fails or misses the deadline.
 async fn ask(
     tunnels: &TunnelRegistry,
     node: &str,
     query: &Query,
     deadline: tokio::time::Instant,
 ) -> Option<Report> {
-    stats_client::ask(
-        tunnels,
-        node,
-        "the history",
-        deadline,
-        fetch(tunnels, node, query),
-    )
-    .await
+    let request = fetch(tunnels, node, query);
+    stats_client::ask(tunnels, node, "the history", deadline, request).await
 }
 
 async fn fetch(tunnels: &TunnelRegistry, node: &str, query: &Query) -> Result<Report, BodyError> {

@@ -1,5 +1,13 @@
-//! Relay of the overlay network: sends the peer list to the nodes, forwards their encrypted packets, and keeps their
-//! reports (ADR 048). Only storing a key needs a quorum.
+//! Relay of the overlay network (ADR 048).
+//!
+//! The WireGuard process of each node, called a *host* here, connects to the relay. The relay
+//!
+//! - stores the host's *registration*, which contains its public keys and endpoints;
+//! - sends it the *peer list*, which describes all hosts and servers;
+//! - forwards encrypted packets between hosts that cannot reach each other directly;
+//! - keeps the host's last *report* about its paths to the other hosts.
+//!
+//! Packets are forwarded without a quorum, because the servers may need the overlay to form one.
 
 mod connection;
 mod peer_updates;
@@ -26,28 +34,36 @@ pub(crate) use connection::serve;
 
 /// Minimum time between two updates of the peer list.
 const UPDATE_DELAY: Duration = Duration::from_millis(50);
-/// Time without a report after which a server's overlay address is no longer an endpoint of the API.
+/// Time without a report after which a server's overlay address is no longer an endpoint of the
+/// API.
 const OVERLAY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Peer list and connected hosts.
 pub(crate) struct Relay {
     config: OverlayConfig,
     store: Store,
-    /// Notified when the store has a change of the peer list.
+    /// Notified when the peer list may have changed and must be read again.
     changed: Arc<Notify>,
-    /// The list is replaced only when its content changes. Its revision is in `revisions`.
+    /// Current peer list. It is replaced only when its content changes, so the revision at which it
+    /// was last read is kept in `revisions`.
     peers: watch::Sender<Arc<PeerList>>,
     revisions: Arc<Mutex<ListRevisions>>,
     last_update: Mutex<LastUpdate>,
     /// Queue of the frames for each host whose connection carries packets.
     queues: RwLock<HashMap<HostId, mpsc::Sender<Bytes>>>,
-    /// Last report of each node, with the time of its arrival.
-    reports: Mutex<HashMap<String, (HostReport, Instant)>>,
-    /// Wakes the connection of each node when a later one replaces it.
+    /// Last report of each node, by node name.
+    reports: Mutex<HashMap<String, ReceivedReport>>,
+    /// Signal that closes the current connection of each node when the node connects again.
     connections: Mutex<HashMap<String, Arc<Notify>>>,
     started_at: Instant,
 }
 
+struct ReceivedReport {
+    report: HostReport,
+    received_at: Instant,
+}
+
+/// Watches the store for writes that may change the peer list.
 struct ChangeObserver {
     changed: Arc<Notify>,
     revisions: Arc<Mutex<ListRevisions>>,
@@ -82,22 +98,29 @@ impl Relay {
 
     /// Reads the peer list from this server's state.
     fn update(&self) {
-        // The state is read under the lock of the channel, so that an earlier list never replaces a later one.
+        // Read the state under the lock of the channel, so that an old list never replaces a newer
+        // list.
         let has_changed = self.peers.send_if_modified(|current| {
             let snapshot = self.store.snapshot();
             let servers = self.servers();
-            let is_unchanged = self.revisions.lock().is_unchanged_at(snapshot.revision());
-            let list = (!is_unchanged || servers != current.servers)
-                .then(|| overlay_hosts::peer_list(&snapshot, &self.config, servers));
-            self.revisions.lock().current = Some(snapshot.revision());
+            let revision = snapshot.revision();
 
-            let Some(list) = list.filter(|list| !list.has_content_of(current)) else {
+            let hosts_are_unchanged = self.revisions.lock().is_unchanged_at(revision);
+            if hosts_are_unchanged && servers == current.servers {
+                self.revisions.lock().current = Some(revision);
                 return false;
-            };
+            }
+
+            let list = overlay_hosts::peer_list(&snapshot, &self.config, servers);
+            self.revisions.lock().current = Some(revision);
+            if list.has_content_of(current) {
+                return false;
+            }
             *current = Arc::new(list);
             true
         });
 
+        // Forget the reports of removed hosts.
         if has_changed {
             let list = self.peers.borrow().clone();
             self.reports
@@ -108,17 +131,18 @@ impl Relay {
 
     fn servers(&self) -> Vec<Server> {
         let members = self.store.membership();
-        let members = members.iter();
         members
-            .map(|(member, it)| Server {
-                member,
-                name: it.name.clone(),
-                address: it.address.clone(),
+            .iter()
+            .map(|(id, member)| Server {
+                member: id,
+                name: member.name.clone(),
+                address: member.address.clone(),
             })
             .collect()
     }
 
-    /// Notices changes of the members, which are no events of the store.
+    /// Schedules an update if the members have changed. [`ChangeObserver`] misses such changes,
+    /// because they produce no events.
     fn check_servers(&self) {
         if self.peers.borrow().servers != self.servers() {
             self.changed.notify_one();
@@ -127,11 +151,8 @@ impl Relay {
 
     /// Forwards a packet. It is dropped if the receiver is not connected, or is too slow.
     fn forward(&self, from: HostId, to: HostId, packet: &[u8]) {
-        if let Some(permit) = self
-            .queues
-            .read()
-            .get(&to)
-            .and_then(|queue| queue.try_reserve().ok())
+        if let Some(queue) = self.queues.read().get(&to)
+            && let Ok(permit) = queue.try_reserve()
         {
             permit.send(encode_packet(from, packet).into());
         }
@@ -143,15 +164,19 @@ impl Relay {
         let reports = self.reports.lock();
 
         let hosts = list.hosts.iter().map(|(name, host)| {
-            let report = reports.get(name);
+            let last_report = reports.get(name);
+            let report_age = match last_report {
+                Some(entry) => entry.received_at.elapsed(),
+                None => Duration::ZERO,
+            };
             HostStatus {
                 name: name.clone(),
                 server: host.server.clone(),
                 addresses: host.addresses.clone(),
                 endpoints: host.registration.endpoints.clone(),
                 key_generation: host.registration.key_generation,
-                report: report.map(|(report, _)| report.clone()),
-                report_age_ms: report.map_or(0, |(_, at)| at.elapsed().as_millis() as u64),
+                report: last_report.map(|entry| entry.report.clone()),
+                report_age_ms: report_age.as_millis() as u64,
             }
         });
 
@@ -165,25 +190,30 @@ impl Relay {
 
     /// Returns the Nodes whose keys the servers may need to reach each other.
     pub(crate) fn protected_nodes(&self) -> ProtectedNodes {
-        let members = Vec::from_iter(self.servers().into_iter().map(|server| server.name));
-        server_nodes::protected(
-            &self.status(),
-            &members,
-            self.started_at.elapsed() >= OVERLAY_TIMEOUT,
-        )
+        let members: Vec<_> = self
+            .servers()
+            .into_iter()
+            .map(|server| server.name)
+            .collect();
+        let hosts_had_time_to_report = self.started_at.elapsed() >= OVERLAY_TIMEOUT;
+        server_nodes::protected(&self.status(), &members, hosts_had_time_to_report)
     }
 
-    /// Returns the address of the server `name` in the overlay network, if its node's WireGuard process runs.
+    /// Returns the address of the server `name` in the overlay network, if its node's WireGuard
+    /// process runs.
     pub(crate) fn api_address(&self, name: &str) -> Option<SocketAddr> {
         let list = self.peers.borrow().clone();
         let (node, host) = list.node_of_server(name)?;
-        let seen_at = self
-            .reports
-            .lock()
-            .get(node)
-            .map_or(self.started_at, |(_, at)| *at);
+
+        // After this server's start, each host is assumed to run until it had time to report.
+        let seen_at = match self.reports.lock().get(node) {
+            Some(entry) => entry.received_at,
+            None => self.started_at,
+        };
+        if seen_at.elapsed() >= OVERLAY_TIMEOUT {
+            return None;
+        }
         host.api_address()
-            .filter(|_| seen_at.elapsed() < OVERLAY_TIMEOUT)
     }
 }
 
@@ -192,8 +222,8 @@ pub(crate) async fn run(relay: &Relay, tls: &TlsConfig) {
     loop {
         let list = relay.peers.borrow().clone();
         let member = relay.store.leadership().borrow().member;
-        let own = list.servers.iter().find(|server| server.member == member);
-        if let Some((_, host)) = own.and_then(|server| list.node_of_server(&server.name))
+        if let Some(this_server) = list.servers.iter().find(|server| server.member == member)
+            && let Some((_, host)) = list.node_of_server(&this_server.name)
             && let Err(error) = tls.set_overlay_addresses(&host.addresses)
         {
             tracing::warn!(%error, "cannot add the overlay addresses to the server certificate");

@@ -1,4 +1,5 @@
-//! Handles `routeerrors`, `routeprobes` and `routefailures`: asks the gateways of all nodes through the tunnels.
+//! Handles `routeerrors`, `routeprobes` and `routefailures`: asks the gateways of all nodes through
+//! the tunnels.
 
 use std::time::Duration;
 
@@ -22,9 +23,10 @@ const CONCURRENCY: usize = 32;
 /// Maximum size of an agent's response.
 const MAX_RESPONSE_BYTES: usize = 256 << 10;
 
-/// Limit of the queries in progress. It is not that of histories, so that their readers cannot delay a rollback.
+/// Limits the queries in progress. Automatic rollbacks depend on these queries, so they do not
+/// share a limit with history queries.
 static QUERIES: Semaphore = Semaphore::const_new(16);
-/// Limit of the queries of viewers, for the same reason.
+/// Separate limit for users who only view the errors, so that they cannot delay a rollback either.
 static VIEWER_QUERIES: Semaphore = Semaphore::const_new(8);
 
 /// Asks the nodes of the plan, starts its probes, and returns the response.
@@ -36,6 +38,7 @@ pub(crate) async fn respond(tunnels: &TunnelRegistry, mut plan: RouteErrorsPlan)
     };
     // The semaphore is never closed.
     let _permit = limit.acquire().await;
+
     let query = plan.query();
     let queries = plan
         .nodes
@@ -43,16 +46,17 @@ pub(crate) async fn respond(tunnels: &TunnelRegistry, mut plan: RouteErrorsPlan)
         .map(|node| (node.clone(), query.clone()))
         .collect();
     ask_all(tunnels, queries, |node, answer| plan.add(node, answer)).await;
-    // The results of probes are part of later answers.
+
+    // Only start the probes. The nodes report their results in the answers to later queries.
     ask_all(tunnels, plan.probe_queries(), |_, _| {}).await;
     plan.render()
 }
 
-/// Sends each query to its node, and passes on the answers that arrive in time.
+/// Sends each `(node, query)` pair, and calls `on_answer` for each answer that arrives in time.
 async fn ask_all(
     tunnels: &TunnelRegistry,
     queries: Vec<(String, String)>,
-    mut add: impl FnMut(&str, &[u8]),
+    mut on_answer: impl FnMut(&str, &[u8]),
 ) {
     let deadline = Instant::now() + TIMEOUT;
     let mut answers = futures::stream::iter(queries)
@@ -63,9 +67,10 @@ async fn ask_all(
             (node, answer)
         })
         .buffer_unordered(CONCURRENCY);
+
     while let Some((node, answer)) = answers.next().await {
         if let Some(answer) = answer {
-            add(&node, &answer);
+            on_answer(&node, &answer);
         }
     }
 }

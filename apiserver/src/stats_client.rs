@@ -1,4 +1,6 @@
 //! Handles `metrics.k8s.io`: gets the resource usage from the node agents through their tunnels.
+//!
+//! Other modules also use the functions here to send HTTP requests to an agent.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -22,7 +24,8 @@ use crate::tunnel::TunnelRegistry;
 
 /// Timeout of a request to an agent. Nodes that exceed it are omitted.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a response is cached. It delays autoscalers, so it is well below the interval at which agents measure.
+/// How long a response is cached. It delays autoscalers, so it is well below the interval at which
+/// agents measure.
 const CACHE_TTL: Duration = Duration::from_secs(2);
 /// Maximum number of concurrent requests to agents.
 const MAX_CONCURRENT_REQUESTS: usize = 64;
@@ -31,7 +34,12 @@ const MAX_RESPONSE_BYTES: usize = 4 * 1024 * 1024;
 
 /// Recent responses of the agents, by node.
 #[derive(Default)]
-pub(crate) struct StatsCache(Mutex<HashMap<String, (Instant, Arc<StatsSummary>)>>);
+pub(crate) struct StatsCache(Mutex<HashMap<String, CachedStats>>);
+
+struct CachedStats {
+    fetched_at: Instant,
+    summary: Arc<StatsSummary>,
+}
 
 // === impl StatsCache ===
 
@@ -49,36 +57,38 @@ impl StatsCache {
             .collect()
             .await;
 
+        // Remove expired entries, so that deleted nodes do not stay in the cache.
         let now = Instant::now();
         self.0
             .lock()
-            .retain(|_, (fetched_at, _)| now.saturating_duration_since(*fetched_at) < CACHE_TTL);
+            .retain(|_, entry| now.saturating_duration_since(entry.fetched_at) < CACHE_TTL);
         plan.render(&stats)
     }
 
+    /// Returns the usage of a node from the cache or its agent; `None` if the agent does not
+    /// answer.
     async fn node_stats(&self, tunnels: &TunnelRegistry, node: &str) -> Option<Arc<StatsSummary>> {
-        if let Some((_, summary)) = self
-            .0
-            .lock()
-            .get(node)
-            .filter(|(fetched_at, _)| fetched_at.elapsed() < CACHE_TTL)
+        if let Some(entry) = self.0.lock().get(node)
+            && entry.fetched_at.elapsed() < CACHE_TTL
         {
-            return Some(summary.clone());
+            return Some(entry.summary.clone());
         }
 
         let deadline = tokio::time::Instant::now() + REQUEST_TIMEOUT;
-        let summary =
-            Arc::new(ask(tunnels, node, "metrics", deadline, fetch(tunnels, node)).await?);
+        let request = fetch(tunnels, node);
+        let summary = Arc::new(ask(tunnels, node, "metrics", deadline, request).await?);
 
-        self.0
-            .lock()
-            .insert(node.to_owned(), (Instant::now(), summary.clone()));
+        let entry = CachedStats {
+            fetched_at: Instant::now(),
+            summary: summary.clone(),
+        };
+        self.0.lock().insert(node.to_owned(), entry);
         Some(summary)
     }
 }
 
-/// Returns the result of a request to the agent of a node; `None` if there is none before the deadline. `subject` is
-/// for the log.
+/// Awaits a request to the agent of a node. Returns `None` if the agent is not connected, or if the
+/// request fails or misses the deadline. `subject` names the requested data in the log.
 pub(crate) async fn ask<T>(
     tunnels: &TunnelRegistry,
     node: &str,
@@ -86,7 +96,7 @@ pub(crate) async fn ask<T>(
     deadline: tokio::time::Instant,
     request: impl Future<Output = Result<T, BodyError>>,
 ) -> Option<T> {
-    // Hollow nodes have no agent.
+    // A missing agent is not logged, because simulated (hollow) nodes never have an agent.
     if !tunnels.is_connected(node) || tokio::time::Instant::now() >= deadline {
         return None;
     }
@@ -126,10 +136,8 @@ pub(crate) async fn observe(
     query: &NodeQuery,
     max_bytes: usize,
 ) -> Result<(StatusCode, Bytes), BodyError> {
-    let path = format!(
-        "{AGENT_PATH}?{}",
-        api::url_encoding::encode(&serde_json::to_string(query)?)
-    );
+    let json = serde_json::to_string(query)?;
+    let path = format!("{AGENT_PATH}?{}", api::url_encoding::encode(&json));
     let method = Method::from_bytes(AGENT_METHOD.as_bytes())?;
     send(tunnels, node, method, &path, max_bytes).await
 }
@@ -154,6 +162,7 @@ pub(crate) async fn send(
         .header(header::HOST, node)
         .body(Empty::<Bytes>::new())?;
     let response = sender.send_request(request.map(hosthttp::box_body)).await?;
+
     let status = response.status();
     let body = Limited::new(response.into_body(), max_bytes)
         .collect()

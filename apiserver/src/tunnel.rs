@@ -1,4 +1,14 @@
-//! Server side of the tunnels to node agents (as Konnectivity): connected agents, and sessions with them.
+//! Server side of the tunnels to the node agents, similar to Kubernetes' Konnectivity.
+//!
+//! The server never connects to a node, so nodes can be behind NAT. Instead, each agent keeps a
+//! `Register` call open, which is its *listener*. A *session* is one exchange with an agent, such
+//! as a log, a command or a TCP connection. It is opened in three steps:
+//!
+//! 1. The server sends a request with a new session ID through the listener.
+//! 2. The agent starts a `Session` call with that ID.
+//! 3. The agent prepares the target, and sends a `Ready` or an `Error` frame.
+//!
+//! The client certificate identifies the node, so no agent can take over another node's session.
 
 use std::{
     collections::HashMap,
@@ -13,6 +23,7 @@ use std::{
 use apiserver_core::User;
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
+use http::StatusCode;
 use parking_lot::Mutex;
 use proto::tunnel::{
     Frame, Heartbeat, HeartbeatAck, NodeHeartbeat, SessionRequest, frame, session_request,
@@ -50,6 +61,7 @@ pub struct TunnelRegistry {
 struct RegistryState {
     /// Listeners by node, the newest last.
     listeners: HashMap<Arc<str>, Vec<AgentListener>>,
+    /// Sessions that were requested, but that the agent has not opened yet, by session ID.
     pending: HashMap<u64, PendingSession>,
 }
 
@@ -152,6 +164,11 @@ impl TunnelRegistry {
     }
 
     /// Opens a session with the agent of `node`, and waits until the target is ready.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the agent is not connected, disconnects, does not respond in time, or rejects the
+    /// request.
     pub async fn open(
         &self,
         node: &str,
@@ -161,17 +178,8 @@ impl TunnelRegistry {
         let (reply, opened) = oneshot::channel();
 
         // Register the session before the agent is asked, so that its connection finds it.
-        let requests = {
-            let mut state = self.state.lock();
-            let found = state.listeners.get_key_value(node);
-            let newest =
-                found.and_then(|(name, all)| Some((name.clone(), all.last()?.requests.clone())));
-            let (name, requests) =
-                newest.ok_or_else(|| SessionOpenError::NoTunnel { node: node.into() })?;
-            state
-                .pending
-                .insert(id, PendingSession { node: name, reply });
-            requests
+        let Some(requests) = self.add_pending(id, node, reply) else {
+            return Err(SessionOpenError::NoTunnel { node: node.into() });
         };
         let _guard = PendingGuard { registry: self, id };
 
@@ -203,6 +211,26 @@ impl TunnelRegistry {
         Ok(session)
     }
 
+    /// Records a pending session, and returns the request channel of the node's newest listener.
+    /// Returns `None` if the node has no listener.
+    fn add_pending(
+        &self,
+        id: u64,
+        node: &str,
+        reply: oneshot::Sender<TunnelSession>,
+    ) -> Option<mpsc::Sender<Result<SessionRequest, Status>>> {
+        let mut state = self.state.lock();
+        let (node, listeners) = state.listeners.get_key_value(node)?;
+        let requests = listeners.last()?.requests.clone();
+
+        let session = PendingSession {
+            node: node.clone(),
+            reply,
+        };
+        state.pending.insert(id, session);
+        Some(requests)
+    }
+
     fn add_listener(
         self: &Arc<Self>,
         node: Arc<str>,
@@ -219,16 +247,16 @@ impl TunnelRegistry {
             .or_default()
             .push(AgentListener { id, requests });
         tracing::info!(target: "orlop::membership", node = &*node, "node agent connected");
-        (
-            ListenerGuard {
-                registry: self.clone(),
-                node,
-                id,
-            },
-            receiver,
-        )
+
+        let guard = ListenerGuard {
+            registry: self.clone(),
+            node,
+            id,
+        };
+        (guard, receiver)
     }
 
+    /// Removes a pending session. Returns `None` if it does not exist or belongs to another node.
     fn take_pending(&self, id: u64, node: &str) -> Option<PendingSession> {
         let mut state = self.state.lock();
         if &*state.pending.get(&id)?.node != node {
@@ -238,6 +266,7 @@ impl TunnelRegistry {
     }
 }
 
+/// Removes a pending session when its caller stops waiting.
 struct PendingGuard<'a> {
     registry: &'a TunnelRegistry,
     id: u64,
@@ -249,6 +278,7 @@ impl Drop for PendingGuard<'_> {
     }
 }
 
+/// Removes a listener when its agent disconnects.
 struct ListenerGuard {
     registry: Arc<TunnelRegistry>,
     node: Arc<str>,
@@ -278,24 +308,25 @@ impl TunnelSession {
         (SessionSender(self.outgoing), SessionReceiver(self.incoming))
     }
 
+    /// Waits for the agent's first frame, which says whether the target is ready.
     async fn ready(&mut self, node: &str) -> Result<(), SessionOpenError> {
-        match self.incoming.message().await {
-            Ok(Some(Frame {
-                frame: Some(frame::Frame::Ready(_)),
-            })) => Ok(()),
-            Ok(Some(Frame {
-                frame: Some(frame::Frame::Error(failure)),
-            })) => Err(SessionOpenError::Refused {
-                code: u16::try_from(failure.code).unwrap_or(500),
+        let Ok(Some(message)) = self.incoming.message().await else {
+            return Err(SessionOpenError::Closed { node: node.into() });
+        };
+
+        match message.frame {
+            Some(frame::Frame::Ready(_)) => Ok(()),
+            Some(frame::Frame::Error(failure)) => Err(SessionOpenError::Refused {
+                code: u16::try_from(failure.code)
+                    .unwrap_or(StatusCode::INTERNAL_SERVER_ERROR.as_u16()),
                 message: failure.message,
             }),
-            Ok(Some(_)) => Err(SessionOpenError::Refused {
-                code: 502,
+            _ => Err(SessionOpenError::Refused {
+                code: StatusCode::BAD_GATEWAY.as_u16(),
                 message: format!(
                     "error dialing backend: node {node:?} sent output before it was ready"
                 ),
             }),
-            Ok(None) | Err(_) => Err(SessionOpenError::Closed { node: node.into() }),
         }
     }
 }
@@ -304,6 +335,10 @@ impl TunnelSession {
 
 impl SessionSender {
     /// Sends a frame. Waits if the agent is too slow.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the agent has closed the session.
     pub async fn send(&self, frame: frame::Frame) -> Result<(), SessionClosed> {
         self.0
             .send(Ok(Frame { frame: Some(frame) }))
@@ -311,7 +346,11 @@ impl SessionSender {
             .map_err(|_| SessionClosed)
     }
 
-    /// Sends bytes of any length, split into frames.
+    /// Sends bytes of any length. `frame` wraps each chunk in a frame.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the agent has closed the session. Some chunks may have been sent.
     pub async fn send_all(
         &self,
         mut bytes: Bytes,
@@ -329,13 +368,21 @@ impl SessionSender {
 
 impl SessionReceiver {
     /// Returns the next frame; `None` if the agent has ended the session normally.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the agent aborts the session, or the connection to the agent is lost.
     pub async fn next(&mut self) -> Result<Option<frame::Frame>, SessionClosed> {
         loop {
             match self.0.message().await {
                 Ok(Some(Frame { frame: Some(frame) })) => return Ok(Some(frame)),
+                // Skip frames of a type that this version does not know.
                 Ok(Some(Frame { frame: None })) => {}
                 Ok(None) => return Ok(None),
-                Err(_) => return Err(SessionClosed),
+                Err(error) => {
+                    tracing::debug!(%error, "tunnel session failed; closing it");
+                    return Err(SessionClosed);
+                }
             }
         }
     }
@@ -388,15 +435,27 @@ impl tunnel_server::Tunnel for TunnelService {
 
         // Forward requests for sessions until either side ends the stream.
         tokio::spawn(async move {
-            let _listener = listener;
+            // The task owns the guard, so the listener is removed when the task ends.
+            let listener = listener;
+            let node = &*listener.node;
             loop {
                 tokio::select! {
                     () = stop.cancelled() => return,
-                    heartbeat = heartbeats.message() => if !matches!(heartbeat, Ok(Some(_))) { return },
-                    request = requests.recv() => match request {
-                        Some(request) => if responses.send(request).await.is_err() { return },
-                        None => return,
+                    heartbeat = heartbeats.message() => match heartbeat {
+                        Ok(Some(_)) => {}
+                        Ok(None) => return,
+                        Err(error) => {
+                            tracing::debug!(%error, node, "tunnel failed; closing it");
+                            return;
+                        }
                     },
+                    request = requests.recv() => {
+                        let Some(request) = request else { return };
+                        // An error means that the agent has disconnected.
+                        if responses.send(request).await.is_err() {
+                            return;
+                        }
+                    }
                 }
             }
         });
@@ -444,9 +503,8 @@ impl tunnel_server::Tunnel for TunnelService {
         let acks = request
             .into_inner()
             .map(move |heartbeat| heartbeats.record(&user, heartbeat?).ok_or_else(not_a_node));
-        Ok(Response::new(Box::pin(
-            acks.take_until(self.tunnels.stop.clone().cancelled_owned()),
-        )))
+        let acks = acks.take_until(self.tunnels.stop.clone().cancelled_owned());
+        Ok(Response::new(Box::pin(acks)))
     }
 }
 
@@ -454,7 +512,8 @@ fn not_a_node() -> Status {
     Status::permission_denied("a node's client certificate is required")
 }
 
-/// Returns the node that the client certificate of a request identifies. The connection sets the user, never a header.
+/// Returns the node that the client certificate of a request identifies. The connection sets the
+/// user, never a header.
 fn authenticated_node<T>(request: &Request<T>) -> Result<&str, Status> {
     request
         .extensions()
@@ -467,12 +526,13 @@ fn receiver_stream<T>(mut receiver: mpsc::Receiver<T>) -> impl Stream<Item = T> 
     futures::stream::poll_fn(move |context| receiver.poll_recv(context))
 }
 
-/// Refuses an agent whose version does not work with this server.
+/// Refuses an agent whose version does not work with this server. An agent that states no version
+/// counts as version 0.
 fn check_version<T>(request: &Request<T>) -> Result<(), Status> {
     let protocol = request
         .metadata()
         .get(version::METADATA_KEY)
-        .and_then(|it| it.to_str().ok()?.parse().ok());
+        .and_then(|value| value.to_str().ok()?.parse().ok());
     version::check_peer(protocol.unwrap_or_default())
         .map_err(|error| Status::failed_precondition(error.to_string()))
 }

@@ -1,4 +1,5 @@
-//! HTTPS client for webhooks. Service endpoints are reached through the tunnel of the node that runs the pod.
+//! HTTPS client for webhooks. Service endpoints are reached through the tunnel of the node that
+//! runs the pod.
 //!
 //! `apiserver-core` creates the requests and interprets the responses. Connections are reused.
 
@@ -39,7 +40,8 @@ pub(crate) struct WebhookClients {
     clients: Mutex<HashMap<PoolKey, Arc<WebhookPool>>>,
 }
 
-/// Webhooks share connections if they have the same host and port, the same CA bundle and the same kind of route.
+/// Webhooks share connections if they have the same host and port, the same CA bundle and the same
+/// kind of route.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct PoolKey {
     authority: String,
@@ -69,6 +71,7 @@ impl WebhookClients {
             (call, response)
         });
         let mut results = futures::stream::iter(results).buffer_unordered(MAX_INFLIGHT_CALLS);
+
         while let Some((call, response)) = results.next().await {
             if let Err(error) = &response {
                 tracing::warn!(url = call.url, %error, "webhook call failed");
@@ -77,19 +80,22 @@ impl WebhookClients {
         }
     }
 
+    /// Calls one webhook. Errors have the same wording as in kube-apiserver.
     async fn call(&self, tunnels: &Arc<TunnelRegistry>, call: &WebhookCall) -> WebhookResponse {
         let uid = IdGenerator::new(&mut rand::rng()).uid();
         let failed = |reason: String| WebhookError::Call(format!("Post {:?}: {reason}", call.url));
-        let response =
-            tokio::time::timeout(call.timeout, self.post(tunnels, call, call.body(&uid)));
-        let (status, body) = response
-            .await
-            .map_err(|_| failed("context deadline exceeded".to_owned()))?
-            .map_err(|error| failed(hosthttp::with_causes(&*error)))?;
-        match status.is_success() {
-            true => call.read(&uid, &body),
-            false => Err(WebhookError::Call(error_message(status, &body))),
+
+        let request = self.post(tunnels, call, call.body(&uid));
+        let (status, body) = match tokio::time::timeout(call.timeout, request).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(error)) => return Err(failed(hosthttp::with_causes(&*error))),
+            Err(_) => return Err(failed("context deadline exceeded".to_owned())),
+        };
+
+        if !status.is_success() {
+            return Err(WebhookError::Call(error_message(status, &body)));
         }
+        call.read(&uid, &body)
     }
 
     async fn post(
@@ -99,7 +105,8 @@ impl WebhookClients {
         body: Bytes,
     ) -> Result<(StatusCode, Bytes), Box<dyn Error + Send + Sync>> {
         let uri: Uri = call.url.parse()?;
-        let pool = self.client(tunnels, &uri, call)?;
+        let pool = self.pool(tunnels, &uri, call)?;
+
         let mut request = Request::post(uri).body(Full::new(body))?;
         let headers = request.headers_mut();
         headers.insert(
@@ -114,6 +121,7 @@ impl WebhookClients {
             header::USER_AGENT,
             HeaderValue::from_static("kube-apiserver-admission"),
         );
+
         let response = pool.client.request(request).await?;
         let status = response.status();
         let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
@@ -122,7 +130,8 @@ impl WebhookClients {
         Ok((status, body.to_bytes()))
     }
 
-    fn client(
+    /// Returns the cached connection pool for a webhook, or creates a pool.
+    fn pool(
         &self,
         tunnels: &Arc<TunnelRegistry>,
         uri: &Uri,
@@ -133,11 +142,14 @@ impl WebhookClients {
             ca_bundle: call.ca_bundle.clone(),
             by_service: call.route != WebhookRoute::Host,
         };
+
         let mut clients = self.clients.lock();
         if let Some(pool) = clients.get(&key) {
+            // The endpoints of the Service may have changed since the last call.
             pool.route.store(Arc::new(call.route.clone()));
             return Ok(pool.clone());
         }
+
         if clients.len() >= MAX_CLIENTS {
             clients.clear();
         }
@@ -152,13 +164,14 @@ impl WebhookClients {
 
 /// Returns the message of an error response, in the wording of Kubernetes' clients.
 fn error_message(status: StatusCode, body: &[u8]) -> String {
-    // Error ignored: other bodies are described below.
+    // Error ignored: a body that is not a Status is described by its status code below.
     let document: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
-    if let (Some("Status"), Some(message)) =
-        (document["kind"].as_str(), document["message"].as_str())
+    if document["kind"] == "Status"
+        && let Some(message) = document["message"].as_str()
     {
         return message.to_owned();
     }
+
     let body = String::from_utf8_lossy(&body[..body.len().min(MAX_ERROR_BYTES)]);
     match status {
         StatusCode::NOT_FOUND => "the server could not find the requested resource".to_owned(),
@@ -174,7 +187,8 @@ fn error_message(status: StatusCode, body: &[u8]) -> String {
         status => {
             let code = status.as_u16();
             format!(
-                "the server responded with the status code {code} but did not return more information"
+                "the server responded with the status code {code} but did not return more \
+                 information"
             )
         }
     }

@@ -1,4 +1,10 @@
-//! Connection of one node to the relay. [`overlay::protocol`] describes it.
+//! Connection of one host to the relay. [`overlay::protocol`] describes the messages.
+//!
+//! After the greeting, four loops run concurrently: they read frames, write frames and peer lists,
+//! store registrations, and watch for the revocation of the host. A host is *admitted* while the
+//! store allows it in the overlay network. Only admitted hosts receive the peer list and packets.
+//!
+//! A host is told that it is revoked only after a linearizable read has confirmed that.
 
 use std::convert::Infallible;
 use std::io;
@@ -19,15 +25,16 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio_rustls::server::TlsStream;
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
-use super::Relay;
+use super::{ReceivedReport, Relay};
 
 /// Maximum number of frames that wait for one host.
 const QUEUE_FRAMES: usize = 512;
 /// Time without a frame after which a connection is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Delay before an operation that needs a quorum is tried again, and minimum time between two writes for one host.
+/// Delay before an operation that needs a quorum is tried again, and minimum time between two
+/// writes for one host.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Interval after a registration was rejected.
+/// Delay before a rejected registration is tried again.
 const REJECTED_INTERVAL: Duration = Duration::from_secs(10);
 
 type Reader = FramedRead<ReadHalf<TlsStream<TcpStream>>, LengthDelimitedCodec>;
@@ -38,15 +45,17 @@ struct Connection<'a> {
     relay: &'a Relay,
     user: &'a User,
     node: &'a str,
-    /// Whether it carries packets.
+    /// Whether the host sends and receives packets through this connection.
     relays: bool,
     /// Frames for the host.
     queue: mpsc::Sender<Bytes>,
     /// Id of the host, while it is in the peer list.
     id: watch::Sender<Option<HostId>>,
+    /// Last registration that the host has sent.
     registration: watch::Sender<Option<Registration>>,
     /// Notified when a linearizable read has confirmed the peer list.
     confirmed: Notify,
+    /// Notified when a newer connection of the same node replaces this connection.
     replaced: Arc<Notify>,
 }
 
@@ -57,20 +66,19 @@ pub(crate) async fn serve(
     stream: TlsStream<TcpStream>,
 ) -> io::Result<()> {
     let node = user.node().ok_or(io::ErrorKind::PermissionDenied)?;
-    // A server that is joining knows no hosts yet. Its own node must connect to another one.
+    // A joining server knows no hosts yet, so even its own node must connect to another server.
     if relay.store.membership().iter().next().is_none() {
         return Err(io::ErrorKind::NotConnected.into());
     }
-    let observed = stream.get_ref().0.peer_addr()?;
-    let observed = SocketAddr::new(observed.ip().to_canonical(), observed.port());
-    let codec = |limit| {
-        LengthDelimitedCodec::builder()
-            .max_frame_length(limit)
-            .new_codec()
-    };
+
+    let (socket, _) = stream.get_ref();
+    let remote = socket.peer_addr()?;
+    let observed = SocketAddr::new(remote.ip().to_canonical(), remote.port());
     let (read, write) = tokio::io::split(stream);
     let mut reader = FramedRead::new(read, codec(protocol::MAX_FRAME_TO_SERVER));
     let mut writer = FramedWrite::new(write, codec(protocol::MAX_FRAME_TO_HOST));
+
+    // Exchange greetings. The host learns its address as this server sees it, after any NAT.
     let member = relay.store.leadership().borrow().member;
     writer
         .send(frame(&ToHost::Welcome {
@@ -82,44 +90,54 @@ pub(crate) async fn serve(
     let hello = next_frame(&mut reader).await?;
     let Some(Frame::Message(ToServer::Hello {
         relays,
-        protocol: peer,
+        protocol: host_protocol,
         ..
     })) = protocol::decode(&hello)
     else {
         return Err(io::ErrorKind::InvalidData.into());
     };
-    if let Err(error) = version::check_peer(peer) {
+    if let Err(error) = version::check_peer(host_protocol) {
         let refusal = frame(&ToHost::Rejected(error.to_string()));
         return tokio::time::timeout(IDLE_TIMEOUT, writer.send(refusal)).await?;
     }
+
     let (queue, frames) = mpsc::channel(QUEUE_FRAMES);
-    let (id, registration, confirmed, replaced) = Default::default();
     let connection = Connection {
         relay,
         user,
         node,
         relays,
         queue,
-        id,
-        registration,
-        confirmed,
-        replaced,
+        id: watch::Sender::default(),
+        registration: watch::Sender::default(),
+        confirmed: Notify::new(),
+        replaced: Arc::default(),
     };
     tokio::select! {
         ended = connection.read(reader) => return ended,
         ended = connection.write(&mut writer, frames) => return ended,
         () = connection.replaced.notified() => return Ok(()),
         never = connection.store_registrations() => match never {},
-        () = connection.wait_for_revocation() => drop(connection),
+        () = connection.wait_for_revocation() => {}
     }
+
+    // Stop forwarding the host's packets before telling it.
+    drop(connection);
     tokio::time::timeout(IDLE_TIMEOUT, writer.send(frame(&ToHost::Revoked))).await?
+}
+
+fn codec(max_frame_bytes: usize) -> LengthDelimitedCodec {
+    LengthDelimitedCodec::builder()
+        .max_frame_length(max_frame_bytes)
+        .new_codec()
 }
 
 fn frame(message: &ToHost) -> Bytes {
     encode_message(message).into()
 }
 
-/// Sends a frame that may be large. The buffer would keep its size: that of the whole peer list, in each connection.
+/// Sends a large frame, and then frees the write buffer. Otherwise each connection would keep a
+/// buffer as large as the whole peer list.
 async fn send_and_free_buffer(
     writer: &mut FramedWrite<impl AsyncWrite + Unpin, LengthDelimitedCodec>,
     frame: Bytes,
@@ -130,9 +148,10 @@ async fn send_and_free_buffer(
 }
 
 async fn next_frame(reader: &mut Reader) -> io::Result<BytesMut> {
-    tokio::time::timeout(IDLE_TIMEOUT, reader.next())
-        .await?
-        .ok_or(io::ErrorKind::UnexpectedEof)?
+    match tokio::time::timeout(IDLE_TIMEOUT, reader.next()).await? {
+        Some(frame) => frame,
+        None => Err(io::ErrorKind::UnexpectedEof.into()),
+    }
 }
 
 // === impl Connection ===
@@ -142,13 +161,16 @@ impl Connection<'_> {
         overlay_hosts::is_admitted(&self.relay.store.snapshot(), self.user)
     }
 
-    /// Queues a message, unless the queue is full. The host then has something else to read.
+    /// Queues a message, or drops it if the queue is full. Dropping is harmless: the queued frames
+    /// keep the connection alive, and rejections are repeated.
     fn send(&self, message: &ToHost) {
         if let Ok(permit) = self.queue.try_reserve() {
             permit.send(frame(message));
         }
     }
 
+    /// Handles the host's frames until the connection fails. Packets and reports are ignored while
+    /// the host is not in the peer list.
     async fn read(&self, mut reader: Reader) -> io::Result<()> {
         loop {
             let frame = next_frame(&mut reader).await?;
@@ -162,10 +184,14 @@ impl Connection<'_> {
                     self.registration.send_replace(Some(registration));
                 }
                 (Some(Frame::Message(ToServer::Report(report))), Some(_)) => {
+                    let entry = ReceivedReport {
+                        report,
+                        received_at: Instant::now(),
+                    };
                     self.relay
                         .reports
                         .lock()
-                        .insert(self.node.to_owned(), (report, Instant::now()));
+                        .insert(self.node.to_owned(), entry);
                     self.relay.check_servers();
                 }
                 _ => {}
@@ -173,17 +199,20 @@ impl Connection<'_> {
         }
     }
 
+    /// Sends queued frames and changes of the peer list, until the connection fails.
     async fn write(
         &self,
         writer: &mut Writer,
         mut frames: mpsc::Receiver<Bytes>,
     ) -> io::Result<()> {
         let mut lists = self.relay.peers.subscribe();
-        let mut sent = Arc::<PeerList>::default();
+        let mut sent_list = Arc::<PeerList>::default();
         lists.mark_changed();
+
         loop {
             let is_linearizable = tokio::select! {
                 Some(first) = frames.recv() => {
+                    // Write all queued frames with a single flush.
                     writer.feed(first).await?;
                     for _ in 0..frames.len() {
                         writer.feed(frames.try_recv().map_err(io::Error::other)?).await?;
@@ -194,26 +223,29 @@ impl Connection<'_> {
                 Ok(()) = lists.changed() => false,
                 () = self.confirmed.notified() => true,
             };
+
+            // Read the list and its revision together: both change only under the channel's lock.
             let (list, revision) = {
-                // Both change only under the lock of the channel.
                 let list = lists.borrow_and_update();
-                (
-                    list.clone(),
-                    self.relay.revisions.lock().current.unwrap_or(list.revision),
-                )
+                let revision = self.relay.revisions.lock().current.unwrap_or(list.revision);
+                (list.clone(), revision)
             };
+
             if self.is_admitted() {
-                let shared = self.relay.last_update.lock().between(&sent, &list);
-                let mut update = Arc::unwrap_or_clone(shared);
-                (update.changed.revision, update.is_linearizable) = (revision, is_linearizable);
+                let shared_update = self.relay.last_update.lock().between(&sent_list, &list);
+                let mut update = Arc::unwrap_or_clone(shared_update);
+                update.changed.revision = revision;
+                update.is_linearizable = is_linearizable;
+
                 let update = frame(&ToHost::Peers(update));
                 send_and_free_buffer(writer, update).await?;
-                sent = list;
+                sent_list = list;
             }
         }
     }
 
-    /// Connects the host to the relay while it is in the peer list. Returns when its Node is known to be deleted.
+    /// Connects the host to the relay while it is in the peer list. Returns when its Node is known
+    /// to be deleted.
     async fn wait_for_revocation(&self) {
         let mut lists = self.relay.peers.subscribe();
         let mut is_confirmed = false;
@@ -224,13 +256,15 @@ impl Connection<'_> {
                 .get(self.node)
                 .map(|host| host.id);
             let is_admitted = self.is_admitted();
-            self.set_id(id.filter(|_| is_admitted));
+            self.set_id(if is_admitted { id } else { None });
+
             if is_admitted && is_confirmed {
-                // The relay has the sender.
+                // This cannot fail, because the relay keeps the sender alive.
                 let _ = lists.changed().await;
                 continue;
             }
-            // The state of this server may lag behind, and lack a node that has just joined.
+
+            // Confirm with a linearizable read: the local state may lack a node that just joined.
             tokio::select! {
                 Ok(()) = lists.changed() => {}
                 snapshot = self.relay.store.linearizable_snapshot() => match snapshot {
@@ -240,27 +274,36 @@ impl Connection<'_> {
                         self.relay.update();
                         self.confirmed.notify_one();
                     }
-                    Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
+                    Err(error) => {
+                        let node = self.node;
+                        tracing::debug!(%error, node, "cannot confirm the peer list, will retry");
+                        tokio::time::sleep(RETRY_INTERVAL).await;
+                    }
                 },
             }
         }
     }
 
+    /// Routes the packets for `id` to this connection. `None` removes the route.
     fn set_id(&self, id: Option<HostId>) {
         let previous = self.id.send_replace(id);
         if previous == id {
             return;
         }
+
         let mut connections = self.relay.connections.lock();
         let mut queues = self.relay.queues.write();
+
+        // Remove the previous route, unless a newer connection has already taken it over.
         if let Some(previous) = previous
-            && connections
-                .get(self.node)
-                .is_some_and(|current| Arc::ptr_eq(current, &self.replaced))
+            && let Some(current) = connections.get(self.node)
+            && Arc::ptr_eq(current, &self.replaced)
         {
             connections.remove(self.node);
             queues.remove(&previous);
         }
+
+        // Add the new route, and close the node's older connection.
         let Some(id) = id else { return };
         if let Some(earlier) = connections.insert(self.node.to_owned(), self.replaced.clone()) {
             earlier.notify_one();
@@ -272,17 +315,20 @@ impl Connection<'_> {
         }
     }
 
+    /// Writes each registration of the host to the store, and retries until that succeeds.
     async fn store_registrations(&self) -> Infallible {
         let mut registrations = self.registration.subscribe();
         registrations.mark_changed();
         loop {
-            // This connection has the sender.
+            // This cannot fail, because the connection keeps the sender alive.
             let _ = registrations.changed().await;
             let Some(registration) = registrations.borrow_and_update().clone() else {
                 continue;
             };
+
             let outcome = self.store(&registration).await;
             if outcome != Ok(true) {
+                // Make the next iteration try the same registration again.
                 registrations.mark_changed();
             }
             match outcome {
@@ -295,19 +341,30 @@ impl Connection<'_> {
         }
     }
 
-    /// Returns whether the registration is in the store.
+    /// Stores a registration. Returns `false` if that must be retried, for example after a
+    /// conflict.
     async fn store(&self, registration: &Registration) -> Result<bool, RegistrationError> {
         let Relay { store, config, .. } = self.relay;
-        let Ok(snapshot) = store.linearizable_snapshot().await else {
-            return Ok(false);
+        let node = self.node;
+        let snapshot = match store.linearizable_snapshot().await {
+            Ok(snapshot) => snapshot,
+            Err(error) => {
+                tracing::debug!(%error, node, "cannot read the overlay registration, will retry");
+                return Ok(false);
+            }
         };
+
         let Some(txn) = overlay_hosts::register(&snapshot, config, self.user, registration)? else {
+            // The stored registration is up to date.
             return Ok(true);
         };
-        Ok(matches!(
-            store.commit(txn).await,
-            Ok(TxnOutcome::Committed { .. })
-        ))
+        match store.commit(txn).await {
+            Ok(outcome) => Ok(matches!(outcome, TxnOutcome::Committed { .. })),
+            Err(error) => {
+                tracing::debug!(%error, node, "cannot store the overlay registration, will retry");
+                Ok(false)
+            }
+        }
     }
 }
 

@@ -1,4 +1,7 @@
-//! Work on the peer list that all connections share. Each would otherwise read or compare all hosts by itself.
+//! Caches that let all relay connections share the work on the peer list.
+//!
+//! Without them, each connection would read all hosts from the store, and compare them with the
+//! list that it sent last.
 
 use std::sync::Arc;
 
@@ -11,11 +14,11 @@ pub(super) struct ListRevisions {
     observed: u64,
     /// Revision of the last event that may have changed the list.
     changed: u64,
-    /// Revision at which the store has the content of the list. `None` before the first read.
+    /// Latest revision at which the list is known to match the store. `None` before the first read.
     pub(super) current: Option<u64>,
 }
 
-/// Last difference between two lists. Nearly all connections need the same one.
+/// The last computed difference between two lists. Nearly all connections need the same difference.
 #[derive(Default)]
 pub(super) struct LastUpdate {
     earlier: Arc<PeerList>,
@@ -36,9 +39,16 @@ impl ListRevisions {
 
     /// Whether the store is known to have the same hosts at `revision` as the list.
     pub(super) fn is_unchanged_at(&self, revision: u64) -> bool {
-        self.current.is_some_and(|current| {
-            self.changed <= current && (current..=current.max(self.observed)).contains(&revision)
-        })
+        let Some(current) = self.current else {
+            return false;
+        };
+        if self.changed > current {
+            return false;
+        }
+
+        // Later events, which have not been observed yet, could change the list.
+        let last_known = current.max(self.observed);
+        (current..=last_known).contains(&revision)
     }
 }
 
@@ -51,17 +61,12 @@ impl LastUpdate {
         earlier: &Arc<PeerList>,
         later: &Arc<PeerList>,
     ) -> Arc<PeerListUpdate> {
+        // An empty update is cheap to build, and must not evict the cached update.
         if Arc::ptr_eq(earlier, later) {
-            let PeerList {
-                revision,
-                key_generation,
-                ref servers,
-                ..
-            } = **later;
             let changed = PeerList {
-                revision,
-                key_generation,
-                servers: servers.clone(),
+                revision: later.revision,
+                key_generation: later.key_generation,
+                servers: later.servers.clone(),
                 hosts: [].into(),
             };
             return Arc::new(PeerListUpdate {
@@ -69,7 +74,9 @@ impl LastUpdate {
                 ..PeerListUpdate::default()
             });
         }
-        if !Arc::ptr_eq(earlier, &self.earlier) || !Arc::ptr_eq(later, &self.later) {
+
+        let is_cached = Arc::ptr_eq(earlier, &self.earlier) && Arc::ptr_eq(later, &self.later);
+        if !is_cached {
             let update = Arc::new(later.changes_since(earlier));
             *self = LastUpdate {
                 earlier: earlier.clone(),

@@ -17,7 +17,8 @@ use super::{MAX_FRAME_BYTES, TunnelSession};
 // === impl TunnelSession ===
 
 impl TunnelSession {
-    /// Returns the connection that a session with a `Connect` request carries.
+    /// Turns the session into a byte stream that behaves like a TCP connection. `Data` frames carry
+    /// the bytes, and an `End` frame closes one direction.
     pub(crate) fn into_pipe(self) -> impl AsyncRead + AsyncWrite + Send + Unpin + 'static {
         let TunnelSession {
             mut incoming,
@@ -34,13 +35,15 @@ impl TunnelSession {
     }
 }
 
-/// Returns the bytes of the agent's next frame; `None` if its direction has ended. The other one can then continue.
+/// Returns the bytes of the agent's next frame, or `None` if the agent has closed its direction.
 fn to_chunk(next: Option<Result<Frame, Status>>) -> Option<io::Result<Bytes>> {
     let frame = match next {
         Some(Ok(Frame { frame })) => frame,
         Some(Err(status)) => return Some(Err(io::Error::other(status))),
+        // Without an `End` frame, the data may be incomplete.
         None => return Some(Err(io::ErrorKind::ConnectionReset.into())),
     };
+
     match frame {
         Some(frame::Frame::Data(bytes)) => Some(Ok(bytes.into())),
         Some(frame::Frame::End(_)) => None,
@@ -53,12 +56,14 @@ fn to_chunk(next: Option<Result<Frame, Status>>) -> Option<io::Result<Bytes>> {
 /// Writes bytes to the agent.
 struct SessionWriter {
     frames: PollSender<Result<Frame, Status>>,
+    /// Whether the `End` frame was sent.
     ended: bool,
 }
 
 // === impl SessionWriter ===
 
 impl SessionWriter {
+    /// Sends a frame. The caller must have reserved a slot in the channel.
     fn send(&mut self, frame: frame::Frame) -> io::Result<()> {
         self.frames
             .send_item(Ok(Frame { frame: Some(frame) }))
@@ -79,6 +84,7 @@ impl AsyncWrite for SessionWriter {
         if self.ended {
             return Poll::Ready(Err(broken_pipe()));
         }
+
         ready!(self.frames.poll_reserve(context)).map_err(|_| broken_pipe())?;
         let chunk = &bytes[..bytes.len().min(MAX_FRAME_BYTES)];
         self.send(frame::Frame::Data(chunk.to_vec()))?;

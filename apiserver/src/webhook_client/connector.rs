@@ -1,4 +1,5 @@
-//! Connections to webhooks and aggregated APIs: TLS over TCP, or over the tunnel of the node that runs the pod.
+//! Connections to webhooks and aggregated APIs: TLS over TCP, or over the tunnel of the node that
+//! runs the pod.
 
 use std::io;
 use std::pin::Pin;
@@ -23,6 +24,8 @@ use tokio_rustls::TlsConnector;
 
 use crate::tunnel::TunnelRegistry;
 
+/// Port of an HTTPS URL that names no port.
+const HTTPS_PORT: u16 = 443;
 /// How long an unused connection stays open.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -67,7 +70,8 @@ impl WebhookConnector {
             .unwrap_or_default()
             .trim_matches(['[', ']'])
             .to_owned();
-        let port = uri.port_u16().unwrap_or(443);
+        let port = uri.port_u16().unwrap_or(HTTPS_PORT);
+
         let route = self.route.load_full();
         let transport: Box<dyn ByteStream> = match &*route {
             WebhookRoute::Host => Box::new(TcpStream::connect((host.as_str(), port)).await?),
@@ -76,34 +80,39 @@ impl WebhookConnector {
             }
             WebhookRoute::Endpoints(endpoints) => self.connect_to_any(endpoints).await?,
         };
+
+        // Whatever the route, the certificate must be valid for the host in the URL.
         let name = ServerName::try_from(host).map_err(io::Error::other)?;
-        let stream: WebhookStream = Box::new(
-            TlsConnector::from(self.tls)
-                .connect(name, transport)
-                .await?,
-        );
+        let connector = TlsConnector::from(self.tls);
+        let stream: WebhookStream = Box::new(connector.connect(name, transport).await?);
         Ok(TokioIo::new(stream))
     }
 
-    /// Connects to a random endpoint, or to another one if it is unreachable.
+    /// Tries the endpoints in random order, and returns the first connection that succeeds.
     async fn connect_to_any(&self, endpoints: &[Endpoint]) -> io::Result<Box<dyn ByteStream>> {
         let mut order: Vec<&Endpoint> = endpoints.iter().collect();
         order.shuffle(&mut rand::rng());
+
         let mut last_error = io::Error::from(io::ErrorKind::NotConnected);
         for endpoint in order {
             match self.connect_to_endpoint(endpoint).await {
                 Ok(transport) => return Ok(transport),
-                Err(error) => last_error = error,
+                Err(error) => {
+                    tracing::debug!(%error, ip = %endpoint.ip, "skipping an unreachable endpoint");
+                    last_error = error;
+                }
             }
         }
         Err(last_error)
     }
 
+    /// Connects through the tunnel of the endpoint's node, or directly if the endpoint has no node.
     async fn connect_to_endpoint(&self, endpoint: &Endpoint) -> io::Result<Box<dyn ByteStream>> {
         let Endpoint { node, ip, port } = endpoint;
         let Some(node) = node else {
             return Ok(Box::new(TcpStream::connect((*ip, *port)).await?));
         };
+
         let dial = session_request::Request::Connect(Connect {
             address: ip.to_string(),
             port: (*port).into(),
