@@ -1,4 +1,8 @@
-//! Writes audit events to a file, on a thread of its own. If the disk is too slow, new requests wait.
+//! Writes audit events to a file, on a dedicated thread.
+//!
+//! Each audited request has one *event*, which is written once for each *stage* that the request
+//! reaches. If the disk is too slow, new audited requests wait for the queue to drain. If a write
+//! fails, the event is lost, but the request is still served.
 
 use std::io;
 use std::net::IpAddr;
@@ -35,11 +39,14 @@ pub struct AuditOptions {
 /// An open audit log.
 pub(crate) struct AuditLog {
     pub(crate) policy: AuditPolicy,
+    /// Queue of the encoded events for the writer thread.
     lines: mpsc::Sender<String>,
+    /// Total size of the lines in the queue.
     queued_bytes: watch::Sender<usize>,
 }
 
-/// Event of a running request. The last stage is logged when it is dropped, so also if the client disconnects.
+/// Audit event of a running request. Dropping it logs the last stage, so that stage is logged even
+/// if the client disconnects.
 pub(crate) struct RequestAudit {
     /// Value of the header `Audit-ID`.
     pub(crate) id: HeaderValue,
@@ -54,31 +61,18 @@ pub(crate) struct PeerAddress(pub(crate) IpAddr);
 // === impl AuditLog ===
 
 impl AuditLog {
-    /// Opens the file, and starts the thread that writes it. The thread ends when the log is dropped.
+    /// Opens the file, and starts the thread that writes it. The thread ends when the log is
+    /// dropped.
     pub(crate) fn open(options: AuditOptions) -> io::Result<Arc<AuditLog>> {
-        let mut file = LogFile::open(options.path, options.rotation)?;
-        let (lines, received) = mpsc::channel::<String>();
+        let file = LogFile::open(options.path, options.rotation)?;
+        let (lines, receiver) = mpsc::channel();
         let queued_bytes = watch::Sender::new(0);
-        let queued = queued_bytes.clone();
-        std::thread::Builder::new().name("audit-log".into()).spawn(move || {
-            let mut lost = 0u64;
-            for line in received {
-                match file.append(&line, Timestamp::now()) {
-                    Ok(()) if lost > 0 => {
-                        tracing::warn!(lost_events = lost, "the audit log is written again");
-                        lost = 0;
-                    }
-                    Ok(()) => {}
-                    Err(error) => {
-                        if lost == 0 {
-                            tracing::warn!(%error, "cannot write the audit log; events are lost");
-                        }
-                        lost += 1;
-                    }
-                }
-                queued.send_modify(|bytes| *bytes -= line.len());
-            }
-        })?;
+
+        let counter = queued_bytes.clone();
+        std::thread::Builder::new()
+            .name("audit-log".into())
+            .spawn(move || write_lines(file, &receiver, &counter))?;
+
         Ok(Arc::new(AuditLog {
             policy: options.policy,
             lines,
@@ -93,6 +87,7 @@ impl AuditLog {
         event: AuditEvent,
     ) -> Arc<RequestAudit> {
         self.wait_for_queue(MAX_QUEUED_BYTES).await;
+
         let audit = RequestAudit {
             id,
             log: self.clone(),
@@ -107,14 +102,34 @@ impl AuditLog {
         self.wait_for_queue(0).await;
     }
 
+    /// Waits until the queue holds at most `max_bytes`.
     async fn wait_for_queue(&self, max_bytes: usize) {
-        // This cannot fail, because `self` has a sender.
-        drop(
-            self.queued_bytes
-                .subscribe()
-                .wait_for(|bytes| *bytes <= max_bytes)
-                .await,
-        );
+        let mut queued_bytes = self.queued_bytes.subscribe();
+        // This cannot fail, because `self` keeps the sender alive.
+        let _ = queued_bytes.wait_for(|bytes| *bytes <= max_bytes).await;
+    }
+}
+
+/// Appends the queued lines to the file until the [`AuditLog`] is dropped. A series of failed
+/// writes is logged only at its start and at its end.
+fn write_lines(
+    mut file: LogFile,
+    lines: &mpsc::Receiver<String>,
+    queued_bytes: &watch::Sender<usize>,
+) {
+    let mut lost_events = 0_u64;
+    for line in lines {
+        if let Err(error) = file.append(&line, Timestamp::now()) {
+            if lost_events == 0 {
+                tracing::warn!(%error, "cannot write the audit log; events are lost");
+            }
+            lost_events += 1;
+        } else if lost_events > 0 {
+            tracing::warn!(lost_events, "the audit log is written again");
+            lost_events = 0;
+        }
+
+        queued_bytes.send_modify(|bytes| *bytes -= line.len());
     }
 }
 
@@ -130,20 +145,22 @@ impl RequestAudit {
         let Some(line) = self.event().encode(stage, Timestamp::now()) else {
             return;
         };
+
         self.log
             .queued_bytes
             .send_modify(|bytes| *bytes += line.len());
-        // The thread receives as long as the log exists.
+        // This cannot fail, because the writer thread runs for as long as the log exists.
         let _ = self.log.lines.send(line);
     }
 }
 
 impl Drop for RequestAudit {
     fn drop(&mut self) {
-        self.write(if std::thread::panicking() {
+        let stage = if std::thread::panicking() {
             AuditStage::Panic
         } else {
             AuditStage::ResponseComplete
-        });
+        };
+        self.write(stage);
     }
 }

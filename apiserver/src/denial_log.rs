@@ -1,4 +1,6 @@
 //! Recent requests of ServiceAccounts that the servers have denied, for `orlop why`.
+//!
+//! Each server keeps its own denials in memory. An explanation collects them from all servers.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -9,9 +11,10 @@ use apiserver_core::denials::{Denials, DenialsByUser};
 use parking_lot::Mutex;
 use store::Store;
 
-/// Requests that this server has denied, with their clock.
+/// Requests that this server has denied.
 pub(crate) struct DenialLog {
     denials: Mutex<Denials>,
+    /// Origin of the times in `denials`, which are seconds of a monotonic clock.
     started: Instant,
 }
 
@@ -19,7 +22,7 @@ pub(crate) struct DenialLog {
 pub(crate) struct ClusterDenials {
     /// One entry for each server that has answered.
     pub(crate) answers: Vec<DenialsByUser>,
-    /// Number of servers.
+    /// Number of servers in the cluster, including servers that did not answer.
     pub(crate) servers: usize,
 }
 
@@ -30,6 +33,7 @@ impl DenialLog {
             denials: Mutex::default(),
             started: Instant::now(),
         });
+
         let shared = Arc::clone(&log);
         store.set_reporter(Box::new(move || {
             serde_json::json!(shared.by_user()).to_string().into()
@@ -43,17 +47,21 @@ impl DenialLog {
             .record(self.started.elapsed().as_secs(), user, request);
     }
 
-    /// Asks all servers, because a pod can be connected to any of them.
+    /// Collects the denials of all servers, because a pod can be connected to any server.
     pub(crate) async fn collect(&self, store: &Store) -> ClusterDenials {
         let reports = store.reports().await;
+
+        // If a report is missing or invalid, the explanation says that it is incomplete.
         let mut answers = vec![self.by_user()];
-        // The explanation names the servers whose report is missing or invalid.
-        answers.extend(
-            reports
-                .iter()
-                .flatten()
-                .flat_map(|report| serde_json::from_slice(report)),
-        );
+        for report in reports.iter().flatten() {
+            match serde_json::from_slice(report) {
+                Ok(denials) => answers.push(denials),
+                Err(error) => {
+                    tracing::debug!(%error, "cannot decode a server's denials; omitting them")
+                }
+            }
+        }
+
         ClusterDenials {
             answers,
             servers: reports.len() + 1,

@@ -1,4 +1,9 @@
 //! API Priority and Fairness: lets requests wait for the seats that [`Dispatcher`] assigns.
+//!
+//! A *seat* is the right to execute one request. Each request belongs to a *priority level*, which
+//! has a share of the seats. If no seat is free, the request waits in a queue or is rejected. The
+//! dispatcher makes these decisions and identifies each request by a *ticket*; this module only
+//! suspends and wakes the requests.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -31,7 +36,8 @@ struct Seats {
     waiting: HashMap<u64, oneshot::Sender<()>>,
 }
 
-/// Seat or place in a queue. Dropping it releases either, also when the client has disconnected.
+/// A request's seat, or its place in a queue. Dropping the value releases the seat or the place, so
+/// a client that disconnects leaks neither.
 pub(crate) struct Seat<'a> {
     controller: &'a FlowController,
     ticket: Ticket,
@@ -40,7 +46,8 @@ pub(crate) struct Seat<'a> {
 // === impl FlowController ===
 
 impl FlowController {
-    /// Waits at most `timeout` for a seat. Returns `None` if the request needs none. The error is the 429 response.
+    /// Waits for a seat. Returns `None` if the request needs no seat. Fails with 429 if the
+    /// dispatcher rejects the request, or if `timeout` passes.
     pub(crate) async fn acquire(
         &self,
         config: &FlowConfig,
@@ -50,6 +57,7 @@ impl FlowController {
         if !request.needs_seat {
             return Ok(None);
         }
+
         let (seat, dispatched) = self
             .arrive(config, request)
             .map_err(|reason| reject(request, reason))?;
@@ -61,7 +69,8 @@ impl FlowController {
         Ok(Some(seat))
     }
 
-    /// Returns the seat of a request, and what to wait for if the request is in a queue.
+    /// Passes a new request to the dispatcher. If the request is queued, the returned receiver
+    /// completes when the request may execute.
     fn arrive(
         &self,
         config: &FlowConfig,
@@ -69,27 +78,22 @@ impl FlowController {
     ) -> Result<(Seat<'_>, Option<oneshot::Receiver<()>>), Rejection> {
         let mut seats = self.0.lock();
         seats.configure(config);
-        match seats.dispatcher.arrive(request) {
-            Admission::Execute(ticket) => Ok((
-                Seat {
-                    controller: self,
-                    ticket,
-                },
-                None,
-            )),
+
+        let (ticket, dispatched) = match seats.dispatcher.arrive(request) {
+            Admission::Execute(ticket) => (ticket, None),
             Admission::Wait(ticket) => {
                 let (sender, receiver) = oneshot::channel();
                 seats.waiting.insert(ticket.id, sender);
-                Ok((
-                    Seat {
-                        controller: self,
-                        ticket,
-                    },
-                    Some(receiver),
-                ))
+                (ticket, Some(receiver))
             }
-            Admission::Reject(reason) => Err(reason),
-        }
+            Admission::Reject(reason) => return Err(reason),
+        };
+
+        let seat = Seat {
+            controller: self,
+            ticket,
+        };
+        Ok((seat, dispatched))
     }
 
     /// Returns the gauges of the priority levels, as text for `/metrics`.
@@ -99,45 +103,44 @@ impl FlowController {
             seats.configure(config);
             seats.dispatcher.usage()
         };
+
         let mut snapshot = Snapshot::default();
-        let mut add = |name: &str, help: &'static str, value: fn(&LevelUsage) -> u64| {
-            let labels = |level: &LevelUsage| Labels::new([("priority_level", &*level.name)]);
-            snapshot.add(
-                name,
-                help,
-                levels
-                    .iter()
-                    .map(|level| (labels(level), value(level) as f64)),
-            );
-        };
-        add(
+        snapshot.add(
             "apiserver_flowcontrol_nominal_limit_seats",
             "Seats without borrowing",
-            |level| level.nominal,
+            levels.iter().map(|level| sample(level, level.nominal)),
         );
-        add(
+        snapshot.add(
             "apiserver_flowcontrol_current_executing_seats",
             "Occupied seats",
-            |level| level.executing,
+            levels.iter().map(|level| sample(level, level.executing)),
         );
-        add(
+        snapshot.add(
             "apiserver_flowcontrol_current_inqueue_requests",
             "Requests in queues",
-            |level| level.waiting,
+            levels.iter().map(|level| sample(level, level.waiting)),
         );
         snapshot.text()
     }
 }
 
+/// Returns the value of a gauge with the label of its priority level.
+fn sample(level: &LevelUsage, value: u64) -> (Labels, f64) {
+    let labels = Labels::new([("priority_level", &*level.name)]);
+    (labels, value as f64)
+}
+
 // === impl Seats ===
 
 impl Seats {
+    /// Applies the current configuration. A change can free seats for waiting requests.
     fn configure(&mut self, config: &FlowConfig) {
         if self.dispatcher.configure(config) {
             self.dispatch();
         }
     }
 
+    /// Wakes the waiting requests for which a seat is free.
     fn dispatch(&mut self) {
         while let Some(id) = self.dispatcher.poll_dispatch() {
             if let Some(sender) = self.waiting.remove(&id) {
@@ -157,8 +160,8 @@ impl Drop for Seat<'_> {
     }
 }
 
-/// Counts a rejection, and returns its response. As in kube-apiserver, it does not show the names of the objects to
-/// clients that may not read them.
+/// Counts a rejection, and returns its response. As in kube-apiserver, the response names neither
+/// the FlowSchema nor the priority level, because the client may not be allowed to read them.
 fn reject(request: &Classification<'_>, reason: Rejection) -> ApiError {
     let reason = reason.as_str();
     let labels = [
@@ -167,6 +170,7 @@ fn reject(request: &Classification<'_>, reason: Rejection) -> ApiError {
         ("reason", reason),
     ];
     REJECTED.get_or_create(&Labels::new(labels)).inc();
+
     let message =
         format!("too many requests in this priority level ({reason}), please try again later");
     Status::too_many_requests(message, 1).into()

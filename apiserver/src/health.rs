@@ -1,6 +1,7 @@
-//! `/healthz`, `/livez` and `/readyz`, with `?verbose`, `?exclude=` and a path per check.
-
-use std::fmt::Write as _;
+//! The health endpoints `/healthz`, `/livez` and `/readyz`.
+//!
+//! Each endpoint runs several named *checks*. `?verbose` lists their results, `?exclude=NAME`
+//! ignores a check, and a path such as `/readyz/store` reports a single check.
 
 use apiserver_core::Response as CoreResponse;
 use http::StatusCode;
@@ -18,10 +19,10 @@ pub(crate) struct HealthChecks {
 /// Path of the health checks as metrics (KEP-3466).
 pub(crate) const METRICS_PATH: &str = "/metrics/slis";
 
-/// Returns names and results of the checks of `healthz`, `livez` or `readyz`.
-fn checks_of(health: HealthChecks, root: &str) -> Vec<(&'static str, bool)> {
+/// Returns the name of each check of an endpoint such as `readyz`, and whether the check passed.
+fn endpoint_checks(health: HealthChecks, endpoint: &str) -> Vec<(&'static str, bool)> {
     let mut checks = vec![("ping", true), ("store", health.store)];
-    if root == "readyz" {
+    if endpoint == "readyz" {
         checks.push(("shutdown", health.serving));
     }
     checks
@@ -29,15 +30,14 @@ fn checks_of(health: HealthChecks, root: &str) -> Vec<(&'static str, bool)> {
 
 /// Returns the text of [`METRICS_PATH`].
 pub(crate) fn metrics_text(health: HealthChecks) -> String {
-    let series = ["healthz", "livez", "readyz"].into_iter().flat_map(|root| {
-        let checks = checks_of(health, root).into_iter();
-        checks.map(move |(name, good)| {
-            (
-                Labels::new([("name", name), ("type", root)]),
-                f64::from(good),
-            )
-        })
-    });
+    let mut series = Vec::new();
+    for endpoint in ["healthz", "livez", "readyz"] {
+        for (name, passed) in endpoint_checks(health, endpoint) {
+            let labels = Labels::new([("name", name), ("type", endpoint)]);
+            series.push((labels, f64::from(passed)));
+        }
+    }
+
     let mut snapshot = Snapshot::default();
     snapshot.add("kubernetes_healthcheck", "Result of a health check", series);
     snapshot.text()
@@ -45,21 +45,23 @@ pub(crate) fn metrics_text(health: HealthChecks) -> String {
 
 /// Whether the path belongs to a health check.
 pub(crate) fn is_health(path: &str) -> bool {
-    let root = path
-        .trim_start_matches('/')
-        .split('/')
-        .next()
-        .unwrap_or_default();
-    matches!(root, "healthz" | "livez" | "readyz")
+    let (endpoint, _) = split_path(path);
+    matches!(endpoint, "healthz" | "livez" | "readyz")
+}
+
+/// Splits a path such as `/readyz/store` into the endpoint and the check, which may be empty.
+fn split_path(path: &str) -> (&str, &str) {
+    let path = path.trim_start_matches('/');
+    match path.split_once('/') {
+        Some((endpoint, check)) => (endpoint, check.trim_end_matches('/')),
+        None => (path, ""),
+    }
 }
 
 /// Responds to a health check.
 pub(crate) fn respond(health: HealthChecks, path: &str, query: &str) -> CoreResponse {
-    let (root, check) = match path.trim_start_matches('/').split_once('/') {
-        Some((root, check)) => (root, check.trim_end_matches('/')),
-        None => (path.trim_start_matches('/'), ""),
-    };
-    let checks = checks_of(health, root);
+    let (endpoint, check) = split_path(path);
+    let checks = endpoint_checks(health, endpoint);
     if !check.is_empty() {
         return match checks.into_iter().find(|(name, _)| *name == check) {
             Some((_, true)) => CoreResponse::text(StatusCode::OK, "ok"),
@@ -70,34 +72,38 @@ pub(crate) fn respond(health: HealthChecks, path: &str, query: &str) -> CoreResp
             None => CoreResponse::text(StatusCode::NOT_FOUND, "404 page not found\n"),
         };
     }
-    let parameters = || {
-        query
-            .split('&')
-            .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
-    };
-    let excluded = |name: &str| parameters().any(|(key, value)| key == "exclude" && value == name);
-    let verbose = parameters().any(|(key, _)| key == "verbose");
 
-    let mut text = String::new();
-    let mut healthy = true;
-    for (name, good) in checks {
-        // Writing into a String cannot fail.
-        let _ = match (excluded(name), good) {
-            (true, _) => writeln!(text, "[+]{name} excluded: ok"),
-            (false, true) => writeln!(text, "[+]{name} ok"),
-            (false, false) => {
-                healthy = false;
-                writeln!(text, "[-]{name} failed: reason withheld")
-            }
-        };
+    let mut excluded_checks = Vec::new();
+    let mut is_verbose = false;
+    for parameter in query.split('&') {
+        match parameter.split_once('=').unwrap_or((parameter, "")) {
+            ("exclude", name) => excluded_checks.push(name),
+            ("verbose", _) => is_verbose = true,
+            _ => {}
+        }
     }
-    match (healthy, verbose) {
-        (true, false) => CoreResponse::text(StatusCode::OK, "ok"),
-        (true, true) => CoreResponse::text(StatusCode::OK, format!("{text}{root} check passed\n")),
-        (false, _) => CoreResponse::text(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            format!("{text}{root} check failed\n"),
-        ),
+
+    let mut report = String::new();
+    let mut is_healthy = true;
+    for (name, passed) in checks {
+        let line = if excluded_checks.contains(&name) {
+            format!("[+]{name} excluded: ok\n")
+        } else if passed {
+            format!("[+]{name} ok\n")
+        } else {
+            is_healthy = false;
+            format!("[-]{name} failed: reason withheld\n")
+        };
+        report.push_str(&line);
+    }
+
+    if !is_healthy {
+        let text = format!("{report}{endpoint} check failed\n");
+        CoreResponse::text(StatusCode::INTERNAL_SERVER_ERROR, text)
+    } else if is_verbose {
+        CoreResponse::text(StatusCode::OK, format!("{report}{endpoint} check passed\n"))
+    } else {
+        CoreResponse::text(StatusCode::OK, "ok")
     }
 }
 
@@ -160,7 +166,8 @@ mod tests {
             "verbose=true",
             (
                 500,
-                "[+]ping ok\n[-]store failed: reason withheld\n[-]shutdown failed: reason withheld\nreadyz check failed\n",
+                "[+]ping ok\n[-]store failed: reason withheld\n\
+                 [-]shutdown failed: reason withheld\nreadyz check failed\n",
             ),
         );
     }

@@ -1,10 +1,13 @@
-//! Limits the requests that each user can make the server hold, including their bodies and responses.
+//! Limits the requests that each user can make the server hold, including their bodies and
+//! responses.
 //!
-//! The seats of API Priority and Fairness cover only the execution, so that slow clients cannot occupy them. This limit
-//! covers the rest. Watches and streams do not count; the number of connections limits them. Only watches over WebSocket
-//! have a limit here. Administrators are exempt, as in Kubernetes, so that they can always repair an overloaded cluster.
+//! The seats of API Priority and Fairness cover only the execution, so that slow clients cannot
+//! occupy them. This limit covers the rest. Watches and streams do not count; the number of
+//! connections limits them. Only watches over WebSocket have a limit here. Administrators are
+//! exempt, as in Kubernetes, so that they can always repair an overloaded cluster.
 //!
-//! A request counts until its response is sent. Expensive requests, whose responses can be large, have a lower limit.
+//! A request counts until its response is sent. Expensive requests, whose responses can be large,
+//! have a lower limit.
 
 use std::{
     collections::HashMap,
@@ -21,20 +24,20 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::worker_pool::UserKey;
 
-/// Maximum number of concurrent requests per user, without watches and streams. Further ones wait.
+/// Maximum number of concurrent requests per user, not counting watches and streams.
 pub(crate) const MAX_INFLIGHT: usize = 512;
-/// Maximum number of concurrent expensive requests per user. Further ones wait.
+/// Maximum number of concurrent expensive requests per user.
 const MAX_EXPENSIVE: usize = 16;
-/// Maximum number of concurrent requests per user to the image registry, each of which can hold a session with a node.
-/// Further ones wait.
+/// Maximum number of concurrent requests per user to the image registry. Each request can hold a
+/// tunnel session with a node.
 const MAX_TRANSFERS: usize = 128;
-/// Maximum number of watches over WebSocket per user. Further ones are rejected immediately.
+/// Maximum number of watches over WebSocket per user. Further watches are rejected immediately.
 const MAX_WEBSOCKET_WATCHES: usize = 512;
-/// Maximum number of waiting requests per user. Further ones are rejected immediately.
+/// Maximum number of requests per user that wait for a permit. Further requests are rejected.
 const MAX_QUEUED: usize = 2 * MAX_INFLIGHT;
 /// How long a request waits for other requests of the same user.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
-/// With this many users, idle ones are removed before another is added.
+/// Number of known users from which idle users are removed before a new user is added.
 const CLEANUP_THRESHOLD: usize = 1024;
 
 /// Limits of all users.
@@ -45,11 +48,13 @@ pub(crate) struct InflightLimiter(Mutex<HashMap<Box<str>, Arc<UserSemaphore>>>);
 #[derive(Clone)]
 pub(crate) struct UserLimit(Option<Arc<UserSemaphore>>);
 
+/// Permits of one user, for each kind of request.
 struct UserSemaphore {
     permits: Arc<Semaphore>,
     expensive: Arc<Semaphore>,
     transfers: Arc<Semaphore>,
     websocket_watches: Arc<Semaphore>,
+    /// Number of requests that wait for a permit of any kind.
     waiting: AtomicUsize,
 }
 
@@ -67,16 +72,20 @@ impl InflightLimiter {
         if user.is_exempt_from_limits() {
             return UserLimit(None);
         }
+
         let mut users = self.0.lock();
         if let Some(semaphore) = users.get(user.name.as_str()) {
             return UserLimit(Some(semaphore.clone()));
         }
-        // Only before the map grows: each node is a user, and must not cause a scan of all others.
+
+        // Remove idle users only when the map would have to grow. Each node is a user, so a scan
+        // for every new user would take quadratic time in a large cluster.
         if users.len() >= CLEANUP_THRESHOLD && users.len() == users.capacity() {
             users.retain(|_, semaphore| Arc::strong_count(semaphore) > 1 || semaphore.is_in_use());
             let remaining = users.len();
             users.reserve(remaining);
         }
+
         let semaphore = Arc::new(UserSemaphore {
             permits: Arc::new(Semaphore::new(MAX_INFLIGHT)),
             expensive: Arc::new(Semaphore::new(MAX_EXPENSIVE)),
@@ -92,7 +101,8 @@ impl InflightLimiter {
 // === impl UserLimit ===
 
 impl UserLimit {
-    /// Acquires a permit. Returns `None` if too many requests wait already, or none was released in time.
+    /// Waits for a permit. Returns `None` if too many requests wait already, or after
+    /// [`QUEUE_TIMEOUT`].
     pub(crate) async fn acquire(&self) -> Option<InflightPermit> {
         let Some(semaphore) = &self.0 else {
             return Some(InflightPermit(None));
@@ -108,8 +118,9 @@ impl UserLimit {
         semaphore.acquire(&semaphore.expensive).await
     }
 
-    /// Acquires the permit of a request to the image registry, like [`Self::acquire`]. These have their own limit, since
-    /// they take long, and make API requests as their user.
+    /// Acquires the permit of a request to the image registry, like [`Self::acquire`]. Registry
+    /// requests have their own limit, because they take long and make further API requests as the
+    /// same user.
     pub(crate) async fn acquire_transfer(&self) -> Option<InflightPermit> {
         let Some(semaphore) = &self.0 else {
             return Some(InflightPermit(None));
@@ -122,16 +133,13 @@ impl UserLimit {
         let Some(semaphore) = &self.0 else {
             return Some(InflightPermit(None));
         };
-        Some(InflightPermit(Some(
-            semaphore
-                .websocket_watches
-                .clone()
-                .try_acquire_owned()
-                .ok()?,
-        )))
+        let permits = semaphore.websocket_watches.clone();
+        let permit = permits.try_acquire_owned().ok()?;
+        Some(InflightPermit(Some(permit)))
     }
 
-    /// Identifies the user while this value exists; `None` if the user is exempt.
+    /// Returns the key of the user's queue in the worker pool, or `None` if the user is exempt. The
+    /// key is a memory address, so it is unique only while this value exists.
     pub(crate) fn user_key(&self) -> Option<UserKey> {
         self.0
             .as_ref()
@@ -144,15 +152,20 @@ impl UserSemaphore {
         if let Ok(permit) = permits.clone().try_acquire_owned() {
             return Some(InflightPermit(Some(permit)));
         }
-        if self.waiting.fetch_add(1, Ordering::Relaxed) >= MAX_QUEUED {
-            self.waiting.fetch_sub(1, Ordering::Relaxed);
+
+        let already_waiting = self.waiting.fetch_add(1, Ordering::Relaxed);
+        let _waiting = QueuedGuard(&self.waiting);
+        if already_waiting >= MAX_QUEUED {
+            tracing::debug!("too many requests of this user are queued; rejecting the request");
             return None;
         }
-        let _waiting = QueuedGuard(&self.waiting);
-        let permit = tokio::time::timeout(QUEUE_TIMEOUT, permits.clone().acquire_owned())
-            .await
-            .ok()?
-            .ok()?;
+
+        // The semaphore is never closed, so only the timeout can fail.
+        let permit = tokio::time::timeout(QUEUE_TIMEOUT, permits.clone().acquire_owned());
+        let Ok(Ok(permit)) = permit.await else {
+            tracing::debug!("no permit of this user became free in time; rejecting the request");
+            return None;
+        };
         Some(InflightPermit(Some(permit)))
     }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
-/// With this many keys, unused locks are removed before another is added.
+/// Number of keys from which unused locks are removed.
 const CLEANUP_THRESHOLD: usize = 256;
 
 /// Locks for contended store keys.
@@ -21,6 +21,7 @@ impl KeyedMutex {
         let lock = {
             let mut locks = self.0.lock();
             if locks.len() >= CLEANUP_THRESHOLD {
+                // A lock that only the map refers to has no holder and no waiter.
                 locks.retain(|_, lock| Arc::strong_count(lock) > 1);
             }
             locks.entry(key.clone()).or_default().clone()

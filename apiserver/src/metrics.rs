@@ -1,4 +1,5 @@
-//! Metrics, with the names of kube-apiserver. Recording a request does not allocate once its labels are known.
+//! Metrics, with the names of kube-apiserver. Recording a request does not allocate once its labels
+//! are known.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -13,12 +14,14 @@ use store::LeaderStatus;
 
 use crate::audit_log::RequestAudit;
 
-/// Maximum number of label sets. Clients choose the paths, so further requests are counted as "other".
+/// Maximum number of label sets. Clients choose the paths, so further requests are counted as
+/// "other".
 const MAX_LABEL_SETS: usize = 4096;
 
 /// Maximum length of a group, which is the longest name in a label.
 const MAX_NAME_LENGTH: usize = 253;
 
+/// Upper bounds of the latency histogram, in seconds.
 const BUCKETS: [f64; 23] = [
     0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0,
     10.0, 15.0, 20.0, 30.0, 45.0, 60.0,
@@ -32,11 +35,15 @@ pub(crate) struct Metrics {
     requests: Counters,
     durations: Histograms,
     longrunning: LongRunningGauges,
+    /// Number of read-only requests in flight.
     pub(crate) reading: Gauge,
+    /// Number of mutating requests in flight.
     pub(crate) mutating: Gauge,
     pub(crate) connections: Gauge,
     pub(crate) handshake_errors: Counter,
+    /// Number of requests that the per-user limit has rejected.
     pub(crate) rejected: Counter,
+    /// Cached metrics, by the key from [`write_recorder_key`].
     recorders: RwLock<HashMap<Box<str>, Arc<RequestRecorder>>>,
 }
 
@@ -46,10 +53,12 @@ struct RequestRecorder {
     duration: Histogram,
 }
 
-/// Gauges of long-running requests. Their number is limited, because the series of a deleted CRD stay.
+/// Gauges of long-running requests. Their number is limited, because the series of a deleted CRD
+/// stay.
 #[derive(Default)]
 struct LongRunningGauges {
     gauges: Gauges,
+    /// Number of times that a label set had no gauge yet.
     label_sets: Mutex<usize>,
 }
 
@@ -69,6 +78,7 @@ impl Metrics {
             "Number of requests currently being processed",
         );
         let inflight = |kind| inflight.get_or_create_owned(&Labels::new([("request_kind", kind)]));
+
         Metrics {
             requests: metrics::register(
                 "apiserver_request_total",
@@ -106,26 +116,13 @@ impl Metrics {
 
     /// Records a completed request.
     pub(crate) fn record(&self, info: &RequestInfo, code: u16, duration: Duration) {
+        // Reuse one buffer for the key, to avoid an allocation per request.
         thread_local!(static KEY: RefCell<String> = const { RefCell::new(String::new()) });
         KEY.with_borrow_mut(|key| {
-            key.clear();
-            let dry_run = if info.options.dry_run { "d" } else { "" };
-            for part in [
-                verb(info),
-                &info.group,
-                &info.version,
-                &info.resource,
-                &info.subresource,
-                scope(info),
-                dry_run,
-            ] {
-                key.push_str(part);
-                key.push('\0');
-            }
-            // Every status code is a valid char.
-            key.extend(char::from_u32(code.into()));
-            let recorder = self.recorders.read().get(key.as_str()).cloned();
-            let recorder = recorder.unwrap_or_else(|| self.recorder(key, info, code));
+            write_recorder_key(key, info, code);
+            let cached_recorder = self.recorders.read().get(key.as_str()).cloned();
+            let recorder = cached_recorder.unwrap_or_else(|| self.create_recorder(key, info, code));
+
             recorder.requests.inc();
             recorder.duration.observe(duration.as_secs_f64());
         });
@@ -150,8 +147,9 @@ impl Metrics {
         }
     }
 
+    /// Creates the metrics for a label set that is not cached.
     #[cold]
-    fn recorder(&self, key: &str, info: &RequestInfo, code: u16) -> Arc<RequestRecorder> {
+    fn create_recorder(&self, key: &str, info: &RequestInfo, code: u16) -> Arc<RequestRecorder> {
         let mut recorders = self.recorders.write();
         let names = [
             &info.group,
@@ -159,16 +157,19 @@ impl Metrics {
             &info.resource,
             &info.subresource,
         ];
-        let has_names = recorders.len() < MAX_LABEL_SETS && names.iter().all(|name| is_name(name));
+        let use_names = recorders.len() < MAX_LABEL_SETS && names.iter().all(|name| is_name(name));
+
         let dry_run = if info.options.dry_run { "All" } else { "" };
-        let labels = labels(info, verb(info), has_names).with("dry_run", dry_run);
+        let labels = labels(info, verb(info), use_names).with("dry_run", dry_run);
         let recorder = Arc::new(RequestRecorder {
             requests: self
                 .requests
                 .get_or_create_owned(&labels.with("code", &code.to_string())),
             duration: self.durations.get_or_create_owned(&labels),
         });
-        if has_names {
+
+        // Requests that count as "other" are not cached, so that the cache stays bounded.
+        if use_names {
             recorders.insert(key.into(), recorder.clone());
         }
         recorder
@@ -177,16 +178,15 @@ impl Metrics {
 
 impl LongRunningGauges {
     fn get(&self, info: &RequestInfo, verb: &str) -> Gauge {
-        let known = self
-            .gauges
-            .get(&labels(info, verb, true))
-            .map(|gauge| Gauge::clone(&gauge));
-        known.unwrap_or_else(|| {
-            let mut label_sets = self.label_sets.lock();
-            *label_sets = label_sets.saturating_add(1);
-            self.gauges
-                .get_or_create_owned(&labels(info, verb, *label_sets <= MAX_LABEL_SETS))
-        })
+        if let Some(gauge) = self.gauges.get(&labels(info, verb, true)) {
+            return Gauge::clone(&gauge);
+        }
+
+        let mut label_sets = self.label_sets.lock();
+        *label_sets = label_sets.saturating_add(1);
+        let use_names = *label_sets <= MAX_LABEL_SETS;
+        self.gauges
+            .get_or_create_owned(&labels(info, verb, use_names))
     }
 }
 
@@ -196,7 +196,8 @@ impl Drop for LongRunningGuard {
     }
 }
 
-/// Returns the text of `/metrics`: the metrics of the whole process, and the Raft state of its store.
+/// Returns the text of `/metrics`: the metrics of the whole process, and the Raft state of its
+/// store.
 pub(crate) fn text(raft: LeaderStatus) -> String {
     let mut store = Snapshot::default();
     let help = "1 if this server is the Raft leader, otherwise 0";
@@ -210,15 +211,42 @@ pub(crate) fn text(raft: LeaderStatus) -> String {
     metrics::text() + &store.text()
 }
 
-/// Returns the labels of a request. Without `has_names`, the parts that the client has chosen are "other".
-fn labels(info: &RequestInfo, verb: &str, has_names: bool) -> Labels {
+/// Replaces the content of `key` with a text that identifies the label set of a request.
+fn write_recorder_key(key: &mut String, info: &RequestInfo, code: u16) {
+    let dry_run = if info.options.dry_run { "d" } else { "" };
+    let parts = [
+        verb(info),
+        &info.group,
+        &info.version,
+        &info.resource,
+        &info.subresource,
+        scope(info),
+        dry_run,
+    ];
+
+    key.clear();
+    for part in parts {
+        key.push_str(part);
+        key.push('\0');
+    }
+
+    // Every status code is a valid `char`, which is cheaper to append than its digits.
+    if let Some(code) = char::from_u32(code.into()) {
+        key.push(code);
+    }
+}
+
+/// Returns the labels of a request. Unless `use_names` is set, "other" replaces the names that come
+/// from the request path.
+fn labels(info: &RequestInfo, verb: &str, use_names: bool) -> Labels {
     let [group, version, resource, subresource] = [
         &info.group,
         &info.version,
         &info.resource,
         &info.subresource,
     ]
-    .map(|name| if has_names { name.as_str() } else { "other" });
+    .map(|name| if use_names { name.as_str() } else { "other" });
+
     Labels::new([
         ("component", "apiserver"),
         ("group", group),
@@ -255,15 +283,14 @@ fn verb(info: &RequestInfo) -> &'static str {
 }
 
 fn scope(info: &RequestInfo) -> &'static str {
-    match (
-        info.is_resource,
-        info.name.is_empty(),
-        info.namespace.is_empty(),
-    ) {
-        (false, ..) => "",
-        (true, false, _) => "resource",
-        (true, true, false) => "namespace",
-        (true, true, true) => "cluster",
+    if !info.is_resource {
+        ""
+    } else if !info.name.is_empty() {
+        "resource"
+    } else if !info.namespace.is_empty() {
+        "namespace"
+    } else {
+        "cluster"
     }
 }
 
@@ -271,7 +298,8 @@ fn scope(info: &RequestInfo) -> &'static str {
 mod tests {
     use super::*;
 
-    /// Records a request twice, and returns the line of its counter. No other test uses the status code.
+    /// Records a request twice, and returns the line of its counter. No other test uses the status
+    /// code.
     fn record_twice(path: &str, code: u16) -> String {
         let info =
             RequestInfo::parse(&http::Method::GET, path, "").unwrap_or_else(|_| panic!("parsed"));

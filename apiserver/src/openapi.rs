@@ -1,4 +1,5 @@
-//! `/openapi/v2` and `/openapi/v3`. Documents are generated on first use, and cached until a CRD in them changes.
+//! `/openapi/v2` and `/openapi/v3`. Documents are generated on first use, and cached until a CRD in
+//! them changes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,9 +20,10 @@ use parking_lot::Mutex;
 
 use crate::response_body::compression;
 
-/// Content type of OpenAPI v2 in Protobuf. Old clients request the form with an `@`, but cannot parse it in a response.
+/// Content type of OpenAPI v2 in Protobuf. Old clients request it as `v2@v1.0` instead of
+/// `v2.v1.0`, but cannot parse that spelling in a response.
 const V2_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
-/// Common part of both forms.
+/// Part of [`V2_PROTOBUF`] that both spellings contain.
 const V2_PROTOBUF_PART: &str = "proto-openapi.spec.v2";
 
 /// Generated documents by path.
@@ -32,6 +34,7 @@ struct OpenApiDocument {
     /// Revision of the CRDs in the document; 0 if it contains none.
     crd_revision: u64,
     content_type: &'static str,
+    /// The document, compressed with gzip.
     compressed: Bytes,
     etag: String,
 }
@@ -44,8 +47,8 @@ pub(crate) fn is_openapi(path: &str) -> bool {
 // === impl OpenApiCache ===
 
 impl OpenApiCache {
-    /// Responds to a request. The first request of a document is slow. `aggregated` has the path and hash of each v3
-    /// document that another server serves.
+    /// Responds to a request. The first request of a document is slow. `aggregated` has the path
+    /// and hash of each v3 document that another server serves.
     pub(crate) fn respond(
         &self,
         config: &ApiServerConfig,
@@ -55,44 +58,47 @@ impl OpenApiCache {
         headers: &HeaderMap,
     ) -> CoreResponse {
         let path = path.trim_end_matches('/');
-        let accepts = |part: &str| {
-            let values = headers.get_all(header::ACCEPT);
-            values
-                .iter()
-                .filter_map(|value| value.to_str().ok())
-                .any(|value| value.contains(part))
-        };
         if path == "/openapi/v3" {
             return v3_index(config, crds, aggregated);
         }
-        let as_protobuf = path == "/openapi/v2" && accepts(V2_PROTOBUF_PART);
+
+        let as_protobuf = path == "/openapi/v2" && accepts_protobuf(headers);
         let key = if as_protobuf {
             "/openapi/v2 protobuf"
         } else {
             path
         };
         let crd_revision = crd_revision(crds, path);
-        let known = self.0.lock().get(key).cloned();
-        let document = match known.filter(|known| known.crd_revision == crd_revision) {
-            Some(document) => document,
-            None => {
-                let Some(document) = generate(config, crds, path, as_protobuf) else {
-                    return *errors::no_such_path();
-                };
-                let document = Arc::new(document);
-                self.insert(key, document.clone(), crds.revision());
-                document
-            }
+        let cached_document = self.0.lock().get(key).cloned();
+        if let Some(document) = cached_document
+            && document.crd_revision == crd_revision
+        {
+            return document.response(headers);
+        }
+
+        let Some(document) = generate(config, crds, path, as_protobuf) else {
+            return *errors::no_such_path();
         };
+        let document = Arc::new(document);
+        self.insert(key, document.clone(), crds.revision());
         document.response(headers)
     }
 
-    /// Adds a document, and removes those with outdated CRDs. Nobody asks for the document of a deleted group again.
+    /// Adds a document, and removes the documents with outdated CRDs. Otherwise the document of a
+    /// deleted group would stay forever, because no request replaces it.
     fn insert(&self, key: &str, document: Arc<OpenApiDocument>, crd_revision: u64) {
         let mut documents = self.0.lock();
-        documents.retain(|_, known| known.crd_revision == 0 || known.crd_revision >= crd_revision);
+        documents.retain(|_, entry| entry.crd_revision == 0 || entry.crd_revision >= crd_revision);
         documents.insert(key.to_owned(), document);
     }
+}
+
+fn accepts_protobuf(headers: &HeaderMap) -> bool {
+    headers
+        .get_all(header::ACCEPT)
+        .iter()
+        .filter_map(|value| value.to_str().ok())
+        .any(|value| value.contains(V2_PROTOBUF_PART))
 }
 
 /// Returns the revision of the CRDs in a document; 0 if it contains none.
@@ -112,44 +118,38 @@ fn v3_index(
     crds: &CrdIndex,
     aggregated: &[(String, String)],
 ) -> CoreResponse {
-    let paths: Vec<String> = v3_paths(crds).map(|(path, ..)| path).collect();
-    let hash = |path: &String| {
+    let version = format!("{}+{}", config.kubernetes_version, config.program_version);
+    let mut local_documents = Vec::new();
+    for (path, ..) in v3_paths(crds) {
         let crd_revision = crd_revision(crds, &format!("/openapi/v3/{path}"));
-        let served = &config.kubernetes_version;
-        let program = &config.program_version;
-        openapi::hash(format!("{served}+{program} {crd_revision} {path}").as_bytes())
-    };
-    let hashes: Vec<String> = paths.iter().map(hash).collect();
-    let documents = paths
+        let hash = openapi::hash(format!("{version} {crd_revision} {path}").as_bytes());
+        local_documents.push((path, hash));
+    }
+
+    let documents = local_documents
         .iter()
-        .map(String::as_str)
-        .zip(hashes.iter().map(String::as_str));
-    let documents = documents.chain(
-        aggregated
-            .iter()
-            .map(|(path, hash)| (path.as_str(), hash.as_str())),
-    );
+        .chain(aggregated)
+        .map(|(path, hash)| (path.as_str(), hash.as_str()));
     CoreResponse::document(StatusCode::OK, &openapi::v3_index(documents))
 }
 
 /// Returns (path, group, version) of all v3 documents.
 fn v3_paths(crds: &CrdIndex) -> impl Iterator<Item = (String, String, String)> {
     let mut versions: BTreeSet<(String, String)> = orlop_registry::stored()
-        .map(|it| (it.group.to_string(), it.version.to_string()))
+        .map(|resource| (resource.group.to_string(), resource.version.to_string()))
         .collect();
     for group in crds.groups() {
-        versions.extend(
-            group
-                .versions
-                .iter()
-                .map(|version| (group.name.to_string(), version.to_string())),
-        );
+        for version in &group.versions {
+            versions.insert((group.name.to_string(), version.to_string()));
+        }
     }
+
     versions
         .into_iter()
         .map(|(group, version)| (openapi::v3_path(&group, &version), group, version))
 }
 
+/// Generates the document at `path`. Returns `None` if there is no such document.
 fn generate(
     config: &ApiServerConfig,
     crds: &CrdIndex,
@@ -159,35 +159,32 @@ fn generate(
     let schemas = schema::builtin();
     let registry = ResourceRegistry::builtin();
     let version = format!("v{}", config.kubernetes_version);
+
     let (content_type, bytes) = match path.strip_prefix("/openapi/v3/") {
         Some(requested) => {
             let (_, group, api_version) = v3_paths(crds).find(|(path, ..)| path == requested)?;
+            let orlop_resources = orlop_registry::stored()
+                .filter(|resource| resource.group == group && resource.version == api_version);
             let resources: Vec<&Resource> = registry
                 .of_version(&group, &api_version)
                 .chain(crds.of_version(&group, &api_version))
-                .chain(
-                    orlop_registry::stored()
-                        .filter(|it| it.group == group && it.version == api_version),
-                )
+                .chain(orlop_resources)
                 .collect();
-            (
-                "application/json",
-                schemas
-                    .openapi_v3(&resources, &version)
-                    .to_string()
-                    .into_bytes(),
-            )
+            let document = schemas.openapi_v3(&resources, &version);
+            ("application/json", document.to_string().into_bytes())
         }
         None if path == "/openapi/v2" => {
             let custom: Vec<&Resource> = crds.resources().chain(orlop_registry::stored()).collect();
             let document = schemas.openapi_v2(registry, &custom, &version);
-            match as_protobuf {
-                true => (V2_PROTOBUF, openapi::encode_v2(&document)),
-                false => ("application/json", document.to_string().into_bytes()),
+            if as_protobuf {
+                (V2_PROTOBUF, openapi::encode_v2(&document))
+            } else {
+                ("application/json", document.to_string().into_bytes())
             }
         }
         None => return None,
     };
+
     let etag = format!("\"{}\"", openapi::hash(&bytes));
     let compressed = compression::gzip(&bytes)?;
     Some(OpenApiDocument {
@@ -201,16 +198,13 @@ fn generate(
 // === impl OpenApiDocument ===
 
 impl OpenApiDocument {
+    /// Returns the document in an encoding that the client accepts, or 304 if the client has it.
     fn response(&self, headers: &HeaderMap) -> CoreResponse {
         let not_modified = headers
             .get(header::IF_NONE_MATCH)
             .is_some_and(|etag| etag.as_bytes() == self.etag.as_bytes());
         let mut response = CoreResponse {
-            status: if not_modified {
-                StatusCode::NOT_MODIFIED
-            } else {
-                StatusCode::OK
-            },
+            status: StatusCode::OK,
             content_type: self.content_type,
             headers: vec![(
                 header::VARY,
@@ -218,14 +212,16 @@ impl OpenApiDocument {
             )],
             body: BodyChunks::One(Bytes::new()),
         };
-        response.headers.extend(
-            HeaderValue::from_str(&self.etag)
-                .ok()
-                .map(|etag| (header::ETAG, etag)),
-        );
+        // A quoted hash is always a valid header value.
+        if let Ok(etag) = HeaderValue::from_str(&self.etag) {
+            response.headers.push((header::ETAG, etag));
+        }
+
         if not_modified {
+            response.status = StatusCode::NOT_MODIFIED;
             return response;
         }
+
         if compression::accepts_gzip(headers) {
             response
                 .headers
@@ -233,6 +229,7 @@ impl OpenApiDocument {
             response.body = BodyChunks::One(self.compressed.clone());
             return response;
         }
+
         let mut plain = Vec::new();
         match flate2::read::GzDecoder::new(&self.compressed[..]).read_to_end(&mut plain) {
             Ok(_) => response.body = BodyChunks::One(plain.into()),

@@ -1,7 +1,7 @@
 //! Limits unauthenticated connections: if there are too many, the oldest one is closed.
 //!
-//! Anyone who can reach the port can open connections and leave them idle. If the server rejected new connections
-//! instead, idle ones could lock out legitimate clients.
+//! Anyone who can reach the port can open connections and leave them idle. If the server rejected
+//! new connections instead, idle ones could lock out legitimate clients.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -22,7 +22,7 @@ struct ConnectionList {
 
 /// An unauthenticated connection. Dropping it removes it from the list.
 pub(crate) struct UnauthenticatedConnection {
-    all: UnauthenticatedConnections,
+    list: UnauthenticatedConnections,
     id: u64,
     eviction: CancellationToken,
 }
@@ -54,11 +54,12 @@ impl UnauthenticatedConnections {
             list.connections.insert(id, eviction.clone());
             (id, oldest)
         };
+
         if let Some((_, oldest)) = oldest {
             oldest.cancel();
         }
         UnauthenticatedConnection {
-            all: self.clone(),
+            list: self.clone(),
             id,
             eviction,
         }
@@ -70,10 +71,11 @@ impl UnauthenticatedConnections {
 impl UnauthenticatedConnection {
     /// Removes the connection from the list, because the client has authenticated.
     pub(crate) fn mark_authenticated(&self) {
-        self.all.0.lock().connections.remove(&self.id);
+        self.list.0.lock().connections.remove(&self.id);
     }
 
-    /// Completes when the connection must be closed. Never completes after the client has authenticated.
+    /// Completes when the connection must be closed. Never completes after the client has
+    /// authenticated.
     pub(crate) fn evicted(&self) -> WaitForCancellationFutureOwned {
         self.eviction.clone().cancelled_owned()
     }

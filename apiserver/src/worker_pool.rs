@@ -1,5 +1,8 @@
-//! Threads for expensive requests, apart from those that serve all connections. They run with a lower priority, and
-//! users take turns: expensive requests of one user delay neither small requests nor those of other users for long.
+//! Threads for expensive requests, separate from the threads that serve the connections.
+//!
+//! The shared threads run with a lower priority, so expensive requests do not delay small requests.
+//! Each user has a queue of jobs, and the queues are served round-robin, so no user can starve
+//! another. The jobs of administrators come first, and one more thread is reserved for them.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -10,9 +13,9 @@ use std::{
 use parking_lot::{Condvar, Mutex};
 use tokio::{runtime::Handle, sync::oneshot};
 
-/// Minimum number of threads for all users. A larger server has half as many as its runtime.
+/// Minimum number of shared threads. A larger server uses half as many as its runtime has workers.
 const MIN_SHARED_THREADS: usize = 2;
-/// Nice value of the threads for all users.
+/// Nice value of the shared threads.
 const NICE: i32 = 10;
 
 /// Threads for expensive requests.
@@ -31,6 +34,7 @@ pub(crate) struct Aborted;
 #[derive(Default)]
 struct SharedQueue {
     queue: Mutex<JobQueue>,
+    /// Notified when a job may have become ready to run, or when the pool is closed.
     added: Condvar,
 }
 
@@ -43,28 +47,29 @@ struct JobQueue {
     users: HashMap<UserKey, VecDeque<Arc<Job>>>,
     /// Users with waiting jobs, in the order of their turns.
     turns: VecDeque<UserKey>,
-    /// Users with a running job. Each has at most one: otherwise the long jobs of one user would occupy all threads, and
-    /// a compressed response of another user, which consists of many short jobs, would wait for one of them each time.
+    /// Users with a running job. Each user runs at most one job at a time. Otherwise one user's
+    /// long jobs could occupy all threads, and each of the many short jobs that compress another
+    /// user's response would wait for a long job.
     running: Vec<UserKey>,
     closed: bool,
 }
 
-/// Identifies a user while he has requests in flight.
+/// Identifies a user while that user has requests in flight.
 pub(crate) type UserKey = usize;
 
 type Work = Box<dyn FnOnce() + Send>;
 
-/// A job. It is empty when it has started, or nobody waits for its result any more.
+/// A queued job. Its work is taken out when the job starts or is cancelled.
 struct Job(Mutex<Option<Work>>);
 
-/// Removes a job that nobody waits for.
+/// Cancels a job that has not started when its caller stops waiting.
 struct RemoveOnDrop(Arc<Job>);
 
 // === impl WorkerPool ===
 
 impl WorkerPool {
-    /// Runs a job on one of the threads. `user` is `None` for administrators. If the caller stops waiting before the
-    /// job has started, it never runs.
+    /// Runs a job on one of the threads. `user` is `None` for administrators. If the caller stops
+    /// waiting before the job has started, it never runs.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         user: Option<UserKey>,
@@ -73,7 +78,9 @@ impl WorkerPool {
         self.threads.get_or_init(|| self.shared.start_threads());
 
         let (done, result) = oneshot::channel();
+        let span = tracing::Span::current();
         let work: Work = Box::new(move || {
+            let _entered = span.enter();
             // An error means that the caller has stopped waiting.
             let _ = done.send(work());
         });
@@ -107,9 +114,9 @@ impl SharedQueue {
             let only_admin = number == shared_threads;
             let body = move || {
                 let _entered = runtime.enter();
-                if !only_admin {
-                    // Cannot fail: every process may lower its priority.
-                    let _ = rustix::process::setpriority_process(None, NICE);
+                if !only_admin && let Err(error) = rustix::process::setpriority_process(None, NICE)
+                {
+                    tracing::debug!(%error, "cannot set the priority of a worker; keeping it");
                 }
                 shared.work(only_admin);
             };
@@ -154,8 +161,10 @@ impl SharedQueue {
 impl JobQueue {
     fn push(&mut self, user: Option<UserKey>, job: Arc<Job>) {
         let Some(user) = user else {
-            return self.admin.push_back(job);
+            self.admin.push_back(job);
+            return;
         };
+
         let waiting = self.users.entry(user).or_default();
         if waiting.is_empty() {
             self.turns.push_back(user);
@@ -163,12 +172,14 @@ impl JobQueue {
         waiting.push_back(job);
     }
 
-    /// Returns the next job: of an administrator, or of the user whose turn it is. Call [`Self::finished`] for this user
-    /// after the job.
+    /// Returns the next job and its user, which is `None` for an administrator. After a user's job,
+    /// the caller must call [`Self::finished`].
     fn pop(&mut self, only_admin: bool) -> Option<(Arc<Job>, Option<UserKey>)> {
-        let admin = self.admin.pop_front();
-        if admin.is_some() || only_admin {
-            return admin.map(|job| (job, None));
+        if let Some(job) = self.admin.pop_front() {
+            return Some((job, None));
+        }
+        if only_admin {
+            return None;
         }
 
         let next = self
@@ -205,6 +216,7 @@ impl Job {
 
 impl Drop for RemoveOnDrop {
     fn drop(&mut self) {
+        // Free what the work has captured now. The empty job stays in the queue until its turn.
         drop(self.0.take());
     }
 }

@@ -1,4 +1,6 @@
-//! Recent requests of ServiceAccounts that one server has not authorized.
+//! Recent requests of ServiceAccounts that one server has denied.
+//!
+//! `orlop why` uses them to name the permission that a pod lacks.
 
 use std::collections::BTreeMap;
 
@@ -18,31 +20,37 @@ const MAX_BYTES: usize = 512;
 /// Denied requests by user name, as servers exchange them.
 pub type DenialsByUser = BTreeMap<String, Vec<DeniedRequest>>;
 
-/// Returns the requests of a user that any of the servers has denied, each once, the most recent first.
+/// Returns the requests of a user that any of the servers has denied, each once, the most recent
+/// first.
 pub fn merge(servers: &[DenialsByUser], user: &User) -> Vec<DeniedRequest> {
-    let mut all: Vec<&DeniedRequest> = servers
+    let mut requests: Vec<&DeniedRequest> = servers
         .iter()
-        .filter_map(|it| it.get(&user.name))
+        .filter_map(|denials| denials.get(&user.name))
         .flatten()
         .collect();
-    all.sort_by_key(|request| request.age_seconds);
+    requests.sort_by_key(|request| request.age_seconds);
 
-    let identity = |request: &DeniedRequest| DeniedRequest {
-        count: 0,
-        age_seconds: 0,
-        ..request.clone()
-    };
     let mut merged: Vec<DeniedRequest> = Vec::new();
-    for request in all {
+    for request in requests {
+        let key = without_statistics(request);
         match merged
             .iter_mut()
-            .find(|known| identity(known) == identity(request))
+            .find(|entry| without_statistics(entry) == key)
         {
-            Some(known) => known.count = known.count.saturating_add(request.count),
+            Some(entry) => entry.count = entry.count.saturating_add(request.count),
             None => merged.push(request.clone()),
         }
     }
     merged
+}
+
+/// Clears the count and the age, so that two records of the same request compare equal.
+fn without_statistics(request: &DeniedRequest) -> DeniedRequest {
+    DeniedRequest {
+        count: 0,
+        age_seconds: 0,
+        ..request.clone()
+    }
 }
 
 /// Denied requests by user name. Times are seconds of a monotonic clock.
@@ -50,8 +58,9 @@ pub fn merge(servers: &[DenialsByUser], user: &User) -> Vec<DeniedRequest> {
 pub struct Denials(Recent<String, DeniedRequest, (), MAX_REQUESTS>);
 
 impl Denials {
-    /// Returns what to record about a request that got status 403. `None` if it is not that of a ServiceAccount for a
-    /// resource, or was rejected after its authorization.
+    /// Returns what to record about a request that was rejected with status 403. Returns `None`
+    /// unless a ServiceAccount requested a resource and the authorizer denies that; admission can
+    /// respond with 403, too.
     pub fn denied(
         state: &ClusterState<'_>,
         user: &User,
@@ -60,6 +69,7 @@ impl Denials {
         if !info.is_resource || !user.in_group("system:serviceaccounts") {
             return None;
         }
+
         let attributes = AuthzAttributes::of(info, "");
         let resource = attributes.full_resource();
         let bytes = user.name.len()
@@ -67,15 +77,17 @@ impl Denials {
             + resource.len()
             + info.namespace.len()
             + info.name.len();
-        (bytes <= MAX_BYTES && !authz::authorize(state, user, &attributes).allowed()).then(|| {
-            DeniedRequest {
-                verb: attributes.verb.to_owned(),
-                group: info.group.clone(),
-                resource,
-                namespace: info.namespace.clone(),
-                name: info.name.clone(),
-                ..DeniedRequest::default()
-            }
+        if bytes > MAX_BYTES || authz::authorize(state, user, &attributes).allowed() {
+            return None;
+        }
+
+        Some(DeniedRequest {
+            verb: attributes.verb.to_owned(),
+            group: info.group.clone(),
+            resource,
+            namespace: info.namespace.clone(),
+            name: info.name.clone(),
+            ..DeniedRequest::default()
         })
     }
 
@@ -100,20 +112,16 @@ impl Denials {
 
     /// Returns the requests by user name, the most recent first.
     pub fn by_user(&self, now: u64) -> DenialsByUser {
-        let requests = |user: &String| {
-            let events = self.0.of(now, user);
-            events
-                .map(|it| DeniedRequest {
-                    count: it.count,
-                    age_seconds: it.age(now),
-                    ..it.key.clone()
-                })
-                .collect()
-        };
-        self.0
-            .owners()
-            .map(|user| (user.clone(), requests(user)))
-            .collect()
+        let mut denials = DenialsByUser::new();
+        for user in self.0.owners() {
+            let requests = self.0.of(now, user).map(|event| DeniedRequest {
+                count: event.count,
+                age_seconds: event.age(now),
+                ..event.key.clone()
+            });
+            denials.insert(user.clone(), requests.collect());
+        }
+        denials
     }
 }
 
@@ -151,12 +159,11 @@ mod tests {
             ],
             &user,
         );
-        let found = Vec::from_iter(
-            merged
-                .iter()
-                .map(|it| (it.verb.as_str(), it.count, it.age_seconds)),
-        );
-        assert_eq!(found, [("list", 2, 4), ("get", 1, 8)]);
+        let summary: Vec<_> = merged
+            .iter()
+            .map(|request| (request.verb.as_str(), request.count, request.age_seconds))
+            .collect();
+        assert_eq!(summary, [("list", 2, 4), ("get", 1, 8)]);
     }
 
     #[test]

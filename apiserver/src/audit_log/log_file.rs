@@ -1,4 +1,7 @@
-//! The audit log file and its rotation. Rotated files are named as in Kubernetes: `audit-2026-01-31T12-00-00.000.log`.
+//! The audit log file and its rotation.
+//!
+//! A rotated file is called a *backup*, and is named as in Kubernetes:
+//! `audit-2026-01-31T12-00-00.000.log`.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -33,6 +36,7 @@ pub(super) struct LogFile {
 // === impl LogFile ===
 
 impl LogFile {
+    /// Opens the file, and removes expired backups. The path `-` stands for standard output.
     pub(super) fn open(path: PathBuf, rotation: LogRotation) -> io::Result<LogFile> {
         if path == Path::new("-") {
             return Ok(LogFile {
@@ -41,6 +45,7 @@ impl LogFile {
                 file: None,
             });
         }
+
         let log = LogFile {
             file: Some(open_for_append(&path)?),
             path: std::path::absolute(path)?,
@@ -55,19 +60,25 @@ impl LogFile {
         let Some(file) = &mut self.file else {
             return io::stdout().write_all(line.as_bytes());
         };
+
         let size = file.metadata()?.len();
-        let max = self.rotation.max_bytes;
-        if max == 0 || size == 0 || size + line.len() as u64 <= max {
-            // Remove a partly written line, if possible: it would make the next event invalid too.
-            return file
-                .write_all(line.as_bytes())
-                .inspect_err(|_| drop(file.set_len(size)));
+        let max_bytes = self.rotation.max_bytes;
+        let needs_rotation = max_bytes > 0 && size > 0 && size + line.len() as u64 > max_bytes;
+        if needs_rotation {
+            self.rename_to_backup(now)?;
+            self.clean_up(now);
+            let new_file = self.file.insert(open_for_append(&self.path)?);
+            return new_file.write_all(line.as_bytes());
         }
-        self.rename_to_backup(now)?;
-        self.clean_up(now);
-        self.file
-            .insert(open_for_append(&self.path)?)
-            .write_all(line.as_bytes())
+
+        // After a failure, remove the partial line. It would make the next event invalid, too.
+        let result = file.write_all(line.as_bytes());
+        if result.is_err()
+            && let Err(error) = file.set_len(size)
+        {
+            tracing::warn!(%error, "cannot truncate the audit log; a partial event may remain");
+        }
+        result
     }
 
     fn rename_to_backup(&self, mut time: Timestamp) -> io::Result<()> {
@@ -76,26 +87,25 @@ impl LogFile {
             self.path
                 .with_file_name(format!("{prefix}{}{suffix}", time.strftime(TIME_FORMAT)))
         };
+
+        // Two rotations in the same millisecond must not overwrite each other.
         while backup(time).exists() {
             time += SignedDuration::from_millis(1);
         }
+
         // Another program may have moved or removed the file.
         atomic_file::ignore_not_found(fs::rename(&self.path, backup(time)))
     }
 
     /// Returns the parts of a rotated file's name before and after the time.
     fn backup_affixes(&self) -> (String, String) {
-        let suffix = self
-            .path
-            .extension()
-            .map(|extension| format!(".{}", extension.to_string_lossy()));
-        (
-            format!(
-                "{}-",
-                self.path.file_stem().unwrap_or_default().to_string_lossy()
-            ),
-            suffix.unwrap_or_default(),
-        )
+        let stem = self.path.file_stem().unwrap_or_default();
+        let prefix = format!("{}-", stem.to_string_lossy());
+        let suffix = match self.path.extension() {
+            Some(extension) => format!(".{}", extension.to_string_lossy()),
+            None => String::new(),
+        };
+        (prefix, suffix)
     }
 
     fn clean_up(&self, now: Timestamp) {
@@ -104,30 +114,41 @@ impl LogFile {
         }
     }
 
-    fn remove_old_backups(&self, now: Timestamp) -> io::Result<()> {
+    /// Returns the time of rotation that a file name states, or `None` if the file is no backup.
+    fn backup_time(&self, path: &Path) -> Option<Timestamp> {
         let (prefix, suffix) = self.backup_affixes();
-        let with_age = |entry: fs::DirEntry| {
-            let name = entry.file_name();
-            let time = name
-                .to_str()?
-                .strip_prefix(&prefix)?
-                .strip_suffix(&suffix)?;
-            let time = TimeZone::UTC
-                .to_timestamp(civil::DateTime::strptime(TIME_FORMAT, time).ok()?)
-                .ok()?;
-            Some((now.duration_since(time), entry.path()))
-        };
-        let entries = fs::read_dir(self.path.with_file_name("."))?;
-        let mut backups: Vec<_> = entries.flatten().filter_map(with_age).collect();
+        let name = path.file_name()?.to_str()?;
+        let time = name.strip_prefix(&prefix)?.strip_suffix(&suffix)?;
+        let time = civil::DateTime::strptime(TIME_FORMAT, time).ok()?;
+        TimeZone::UTC.to_timestamp(time).ok()
+    }
+
+    fn remove_old_backups(&self, now: Timestamp) -> io::Result<()> {
+        // List the backups with their ages, the newest first.
+        let mut backups = Vec::new();
+        for entry in fs::read_dir(self.path.with_file_name("."))? {
+            let path = match entry {
+                Ok(entry) => entry.path(),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot list an old audit log file; keeping it");
+                    continue;
+                }
+            };
+            if let Some(time) = self.backup_time(&path) {
+                backups.push((now.duration_since(time), path));
+            }
+        }
         backups.sort();
+
         let LogRotation {
             max_backups,
             max_age_days,
             ..
         } = self.rotation;
-        for (newer, (age, path)) in backups.into_iter().enumerate() {
+        for (index, (age, path)) in backups.into_iter().enumerate() {
             let is_too_old = max_age_days > 0 && age.as_hours() >= 24 * i64::from(max_age_days);
-            if is_too_old || (max_backups > 0 && newer >= max_backups) {
+            let exceeds_count = max_backups > 0 && index >= max_backups;
+            if is_too_old || exceeds_count {
                 fs::remove_file(path)?;
             }
         }
