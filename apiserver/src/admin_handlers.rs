@@ -1,12 +1,14 @@
-//! Handlers of `/orlop/v1`: joining nodes and servers, certificate renewal, logins, members, keys and backups.
+//! Handlers of `/orlop/v1`, the API for administering the cluster itself.
+//!
+//! It joins nodes and servers, renews certificates, and manages logins, members, keys and backups.
+//! The handlers assume that the request has been authorized for its path.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use admin_types::logins::{self as login_api, Login, LoginRequest, LoginResponse, RenewalRequest};
 use admin_types::{
-    BackupMetadata, BackupRequest, JoinNodeRequest, JoinNodeResponse, JoinServerRequest,
-    MemberInfo, RotateKeyRequest,
+    BackupMetadata, BackupRequest, JoinNodeRequest, JoinNodeResponse, JoinServerRequest, MemberInfo,
 };
 use apiserver_core::authn::{bootstrap, impersonation};
 use apiserver_core::errors::{self, ApiError};
@@ -28,7 +30,7 @@ use store_core::backup::{self, BackupEncoder};
 
 use crate::client_certificate::certified_key;
 use crate::http_response::IntoHttp as _;
-use crate::key_rotation;
+use crate::key_rotation::{self, KeyChange};
 use crate::pki::{PkiError, Subject};
 use crate::planned_writes::commit_until_done;
 use crate::response_body::{BodyError, ServerBody};
@@ -53,12 +55,10 @@ impl ServerState {
         request: &ParsedRequest,
         caller: &AuthenticatedUser,
     ) -> Response<ServerBody> {
-        if request.info.path == admin_types::BACKUP && request.info.method == Method::POST {
-            let body = if request
-                .info
-                .param(admin_types::backup_command::ARGUMENT)
-                .is_some()
-            {
+        let info = &request.info;
+        if info.path == admin_types::BACKUP && info.method == Method::POST {
+            let is_command = info.param(admin_types::backup_command::ARGUMENT).is_some();
+            let body = if is_command {
                 Box::pin(self.run_backup_command(request, caller)).await
             } else {
                 self.backup(request).await
@@ -68,19 +68,20 @@ impl ServerState {
                 Err(error) => error.into_http(),
             };
         }
-        if request.info.path.starts_with(upgrade_core::api::PATH) {
-            return Box::pin(self.handle_upgrade(request, caller))
-                .await
-                .unwrap_or_else(|error| *error)
-                .into_http();
+
+        let result = if info.path.starts_with(upgrade_core::api::PATH) {
+            Box::pin(self.handle_upgrade(request, caller)).await
+        } else {
+            self.route_admin(request, caller).await
+        };
+        match result {
+            Ok(response) => response.into_http(),
+            Err(error) => error.into_http(),
         }
-        self.route_admin(request, caller)
-            .await
-            .unwrap_or_else(|error| *error)
-            .into_http()
     }
 
-    /// Streams a backup of the latest state. It is encoded while it is sent, with one chunk in memory at a time.
+    /// Streams a backup of the latest state. It is encoded while it is sent, with one chunk in
+    /// memory at a time.
     async fn backup(&self, request: &ParsedRequest) -> Result<ServerBody, ApiError> {
         let options: BackupRequest = parse_body(request)?;
         let mut key = [0; 32];
@@ -95,6 +96,8 @@ impl ServerState {
             );
             return Err(errors::bad_request(&message));
         }
+
+        // Include the keys, so that certificates and tokens stay valid after a restore.
         let keyring = self.ca.keyring();
         let metadata = BackupMetadata {
             created: jiff::Timestamp::now().to_string(),
@@ -105,20 +108,27 @@ impl ServerState {
         };
         let metadata =
             serde_json::to_vec(&metadata).map_err(|error| errors::internal(&error.to_string()))?;
-        let checkpoint = self.store.checkpoint_data().await;
-        let checkpoint =
-            checkpoint.map_err(|error| api::status::Status::unavailable(error.to_string()))?;
-        let backup = BackupEncoder::new(*checkpoint, format, &metadata, key, rand::random());
-        let backup = backup.map_err(|error| errors::internal(&error.to_string()))?;
-        let chunks = futures::stream::try_unfold(backup, |mut backup| async move {
-            let encoded = tokio::task::spawn_blocking(move || {
-                let chunk = backup.next_chunk();
-                (backup, chunk)
+
+        let checkpoint = self
+            .store
+            .checkpoint_data()
+            .await
+            .map_err(|error| api::status::Status::unavailable(error.to_string()))?;
+        let encoder = BackupEncoder::new(*checkpoint, format, &metadata, key, rand::random())
+            .map_err(|error| errors::internal(&error.to_string()))?;
+
+        // The encoder moves to a blocking thread and back for each chunk.
+        let chunks = futures::stream::try_unfold(encoder, |mut encoder| async move {
+            let task = tokio::task::spawn_blocking(move || {
+                let chunk = encoder.next_chunk();
+                (encoder, chunk)
             });
-            let (backup, chunk) = encoded.await.map_err(BodyError::from)?;
-            Ok(chunk
-                .map_err(BodyError::from)?
-                .map(|chunk| (Frame::data(Bytes::from(chunk)), backup)))
+            let (encoder, chunk) = task.await.map_err(BodyError::from)?;
+            match chunk {
+                Ok(Some(chunk)) => Ok(Some((Frame::data(Bytes::from(chunk)), encoder))),
+                Ok(None) => Ok(None),
+                Err(error) => Err(BodyError::from(error)),
+            }
         });
         Ok(ServerBody::stream(StreamBody::new(chunks)))
     }
@@ -129,60 +139,51 @@ impl ServerState {
         caller: &AuthenticatedUser,
     ) -> Result<CoreResponse, ApiError> {
         let path = request.info.path.trim_end_matches('/');
-        let member_path = path
-            .strip_prefix(admin_types::MEMBERS)
-            .map(|rest| rest.trim_start_matches('/'));
-        match (&request.info.method, path, member_path) {
-            (&Method::GET, admin_types::CA, _) => Ok(with_date(CoreResponse::text(
-                StatusCode::OK,
-                self.ca.ca_pem(),
-            ))),
-            (&Method::POST, admin_types::JOIN_NODE, _) => {
-                self.check_node_version(protocol_of(request))?;
+        let method = &request.info.method;
+        if let Some(subpath) = path.strip_prefix(admin_types::MEMBERS) {
+            return self
+                .handle_members(method, subpath.trim_start_matches('/'))
+                .await;
+        }
+
+        match (method, path) {
+            (&Method::GET, admin_types::CA) => {
+                let response = CoreResponse::text(StatusCode::OK, self.ca.ca_pem());
+                Ok(with_date(response))
+            }
+            (&Method::POST, admin_types::JOIN_NODE) => {
+                self.check_node_version(protocol_version(request))?;
                 self.join_node(&parse_body(request)?, caller).await
             }
-            (&Method::POST, admin_types::JOIN_SERVER, _) => {
-                self.join_server(parse_body(request)?, protocol_of(request), caller)
+            (&Method::POST, admin_types::JOIN_SERVER) => {
+                self.join_server(parse_body(request)?, protocol_version(request), caller)
                     .await
             }
-            (&Method::POST, admin_types::CERTIFICATE, _) => {
-                self.renew(&parse_body(request)?, caller).await
+            (&Method::POST, admin_types::CERTIFICATE) => {
+                self.renew_node_cert(&parse_body(request)?, caller).await
             }
-            // An administrator could otherwise get a certificate for the login of a colleague, and outlast a revocation.
-            (_, login_api::CREATE | login_api::RENEW, _)
+            // By impersonating a colleague, an administrator could obtain a certificate that keeps
+            // working after the administrator's own access is revoked.
+            (_, login_api::CREATE | login_api::RENEW)
                 if impersonation::is_requested(&request.headers) =>
             {
                 Err(errors::bad_request(
                     "cannot issue the certificate of a login with impersonation; omit --as",
                 ))
             }
-            (&Method::POST, login_api::CREATE, _) => {
+            (&Method::POST, login_api::CREATE) => {
                 self.create_login(&parse_body(request)?, &caller.user).await
             }
-            (&Method::POST, login_api::RENEW, _) => {
+            (&Method::POST, login_api::RENEW) => {
                 self.renew_login(&parse_body(request)?, &caller.user)
             }
-            (&Method::GET, overlay::status::PATH, _) => Ok(json_response(&self.relay.status())),
-            (&Method::POST, admin_types::ROTATE_WIREGUARD_KEYS, _) => {
+            (&Method::GET, overlay::status::PATH) => Ok(json_response(&self.relay.status())),
+            (&Method::POST, admin_types::ROTATE_WIREGUARD_KEYS) => {
                 self.rotate_wireguard_keys().await
             }
-            (&Method::GET, _, Some("")) => Ok(json_response(
-                &self
-                    .store
-                    .members()
-                    .await
-                    .into_iter()
-                    .map(to_member_info)
-                    .collect::<Vec<_>>(),
-            )),
-            (method, _, Some(rest)) if !rest.is_empty() => self.change_member(method, rest).await,
-            (method, path, _) if path.starts_with(admin_types::KEYRING) => {
-                self.keyring(
-                    method,
-                    path[admin_types::KEYRING.len()..].trim_start_matches('/'),
-                    request,
-                )
-                .await
+            _ if path.starts_with(admin_types::KEYRING) => {
+                let subpath = path[admin_types::KEYRING.len()..].trim_start_matches('/');
+                self.handle_keyring(method, subpath, request).await
             }
             (
                 _,
@@ -195,20 +196,21 @@ impl ServerState {
                 | admin_types::ROTATE_WIREGUARD_KEYS
                 | overlay::status::PATH
                 | admin_types::BACKUP,
-                _,
-            )
-            | (_, _, Some(_)) => Err(api::status::Status::method_not_allowed_here().into()),
+            ) => Err(api::status::Status::method_not_allowed_here().into()),
             _ => Err(errors::no_such_path()),
         }
     }
 
+    /// Claims a node name for the caller's host, and returns the node's first certificate.
     async fn join_node(
         &self,
         request: &JoinNodeRequest,
         caller: &AuthenticatedUser,
     ) -> Result<CoreResponse, ApiError> {
         let uid = node_names::node_uid(&caller.user, IdGenerator::new(&mut rand::rng()).uid());
-        let snapshot = self.latest().await?;
+        let snapshot = self.latest_snapshot().await?;
+
+        // Use one transaction, so that a single-use token is consumed only if the claim succeeds.
         let token = bootstrap::consume(&snapshot, &caller.user)?.unwrap_or_default();
         let mut claim = node_names::claim(&snapshot, &request.name, &uid)?;
         claim.compares.extend(token.compares);
@@ -216,7 +218,7 @@ impl ServerState {
         self.sign_node_cert(request, &uid, None, claim).await
     }
 
-    async fn renew(
+    async fn renew_node_cert(
         &self,
         request: &JoinNodeRequest,
         caller: &AuthenticatedUser,
@@ -226,24 +228,23 @@ impl ServerState {
                 "name: a node can only request certificates for itself",
             ));
         }
-        let snapshot = self.latest().await?;
+
+        let snapshot = self.latest_snapshot().await?;
         let now = jiff::Timestamp::now();
         let renewal = node_names::check_renewal(&snapshot, &request.name, &caller.user.uid)?;
+
+        // Check the certificate again: authentication used this server's state, which may be stale.
         let presented = caller.node_certificate.as_deref();
-        // Authentication has used this server's state, which may lag behind.
         if let Some(presented) = presented
             && node_keys::access(&snapshot, &caller.user, presented, now) == NodeAccess::Denied
         {
             return Err(presented.rejection(&request.name, NodeAccess::Denied, now));
         }
-        let presented = presented.map(|certificate| certificate.key.as_str());
-        self.sign_node_cert(
-            request,
-            &renewal.uid,
-            presented,
-            renewal.claim.unwrap_or_default(),
-        )
-        .await
+
+        let presented_key = presented.map(|certificate| certificate.key.as_str());
+        let txn = renewal.claim.unwrap_or_default();
+        self.sign_node_cert(request, &renewal.uid, presented_key, txn)
+            .await
     }
 
     /// Stores the record of a new login, and returns its certificate.
@@ -262,8 +263,8 @@ impl ServerState {
         Ok(response)
     }
 
-    /// Returns another certificate for the caller. This needs no quorum: a revocation that this server has not seen yet
-    /// applies to the new certificate, too.
+    /// Returns another certificate for the caller. This needs no quorum: a revocation that this
+    /// server has not seen yet applies to the new certificate, too.
     fn renew_login(
         &self,
         request: &RenewalRequest,
@@ -284,14 +285,15 @@ impl ServerState {
         }))
     }
 
-    /// Returns a snapshot that contains everything that was acknowledged before.
-    pub(crate) async fn latest(&self) -> Result<Arc<Snapshot>, ApiError> {
+    /// Returns a linearizable snapshot: it contains every write that was acknowledged before this
+    /// call. Fails with 503 if there is no quorum.
+    pub(crate) async fn latest_snapshot(&self) -> Result<Arc<Snapshot>, ApiError> {
         let snapshot = self.store.linearizable_snapshot().await;
         snapshot.map_err(|error| api::status::Status::unavailable(error.to_string()).into())
     }
 
-    /// Issues the certificate of a node, and commits `txn` with the record of its key. `presented` is the key that has
-    /// authenticated a renewal.
+    /// Issues the certificate of a node, and commits `txn` together with a record of the certified
+    /// key. For a renewal, `presented` is the key that authenticated the request.
     async fn sign_node_cert(
         &self,
         request: &JoinNodeRequest,
@@ -307,22 +309,24 @@ impl ServerState {
         };
         let signed = self.ca.sign_client(&request.csr, &subject, NODE_LIFETIME);
         let certificate = signed.map_err(|error| signing_error(&error))?;
+
         // Error ignored: the request fails below.
         let der = CertificateDer::from_pem_slice(certificate.as_bytes()).ok();
-        let certified = der.as_ref().and_then(certified_key);
-        let certified =
-            certified.ok_or_else(|| errors::internal("cannot parse the issued certificate"))?;
-        txn.ops
-            .extend(node_keys::record_certified(&request.name, uid, presented, &certified.key).ops);
+        let Some(certified) = der.as_ref().and_then(certified_key) else {
+            return Err(errors::internal("cannot parse the issued certificate"));
+        };
+        let record = node_keys::record_certified(&request.name, uid, presented, &certified.key);
+        txn.ops.extend(record.ops);
         if !self.try_commit(txn).await? {
             return Err(errors::conflict(
                 "a node with this name, or the join token, has changed right now; try again",
             ));
         }
+
         let response = JoinNodeResponse {
             certificate,
             cluster: self.join_info.clone(),
-            servers: self.servers().await,
+            servers: self.server_addresses().await,
             ca_bundle: self.ca.ca_pem(),
         };
         Ok(json_response(&response))
@@ -339,13 +343,15 @@ impl ServerState {
         if !is_host_and_port(&request.address) {
             return Err(errors::bad_request("address: must be HOST:PORT"));
         }
-        let token = bootstrap::consume(&*self.latest().await?, &caller.user)?;
+        let consume_token = bootstrap::consume(&*self.latest_snapshot().await?, &caller.user)?;
         self.check_server_version(protocol).await?;
-        let known = self.store.members().await;
-        match known.iter().find(|member| member.name == request.name) {
+
+        let members = self.store.members().await;
+        match members.iter().find(|member| member.name == request.name) {
             Some(member) if member.role == Role::Voter || member.applied.is_some() => {
                 let message = format!(
-                    "a server named {:?} already exists; choose another --name, or remove it with `orlop member remove {}`",
+                    "a server named {:?} already exists; choose another --name, or remove it with \
+                     `orlop member remove {}`",
                     request.name, member.id
                 );
                 return Err(errors::conflict(&message));
@@ -358,12 +364,15 @@ impl ServerState {
                 .map_err(membership_error)?,
             None => {}
         }
+
         let member = self
             .store
             .add_member(request.name.as_str(), request.address)
             .await
             .map_err(membership_error)?;
-        // Concurrent joins with the same name can both pass the check above. Only the first one stays.
+
+        // Concurrent joins with the same name can both pass the check above. Only the first one
+        // stays.
         if is_duplicate_name(&self.store.members().await, member) {
             self.store
                 .remove_member(member)
@@ -375,9 +384,11 @@ impl ServerState {
             );
             return Err(errors::conflict(&message));
         }
-        // A change of the members is no transaction. The keys go only to the host that has used up the token.
-        if let Some(token) = token
-            && !self.try_commit(token).await?
+
+        // A membership change cannot be part of a transaction, so a single-use token is consumed
+        // afterwards. If another host consumed it first, undo the join and withhold the keys.
+        if let Some(txn) = consume_token
+            && !self.try_commit(txn).await?
         {
             self.store
                 .remove_member(member)
@@ -385,6 +396,7 @@ impl ServerState {
                 .map_err(membership_error)?;
             return Err(api::status::Status::unauthorized().into());
         }
+
         let response = JoinServerResponse {
             member,
             keyring: self.ca.keyring(),
@@ -393,12 +405,27 @@ impl ServerState {
         Ok(json_response(&response))
     }
 
-    /// Handles `DELETE ID`, `POST ID/promote` and `POST ID/transfer-leader`.
-    async fn change_member(&self, method: &Method, rest: &str) -> Result<CoreResponse, ApiError> {
-        let (id, action) = rest.split_once('/').unwrap_or((rest, ""));
+    /// Handles `GET` of the member list, `DELETE ID`, `POST ID/promote` and
+    /// `POST ID/transfer-leader`.
+    async fn handle_members(
+        &self,
+        method: &Method,
+        subpath: &str,
+    ) -> Result<CoreResponse, ApiError> {
+        if subpath.is_empty() {
+            if *method != Method::GET {
+                return Err(api::status::Status::method_not_allowed_here().into());
+            }
+            let members = self.store.members().await;
+            let members: Vec<_> = members.into_iter().map(to_member_info).collect();
+            return Ok(json_response(&members));
+        }
+
+        let (id, action) = subpath.split_once('/').unwrap_or((subpath, ""));
         let id: u64 = id
             .parse()
             .map_err(|_| errors::bad_request("member id must be a number"))?;
+
         let result = match (method, action) {
             (&Method::DELETE, "") => self.store.remove_member(id).await,
             (&Method::POST, "promote") => self.store.promote_member(id).await,
@@ -413,25 +440,24 @@ impl ServerState {
     }
 
     /// Handles `GET`, `POST KEY/rotate` and `POST KEY/prune`.
-    async fn keyring(
+    async fn handle_keyring(
         &self,
         method: &Method,
-        rest: &str,
+        subpath: &str,
         request: &ParsedRequest,
     ) -> Result<CoreResponse, ApiError> {
-        match (method, rest.split_once('/')) {
-            (&Method::GET, None) if rest.is_empty() => {
+        match (method, subpath.split_once('/')) {
+            (&Method::GET, None) if subpath.is_empty() => {
                 let keyring = self.ca.keyring();
-                return Ok(json_response(
-                    &keyring.status(&key_rotation::key_users(self).await),
-                ));
+                let key_users = key_rotation::key_users(self).await;
+                return Ok(json_response(&keyring.status(&key_users)));
             }
             (&Method::POST, Some((kind, "rotate"))) => {
-                key_rotation::start_rotation(self, kind, &parse_body(request)?, false).await?;
+                let change = KeyChange::Rotate(parse_body(request)?);
+                key_rotation::change_key(self, kind, &change).await?;
             }
             (&Method::POST, Some((kind, "prune"))) => {
-                let no_overlap = RotateKeyRequest { overlap_seconds: 0 };
-                key_rotation::start_rotation(self, kind, &no_overlap, true).await?;
+                key_rotation::change_key(self, kind, &KeyChange::Prune).await?;
             }
             (_, Some((_, "rotate" | "prune"))) => {
                 return Err(api::status::Status::method_not_allowed_here().into());
@@ -441,7 +467,7 @@ impl ServerState {
         Ok(success())
     }
 
-    /// Requests new WireGuard keys. The response has the generation that they will have.
+    /// Asks all hosts to replace their WireGuard keys, and responds with the new key generation.
     async fn rotate_wireguard_keys(&self) -> Result<CoreResponse, ApiError> {
         let rotate = commit_until_done(self, |snapshot, _, _| {
             vec![overlay_hosts::request_key_rotation(snapshot)]
@@ -449,13 +475,13 @@ impl ServerState {
         rotate
             .await
             .map_err(|error| api::status::Status::unavailable(error.to_string()))?;
-        Ok(json_response(&overlay_hosts::key_generation(
-            &*self.latest().await?,
-        )))
+
+        let snapshot = self.latest_snapshot().await?;
+        Ok(json_response(&overlay_hosts::key_generation(&snapshot)))
     }
 
-    /// Addresses (`HOST:PORT`) of all servers.
-    async fn servers(&self) -> Vec<String> {
+    /// Returns the addresses (`HOST:PORT`) of all servers.
+    async fn server_addresses(&self) -> Vec<String> {
         self.store
             .members()
             .await
@@ -467,25 +493,24 @@ impl ServerState {
 
 /// Whether another member with a lower id has the same name as member `id`.
 fn is_duplicate_name(members: &[MemberStatus], id: u64) -> bool {
-    let Some(own) = members.iter().find(|member| member.id == id) else {
+    let Some(new_member) = members.iter().find(|member| member.id == id) else {
         return false;
     };
     members
         .iter()
-        .any(|member| member.id < id && member.name == own.name)
+        .any(|member| member.id < id && member.name == new_member.name)
 }
 
-/// Adds the header `Date`, from which agents learn the server's time. The one that hyper adds is cached, and stays in
-/// the future after the clock was set back.
+/// Adds the header `Date`, from which agents learn the server's time. Hyper would add a cached
+/// date, which stays in the future after the clock was set back.
 fn with_date(mut response: CoreResponse) -> CoreResponse {
     let date = jiff::Timestamp::now()
         .strftime("%a, %d %b %Y %H:%M:%S GMT")
         .to_string();
-    response.headers.extend(
-        HeaderValue::try_from(date)
-            .ok()
-            .map(|date| (header::DATE, date)),
-    );
+    // A date is always a valid header value.
+    if let Ok(date) = HeaderValue::try_from(date) {
+        response.headers.push((header::DATE, date));
+    }
     response
 }
 
@@ -518,8 +543,8 @@ fn is_host_and_port(address: &str) -> bool {
     })
 }
 
-/// Returns the protocol version of the host that has sent a request. One that sends none has version 0.
-fn protocol_of(request: &ParsedRequest) -> u32 {
+/// Returns the protocol version of the requesting host, or 0 if the request states no version.
+fn protocol_version(request: &ParsedRequest) -> u32 {
     let header = request.headers.get(version::METADATA_KEY);
     header
         .and_then(|value| value.to_str().ok()?.parse().ok())

@@ -1,5 +1,7 @@
-//! Checks the servers of aggregated APIs on the leader, and stores the results. Each API has its own task, so a server
-//! that does not respond delays no other check.
+//! Checks whether the servers of aggregated APIs are available.
+//!
+//! A *check* fetches the discovery document of one APIService, and stores the result. Only the Raft
+//! leader runs checks. Each API has its own task, so an unresponsive server delays no other check.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -31,7 +33,7 @@ const MAX_ATTEMPTS: usize = 3;
 /// Maximum size of a discovery document.
 const MAX_DOCUMENT_BYTES: usize = 16 * 1024 * 1024;
 
-/// What a task checks. The task is restarted when this changes.
+/// An API and the route to its server. The task of the API is restarted when either changes.
 #[derive(Clone, PartialEq)]
 struct Check {
     api: Arc<AggregatedApi>,
@@ -41,13 +43,8 @@ struct Check {
 /// Runs the checks until the server stops.
 pub(crate) async fn run(state: Arc<ServerState>) {
     let mut tasks: HashMap<String, (Check, AbortOnDropHandle<()>)> = HashMap::new();
-    while state
-        .stop
-        .run_until_cancelled(tokio::time::sleep(POLL_INTERVAL))
-        .await
-        .is_some()
-    {
-        // Dropping a task aborts it: a server that is not the leader keeps none.
+    while state.sleep_unless_stopped(POLL_INTERVAL).await {
+        // Tasks that stay in `previous` are aborted. On a follower, that is all of them.
         let mut previous = std::mem::take(&mut tasks);
         if !state.store.leadership().borrow().leads() {
             continue;
@@ -60,17 +57,16 @@ pub(crate) async fn run(state: Arc<ServerState>) {
                 route: availability::route(&state.store.snapshot(), &api.service),
             };
             let task = match previous.remove(&api.name) {
-                Some((running, task)) if running == check => task,
+                Some((running_check, task)) if running_check == check => task,
                 _ => AbortOnDropHandle::new(state.tasks.spawn(check.clone().repeat(state.clone()))),
             };
             tasks.insert(api.name.clone(), (check, task));
         }
 
-        if let Err(error) = commit_until_done(&state, |snapshot, now, _| {
+        let cleanup = commit_until_done(&state, |snapshot, now, _| {
             availability::cleanup_txns(snapshot, now)
-        })
-        .await
-        {
+        });
+        if let Err(error) = cleanup.await {
             tracing::debug!(%error, "cannot clean up after removed APIServices, will retry");
         }
     }
@@ -79,27 +75,30 @@ pub(crate) async fn run(state: Arc<ServerState>) {
 // === impl Check ===
 
 impl Check {
+    /// Checks the server and stores the result periodically, until the task is aborted.
     async fn repeat(self, state: Arc<ServerState>) {
         loop {
             let result = self.discover(&state).await;
             let recorded = commit_until_done(&state, |snapshot, now, _| {
-                Vec::from_iter(availability::record_txn(snapshot, &self.api, &result, now))
+                let txn = availability::record_txn(snapshot, &self.api, &result, now);
+                txn.into_iter().collect()
             })
             .await;
             if let Err(error) = &recorded {
-                tracing::debug!(%error, name = self.api.name, "cannot update the APIService, will retry");
+                let name = &self.api.name;
+                tracing::debug!(%error, name, "cannot update the APIService, will retry");
             }
 
-            let is_done = result.is_ok() && recorded.is_ok();
-            tokio::time::sleep(if is_done {
+            let delay = if result.is_ok() && recorded.is_ok() {
                 CHECK_INTERVAL
             } else {
                 RETRY_INTERVAL
-            })
-            .await;
+            };
+            tokio::time::sleep(delay).await;
         }
     }
 
+    /// Fetches the resources that the server offers, and its OpenAPI index.
     async fn discover(&self, state: &ServerState) -> Result<DiscoveredApi, Unavailable> {
         let route = self.route.clone()?;
         let url = self.api.service.url(&format!("/{}", self.api.path()));
@@ -108,16 +107,23 @@ impl Check {
         let resources = loop {
             match self.get(state, &route, &url).await {
                 Ok(resources) => break resources,
-                Err(_) if attempts < MAX_ATTEMPTS => attempts += 1,
+                Err(error) if attempts < MAX_ATTEMPTS => {
+                    tracing::debug!(%error, url, "cannot fetch the discovery document, will retry");
+                    attempts += 1;
+                }
                 Err(error) => return Err(Unavailable::failed_discovery(&url, &error.to_string())),
             }
         };
 
-        // Error ignored: OpenAPI is optional.
-        let openapi = self
-            .get(state, &route, &self.api.service.url("/openapi/v3"))
-            .await
-            .unwrap_or_default();
+        // A server without OpenAPI still counts as available.
+        let openapi_url = self.api.service.url("/openapi/v3");
+        let openapi = match self.get(state, &route, &openapi_url).await {
+            Ok(index) => index,
+            Err(error) => {
+                tracing::debug!(%error, url, "cannot fetch the OpenAPI index; omitting it");
+                Bytes::new()
+            }
+        };
 
         let api = self.api.clone();
         let converted = state

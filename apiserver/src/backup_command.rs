@@ -1,4 +1,5 @@
-//! Passes the requests of [`admin_types::backup_command`] to the part of the server that starts processes.
+//! Passes the requests of [`admin_types::backup_command`] to the part of the server that starts
+//! processes.
 
 use admin_types::backup_command::{ARGUMENT, SECRET};
 use admin_types::leader_records::NAMESPACE;
@@ -15,7 +16,8 @@ use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::{AuthenticatedUser, ServerState};
 
 impl ServerState {
-    /// Handles an authorized request.
+    /// Starts the subcommand of `orlop backup` that an authorized request names, and streams its
+    /// output. The command ends when the client disconnects or the server stops.
     pub(crate) async fn run_backup_command(
         &self,
         request: &ParsedRequest,
@@ -25,7 +27,8 @@ impl ServerState {
             .backup_runner
             .as_ref()
             .ok_or_else(errors::no_such_path)?;
-        let snapshot = self.latest().await?;
+
+        let snapshot = self.latest_snapshot().await?;
         let derived = self.derived.load();
         let config = self.config.load();
         let cluster = ClusterState {
@@ -33,7 +36,9 @@ impl ServerState {
             derived: &derived,
             config: &config,
         };
-        let everything = AuthzAttributes::new("*", "*", "*");
+        let all_permissions = AuthzAttributes::new("*", "*", "*");
+        let has_all_permissions =
+            authz::authorize(&cluster, &caller.user, &all_permissions).allowed();
 
         let arguments = request
             .info
@@ -45,13 +50,12 @@ impl ServerState {
             arguments: arguments.map(|(_, value)| value.clone()).collect(),
             body: request.body.clone(),
             secret: secret.map(|stored| stored.value()),
-            has_all_permissions: authz::authorize(&cluster, &caller.user, &everything).allowed(),
+            has_all_permissions,
         };
 
         let lines = runner(call).map_err(|status| ApiError::from(*status))?;
         let frames = lines.map(|line| Ok::<_, BodyError>(Frame::data(Bytes::from(line))));
-        Ok(ServerBody::stream(StreamBody::new(
-            frames.take_until(self.stop.clone().cancelled_owned()),
-        )))
+        let frames = frames.take_until(self.stop.clone().cancelled_owned());
+        Ok(ServerBody::stream(StreamBody::new(frames)))
     }
 }

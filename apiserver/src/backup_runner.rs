@@ -6,18 +6,19 @@ use api::status::Status;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 
-/// Function that starts a command, and returns the lines of the response. Dropping them ends the command.
+/// Function that starts a command, and returns its output as a stream of lines. Dropping the stream
+/// ends the command.
 pub type BackupRunner =
     Arc<dyn Fn(BackupCall) -> Result<BoxStream<'static, String>, Box<Status>> + Send + Sync>;
 
 /// Request of a user who may take a backup.
 pub struct BackupCall {
-    /// Arguments after `orlop backup`, unchecked.
+    /// Arguments after `orlop backup`. They come from the client, so the runner must validate them.
     pub arguments: Vec<String>,
     /// Body of the request.
     pub body: Bytes,
-    /// The Secret with the settings in JSON, if it exists.
+    /// JSON of the Secret that holds the backup settings, or `None` if the Secret does not exist.
     pub secret: Option<Bytes>,
-    /// Whether the user may do everything with all objects.
+    /// Whether the user is allowed every verb on every resource, like a cluster administrator.
     pub has_all_permissions: bool,
 }

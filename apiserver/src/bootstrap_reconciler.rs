@@ -1,5 +1,7 @@
-//! Reconciles the bootstrap objects on the leader: re-creates deleted ones, and updates those that describe the
-//! cluster.
+//! Reconciles the *bootstrap objects*, which the API server itself creates in every cluster.
+//!
+//! The Raft leader re-creates deleted objects, and updates the objects that describe the cluster,
+//! for example after a rotation of the CA.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,8 +19,10 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 /// Reconciles until the server stops.
 pub(crate) async fn run(state: Arc<ServerState>) {
     let mut ca_changes = state.ca.changes();
+    // The marker changes whenever a relevant object changes. `None` forces a reconciliation.
     let mut last_marker = None;
     let mut reconciled_at = Instant::now();
+
     loop {
         tokio::select! {
             () = state.stop.cancelled() => return,
@@ -29,12 +33,17 @@ pub(crate) async fn run(state: Arc<ServerState>) {
             last_marker = None;
             continue;
         }
+
         let marker = bootstrap::change_marker(&state.derived.load());
         if last_marker.as_ref() == Some(&marker) && reconciled_at.elapsed() < RESYNC_INTERVAL {
             continue;
         }
+
         match reconcile(&state).await {
-            Ok(()) => (last_marker, reconciled_at) = (Some(marker), Instant::now()),
+            Ok(()) => {
+                last_marker = Some(marker);
+                reconciled_at = Instant::now();
+            }
             Err(error) => {
                 tracing::debug!(%error, "cannot reconcile the bootstrap objects, will retry");
             }
@@ -46,20 +55,17 @@ pub(crate) async fn run(state: Arc<ServerState>) {
 pub(crate) async fn reconcile(state: &ServerState) -> Result<(), PlannedWriteError> {
     let ca_pem = state.ca.ca_pem();
     let front_proxy_pem = state.ca.front_proxy_pem();
+
     commit_until_done(state, |snapshot, now, ids| {
         let config = state.config.load();
         let derived = state.derived.load();
-        bootstrap::reconcile_txns(
-            snapshot,
-            &ReconcileInput {
-                config: &config,
-                derived: &derived,
-                authority: &ca_pem,
-                front_proxy_authority: &front_proxy_pem,
-            },
-            now,
-            ids,
-        )
+        let input = ReconcileInput {
+            config: &config,
+            derived: &derived,
+            authority: &ca_pem,
+            front_proxy_authority: &front_proxy_pem,
+        };
+        bootstrap::reconcile_txns(snapshot, &input, now, ids)
     })
     .await
 }

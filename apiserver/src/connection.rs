@@ -1,4 +1,12 @@
 //! Client connections: accepting, TLS handshake, HTTP/1.1 and HTTP/2, limits and graceful shutdown.
+//!
+//! One port serves all clients. The protocol that the TLS handshake negotiates (ALPN) selects the
+//! handler: the store for the Raft stream of another server, the relay for a node's WireGuard
+//! process, and HTTP for everything else. Within HTTP/2, gRPC requests go to the store or to the
+//! node tunnel, and other requests go to the API.
+//!
+//! A client certificate is parsed once per connection. If it is revoked later, the connection is
+//! closed.
 
 use std::{
     convert::Infallible,
@@ -33,7 +41,7 @@ use crate::client_certificate::certified_key;
 use crate::handler::ConnectionIdentity;
 use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::{AuthenticatedUser, ConnectionLimits, ServerState};
-use crate::sessions::{self, CredentialKind, Session};
+use crate::sessions::{self, BodyEnd, CredentialKind, Session};
 use crate::tls::ClientChain;
 use crate::tunnel;
 use crate::unauthenticated::{UnauthenticatedConnection, UnauthenticatedConnections};
@@ -41,22 +49,32 @@ use crate::{other_clusters, peer_tls, relay, tls};
 
 /// Maximum size of the request headers.
 const MAX_HEADER_BYTES: usize = 64 * 1024;
+/// Maximum number of headers of an HTTP/1.1 request.
 const MAX_HEADERS: usize = 128;
 /// Path prefix of the gRPC service for other members of the store.
 const PEER_PATH: &str = "/orlop.peer.v1.RaftPeer/";
 /// Maximum number of concurrent streams per HTTP/2 connection.
 const MAX_STREAMS: u32 = 1000;
+/// HTTP/2 flow control window of one stream, in bytes.
 const STREAM_WINDOW: u32 = 1024 * 1024;
+/// HTTP/2 flow control window of a whole connection, in bytes.
 const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
-/// All sessions of a node share one connection. A client that stops reading a blob or a log must not block the others.
+/// Flow control window of a node's connection. All tunnel sessions of a node share that connection,
+/// so the window has room for every stream: a stalled log or blob must not block the other streams.
 const NODE_CONNECTION_WINDOW: u32 = STREAM_WINDOW * (MAX_STREAMS + 1);
+/// Interval of the HTTP/2 pings that detect dead clients.
 const PING_INTERVAL: Duration = Duration::from_secs(20);
+/// How long a client may take to answer a ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
-/// Maximum number of streams that the client reset before they were accepted. With more, the connection is closed
-/// (rapid reset attack).
+/// Maximum number of streams that the client reset before they were accepted. With more, the
+/// connection is closed (rapid reset attack).
 const MAX_PENDING_RESETS: usize = 32;
+/// Maximum number of streams that the server resets for protocol errors before it disconnects.
 const MAX_ERROR_RESETS: usize = 256;
-/// Time that a connection has after its certificate was revoked, to send responses and to tell the client.
+/// Delay before the listener tries again after `accept` failed.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How long a connection stays open after its certificate was revoked, so that the client can
+/// receive pending responses and learn the reason.
 const REVOKED_TIMEOUT: Duration = Duration::from_secs(1);
 /// Minimum time between two warnings about the limit of connections.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -71,7 +89,7 @@ struct LimitWarning {
 pub(crate) struct HttpBuilders {
     http1: http1::Builder,
     http2: http2::Builder<TokioExecutor>,
-    http2_of_nodes: http2::Builder<TokioExecutor>,
+    node_http2: http2::Builder<TokioExecutor>,
 }
 
 /// Accepts and serves connections.
@@ -92,6 +110,7 @@ impl HttpBuilders {
             .header_read_timeout(limits.head)
             .max_headers(MAX_HEADERS)
             .max_header_size(MAX_HEADER_BYTES);
+
         let mut http2 = http2::Builder::new(TokioExecutor::new());
         http2
             .timer(TokioTimer::new())
@@ -103,12 +122,13 @@ impl HttpBuilders {
             .max_local_error_reset_streams(MAX_ERROR_RESETS)
             .keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(PING_TIMEOUT);
-        let mut http2_of_nodes = http2.clone();
-        http2_of_nodes.initial_connection_window_size(NODE_CONNECTION_WINDOW);
+
+        let mut node_http2 = http2.clone();
+        node_http2.initial_connection_window_size(NODE_CONNECTION_WINDOW);
         HttpBuilders {
             http1,
             http2,
-            http2_of_nodes,
+            node_http2,
         }
     }
 
@@ -117,7 +137,7 @@ impl HttpBuilders {
             .caller()
             .is_some_and(|caller| caller.user.node().is_some());
         if is_node {
-            &self.http2_of_nodes
+            &self.node_http2
         } else {
             &self.http2
         }
@@ -130,6 +150,7 @@ pub(crate) async fn accept(acceptor: Arc<ConnectionAcceptor>, listener: TcpListe
     let state = acceptor.state.clone();
     let mut closing = std::pin::pin!(state.shutdown_delay_over());
     let mut warning = LimitWarning::default();
+
     loop {
         if warning.is_due(&permits, Instant::now()) {
             let limit = state.limits.connections;
@@ -138,6 +159,7 @@ pub(crate) async fn accept(acceptor: Arc<ConnectionAcceptor>, listener: TcpListe
                 "too many open connections: new clients must wait; add memory or servers"
             );
         }
+
         let accepted = tokio::select! {
             () = &mut closing => break,
             accepted = async {
@@ -147,21 +169,38 @@ pub(crate) async fn accept(acceptor: Arc<ConnectionAcceptor>, listener: TcpListe
         };
         match accepted {
             (Ok(permit), Ok((stream, _))) => acceptor.clone().spawn(stream, permit),
+            // The semaphore is never closed.
             (Err(_), _) => return,
             (_, Err(error)) => {
                 // Out of file descriptors or memory: wait until other connections are closed.
                 tracing::warn!(%error, "cannot accept a connection");
-                tokio::time::sleep(Duration::from_millis(50)).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
-    // Also serve connections that are still in the kernel's accept queue; closing the listener would reset them.
-    // Accept them directly, because tokio learns of them too late.
-    let Ok(listener) = listener.into_std() else {
-        return;
+
+    drain_accept_queue(&acceptor, listener, &permits);
+}
+
+/// Serves the connections that are still in the kernel's accept queue, because closing the listener
+/// would reset them.
+fn drain_accept_queue(
+    acceptor: &Arc<ConnectionAcceptor>,
+    listener: TcpListener,
+    permits: &Arc<Semaphore>,
+) {
+    // Bypass tokio, which may not have noticed these connections yet.
+    let listener = match listener.into_std() {
+        Ok(listener) => listener,
+        Err(error) => {
+            tracing::debug!(%error, "cannot accept the queued connections; resetting them");
+            return;
+        }
     };
-    while let (Ok(permit), Ok((stream, _))) =
-        (permits.clone().try_acquire_owned(), listener.accept())
+
+    // The listener does not block, so `accept` fails once the queue is empty.
+    while let Ok((stream, _)) = listener.accept()
+        && let Ok(permit) = permits.clone().try_acquire_owned()
     {
         match stream
             .set_nonblocking(true)
@@ -176,14 +215,19 @@ pub(crate) async fn accept(acceptor: Arc<ConnectionAcceptor>, listener: TcpListe
 // === impl LimitWarning ===
 
 impl LimitWarning {
-    /// Returns whether the warning must be logged now, and assumes that it is.
+    /// Returns `true` if the caller must log the warning now, and then starts the next interval.
     fn is_due(&mut self, permits: &Semaphore, now: Instant) -> bool {
-        let is_due = permits.available_permits() == 0
-            && self.logged_at.is_none_or(|at| now - at > WARNING_INTERVAL);
-        if is_due {
-            self.logged_at = Some(now);
+        if permits.available_permits() > 0 {
+            return false;
         }
-        is_due
+        if let Some(logged_at) = self.logged_at
+            && now - logged_at <= WARNING_INTERVAL
+        {
+            return false;
+        }
+
+        self.logged_at = Some(now);
+        true
     }
 }
 
@@ -202,12 +246,17 @@ impl ConnectionAcceptor {
     }
 
     async fn serve(&self, stream: TcpStream, unauthenticated: UnauthenticatedConnection) {
-        // Responses are written as a whole, so Nagle's algorithm would only delay them. An error does not matter.
-        let _ = stream.set_nodelay(true);
-        // One timeout for the handshake, the request and the response, so that together they cannot delay the shutdown.
+        // Responses are written as a whole, so Nagle's algorithm would only delay them.
+        if let Err(error) = stream.set_nodelay(true) {
+            tracing::debug!(%error, "cannot set TCP_NODELAY; responses may be delayed");
+        }
+
+        // One timeout for the handshake, the request and the response, so that together they cannot
+        // delay the shutdown.
         let mut drain_timeout = std::pin::pin!(self.state.drain_timeout());
         let generation = self.tls.generation();
-        // The task has the size of its largest state for as long as the connection lasts, so the large ones are boxed.
+
+        // A task occupies the memory of its largest future until it ends, so box the large futures.
         let handshake = Box::pin(self.tls.acceptor().accept(stream).map_ok(Box::new));
         let handshake = tokio::time::timeout(self.state.limits.handshake, handshake);
         let stream = tokio::select! {
@@ -222,21 +271,26 @@ impl ConnectionAcceptor {
                 }
                 Err(_) => {
                     self.state.metrics.handshake_errors.inc();
+                    tracing::debug!("TLS handshake timed out");
                     return;
                 }
             },
         };
+
         self.state.metrics.connections.inc();
         let evicted = unauthenticated.evicted();
         tokio::select! {
             () = self.serve_tls(stream, generation, unauthenticated, drain_timeout) => {}
-            () = evicted => tracing::debug!("closed the oldest unauthenticated connection (limit reached)"),
+            () = evicted => {
+                tracing::debug!("closed the oldest unauthenticated connection (limit reached)");
+            }
         }
         self.state.metrics.connections.dec();
     }
 
-    /// Returns the user of a connection with these verified certificates; `None` if the connection must be closed.
-    /// `generation` is that of the TLS configuration before the handshake.
+    /// Returns the identity of a connection with these verified certificates, or `None` if the
+    /// connection must be closed. `generation` is [`tls::TlsConfig::generation`] from before the
+    /// handshake.
     ///
     /// Dropping `unauthenticated` marks the connection as authenticated.
     fn identify(
@@ -245,13 +299,18 @@ impl ConnectionAcceptor {
         generation: u64,
         unauthenticated: UnauthenticatedConnection,
     ) -> Option<ConnectionIdentity> {
-        let parsed = certificates
-            .first()
-            .and_then(|it| Some((tls::certificate_user(it)?, certified_key(it)?)));
-        let Some((user, key)) = parsed else {
+        let Some(certificate) = certificates.first() else {
             return Some(ConnectionIdentity::Unknown(unauthenticated));
         };
-        // The handshake of a resumed session does not verify the certificate.
+        let (Some(user), Some(key)) = (
+            tls::certificate_user(certificate),
+            certified_key(certificate),
+        ) else {
+            tracing::debug!("client certificate names no valid user; ignoring it");
+            return Some(ConnectionIdentity::Unknown(unauthenticated));
+        };
+
+        // Check the validity period here, because resuming a TLS session skips the verification.
         if !tls::has_joined(&user) && !key.is_valid_at(Timestamp::now()) {
             return None;
         }
@@ -264,20 +323,31 @@ impl ConnectionAcceptor {
             member: peer_tls::member(&user),
         };
         let mut caller = self.state.caller(user).with_credential(kind);
-        caller.node_certificate = caller.user.node().map(|_| key.clone());
-
-        // A revoked client may connect: each request tells it the reason, and this server may lag behind.
-        if let Err(revocation) = self.state.check_request(&caller) {
-            caller.tolerated = Some(revocation);
-            let identity = ConnectionIdentity::Restricted(caller, unauthenticated);
-            return (revocation != Revocation::Invalid).then_some(identity);
+        if caller.user.node().is_some() {
+            caller.node_certificate = Some(key.clone());
         }
 
+        // A revoked client may still connect, so that the responses can tell it the reason. Also,
+        // the revocation may be false, because this server's state can be stale.
+        if let Err(revocation) = self.state.check_request(&caller) {
+            if revocation == Revocation::Invalid {
+                return None;
+            }
+            caller.tolerated = Some(revocation);
+            return Some(ConnectionIdentity::Restricted(caller, unauthenticated));
+        }
+
+        // Record that a node uses its new key. Do not wait for the commit, because the connection
+        // must also work without a quorum. After a failure, the next connection tries again.
         let snapshot = self.state.store.snapshot();
         if let Some(txn) = node_keys::record_use(&snapshot, &caller.user, &key.key) {
             let store = self.state.store.clone();
-            // The connection must also work without a quorum. After a failure, the node's next connection tries again.
-            tokio::spawn(async move { store.commit(txn).await.is_ok() });
+            let user = caller.user.name.clone();
+            tokio::spawn(async move {
+                if let Err(error) = store.commit(txn).await {
+                    tracing::debug!(%error, user, "cannot record the use of a key, will retry");
+                }
+            });
         }
         Some(ConnectionIdentity::Known(caller))
     }
@@ -286,8 +356,8 @@ impl ConnectionAcceptor {
     async fn serve_relay(&self, stream: TlsStream<TcpStream>, peer: ConnectionIdentity) {
         let user = match peer {
             ConnectionIdentity::Known(caller) => caller.user,
-            // Renewing an expired certificate needs a quorum, and the quorum may need the relay. The relay itself
-            // refuses a node without a claim, and tells it.
+            // Renewing an expired certificate needs a quorum, and the quorum may need the relay.
+            // The relay itself refuses a node without a claim, and tells it.
             ConnectionIdentity::Restricted(caller, unauthenticated)
                 if caller.tolerated != Some(Revocation::NodeOutOfDate(NodeAccess::Denied)) =>
             {
@@ -296,13 +366,15 @@ impl ConnectionAcceptor {
             }
             ConnectionIdentity::Restricted(..) | ConnectionIdentity::Unknown(_) => return,
         };
+
         let serving = relay::serve(&self.state.relay, &user, stream);
         if let Some(Err(error)) = self.state.stop.run_until_cancelled(serving).await {
             tracing::debug!(user = user.name, %error, "relay connection closed");
         }
     }
 
-    /// Serves HTTP, or passes the stream to the store or the relay, until the client certificate is revoked.
+    /// Serves HTTP, or passes the stream to the store or the relay, until the client certificate is
+    /// revoked.
     async fn serve_tls(
         &self,
         stream: Box<TlsStream<TcpStream>>,
@@ -314,25 +386,26 @@ impl ConnectionAcceptor {
         let is_peer_stream = tls.alpn_protocol() == Some(PEER_PROTOCOL);
         let is_relay = tls.alpn_protocol() == Some(overlay::protocol::ALPN);
         let certificates = tls.peer_certificates().unwrap_or_default();
-        let origin = certificates
-            .first()
-            .map_or(Origin::Own, |it| other_clusters::origin(&self.state.ca, it));
+
+        let origin = match certificates.first() {
+            Some(certificate) => other_clusters::origin(&self.state.ca, certificate),
+            None => Origin::Own,
+        };
         if origin != Origin::Own && (is_relay || is_peer_stream) {
-            return tracing::debug!(
-                "closed the connection of a host of another cluster with the same CA"
-            );
+            tracing::debug!("closed the connection of a host of another cluster with the same CA");
+            return;
         }
         let Some(peer) = self.identify(certificates, generation, unauthenticated) else {
-            return tracing::debug!(
-                "closed a TLS session: the client certificate is no longer valid"
-            );
+            tracing::debug!("closed a TLS session: the client certificate is no longer valid");
+            return;
         };
 
         let session = peer
             .caller()
             .and_then(|caller| self.state.open_session(caller, None));
         let revoked = sessions::revoked(session.clone());
-        // A removed server gets only the time to learn of its removal.
+        // The timeout starts with the revocation. For a server that was already removed, it starts
+        // now, which leaves that server just enough time to learn of its removal.
         let is_removed = is_peer_stream && matches!(peer, ConnectionIdentity::Restricted(..));
         let timed_out = Box::pin(async move {
             if !is_removed {
@@ -340,8 +413,9 @@ impl ConnectionAcceptor {
             }
             tokio::time::sleep(REVOKED_TIMEOUT).await;
         });
+
         if is_peer_stream {
-            match member_of(&peer) {
+            match member_id(&peer) {
                 Some(member) => self
                     .state
                     .store
@@ -358,7 +432,9 @@ impl ConnectionAcceptor {
         };
         tokio::select! {
             () = serving => {}
-            () = timed_out => tracing::debug!("closed connection: the client certificate was revoked"),
+            () = timed_out => {
+                tracing::debug!("closed connection: the client certificate was revoked");
+            }
         }
     }
 
@@ -372,49 +448,53 @@ impl ConnectionAcceptor {
         drain_timeout: Pin<&mut impl Future<Output = ()>>,
     ) {
         let (socket, tls) = stream.get_ref();
-        let address = self
-            .state
-            .audit_log
-            .as_ref()
-            .and_then(|_| socket.peer_addr().ok());
         let is_http2 = tls.alpn_protocol() == Some(b"h2");
+
+        // Only the audit log needs the client's address.
+        let mut address = None;
+        if self.state.audit_log.is_some() {
+            match socket.peer_addr() {
+                Ok(remote) => address = Some(PeerAddress(remote.ip().to_canonical())),
+                Err(error) => tracing::debug!(%error, "cannot get the client address for auditing"),
+            }
+        }
+
         let state = self.state.clone();
         let peer = Arc::new(peer);
         let http2 = self.protocols.http2(&peer);
         let service = service_fn(move |mut request: Request<Incoming>| {
             if let Some(address) = address {
-                request
-                    .extensions_mut()
-                    .insert(PeerAddress(address.ip().to_canonical()));
+                request.extensions_mut().insert(address);
             }
             let state = state.clone();
             let peer = peer.clone();
             // With HTTP/2, hyper would send a body even in the response to a HEAD request.
             let omits_body = is_http2 && request.method() == Method::HEAD;
-            // The future has several kilobytes, and hyper moves it more than once.
+
+            // Box the future, because it is several kilobytes large and hyper moves it repeatedly.
             Box::pin(async move {
-                let response = route(&state, &peer, origin, request).await;
-                Ok::<_, Infallible>(response.map(|body| {
-                    if omits_body {
-                        ServerBody::empty()
-                    } else {
-                        body
-                    }
-                }))
+                let mut response = route(&state, &peer, origin, request).await;
+                if omits_body {
+                    *response.body_mut() = ServerBody::empty();
+                }
+                Ok::<_, Infallible>(response)
             })
         });
         let io = TokioIo::new(stream);
-        // A client that connects during the shutdown is about to send a request: serve one request before closing.
+
+        // A client that connects during the shutdown is about to send a request: serve one request
+        // before closing.
         let is_stopping = self.state.stop.is_cancelled();
-        // A client whose certificate was revoked must connect again, to present its next one.
+        // Also close after a revocation, so that the client reconnects with its new certificate.
         let closing = rare_event::wait(Box::pin(async {
             tokio::select! {
                 () = self.state.shutdown_delay_over() => {}
                 () = sessions::revoked(session) => {}
             }
         }));
-        // `biased`: read data that has already arrived before closing the connection. Otherwise the client could not
-        // tell whether its request had an effect.
+
+        // `biased`: read data that has already arrived before closing the connection. Otherwise the
+        // client could not tell whether its request had an effect.
         let ended = if is_http2 {
             let mut connection = Box::pin(http2.serve_connection(io, service));
             tokio::select! {
@@ -440,6 +520,7 @@ impl ConnectionAcceptor {
                 }
             }
         };
+
         if let Err(error) = ended {
             tracing::debug!(%error, "connection closed with an error");
         }
@@ -461,11 +542,12 @@ async fn serve_or_time_out<E>(
 }
 
 /// Returns the member of the store that the client certificate identifies.
-fn member_of(peer: &ConnectionIdentity) -> Option<CallerId> {
+fn member_id(peer: &ConnectionIdentity) -> Option<CallerId> {
     peer_tls::member(&peer.caller()?.user)
 }
 
-/// Routes gRPC requests of other servers to the store, other gRPC requests to the tunnel, and the rest to the API.
+/// Routes gRPC requests of other servers to the store, other gRPC requests to the tunnel, and the
+/// rest to the API.
 async fn route(
     state: &Arc<ServerState>,
     peer: &ConnectionIdentity,
@@ -488,25 +570,27 @@ async fn route(
     let access = peer.caller().map(|caller| state.check_request(caller));
     let mut session = None;
     let result = if request.uri().path().starts_with(PEER_PATH) {
-        // The store refuses a removed member itself, with the error by which that member learns of its removal.
-        if let (Some(member), Some(Ok(()) | Err(Revocation::ServerRemoved))) =
-            (member_of(peer), access)
+        // The store refuses a removed member itself, with the error by which that member learns of
+        // its removal.
+        if let Some(member) = member_id(peer)
+            && matches!(access, Some(Ok(()) | Err(Revocation::ServerRemoved)))
         {
             request.extensions_mut().insert(member);
         }
         state.store.peer_service().call(request).await
     } else {
-        // If this server does not know a fresh claim yet, the agent tries again.
-        if let (Some(caller), Some(Ok(()))) = (peer.caller(), access)
+        // The tunnel refuses requests without a user. That includes a node that has just joined and
+        // is not known here yet; its agent then retries.
+        if let Some(caller) = peer.caller()
+            && access == Some(Ok(()))
             && caller.user.node().is_some()
         {
-            session = state.open_session(
-                &AuthenticatedUser {
-                    tolerated: None,
-                    ..caller.clone()
-                },
-                None,
-            );
+            // Any revocation ends a tunnel, even if the connection tolerates it.
+            let node = AuthenticatedUser {
+                tolerated: None,
+                ..caller.clone()
+            };
+            session = state.open_session(&node, None);
             request.extensions_mut().insert(caller.user.clone());
         }
         let service = tunnel::TunnelService {
@@ -515,16 +599,12 @@ async fn route(
         };
         TunnelServer::new(service).call(request).await
     };
-    match result {
-        Ok(response) => response.map(|body| {
-            sessions::end_with(
-                session,
-                ServerBody::stream(body.map_err(BodyError::from)),
-                false,
-            )
-        }),
-        Err(never) => match never {},
-    }
+
+    let Ok(response) = result;
+    response.map(|body| {
+        let body = ServerBody::stream(body.map_err(BodyError::from));
+        sessions::end_with(session, body, BodyEnd::Error)
+    })
 }
 
 #[cfg(test)]

@@ -22,7 +22,9 @@ pub(crate) async fn reconcile(state: &ServerState) -> Result<(), PlannedWriteErr
     if members.len() > 1 {
         return Ok(());
     }
-    write_endpoints(state, &endpoints(state, members, &mut BTreeMap::new())).await
+
+    let addresses = endpoints(state, members, &mut BTreeMap::new());
+    write_endpoints(state, &addresses).await
 }
 
 /// Updates the endpoints until the server stops.
@@ -30,79 +32,86 @@ pub(crate) async fn run(state: Arc<ServerState>) {
     let leadership = state.store.leadership();
     let mut missed: BTreeMap<u64, u32> = BTreeMap::new();
     let mut has_warned = false;
-    while state
-        .stop
-        .run_until_cancelled(tokio::time::sleep(RECONCILE_INTERVAL))
-        .await
-        .is_some()
-    {
-        let leads = leadership.borrow().leads();
-        if !leads {
+
+    while state.sleep_unless_stopped(RECONCILE_INTERVAL).await {
+        if !leadership.borrow().leads() {
             missed.clear();
             continue;
         }
+
         let members = state.store.members().await;
         let addresses = endpoints(&state, members, &mut missed);
+
+        // Warn once if no endpoint belongs to the IP family of the Service.
         let family = state.config.load().primary_family();
         let is_unreachable =
             !addresses.is_empty() && !addresses.iter().any(|(ip, _)| family.has(*ip));
         if is_unreachable && !has_warned {
             tracing::warn!(
-                "pods cannot reach the API: no server has an {family} address yet, which the Service default/kubernetes needs; if this lasts, set one with --advertise-address"
+                "pods cannot reach the API: no server has an {family} address yet, which the \
+                 Service default/kubernetes needs; if this lasts, set one with --advertise-address"
             );
         }
         has_warned = is_unreachable;
+
         if let Err(error) = write_endpoints(&state, &addresses).await {
-            tracing::debug!(%error, "cannot update the endpoints of default/kubernetes, will retry");
+            tracing::debug!(
+                %error,
+                "cannot update the endpoints of default/kubernetes, will retry"
+            );
         }
     }
 }
 
-/// Returns the endpoints. A server has its overlay address if it has one: pods in other networks may not reach the
-/// address that it announces.
+/// Returns the endpoints. A server's overlay address is preferred, because pods in other networks
+/// may be unable to reach its advertised address.
 fn endpoints(
     state: &ServerState,
     mut members: Vec<MemberStatus>,
     missed: &mut BTreeMap<u64, u32>,
 ) -> Vec<(IpAddr, u16)> {
-    let mut own = state.config.load().advertise.clone();
+    // This is used only if the cluster has a single member, which is then this server.
+    let mut local_addresses = state.config.load().advertise.clone();
     for member in &mut members {
         if let Some(address) = state.relay.api_address(&member.name) {
-            (member.address, own) = (address.to_string(), vec![(address.ip(), address.port())]);
+            member.address = address.to_string();
+            local_addresses = vec![(address.ip(), address.port())];
         }
     }
-    reachable_servers(&own, &members, missed)
+
+    reachable_servers(&local_addresses, &members, missed)
 }
 
-/// Returns the addresses of the reachable servers. A single member returns `own`, its advertised addresses, because the
-/// cluster may have shrunk. `missed` counts the consecutive failed checks of each server.
+/// Returns the addresses of the reachable servers, or `local_addresses` if this server is the only
+/// member. Updates `missed`, which counts the consecutive failed checks by member ID.
 fn reachable_servers(
-    own: &[(IpAddr, u16)],
+    local_addresses: &[(IpAddr, u16)],
     members: &[MemberStatus],
     missed: &mut BTreeMap<u64, u32>,
 ) -> Vec<(IpAddr, u16)> {
     missed.retain(|id, _| members.iter().any(|member| member.id == *id));
     if members.len() < 2 {
-        return own.to_vec();
+        return local_addresses.to_vec();
     }
+
+    let mut addresses = Vec::new();
     for member in members {
-        let count = missed.entry(member.id).or_default();
-        *count = if member.applied.is_some() {
-            0
+        let misses = missed.entry(member.id).or_default();
+        let has_answered = member.applied.is_some();
+        if has_answered {
+            *misses = 0;
         } else {
-            *count + 1
-        };
+            *misses += 1;
+        }
+
+        // Endpoints need IP addresses, so a server with a host name is skipped.
+        if *misses < MAX_MISSES
+            && let Ok(address) = member.address.parse::<SocketAddr>()
+        {
+            addresses.push((address.ip(), address.port()));
+        }
     }
-    let reachable = members.iter().filter(|member| {
-        missed
-            .get(&member.id)
-            .is_none_or(|count| *count < MAX_MISSES)
-    });
-    // Endpoints need IP addresses: skip servers with a host name.
-    reachable
-        .filter_map(|member| member.address.parse::<SocketAddr>().ok())
-        .map(|address| (address.ip(), address.port()))
-        .collect()
+    addresses
 }
 
 async fn write_endpoints(
@@ -122,7 +131,8 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// Returns the status of server `sID` at 10.0.0.ID, which is unreachable if `applied` is `None`.
+    /// Returns the status of server `sID` at 10.0.0.ID, which is unreachable if `applied` is
+    /// `None`.
     pub(crate) fn member(id: u64, applied: Option<u64>) -> MemberStatus {
         MemberStatus {
             id,

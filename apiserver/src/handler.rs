@@ -1,4 +1,15 @@
 //! Steps of every request: authentication, impersonation, limits and timeouts.
+//!
+//! A request passes through these steps, in this order:
+//!
+//! 1. Authentication, the start of the audit event, and impersonation.
+//! 2. The per-user limit of concurrent requests (`inflight_limit`).
+//! 3. Reading the body.
+//! 4. API Priority and Fairness (`flow_control`).
+//! 5. Authorization and execution (`execute`).
+//!
+//! The request timeout covers steps 3 to 5. Health checks skip all steps. Proxied requests skip
+//! steps 3 and 4, and requests for the image registry branch off after step 1.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -29,7 +40,7 @@ use crate::http_response::IntoHttp as _;
 use crate::request_body::{BodyReadError, collect};
 use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::{AuthenticatedUser, ServerState};
-use crate::sessions::{self, CredentialKind};
+use crate::sessions::{self, BodyEnd, CredentialKind};
 use crate::unauthenticated::UnauthenticatedConnection;
 
 mod audit;
@@ -38,10 +49,11 @@ mod execute;
 mod revocation;
 mod watch_conversion;
 
-/// How long a stopping server still accepts connections and requests. This serves requests that are already on their
-/// way. If they failed instead, clients could not tell whether they had an effect.
+/// How long a stopping server still accepts connections and requests. This serves requests that are
+/// already on their way. If they failed instead, clients could not tell whether they had an effect.
 const SHUTDOWN_DELAY: Duration = Duration::from_millis(250);
-/// Time that remains after [`SHUTDOWN_DELAY`] for handshakes, first requests of new connections, and responses.
+/// Time that remains after [`SHUTDOWN_DELAY`] for handshakes, first requests of new connections,
+/// and responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a health check waits for the store.
 const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -50,7 +62,8 @@ const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) enum ConnectionIdentity {
     /// The connection has a verified client certificate, or is in-process.
     Known(AuthenticatedUser),
-    /// The connection has a certificate that was revoked or out of date when it was opened, as far as this server knew.
+    /// The connection has a certificate that was revoked or out of date when it was opened, as far
+    /// as this server knew.
     Restricted(AuthenticatedUser, UnauthenticatedConnection),
     /// Each request must authenticate itself.
     Unknown(UnauthenticatedConnection),
@@ -85,7 +98,8 @@ impl ConnectionIdentity {
 impl ServerState {
     /// Completes when a stopping server no longer accepts connections.
     pub(crate) async fn shutdown_delay_over(&self) {
-        // Each poll locks the token. Connections must not share one, because they poll it with each request.
+        // Each poll locks the token. Connections must not share one, because they poll it with each
+        // request.
         self.stop.child_token().cancelled_owned().await;
         tokio::time::sleep(SHUTDOWN_DELAY).await;
     }
@@ -108,7 +122,11 @@ impl ServerState {
     {
         let mut audited = None;
         // The query is left out, because it can contain the arguments of a command.
-        let span = tracing::error_span!("request", method = %request.method(), path = %request.uri().path());
+        let span = tracing::error_span!(
+            "request",
+            method = %request.method(),
+            path = %request.uri().path()
+        );
         let mut response = self
             .serve_request(request, peer, &mut audited)
             .instrument(span)
@@ -134,10 +152,11 @@ impl ServerState {
         let start = Instant::now();
         let (mut parts, body) = request.into_parts();
         let path = parts.uri.path();
+        let query = parts.uri.query().unwrap_or_default();
 
         // Health checks are answered while the server starts, and without authentication.
         if health::is_health(path) {
-            return Box::pin(self.health(path, parts.uri.query().unwrap_or_default())).await;
+            return Box::pin(self.serve_health(path, query)).await;
         }
         if !self.ready.load(Ordering::Acquire) {
             return errors::starting().into_http();
@@ -155,11 +174,10 @@ impl ServerState {
             Ok(caller) => caller,
             Err(error) => return error.into_http(),
         };
-        let info =
-            match RequestInfo::parse(&parts.method, path, parts.uri.query().unwrap_or_default()) {
-                Ok(info) => info,
-                Err(error) => return error.into_http(),
-            };
+        let info = match RequestInfo::parse(&parts.method, path, query) {
+            Ok(info) => info,
+            Err(error) => return error.into_http(),
+        };
 
         // Apply the limits on concurrent requests.
         let flows = self.derived.load().flow_control().clone();
@@ -187,14 +205,12 @@ impl ServerState {
             headers,
             body: Bytes::new(),
         };
+
         let mut response = if request.info.subresource == "proxy" {
             // The backend receives the body. Its size and duration are not limited here.
             let body = ServerBody::stream(body.map_err(Into::into));
-            sessions::respond(
-                session.clone(),
-                Box::pin(self.execute(&mut request, parts, body, &caller)),
-            )
-            .await
+            let execution = Box::pin(self.execute(&mut request, parts, body, &caller));
+            sessions::respond(session.clone(), execution).await
         } else {
             let limit = self.config.load().max_body;
             let result = tokio::time::timeout(self.limits.request, async {
@@ -205,15 +221,21 @@ impl ServerState {
                 if let Some(audited) = audited {
                     Box::pin(self.audit_request(audited, &request)).await;
                 }
-                // The seat covers neither receiving the body nor sending the response, whose speed the client decides.
+
+                // Take the seat only after the body has arrived, and release it before the response
+                // is sent. Otherwise slow clients could occupy all seats.
                 let seat = self
                     .flow_control
                     .acquire(&flows, &class, self.limits.queue_wait())
                     .await;
-                let _seat = match self.check_again(&caller, start).and(seat) {
+                if let Err(error) = self.recheck_credential(&caller, start) {
+                    return error.into_http();
+                }
+                let _seat = match seat {
                     Ok(seat) => seat,
                     Err(error) => return error.into_http(),
                 };
+
                 self.execute(&mut request, parts, ServerBody::empty(), &caller)
                     .await
             })
@@ -228,8 +250,12 @@ impl ServerState {
         class.add_headers(response.headers_mut());
         self.metrics
             .record(&request.info, response.status().as_u16(), start.elapsed());
-        let is_watch = request.info.verb == RequestVerb::Watch;
-        response.map(|body| sessions::end_with(session, body, is_watch).with_permit(permit))
+
+        let end = match request.info.verb {
+            RequestVerb::Watch => BodyEnd::Normal,
+            _ => BodyEnd::Error,
+        };
+        response.map(|body| sessions::end_with(session, body, end).with_permit(permit))
     }
 
     /// Returns the response for a user whose requests have waited too long for each other.
@@ -239,29 +265,33 @@ impl ServerState {
         Status::too_many_requests(message, 1).into()
     }
 
-    /// Returns the user that a request acts as. Starts the audit event between authentication and impersonation.
+    /// Returns the user that a request acts as. Starts the audit event between authentication and
+    /// impersonation.
     async fn identify(
         &self,
         parts: &Parts,
         peer: &ConnectionIdentity,
         audited: &mut Option<audit::Audited>,
     ) -> Result<AuthenticatedUser, ApiError> {
-        let caller = self.authenticated(parts, peer).await;
+        let authentication = self.authenticate_with_retry(parts, peer).await;
+
+        // Requests that fail to authenticate are audited too, without a user.
         if let Some(log) = &self.audit_log {
-            let caller = caller.as_ref().ok();
-            let audit =
-                Box::pin(audit::begin(log, parts, caller.map(|caller| &*caller.user))).await;
-            *audited =
-                audit.map(|audit| (audit, caller.and_then(|caller| caller.limit.user_key())));
+            let caller = authentication.as_ref().ok();
+            let user = caller.map(|caller| &*caller.user);
+            let queue = caller.and_then(|caller| caller.limit.user_key());
+            let audit = Box::pin(audit::begin(log, parts, user)).await;
+            *audited = audit.map(|audit| audit::Audited { audit, queue });
         }
 
-        let audit = audited.as_ref().map(|(audit, _)| audit.clone());
-        self.impersonate(&parts.headers, AuthenticatedUser { audit, ..caller? })
+        let mut caller = authentication?;
+        caller.audit = audited.as_ref().map(|audited| audited.audit.clone());
+        self.impersonate(&parts.headers, caller)
     }
 
-    /// Authenticates the request. If a token could be valid, retries once the issuer's keys or this server's state are
-    /// up to date.
-    async fn authenticated(
+    /// Authenticates the request. If a token could be valid, retries once the issuer's keys or this
+    /// server's state are up to date.
+    async fn authenticate_with_retry(
         &self,
         parts: &Parts,
         peer: &ConnectionIdentity,
@@ -269,23 +299,23 @@ impl ServerState {
         let result = match self.authenticate(parts, peer) {
             Err(AuthFailure::RetryAfterKeyRefresh) => {
                 // Fetch the issuer's latest keys before rejecting the token.
-                match bearer_token(&parts.headers) {
-                    Some(token)
-                        if Box::pin(self.oidc.refresh_for(token, Timestamp::now())).await =>
-                    {
-                        self.authenticate(parts, peer)
-                    }
-                    _ => Err(AuthFailure::Final),
+                if let Some(token) = bearer_token(&parts.headers)
+                    && Box::pin(self.oidc.refresh_for(token, Timestamp::now())).await
+                {
+                    self.authenticate(parts, peer)
+                } else {
+                    Err(AuthFailure::Final)
                 }
             }
-            Err(AuthFailure::RetryOnFreshState)
-                if self.store.linearizable_snapshot().await.is_ok() =>
-            {
-                self.authenticate(parts, peer)
-            }
+            Err(AuthFailure::RetryOnFreshState) => match self.store.linearizable_snapshot().await {
+                Ok(_) => self.authenticate(parts, peer),
+                Err(error) => {
+                    tracing::debug!(%error, "cannot read the latest state; rejecting the token");
+                    Err(AuthFailure::Final)
+                }
+            },
             result => result,
         };
-
         let mut caller = result.map_err(|_| Status::unauthorized())?;
 
         caller.tolerated = match self.check_request(&caller) {
@@ -294,6 +324,9 @@ impl ServerState {
                 Box::pin(self.confirm_revocation(parts, &caller, revocation)).await?
             }
         };
+
+        // If the certificate turned out to be valid, or only needs renewal, the connection no
+        // longer counts against the limit of unauthenticated connections.
         if let ConnectionIdentity::Restricted(_, unauthenticated) = peer
             && matches!(
                 caller.tolerated,
@@ -305,8 +338,8 @@ impl ServerState {
         Ok(caller)
     }
 
-    /// Authenticates by the client certificate or the bearer token. Without either, only paths that identify the
-    /// server are allowed.
+    /// Authenticates by the client certificate or the bearer token. Without either, only paths that
+    /// identify the server are allowed.
     fn authenticate(
         &self,
         parts: &Parts,
@@ -332,9 +365,8 @@ impl ServerState {
         match self.oidc.authenticate(token, Timestamp::now()) {
             Some(Ok(user)) => {
                 unauthenticated.mark_authenticated();
-                return Ok(self
-                    .caller(user)
-                    .with_credential(CredentialKind::IdToken(token.to_owned())));
+                let credential = CredentialKind::IdToken(token.to_owned());
+                return Ok(self.caller(user).with_credential(credential));
             }
             Some(Err(error)) => {
                 tracing::debug!(%error, "OIDC token rejected");
@@ -343,28 +375,23 @@ impl ServerState {
             None => {}
         }
 
-        match authn::authenticate(
-            &self.store.snapshot(),
-            &self.config.load(),
-            token,
-            Timestamp::now(),
-        ) {
+        let snapshot = self.store.snapshot();
+        match authn::authenticate(&snapshot, &self.config.load(), token, Timestamp::now()) {
             Ok(user) => {
                 unauthenticated.mark_authenticated();
-                Ok(self
-                    .caller(user)
-                    .with_credential(CredentialKind::Token(Token::new(token))))
+                let credential = CredentialKind::Token(Token::new(token));
+                Ok(self.caller(user).with_credential(credential))
             }
             Err(error) => {
                 tracing::debug!(%error, "bearer token rejected");
-                // Retry with a linearizable read only if the token could be valid but this server lags behind. Made-up
-                // tokens must not cause traffic between servers.
-                Err(match error {
+                // Retry with a linearizable read only if the token could be valid but this server
+                // lags behind. Made-up tokens must not cause traffic between servers.
+                match error {
                     TokenError::BoundObjectGone { .. } | TokenError::Bootstrap => {
-                        AuthFailure::RetryOnFreshState
+                        Err(AuthFailure::RetryOnFreshState)
                     }
-                    _ => AuthFailure::Final,
-                })
+                    _ => Err(AuthFailure::Final),
+                }
             }
         }
     }
@@ -393,15 +420,26 @@ impl ServerState {
     }
 
     async fn check_health(&self) -> HealthChecks {
-        let store =
-            tokio::time::timeout(HEALTH_CHECK_TIMEOUT, self.store.linearizable_snapshot()).await;
+        let read = tokio::time::timeout(HEALTH_CHECK_TIMEOUT, self.store.linearizable_snapshot());
+        let is_readable = match read.await {
+            Ok(Ok(_)) => true,
+            Ok(Err(error)) => {
+                tracing::debug!(%error, "cannot read the store; failing the health check");
+                false
+            }
+            Err(_) => {
+                tracing::debug!("reading the store timed out; failing the health check");
+                false
+            }
+        };
+
         HealthChecks {
-            store: matches!(store, Ok(Ok(_))) && self.ready.load(Ordering::Acquire),
+            store: is_readable && self.ready.load(Ordering::Acquire),
             serving: !self.stop.is_cancelled(),
         }
     }
 
-    async fn health(&self, path: &str, query: &str) -> Response<ServerBody> {
+    async fn serve_health(&self, path: &str, query: &str) -> Response<ServerBody> {
         let mut response = health::respond(self.check_health().await, path, query).into_http();
         response.headers_mut().insert(
             header::X_CONTENT_TYPE_OPTIONS,
@@ -441,24 +479,11 @@ impl ServerState {
             let levels = self
                 .flow_control
                 .metrics(self.derived.load().flow_control());
-            let text = CoreResponse::text(StatusCode::OK, crate::metrics::text(raft) + &levels);
-            return CoreResponse {
-                content_type: metrics::CONTENT_TYPE,
-                ..text
-            }
-            .into_http();
+            return metrics_response(crate::metrics::text(raft) + &levels);
         }
 
         if info.path == health::METRICS_PATH {
-            let text = CoreResponse::text(
-                StatusCode::OK,
-                health::metrics_text(self.check_health().await),
-            );
-            return CoreResponse {
-                content_type: metrics::CONTENT_TYPE,
-                ..text
-            }
-            .into_http();
+            return metrics_response(health::metrics_text(self.check_health().await));
         }
 
         if admin_handlers::is_admin_path(&info.path) {
@@ -489,6 +514,12 @@ impl ServerState {
     }
 }
 
+fn metrics_response(text: String) -> Response<ServerBody> {
+    let mut response = CoreResponse::text(StatusCode::OK, text);
+    response.content_type = metrics::CONTENT_TYPE;
+    response.into_http()
+}
+
 fn timed_out() -> CoreResponse {
     let message = "Timeout: request did not complete within the allotted timeout";
     CoreResponse::failure(StatusCode::GATEWAY_TIMEOUT, "Timeout", message)
@@ -502,6 +533,7 @@ fn body_failure(error: &BodyReadError, limit: usize) -> ApiError {
     }
 }
 
+/// Decrements a gauge when it is dropped.
 struct GaugeGuard<'a>(&'a metrics::Gauge);
 
 impl Drop for GaugeGuard<'_> {
@@ -515,14 +547,21 @@ fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     credentials(headers, "bearer")
 }
 
-/// Returns the token if there is exactly one `Authorization` header, with this scheme and exactly one token. With
-/// several, a proxy in front of this server could have checked a different one.
+/// Returns the token if there is exactly one `Authorization` header, with this scheme and exactly
+/// one token. Several tokens are refused, because a proxy in front of this server could have
+/// checked a different token than this server uses.
 fn credentials<'a>(headers: &'a HeaderMap, expected_scheme: &str) -> Option<&'a str> {
     let mut values = headers.get_all(header::AUTHORIZATION).iter();
     let (Some(value), None) = (values.next(), values.next()) else {
         return None;
     };
+
     let (scheme, token) = value.to_str().ok()?.trim().split_once(' ')?;
-    let is_single = !token.is_empty() && !token.contains(char::is_whitespace);
-    (scheme.eq_ignore_ascii_case(expected_scheme) && is_single).then_some(token)
+    if !scheme.eq_ignore_ascii_case(expected_scheme) {
+        return None;
+    }
+    if token.is_empty() || token.contains(char::is_whitespace) {
+        return None;
+    }
+    Some(token)
 }

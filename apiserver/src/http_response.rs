@@ -18,6 +18,7 @@ impl IntoHttp for CoreResponse {
     fn into_http(self) -> Response<ServerBody> {
         let mut response = Response::new(self.body.into());
         *response.status_mut() = self.status;
+
         let headers = response.headers_mut();
         headers.insert(
             header::CONTENT_TYPE,

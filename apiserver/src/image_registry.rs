@@ -1,4 +1,5 @@
-//! Connects the image registry to this server: authorization, API requests, and the tunnels to the nodes.
+//! Connects the image registry to this server: authorization, API requests, and the tunnels to the
+//! nodes.
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -20,6 +21,7 @@ use crate::server_state::{AuthenticatedUser, ServerState};
 /// This server, as the registry sees it. The server owns the registry, so the reference is weak.
 pub(crate) struct RegistryCluster(pub(crate) Weak<ServerState>);
 
+/// Returns the user that this server attached to a request before it passed it to the registry.
 fn identity(caller: &Caller) -> io::Result<&AuthenticatedUser> {
     caller
         .identity
@@ -36,9 +38,10 @@ impl RegistryCluster {
             .ok_or_else(|| io::Error::other("the server has stopped"))
     }
 
-    /// Returns whether a condition holds. If it does not, this server may lag behind, so it is checked again on the
-    /// latest state: a node pulls as soon as another server has told it about a pod.
-    async fn holds(&self, condition: impl Fn(&ClusterState<'_>) -> bool) -> io::Result<bool> {
+    /// Returns whether a condition holds. A negative result is confirmed on the latest state,
+    /// because this server may lag behind: a node pulls an image as soon as any server tells it
+    /// about a pod.
+    async fn check_state(&self, condition: impl Fn(&ClusterState<'_>) -> bool) -> io::Result<bool> {
         let state = self.state()?;
         let check = |snapshot: &store::Snapshot| {
             condition(&ClusterState {
@@ -50,6 +53,7 @@ impl RegistryCluster {
         if check(&state.store.snapshot()) {
             return Ok(true);
         }
+
         let latest = state
             .store
             .linearizable_snapshot()
@@ -67,13 +71,14 @@ impl Cluster for RegistryCluster {
     ) -> BoxFuture<'a, io::Result<bool>> {
         Box::pin(async move {
             let caller = identity(caller)?;
+            let namespace = access.namespace.unwrap_or_default();
+            let name = access.name.unwrap_or_default();
             let attributes =
-                AuthzAttributes::new(access.verb, orlop_registry::GROUP, access.resource).at(
-                    access.namespace.unwrap_or_default(),
-                    access.name.unwrap_or_default(),
-                );
+                AuthzAttributes::new(access.verb, orlop_registry::GROUP, access.resource)
+                    .at(namespace, name);
+
             let is_allowed = self
-                .holds(|state| authz::authorize(state, &caller.user, &attributes).allowed())
+                .check_state(|state| authz::authorize(state, &caller.user, &attributes).allowed())
                 .await?;
             authz::audit_decision(is_allowed, &caller.audit_annotations());
             Ok(is_allowed)
@@ -92,18 +97,17 @@ impl Cluster for RegistryCluster {
                 Actor::Registry => User::authenticated(user::REGISTRY, &[]),
             };
             let peer = ConnectionIdentity::Known(state.caller(user));
-            Ok(state
-                .handle(request.map(Full::new), &peer)
-                .await
-                .map(Body::new))
+
+            let response = state.handle(request.map(Full::new), &peer).await;
+            Ok(response.map(Body::new))
         })
     }
 
     fn connected_nodes(&self) -> Vec<String> {
-        self.0
-            .upgrade()
-            .map(|state| state.tunnels.connected_nodes())
-            .unwrap_or_default()
+        match self.0.upgrade() {
+            Some(state) => state.tunnels.connected_nodes(),
+            None => Vec::new(),
+        }
     }
 
     fn connect<'a>(
@@ -123,6 +127,7 @@ impl Cluster for RegistryCluster {
                 uid,
             }),
         };
+
         Box::pin(async move {
             let session = self
                 .state()?
@@ -135,6 +140,6 @@ impl Cluster for RegistryCluster {
     }
 
     fn has_pod<'a>(&'a self, node: &'a str, namespace: &'a str) -> BoxFuture<'a, io::Result<bool>> {
-        Box::pin(self.holds(move |state| authz::node::has_pod_in(state, node, namespace)))
+        Box::pin(self.check_state(move |state| authz::node::has_pod_in(state, node, namespace)))
     }
 }

@@ -20,11 +20,13 @@ use crate::http_response::IntoHttp as _;
 use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::ServerState;
 
-/// User of an in-process client. This is a request extension, so requests from the network cannot set it.
+/// User of an in-process client. This is a request extension, so requests from the network cannot
+/// set it.
 #[derive(Clone, Debug)]
 pub struct Identity(pub User);
 
-/// Tower service that handles the requests of in-process clients.
+/// Tower service that handles the requests of in-process clients. A request without an [`Identity`]
+/// is rejected with 401.
 #[derive(Clone)]
 pub struct InProcessService {
     state: Arc<ServerState>,
@@ -57,6 +59,7 @@ where
             let Some(Identity(user)) = request.extensions_mut().remove::<Identity>() else {
                 return Ok(ApiError::from(Status::unauthorized()).into_http());
             };
+
             let peer = ConnectionIdentity::Known(state.caller(user));
             Ok(state.handle(request, &peer).await)
         })

@@ -1,4 +1,11 @@
-//! Key rotation: applies the cluster's keys on this server and reports them. The leader also performs the next step.
+//! Rotates the CA, the token signing key and the store's encryption key.
+//!
+//! The *keyring* in the store lists the keys that the cluster should use. An administrator starts a
+//! rotation with [`change_key`]. Every second, each server then applies the keyring to its files
+//! and its TLS configuration, and stores a *report* of the keys that it uses. From these reports,
+//! the Raft leader decides when the rotation can advance to its next phase.
+//!
+//! Encryption keys are local to each server. The keyring contains only their sequence number.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -29,7 +36,15 @@ const CA: &str = "ca";
 const SERVICE_ACCOUNT: &str = "service-account";
 const ENCRYPTION: &str = "encryption";
 
-/// What this server has done already.
+/// Change that an administrator requests for a key.
+pub(crate) enum KeyChange {
+    /// Start to replace the key.
+    Rotate(RotateKeyRequest),
+    /// Stop accepting the previous keys now, instead of at the end of their overlap.
+    Prune,
+}
+
+/// Progress of this server, carried from one reconciliation to the next.
 #[derive(Default)]
 pub(crate) struct RotationState {
     /// Revision of the last applied keyring.
@@ -38,11 +53,12 @@ pub(crate) struct RotationState {
     report: Option<KeyReport>,
     /// Time of the last request to encrypt the store's files with the newest key.
     rekeyed_at: Option<Instant>,
-    /// Start of the observation of the clock, while this server leads a rotation.
+    /// Detector of jumps of the wall clock, with the origin of its monotonic times. It is set only
+    /// while this server is the leader and a rotation is in progress.
     clock: Option<(Instant, StepDetector)>,
 }
 
-/// Error of a reconciliation. The next one tries again.
+/// Error of a reconciliation. The next reconciliation tries again.
 #[derive(Debug, thiserror::Error)]
 enum StepError {
     #[error("cannot apply the cluster's keys")]
@@ -60,12 +76,7 @@ enum StepError {
 /// Reconciles until the server stops.
 pub(crate) async fn run(state: Arc<ServerState>) {
     let mut progress = RotationState::default();
-    while state
-        .stop
-        .run_until_cancelled(tokio::time::sleep(RECONCILE_INTERVAL))
-        .await
-        .is_some()
-    {
+    while state.sleep_unless_stopped(RECONCILE_INTERVAL).await {
         reconcile(&state, &mut progress).await;
     }
 }
@@ -83,43 +94,68 @@ pub(crate) async fn reconcile(state: &ServerState, progress: &mut RotationState)
 async fn step(state: &ServerState, progress: &mut RotationState) -> Result<(), StepError> {
     let snapshot = state.store.snapshot();
     let stored = Keyring::read(&snapshot);
-    if let Some((revision, keyring)) = stored
-        .as_ref()
-        .filter(|(revision, _)| *revision != progress.revision)
+    if let Some((revision, keyring)) = &stored
+        && *revision != progress.revision
     {
-        if state.ca.apply_keyring(keyring)? {
-            state.tls.renew()?;
-            let mut config = (*state.config.load_full()).clone();
-            config.signing_keys = state.ca.signing_keys();
-            state.config.store(Arc::new(config));
-        }
-        if state
-            .ca
-            .store_keys()
-            .first()
-            .is_none_or(|key| key.number < keyring.store_key)
-        {
-            // The key must be on disk before anything is encrypted with it.
-            state.ca.make_store_key(keyring.store_key)?;
-        }
+        apply_keyring(state, keyring)?;
         progress.revision = *revision;
     }
+
     rotate_store_key(state, progress).await?;
+    publish_report(state, progress).await?;
+
+    if let Some((revision, keyring)) = &stored {
+        advance_rotation(state, progress, keyring, *revision).await?;
+    }
+    Ok(())
+}
+
+/// Makes this server use the keys of `keyring`.
+fn apply_keyring(state: &ServerState, keyring: &Keyring) -> Result<(), StepError> {
+    let has_changed = state.ca.apply_keyring(keyring)?;
+    if has_changed {
+        state.tls.renew()?;
+        let mut config = (*state.config.load_full()).clone();
+        config.signing_keys = state.ca.signing_keys();
+        state.config.store(Arc::new(config));
+    }
+
+    // A new encryption key must be on disk before anything is encrypted with it.
+    let newest_number = state.ca.store_keys().first().map(|key| key.number);
+    if newest_number.is_none_or(|number| number < keyring.store_key) {
+        state.ca.make_store_key(keyring.store_key)?;
+    }
+    Ok(())
+}
+
+/// Stores the report of this server, if the report has changed.
+async fn publish_report(
+    state: &ServerState,
+    progress: &mut RotationState,
+) -> Result<(), StepError> {
     let member = state.store.leadership().borrow().member;
     let report = report(state);
-    if progress.report.as_ref() != Some(&report) {
-        state
-            .store
-            .commit(Txn::put(
-                storage_keys::key_report(member),
-                serde_json::to_vec(&report)?,
-            ))
-            .await?;
-        progress.report = Some(report);
-    }
-    let Some((revision, keyring)) = stored else {
+    if progress.report.as_ref() == Some(&report) {
         return Ok(());
-    };
+    }
+
+    let txn = Txn::put(
+        storage_keys::key_report(member),
+        serde_json::to_vec(&report)?,
+    );
+    state.store.commit(txn).await?;
+    progress.report = Some(report);
+    Ok(())
+}
+
+/// On the leader, stores the next phase of a rotation if it is due. `revision` is the revision of
+/// `keyring` in the store.
+async fn advance_rotation(
+    state: &ServerState,
+    progress: &mut RotationState,
+    keyring: &Keyring,
+    revision: u64,
+) -> Result<(), StepError> {
     let in_progress = keyring.ca.next.is_some()
         || keyring.token_key.next.is_some()
         || !keyring.ca.retired.is_empty()
@@ -128,6 +164,7 @@ async fn step(state: &ServerState, progress: &mut RotationState) -> Result<(), S
         progress.clock = None;
         return Ok(());
     }
+
     let key_users = key_users(state).await;
     let (start, mut detector) = progress
         .clock
@@ -136,13 +173,16 @@ async fn step(state: &ServerState, progress: &mut RotationState) -> Result<(), S
         moment: start.elapsed(),
         wall: Timestamp::now(),
     };
-    let next = match detector.observe(now) {
-        Some(step) => Some(keyring.shifted(step.size)),
+
+    // If the wall clock has jumped, shift the deadlines with it, so that no overlap is cut short.
+    let next_keyring = match detector.observe(now) {
+        Some(jump) => Some(keyring.shifted(jump.size)),
         None => keyring.advanced(&key_users, now.wall),
     };
-    // After a conflict, the next reconciliation reads the changed keys, and detects the step again.
-    if let Some(next) = next
-        && !write(state, &next, Condition::Revision(revision)).await?
+
+    // After a conflict, keep the previous detector, so that the next attempt sees the jump again.
+    if let Some(next_keyring) = next_keyring
+        && !write_keyring(state, &next_keyring, Condition::Revision(revision)).await?
     {
         return Ok(());
     }
@@ -156,19 +196,20 @@ async fn rotate_store_key(
     progress: &mut RotationState,
 ) -> Result<(), StepError> {
     let keys = state.ca.store_keys();
+    // With a single key, no rotation is in progress.
     let [newest, _, ..] = &keys[..] else {
         return Ok(());
     };
-    if progress
+
+    let is_due = progress
         .rekeyed_at
-        .is_none_or(|at| at.elapsed() >= REKEY_RETRY_INTERVAL)
-    {
+        .is_none_or(|rekeyed_at| rekeyed_at.elapsed() >= REKEY_RETRY_INTERVAL);
+    if is_due {
         progress.rekeyed_at = Some(Instant::now());
-        state
-            .store
-            .rotate_key(store::EncryptionKey::new(newest.id(), *newest.material))
-            .await?;
+        let key = store::EncryptionKey::new(newest.id(), *newest.material);
+        state.store.rotate_key(key).await?;
     }
+
     let in_use = state.store.key_ids().await?;
     if keys.iter().skip(1).any(|key| !in_use.contains(&key.id())) {
         state
@@ -179,7 +220,7 @@ async fn rotate_store_key(
     Ok(())
 }
 
-/// Returns the keys that this server has.
+/// Returns a report of the keys that this server uses.
 fn report(state: &ServerState) -> KeyReport {
     let keyring = state.ca.keyring();
     let certificate = state.tls.certificate();
@@ -214,29 +255,31 @@ pub(crate) async fn key_users(state: &ServerState) -> KeyUsers {
     KeyUsers::read(&state.store.snapshot(), &members)
 }
 
-async fn write(
+/// Stores the keyring. Returns `false` if `condition` does not hold.
+async fn write_keyring(
     state: &ServerState,
     keyring: &Keyring,
     condition: Condition,
 ) -> Result<bool, StepError> {
     let txn = Txn::put(storage_keys::KEYRING, serde_json::to_vec(keyring)?)
         .with_condition(storage_keys::KEYRING, condition);
-    Ok(matches!(
-        state.store.commit(txn).await?,
-        TxnOutcome::Committed { .. }
-    ))
+    let outcome = state.store.commit(txn).await?;
+    Ok(matches!(outcome, TxnOutcome::Committed { .. }))
 }
 
-/// Starts the rotation of a key, or stops accepting the previous ones (`prune`).
-pub(crate) async fn start_rotation(
+/// Stores a change to the key that is named `kind` in request paths.
+///
+/// # Errors
+///
+/// Fails if there is no such key, if the key is already being rotated, if this server has not
+/// applied the current CA yet, or if the keyring cannot be written.
+pub(crate) async fn change_key(
     state: &ServerState,
     kind: &str,
-    request: &RotateKeyRequest,
-    prune: bool,
+    change: &KeyChange,
 ) -> Result<(), ApiError> {
-    let internal = |error: &dyn std::error::Error| errors::internal(&error.to_string());
     for _ in 0..MAX_ATTEMPTS {
-        let snapshot = state.latest().await?;
+        let snapshot = state.latest_snapshot().await?;
         let (condition, mut keyring) = match Keyring::read(&snapshot) {
             Some((revision, keyring)) => (Condition::Revision(revision), keyring),
             None => (Condition::Absent, state.ca.keyring()),
@@ -246,43 +289,55 @@ pub(crate) async fn start_rotation(
             let message = "this server has not applied the latest keys yet, please retry";
             return Err(Status::unavailable(message).into());
         }
-        let now = Timestamp::now();
-        let started = match (kind, prune) {
-            (CA, false) => {
-                let next = state.ca.new_ca().map_err(|error| internal(&error))?;
-                keyring.ca.stage(next, request.overlap_seconds)
-            }
-            (SERVICE_ACCOUNT, false) => {
-                let next = pki::new_token_key().map_err(|error| internal(&error))?;
-                keyring.token_key.stage(next, request.overlap_seconds)
-            }
-            (ENCRYPTION, false) => {
-                keyring.store_key += 1;
-                true
-            }
-            (CA, true) => {
-                keyring.ca.expire_retired(now);
-                true
-            }
-            (SERVICE_ACCOUNT, true) => {
-                keyring.token_key.expire_retired(now);
-                true
-            }
-            _ => return Err(errors::no_such_path()),
-        };
-        if !started {
-            let message =
-                format!("rotation of the {kind} key is already in progress; see `orlop key list`");
-            return Err(errors::conflict(&message));
-        }
-        if write(state, &keyring, condition)
+
+        edit_keyring(state, &mut keyring, kind, change)?;
+        let is_written = write_keyring(state, &keyring, condition)
             .await
-            .map_err(|error| internal(&error))?
-        {
+            .map_err(internal_error)?;
+        if is_written {
             return Ok(());
         }
     }
+
     Err(errors::conflict(
         "too many concurrent key changes, please retry",
     ))
+}
+
+/// Applies a change to a keyring in memory.
+fn edit_keyring(
+    state: &ServerState,
+    keyring: &mut Keyring,
+    kind: &str,
+    change: &KeyChange,
+) -> Result<(), ApiError> {
+    match (kind, change) {
+        (CA, KeyChange::Rotate(request)) => {
+            let new_ca = state.ca.new_ca().map_err(internal_error)?;
+            if !keyring.ca.stage(new_ca, request.overlap_seconds) {
+                return Err(already_rotating(kind));
+            }
+        }
+        (SERVICE_ACCOUNT, KeyChange::Rotate(request)) => {
+            let new_key = pki::new_token_key().map_err(internal_error)?;
+            if !keyring.token_key.stage(new_key, request.overlap_seconds) {
+                return Err(already_rotating(kind));
+            }
+        }
+        (ENCRYPTION, KeyChange::Rotate(_)) => keyring.store_key += 1,
+        (CA, KeyChange::Prune) => keyring.ca.expire_retired(Timestamp::now()),
+        (SERVICE_ACCOUNT, KeyChange::Prune) => keyring.token_key.expire_retired(Timestamp::now()),
+        _ => return Err(errors::no_such_path()),
+    }
+    Ok(())
+}
+
+fn already_rotating(kind: &str) -> ApiError {
+    errors::conflict(&format!(
+        "rotation of the {kind} key is already in progress; see `orlop key list`"
+    ))
+}
+
+fn internal_error(error: impl std::error::Error) -> ApiError {
+    errors::internal(&error.to_string())
 }

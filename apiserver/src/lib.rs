@@ -1,6 +1,9 @@
 //! HTTP server of the API: TLS, authentication, watches, streams and the node tunnel.
 //!
 //! `apiserver-core` decides what a request does. This crate does not interpret objects.
+//!
+//! [`Server::start`] is the entry point. To follow a request, read the modules `connection`,
+//! `handler` and `handler::execute`, in this order.
 
 mod admin_handlers;
 mod aggregator_client;

@@ -1,4 +1,4 @@
-//! Writes that the server plans itself, such as those of the bootstrap objects.
+//! Writes that the server makes without a client's request, for example of the bootstrap objects.
 
 use apiserver_core::IdGenerator;
 use jiff::Timestamp;
@@ -20,7 +20,14 @@ pub enum PlannedWriteError {
     Contended,
 }
 
-/// Plans and commits transactions until there are no write conflicts.
+/// Commits the transactions that `plan` returns, and plans again after a write conflict.
+///
+/// The transactions are independent, so some may be committed while others conflict. `plan` must
+/// therefore return only the writes that its snapshot still lacks.
+///
+/// # Errors
+///
+/// Fails if the store rejects a write, or if all [`MAX_ATTEMPTS`] attempts have conflicts.
 pub(crate) async fn commit_until_done(
     state: &ServerState,
     plan: impl Fn(&Snapshot, Timestamp, &mut IdGenerator<'_>) -> Vec<Txn>,
@@ -34,15 +41,18 @@ pub(crate) async fn commit_until_done(
                 &mut IdGenerator::new(&mut rng),
             )
         };
+
+        let commits = txns.into_iter().map(|txn| state.store.commit(txn));
         let mut has_conflict = false;
-        for outcome in
-            futures::future::join_all(txns.into_iter().map(|txn| state.store.commit(txn))).await
-        {
-            has_conflict |= matches!(outcome?, TxnOutcome::Conflict { .. });
+        for outcome in futures::future::join_all(commits).await {
+            if let TxnOutcome::Conflict { .. } = outcome? {
+                has_conflict = true;
+            }
         }
         if !has_conflict {
             return Ok(());
         }
     }
+
     Err(PlannedWriteError::Contended)
 }

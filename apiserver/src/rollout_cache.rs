@@ -1,5 +1,7 @@
-//! Decoded form of the last rollout of an upgrade. It names all hosts, and each of them needs it for a report every 10
-//! seconds.
+//! Cache of the decoded rollout of the last upgrade.
+//!
+//! A rollout lists all hosts, and is needed for the report that each host sends every 10 seconds.
+//! Decoding it each time would take quadratic time in the number of hosts.
 
 use std::sync::Arc;
 
@@ -14,15 +16,22 @@ pub(crate) struct RolloutCache(Mutex<Option<(Bytes, Arc<Rollout>)>>);
 impl RolloutCache {
     /// Decodes a stored rollout. Returns `None` if it is invalid.
     pub(crate) fn decode(&self, stored: &Bytes) -> Option<Arc<Rollout>> {
-        let mut cached = self.0.lock();
-        if cached.as_ref().is_none_or(|(encoded, _)| encoded != stored) {
-            // Error ignored: `upgrades::read` logs it.
-            *cached = Some((
-                stored.clone(),
-                Arc::new(serde_json::from_slice(stored).ok()?),
-            ));
+        let mut cache = self.0.lock();
+        if let Some((json, rollout)) = &*cache
+            && json == stored
+        {
+            return Some(rollout.clone());
         }
-        cached.as_ref().map(|(_, rollout)| rollout.clone())
+
+        let rollout = match serde_json::from_slice::<Rollout>(stored) {
+            Ok(rollout) => Arc::new(rollout),
+            Err(error) => {
+                tracing::warn!(%error, "cannot decode the stored rollout; ignoring it");
+                return None;
+            }
+        };
+        *cache = Some((stored.clone(), rollout.clone()));
+        Some(rollout)
     }
 }
 

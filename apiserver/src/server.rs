@@ -1,4 +1,8 @@
 //! The API server: start, readiness and shutdown.
+//!
+//! A server listens before it is ready, because the other servers need its port to form a quorum.
+//! Until there is a quorum and the bootstrap objects exist, it rejects all API requests except
+//! health checks.
 
 use std::{
     collections::BTreeSet,
@@ -65,8 +69,8 @@ const QUORUM_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const WAITING_LOG_DELAY: Duration = Duration::from_secs(10);
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: u32 = 1024;
-/// Maximum segment size of TCP in bytes, for the minimum MTU of IPv6. Larger segments would stall the connections of
-/// clients on a path that has a small MTU and drops ICMP.
+/// Maximum segment size of TCP in bytes, for the minimum MTU of IPv6. Larger segments would stall
+/// the connections of clients on a path that has a small MTU and drops ICMP.
 const MAX_SEGMENT_SIZE: u32 = 1220;
 
 /// Options for starting an API server.
@@ -89,13 +93,14 @@ pub struct ServerOptions {
     pub limits: ConnectionLimits,
     /// OIDC issuers whose ID tokens are accepted.
     pub issuers: Vec<OidcIssuer>,
-    /// Audit log; `None` if there is none.
+    /// Configuration of the audit log. `None` disables auditing.
     pub audit: Option<AuditOptions>,
-    /// Whether nodes must renew their Leases at Kubernetes' rate, for a controller manager that may not read heartbeats.
+    /// Whether nodes must renew their Leases at Kubernetes' rate, for a controller manager that may
+    /// not read heartbeats.
     pub needs_node_leases: bool,
-    /// Directory for the binaries of upgrades; `None` if the server takes none.
+    /// Directory for the binaries of upgrades. If it is `None`, uploads are rejected.
     pub binaries_dir: Option<std::path::PathBuf>,
-    /// Starts subcommands of `orlop backup`; `None` if the server runs none.
+    /// Starts subcommands of `orlop backup`. If it is `None`, requests for them are rejected.
     pub backup_runner: Option<BackupRunner>,
     /// Settings of the image registry.
     pub registry: registry::Options,
@@ -171,6 +176,12 @@ impl ServerOptions {
 
 impl Server {
     /// Starts listening, creates the bootstrap objects, and returns when the server is ready.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an address cannot be bound, if TLS, OIDC or the audit log cannot be set up, if the
+    /// bootstrap objects cannot be written, or if the store is closed. A missing quorum is no
+    /// error: the server waits for it.
     pub fn start(options: ServerOptions) -> BoxFuture<'static, Result<Server, StartError>> {
         Box::pin(Self::listen_and_spawn(options))
     }
@@ -185,12 +196,11 @@ impl Server {
             ..
         } = options;
         let oidc = Arc::new(OidcAuthenticator::new(options.issuers)?);
+
         let (listeners, addresses) = bind_all(options.listen, &mut config)?;
         tls_names.push(peer_tls::member_name(store.leadership().borrow().member));
-        let tls = Arc::new(TlsConfig::new(
-            ca.clone(),
-            certificate_names(&config, &addresses, tls_names),
-        )?);
+        let names = certificate_names(&config, &addresses, tls_names);
+        let tls = Arc::new(TlsConfig::new(ca.clone(), names)?);
 
         let stop = CancellationToken::new();
         let tasks = TaskTracker::new();
@@ -200,51 +210,52 @@ impl Server {
             .map(AuditLog::open)
             .transpose()
             .map_err(StartError::AuditLog)?;
-        let state = |registry: Arc<Registry>| ServerState {
-            builds: Builds::new(registry.clone(), stop.clone(), tasks.clone()),
-            registry,
-            tunnels: Arc::new(TunnelRegistry::new(stop.clone())),
-            relay: Relay::new(options.overlay, store.clone()),
-            sessions: Sessions::new(&store),
-            heartbeats: NodeHeartbeats::new(&store, options.needs_node_leases),
-            stats: StatsCache::default(),
-            explainer: options.explainer,
-            denials: DenialLog::new(&store),
-            histories: Histories::new(),
-            plan_workers: Arc::default(),
-            webhooks: WebhookClients::default(),
-            aggregator: AggregatorClients::default(),
-            conversions: ConversionCache::default(),
-            store,
-            config: ArcSwap::from_pointee(config),
-            tls,
-            ca,
-            join_info: options.join_info,
-            derived,
-            hub,
-            metrics: &METRICS,
-            limits: limits.clone(),
-            limiter: InflightLimiter::default(),
-            flow_control: FlowController::default(),
-            websocket_watches: Arc::new(Semaphore::new(limits.connections.div_ceil(4))),
-            workers: Arc::default(),
-            oidc,
-            audit_log,
-            write_locks: KeyedMutex::default(),
-            openapi: OpenApiCache::default(),
-            binaries_dir: options.binaries_dir,
-            backup_runner: options.backup_runner,
-            rollout: Default::default(),
-            stop: stop.clone(),
-            tasks: tasks.clone(),
-            ready: AtomicBool::new(false),
-        };
-        let state = Arc::new_cyclic(|this| {
-            state(Registry::new(
-                Arc::new(RegistryCluster(this.clone())),
-                options.registry,
-            ))
+
+        // The state owns the image registry, which refers back to the state.
+        let state = Arc::new_cyclic(|weak_state| {
+            let cluster = Arc::new(RegistryCluster(weak_state.clone()));
+            let registry = Registry::new(cluster, options.registry);
+            ServerState {
+                builds: Builds::new(registry.clone(), stop.clone(), tasks.clone()),
+                registry,
+                tunnels: Arc::new(TunnelRegistry::new(stop.clone())),
+                relay: Relay::new(options.overlay, store.clone()),
+                sessions: Sessions::new(&store),
+                heartbeats: NodeHeartbeats::new(&store, options.needs_node_leases),
+                stats: StatsCache::default(),
+                explainer: options.explainer,
+                denials: DenialLog::new(&store),
+                histories: Histories::new(),
+                plan_workers: Arc::default(),
+                webhooks: WebhookClients::default(),
+                aggregator: AggregatorClients::default(),
+                conversions: ConversionCache::default(),
+                store,
+                config: ArcSwap::from_pointee(config),
+                tls,
+                ca,
+                join_info: options.join_info,
+                derived,
+                hub,
+                metrics: &METRICS,
+                limits: limits.clone(),
+                limiter: InflightLimiter::default(),
+                flow_control: FlowController::default(),
+                websocket_watches: Arc::new(Semaphore::new(limits.connections.div_ceil(4))),
+                workers: Arc::default(),
+                oidc,
+                audit_log,
+                write_locks: KeyedMutex::default(),
+                openapi: OpenApiCache::default(),
+                binaries_dir: options.binaries_dir,
+                backup_runner: options.backup_runner,
+                rollout: Default::default(),
+                stop: stop.clone(),
+                tasks: tasks.clone(),
+                ready: AtomicBool::new(false),
+            }
         });
+
         let server = Server { state, addresses };
         server.listen(listeners);
         server.become_ready().await?;
@@ -263,13 +274,13 @@ impl Server {
         } = &*self.state;
         tasks.spawn(oidc.clone().refresh_loop(stop.clone()));
         tasks.spawn(tls.clone().renew_loop(stop.clone()));
-        let shared = self.state.clone();
-        let updates = async move { relay::run(&shared.relay, &shared.tls).await };
-        tasks.spawn(stop.clone().run_until_cancelled_owned(updates));
-        tasks.spawn(
-            stop.clone()
-                .run_until_cancelled_owned(self.state.clone().end_revoked_sessions()),
-        );
+
+        let state = self.state.clone();
+        let relay_updates = async move { relay::run(&state.relay, &state.tls).await };
+        tasks.spawn(stop.clone().run_until_cancelled_owned(relay_updates));
+        let session_checks = self.state.clone().end_revoked_sessions();
+        tasks.spawn(stop.clone().run_until_cancelled_owned(session_checks));
+
         let acceptor = Arc::new(ConnectionAcceptor {
             state: self.state.clone(),
             tls: tls.clone(),
@@ -281,29 +292,29 @@ impl Server {
         }
     }
 
-    /// Waits for a quorum, then creates the bootstrap objects and starts the background tasks. Other servers can
-    /// already connect, but requests of clients are rejected until this is done.
+    /// Waits for a quorum, then creates the bootstrap objects and starts the background tasks.
+    /// Other servers can already connect, but requests of clients are rejected until this is done.
     async fn become_ready(&self) -> Result<(), StartError> {
         let state = &self.state;
         tokio::select! {
             result = wait_for_quorum(&state.store) => result?,
             never = log_waiting(&state.store) => match never {},
         }
+
         create_bootstrap_objects(state).await?;
         bootstrap_reconciler::reconcile(state).await?;
         endpoint_reconciler::reconcile(state).await?;
         key_rotation::reconcile(state, &mut key_rotation::RotationState::default()).await;
         state.ready.store(true, Ordering::Release);
+
         state.tasks.spawn(endpoint_reconciler::run(state.clone()));
         state.tasks.spawn(api_service_checker::run(state.clone()));
         state.tasks.spawn(key_rotation::run(state.clone()));
         state.tasks.spawn(bootstrap_reconciler::run(state.clone()));
         let shared = state.clone();
         state.tasks.spawn(async move {
-            shared
-                .stop
-                .run_until_cancelled(shared.histories.copy_periodically(&shared.tunnels))
-                .await;
+            let copying = shared.histories.copy_periodically(&shared.tunnels);
+            shared.stop.run_until_cancelled(copying).await;
         });
         Ok(())
     }
@@ -313,8 +324,9 @@ impl Server {
         &self.addresses
     }
 
-    /// Returns the service for clients in this process. It works like the network API, with RBAC and timeouts, but
-    /// without TLS. The request extension [`Identity`](crate::Identity) contains the user.
+    /// Returns the service for clients in this process. It works like the network API, with RBAC
+    /// and timeouts, but without TLS. The request extension [`Identity`](crate::Identity) contains
+    /// the user.
     pub fn service(&self) -> InProcessService {
         InProcessService::new(self.state.clone())
     }
@@ -329,7 +341,8 @@ impl Server {
         &self.state.registry
     }
 
-    /// Stops listening, ends watches and streams, and lets other requests finish. The store stays open.
+    /// Stops listening, ends watches and streams, and lets other requests finish. The store stays
+    /// open.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.state.stop.cancel();
@@ -340,6 +353,7 @@ impl Server {
             {
                 tracing::warn!("shutdown timeout: some connections are still open");
             }
+
             if let Some(log) = &self.state.audit_log
                 && tokio::time::timeout(SHUTDOWN_TIMEOUT, log.flush())
                     .await
@@ -357,19 +371,25 @@ impl Drop for Server {
     }
 }
 
-/// Returns the listeners and their addresses. These are advertised unless `config` has others.
+/// Binds all addresses, and returns the listeners with their actual addresses. Also sets the
+/// advertised addresses in `config`, unless the administrator has configured them.
 fn bind_all(
     listen: Vec<SocketAddr>,
     config: &mut ApiServerConfig,
 ) -> Result<(Vec<TcpListener>, Vec<SocketAddr>), StartError> {
-    let listeners = listen
-        .into_iter()
-        .map(bind)
-        .collect::<Result<Vec<_>, _>>()?;
-    let addresses: Vec<SocketAddr> = listeners
-        .iter()
-        .filter_map(|l| l.local_addr().ok())
-        .collect();
+    let mut listeners = Vec::new();
+    let mut addresses = Vec::new();
+    for address in listen {
+        let listener = bind(address).map_err(|source| StartError::Listen { address, source })?;
+        match listener.local_addr() {
+            Ok(local_address) => addresses.push(local_address),
+            Err(error) => {
+                tracing::warn!(%error, %address, "cannot get the bound port; not advertising it")
+            }
+        }
+        listeners.push(listener);
+    }
+
     if config.advertise.is_empty() {
         config.advertise = advertised_addresses(&addresses);
     }
@@ -399,51 +419,56 @@ async fn log_waiting(store: &Store) -> Infallible {
 
 /// Explains why there is no quorum. A joining server knows no members until it receives a snapshot.
 fn describe_missing(members: &[MemberStatus]) -> String {
-    let unreachable = members.iter().filter(|member| member.applied.is_none());
-    let unreachable: Vec<String> = unreachable
+    if members.is_empty() {
+        return "no snapshot received yet; check that the other servers can reach this server's \
+                address (--advertise-address), or that its agent runs"
+            .to_owned();
+    }
+
+    let unreachable: Vec<String> = members
+        .iter()
+        .filter(|member| member.applied.is_none())
         .map(|member| format!("{} ({})", member.name, member.address))
         .collect();
-    match (members, &unreachable[..]) {
-        ([], _) => "no snapshot received yet; check that the other servers can reach this server's address (--advertise-address), or that its agent runs".to_owned(),
-        (_, []) => "no leader elected yet".to_owned(),
-        (_, unreachable) => format!(
-            "waiting for a quorum of the {} servers; unreachable: {}. Check that they are running. If they are lost permanently, use `orlop member recover`",
-            members.len(),
-            unreachable.join(", ")
-        ),
+    if unreachable.is_empty() {
+        return "no leader elected yet".to_owned();
     }
+
+    format!(
+        "waiting for a quorum of the {} servers; unreachable: {}. Check that they are running. \
+         If they are lost permanently, use `orlop member recover`",
+        members.len(),
+        unreachable.join(", ")
+    )
 }
 
-fn bind(address: SocketAddr) -> Result<TcpListener, StartError> {
-    let listen = || {
-        let socket = if address.is_ipv4() {
-            TcpSocket::new_v4()?
-        } else {
-            TcpSocket::new_v6()?
-        };
-        if address.is_ipv6() {
-            // `::` includes IPv4, whatever the default of the host is.
-            SockRef::from(&socket).set_only_v6(false)?;
-        }
-        if !address.ip().is_loopback() {
-            SockRef::from(&socket).set_tcp_mss(MAX_SEGMENT_SIZE)?;
-        }
-        socket.set_reuseaddr(true)?;
-        // Accepted connections inherit this setting, which detects dead clients.
-        socket.set_keepalive(true)?;
-        socket.bind(address)?;
-        socket.listen(BACKLOG)
+fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let socket = if address.is_ipv4() {
+        TcpSocket::new_v4()?
+    } else {
+        TcpSocket::new_v6()?
     };
-    listen().map_err(|source| StartError::Listen { address, source })
+
+    if address.is_ipv6() {
+        // `::` includes IPv4, whatever the default of the host is.
+        SockRef::from(&socket).set_only_v6(false)?;
+    }
+    if !address.ip().is_loopback() {
+        SockRef::from(&socket).set_tcp_mss(MAX_SEGMENT_SIZE)?;
+    }
+    socket.set_reuseaddr(true)?;
+    // Accepted connections inherit this setting, which detects dead clients.
+    socket.set_keepalive(true)?;
+
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
 }
 
 /// Returns the addresses that clients on other hosts can reach: neither loopback nor unspecified.
 fn advertised_addresses(addresses: &[SocketAddr]) -> Vec<(IpAddr, u16)> {
-    let reachable =
-        |address: &&SocketAddr| !address.ip().is_loopback() && !address.ip().is_unspecified();
     addresses
         .iter()
-        .filter(reachable)
+        .filter(|address| !address.ip().is_loopback() && !address.ip().is_unspecified())
         .map(|address| (address.ip(), address.port()))
         .collect()
 }
@@ -465,6 +490,8 @@ fn certificate_names(
             .map(SocketAddr::ip)
             .filter(|address| !address.is_unspecified()),
     );
+
+    // Collect into a set to sort the names and remove duplicates.
     let names: BTreeSet<String> = addresses
         .iter()
         .map(IpAddr::to_string)
@@ -496,11 +523,10 @@ fn observe_store(
     };
     let snapshot = store.observe(Box::new(observer.clone()));
     observer.index_first_snapshot(&snapshot);
+
     let hub = WatchHub::new(Box::new(store.clone()), snapshot.revision());
-    tasks.spawn(
-        stop.clone()
-            .run_until_cancelled_owned(hub.clone().forward_events(receiver)),
-    );
+    let forwarding = hub.clone().forward_events(receiver);
+    tasks.spawn(stop.clone().run_until_cancelled_owned(forwarding));
     tasks.spawn(
         hub.clone()
             .follow_leadership(store.leadership(), stop.clone()),
@@ -516,6 +542,7 @@ struct StoreObserver {
     batches: mpsc::UnboundedSender<HubMessage>,
 }
 
+/// Progress of indexing. The store keeps applying events while the first snapshot is indexed.
 enum IndexState {
     /// The first snapshot is not indexed yet. Contains the events since then.
     Pending(Vec<Arc<KvEvent>>),
@@ -531,10 +558,11 @@ impl StoreObserver {
         let mut derived = StateIndexes::build(snapshot);
         let mut state = self.state.lock();
         match &*state {
-            IndexState::Pending(events) => derived.apply(events.iter().map(|event| &**event)),
+            IndexState::Pending(events) => derived.apply(events.iter().map(Arc::as_ref)),
             // The state was replaced in the meantime, and has been indexed.
             IndexState::Indexed(_) => return,
         }
+
         self.derived.store(Arc::new(derived.clone()));
         *state = IndexState::Indexed(Box::new(derived));
     }
@@ -546,10 +574,11 @@ impl Observer for StoreObserver {
         match &mut *state {
             IndexState::Pending(pending) => pending.extend_from_slice(events),
             IndexState::Indexed(derived) => {
-                derived.apply(events.iter().map(|event| &**event));
+                derived.apply(events.iter().map(Arc::as_ref));
                 self.derived.store(Arc::new(StateIndexes::clone(derived)));
             }
         }
+
         // An error means that the server has stopped.
         let _ = self.batches.send(HubMessage::Applied(events.to_vec()));
     }
@@ -559,6 +588,7 @@ impl Observer for StoreObserver {
         let mut state = self.state.lock();
         self.derived.store(Arc::new(derived.clone()));
         *state = IndexState::Indexed(Box::new(derived));
+
         // An error means that the server has stopped.
         let _ = self.batches.send(HubMessage::Replaced(snapshot.revision()));
     }

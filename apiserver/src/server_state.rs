@@ -9,6 +9,7 @@ use apiserver_core::node_keys::CertifiedKey;
 use apiserver_core::revocation::Revocation;
 use apiserver_core::{ApiServerConfig, ClusterState, StateIndexes, User};
 use arc_swap::ArcSwap;
+use http::StatusCode;
 use registry::{Builds, Registry};
 use store::Store;
 use tokio::sync::Semaphore;
@@ -39,19 +40,21 @@ use crate::watch_hub::WatchHub;
 use crate::webhook_client::WebhookClients;
 use crate::worker_pool::WorkerPool;
 
-/// Bytes of memory for each connection that is allowed: about twice the size of an idle one.
+/// Bytes of memory that are budgeted per connection: about twice the size of an idle connection.
 const MEMORY_PER_CONNECTION: u64 = 128 << 10;
 
 /// Limits of connections and requests.
 #[derive(Clone, Debug)]
 pub struct ConnectionLimits {
-    /// Maximum number of open connections. Further ones wait to be accepted.
+    /// Maximum number of open connections. Further connections wait to be accepted.
     pub connections: usize,
-    /// Maximum number of unauthenticated connections. At the limit, each new one replaces the oldest.
+    /// Maximum number of unauthenticated connections. At the limit, each new connection evicts the
+    /// oldest.
     pub max_unauthenticated: usize,
     /// Timeout of the TLS handshake.
     pub handshake: Duration,
-    /// Timeout for receiving the headers of the next HTTP/1.1 request, including the idle time before it.
+    /// Timeout for receiving the headers of the next HTTP/1.1 request, including the idle time
+    /// before it.
     pub head: Duration,
     /// Timeout of a request, including its body. Watches and streams may continue.
     pub request: Duration,
@@ -65,6 +68,7 @@ pub(crate) struct ServerState {
     pub(crate) ca: Arc<CertificateAuthority>,
     /// Cluster settings that joining nodes and servers receive.
     pub(crate) join_info: serde_json::Value,
+    /// Indexes that are derived from the store, and updated with each applied write.
     pub(crate) derived: Arc<ArcSwap<StateIndexes>>,
     pub(crate) hub: Arc<WatchHub>,
     pub(crate) tunnels: Arc<TunnelRegistry>,
@@ -86,7 +90,8 @@ pub(crate) struct ServerState {
     pub(crate) limits: ConnectionLimits,
     pub(crate) limiter: InflightLimiter,
     pub(crate) flow_control: FlowController,
-    /// Permits of watches over WebSocket. An upgraded connection no longer counts as an open connection.
+    /// Permits of watches over WebSocket. An upgraded connection no longer counts as an open
+    /// connection.
     pub(crate) websocket_watches: Arc<Semaphore>,
     /// Threads for expensive requests.
     pub(crate) workers: Arc<WorkerPool>,
@@ -97,7 +102,9 @@ pub(crate) struct ServerState {
     pub(crate) binaries_dir: Option<std::path::PathBuf>,
     pub(crate) backup_runner: Option<BackupRunner>,
     pub(crate) rollout: RolloutCache,
+    /// Cancelled when the server begins to shut down.
     pub(crate) stop: CancellationToken,
+    /// Tasks that the shutdown waits for.
     pub(crate) tasks: TaskTracker,
     /// Set when the bootstrap objects are stored.
     pub(crate) ready: AtomicBool,
@@ -112,9 +119,10 @@ pub(crate) struct AuthenticatedUser {
     pub(crate) audit: Option<Arc<RequestAudit>>,
     /// Client certificate, if the user is a node.
     pub(crate) node_certificate: Option<Arc<CertifiedKey>>,
-    /// What the client has authenticated with, before impersonation. `None` in this process, and for anonymous requests.
+    /// Credential of the client, before impersonation. `None` for in-process and anonymous clients.
     pub(crate) credential: Option<Arc<Credential>>,
-    /// Revocation in spite of which the connection or request is allowed.
+    /// Revocation that applies to the credential, but still allows this connection or request. For
+    /// example, a node may renew its expired certificate.
     pub(crate) tolerated: Option<Revocation>,
 }
 
@@ -133,6 +141,14 @@ impl AuthenticatedUser {
         }
     }
 
+    /// Whether the audit log records the body of a response with this status.
+    pub(crate) fn audits_response_body(&self, status: StatusCode) -> bool {
+        match &self.audit {
+            Some(audit) => audit.event().needs_response_body(status.as_u16()),
+            None => false,
+        }
+    }
+
     /// Returns the annotations of the current request's audit event.
     pub(crate) fn audit_annotations(&self) -> AuditAnnotations {
         self.audit
@@ -145,11 +161,11 @@ impl AuthenticatedUser {
 // === impl ConnectionLimits ===
 
 impl ConnectionLimits {
-    /// Returns the limits for a process that may use this memory and this number of files. An agent has about 5
-    /// connections, so the default would not be enough for more than 3,200 nodes.
+    /// Returns the limits for a process that may use this memory and this number of files. An agent
+    /// has about 5 connections, so the default would not be enough for more than 3,200 nodes.
     pub fn for_process(memory_bytes: u64, open_files: u64) -> ConnectionLimits {
         let default = ConnectionLimits::default();
-        // The store must still be able to open files.
+        // Leave half of the file descriptors to the store and the rest of the process.
         let connections = (memory_bytes / MEMORY_PER_CONNECTION).min(open_files / 2);
         let connections = usize::try_from(connections).unwrap_or_default();
         ConnectionLimits {
@@ -180,7 +196,13 @@ impl Default for ConnectionLimits {
 // === impl ServerState ===
 
 impl ServerState {
-    /// Calls `read` with this server's current state, which may lag behind that of the leader.
+    /// Sleeps for `duration`. Returns `false` as soon as the server stops, and otherwise `true`.
+    pub(crate) async fn sleep_unless_stopped(&self, duration: Duration) -> bool {
+        let sleep = tokio::time::sleep(duration);
+        self.stop.run_until_cancelled(sleep).await.is_some()
+    }
+
+    /// Calls `read` with this server's current state, which may lag behind the leader's state.
     pub(crate) fn with_cluster<T>(&self, read: impl FnOnce(&ClusterState<'_>) -> T) -> T {
         let snapshot = self.store.snapshot();
         read(&ClusterState {

@@ -1,4 +1,11 @@
-//! Sessions: the open connections and long-running requests that must end when their access is revoked (ADR 073).
+//! Sessions: the open connections and long-running requests that must end when their access is
+//! revoked (ADR 073).
+//!
+//! A watch or an `exec` is authorized at its start, but can last for hours. Its handler therefore
+//! opens a [`Session`], and stops when the session is cancelled. A background task in
+//! `handler::revocation` checks all open sessions periodically, and cancels the revoked sessions.
+//!
+//! These sessions are unrelated to the sessions of the node tunnel.
 
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -22,9 +29,10 @@ use crate::http_response::failure;
 use crate::response_body::{BodyError, ServerBody};
 use crate::tls::ClientChain;
 
-/// Token that is cancelled when the access is revoked. The access is checked for as long as a clone exists.
+/// Token that is cancelled when the access is revoked. The access is checked for as long as a clone
+/// exists.
 ///
-/// A long-running request has it as an extension.
+/// A long-running request carries its session as a request extension.
 pub(crate) type Session = Arc<CancellationToken>;
 
 /// A user, and what it has authenticated with.
@@ -35,7 +43,7 @@ pub(crate) struct Credential {
 
 /// Means of authentication.
 pub(crate) enum CredentialKind {
-    /// Client certificate. `member` is set if it is that of a server.
+    /// Client certificate. `member` is set if the client is another server.
     Certificate {
         chain: ClientChain,
         key: Arc<CertifiedKey>,
@@ -47,10 +55,10 @@ pub(crate) enum CredentialKind {
     IdToken(String),
 }
 
-/// What a session depends on.
+/// Credential and permission that must stay valid for a session to continue.
 pub(crate) struct SessionAccess {
     pub(crate) credential: Arc<Credential>,
-    /// Revocation in spite of which the session was opened. It does not end the session.
+    /// Revocation that was already tolerated when the session was opened, and so does not end it.
     pub(crate) tolerated: Option<Revocation>,
     /// Request that must stay authorized, with its impersonation headers.
     pub(crate) request: Option<Box<(RequestInfo, HeaderMap)>>,
@@ -66,6 +74,17 @@ pub(crate) struct Sessions {
     pub(crate) node_revoked: Arc<Notify>,
 }
 
+/// How a streamed response ends when its session is revoked.
+#[derive(Clone, Copy)]
+pub(crate) enum BodyEnd {
+    /// The body ends normally. A watch client then reconnects, as it does after a timeout.
+    Normal,
+    /// The body fails, so that the client does not mistake it for a complete response.
+    Error,
+}
+
+/// Watches the store for *claims* that are deleted or replaced. A claim binds a node name to a
+/// host.
 struct ClaimObserver(Arc<Notify>);
 
 /// Response body that ends with its session.
@@ -73,7 +92,7 @@ struct SessionBody {
     /// `None` after the revocation.
     body: Option<ServerBody>,
     revoked: BoxFuture<'static, ()>,
-    is_watch: bool,
+    end: BodyEnd,
 }
 
 // === impl Sessions ===
@@ -93,11 +112,12 @@ impl Sessions {
         let session = Session::default();
         let mut entries = self.entries.lock();
 
-        // A flood of short requests must not fill the list between two checks.
+        // Remove closed sessions before the list grows, so that a flood of short requests cannot
+        // inflate it between two checks.
         if entries.len() == entries.capacity() {
             entries.retain(|(handle, _)| handle.strong_count() > 0);
-            let open = entries.len();
-            entries.reserve(open);
+            let open_sessions = entries.len();
+            entries.reserve(open_sessions);
         }
 
         entries.push((Arc::downgrade(&session), access));
@@ -105,14 +125,13 @@ impl Sessions {
     }
 }
 
-/// Completes when the access of a session is revoked; never without a session.
+/// Completes when the session is revoked. For `None`, it never completes.
 pub(crate) fn revoked(session: Option<Session>) -> BoxFuture<'static, ()> {
-    match session {
-        Some(session) => Box::pin(rare_event::wait(Box::pin(async move {
-            session.cancelled().await
-        }))),
-        None => Box::pin(std::future::pending()),
-    }
+    let Some(session) = session else {
+        return Box::pin(std::future::pending());
+    };
+    let cancellation = Box::pin(async move { session.cancelled().await });
+    Box::pin(rare_event::wait(cancellation))
 }
 
 /// Returns the response, or 401 if the access is revoked before it begins.
@@ -122,20 +141,21 @@ pub(crate) async fn respond(
 ) -> Response<ServerBody> {
     tokio::select! {
         response = response => response,
-        () = revoked(session) => failure(StatusCode::UNAUTHORIZED, "Unauthorized", "the access was revoked"),
+        () = revoked(session) => {
+            failure(StatusCode::UNAUTHORIZED, "Unauthorized", "the access was revoked")
+        }
     }
 }
 
-/// Ends a streamed body with its session. A watch ends as at its timeout, so that its client reconnects. Any other body
-/// fails, so that it is not taken as complete.
-pub(crate) fn end_with(session: Option<Session>, body: ServerBody, is_watch: bool) -> ServerBody {
+/// Makes a streamed body end when its session is revoked. Other bodies are returned unchanged.
+pub(crate) fn end_with(session: Option<Session>, body: ServerBody, end: BodyEnd) -> ServerBody {
     if session.is_none() || !body.is_stream() {
         return body;
     }
     ServerBody::stream(SessionBody {
         body: Some(body),
         revoked: revoked(session),
-        is_watch,
+        end,
     })
 }
 
@@ -143,11 +163,13 @@ pub(crate) fn end_with(session: Option<Session>, body: ServerBody, is_watch: boo
 
 impl Observer for ClaimObserver {
     fn on_apply(&self, events: &[Arc<KvEvent>], _: &Arc<Snapshot>) {
-        let mut claims = events
-            .iter()
-            .filter(|event| event.key.starts_with(storage_keys::NODE_NAMES));
-        if claims.any(|event| !matches!(event.change, KvChange::Put { previous: None, .. })) {
-            self.0.notify_one();
+        for event in events {
+            let is_claim = event.key.starts_with(storage_keys::NODE_NAMES);
+            let is_creation = matches!(event.change, KvChange::Put { previous: None, .. });
+            if is_claim && !is_creation {
+                self.0.notify_one();
+                return;
+            }
         }
     }
 
@@ -170,11 +192,12 @@ impl HttpBody for SessionBody {
             self.body = None;
         }
 
-        let is_watch = self.is_watch;
-        match &mut self.body {
-            Some(body) => Pin::new(body).poll_frame(context),
-            None if is_watch => Poll::Ready(None),
-            None => Poll::Ready(Some(Err("the access was revoked".into()))),
+        if let Some(body) = &mut self.body {
+            return Pin::new(body).poll_frame(context);
+        }
+        match self.end {
+            BodyEnd::Normal => Poll::Ready(None),
+            BodyEnd::Error => Poll::Ready(Some(Err("the access was revoked".into()))),
         }
     }
 
@@ -183,8 +206,9 @@ impl HttpBody for SessionBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body
-            .as_ref()
-            .map_or_else(SizeHint::new, ServerBody::size_hint)
+        match &self.body {
+            Some(body) => body.size_hint(),
+            None => SizeHint::new(),
+        }
     }
 }

@@ -1,4 +1,8 @@
 //! Streams between clients and nodes: exec, attach, logs, port forwarding and proxied requests.
+//!
+//! The planner has already authorized the request and chosen the node. The submodules open a
+//! session in that node's tunnel, and translate between its frames and the client's protocol: plain
+//! HTTP, WebSocket or SPDY.
 
 use std::sync::Arc;
 
@@ -8,6 +12,7 @@ use apiserver_core::{ConnectPlan, Response as CoreResponse};
 use http::{HeaderValue, Response, StatusCode, header, request::Parts};
 use hyper::upgrade::Upgraded;
 use proto::tunnel::{Attach, Exec, session_request};
+use tracing::Instrument as _;
 
 use crate::http_response::IntoHttp as _;
 use crate::metrics::LongRunningGuard;
@@ -27,8 +32,8 @@ pub(crate) mod spdy;
 pub(crate) mod watch;
 mod websocket;
 
-/// Opens the planned stream and returns the start of the response. The stream continues in a background task. `body` is
-/// the body of a proxied request.
+/// Opens the planned stream and returns the start of the response. The stream continues in a
+/// background task. `body` is the body of a proxied request.
 pub(crate) async fn serve_stream(
     state: &Arc<ServerState>,
     plan: ConnectPlan,
@@ -43,16 +48,11 @@ pub(crate) async fn serve_stream(
         uid,
         stream,
     } = plan;
+
     let response = match stream {
-        ConnectKind::Logs(logs) => {
-            logs::serve_logs(
-                state,
-                &node,
-                logs::request(namespace, name, uid, logs),
-                parts,
-                guard,
-            )
-            .await
+        ConnectKind::Logs(options) => {
+            let request = logs::request(namespace, name, uid, options);
+            logs::serve_logs(state, &node, request, parts, guard).await
         }
         ConnectKind::LogSearch(plan) => Ok(log_search::serve(state, &plan, guard).await),
         ConnectKind::Exec {
@@ -99,10 +99,12 @@ pub(crate) async fn serve_stream(
             Ok(proxy::serve_proxy(state, &node, request, parts, body, guard).await)
         }
     };
+
     response.unwrap_or_else(|error| error.into_http())
 }
 
-/// Waits for the client's protocol upgrade, then calls `run`. Stops when the server stops, or the access is revoked.
+/// Waits for the client's protocol upgrade, then calls `run`. Stops when the server stops, or the
+/// access is revoked.
 fn upgrade<F>(
     state: &ServerState,
     parts: Parts,
@@ -114,13 +116,17 @@ fn upgrade<F>(
     let revoked = sessions::revoked(parts.extensions.get::<Session>().cloned());
     let upgrade = hyper::upgrade::on(http::Request::from_parts(parts, ()));
     let stop = state.stop.clone();
-    state.tasks.spawn(async move {
+
+    let task = async move {
         let _guard = guard;
         let stream = async {
             match upgrade.await {
                 Ok(upgraded) => run(upgraded).await,
                 Err(error) => {
-                    tracing::debug!(%error, "client disconnected before the protocol upgrade completed")
+                    tracing::debug!(
+                        %error,
+                        "client disconnected before the protocol upgrade completed"
+                    );
                 }
             }
         };
@@ -129,7 +135,8 @@ fn upgrade<F>(
             () = stop.cancelled() => {}
             () = revoked => {}
         }
-    });
+    };
+    state.tasks.spawn(task.in_current_span());
 }
 
 /// Returns the response if a session cannot be opened.

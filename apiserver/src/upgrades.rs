@@ -1,4 +1,12 @@
 //! Handlers of `/orlop/v1/upgrade`: reports of hosts, rollouts and the cluster version (ADR 050).
+//!
+//! A *rollout* is the stored state of one upgrade. Each *host*, named `server/NAME` or `node/NAME`,
+//! periodically sends a *report* about its binary and its progress. The response is an
+//! *instruction*. It contains an *order* if the host must install another binary, and the order
+//! says whether it is the host's *turn* to restart.
+//!
+//! No background task drives a rollout: the reports do. All writes are conditional, so any server
+//! can handle any report. The rules themselves are in `upgrade-core`.
 
 mod binaries;
 
@@ -32,24 +40,28 @@ const REPORTS: &str = upgrade_core::api::REPORT_KEYS;
 /// Maximum size of a report. Nodes must not fill the store.
 const MAX_REPORT_BYTES: usize = 8192;
 
-/// Returns the cluster version: the protocol version that all servers have installed, or 0 before their first reports.
+/// Returns the cluster version: the protocol version that all servers have installed, or 0 before
+/// their first reports.
 ///
 /// Nothing may be written in a format of a higher version.
 pub fn cluster_version(snapshot: &Snapshot) -> u32 {
     read(snapshot, VERSION_KEY).unwrap_or_default()
 }
 
-/// Returns the state of a backup without what does not apply to the restored cluster.
+/// Removes the upgrade state from the snapshot of a backup, because it does not apply to the
+/// restored cluster.
 ///
-/// A backup does not have the binary of its rollout, and the hosts may run other binaries than they have reported. The
-/// cluster version may be that of a newer binary, which has written the backup for a downgrade: the format of the backup
-/// decides whether it can be read. The first report of the server sets the version again.
+/// A backup does not contain the binary of its rollout, and the hosts may run other binaries than
+/// they last reported. The cluster version can be too high if a newer binary wrote the backup for a
+/// downgrade. The first report of the restored server sets the version again.
 pub fn without_upgrade_state(snapshot: Snapshot) -> Snapshot {
-    [ROLLOUT_KEY, REPORTS, VERSION_KEY]
-        .iter()
-        .fold(snapshot, |rest, key| rest.without_prefix(key.as_bytes()))
+    snapshot
+        .without_prefix(ROLLOUT_KEY.as_bytes())
+        .without_prefix(REPORTS.as_bytes())
+        .without_prefix(VERSION_KEY.as_bytes())
 }
 
+/// Decodes the value of a key. Returns `None` if the key is missing or its value is invalid.
 fn read<T: DeserializeOwned>(snapshot: &Snapshot, key: &str) -> Option<T> {
     let value = serde_json::from_slice(&snapshot.get(key.as_bytes())?.value());
     value
@@ -63,63 +75,65 @@ fn replace(snapshot: &Snapshot, key: &str, value: &impl Serialize) -> Result<Txn
     Ok(if_unchanged(Txn::put(key.to_owned(), value), snapshot, key))
 }
 
+/// Adds the condition that `key` has not changed since `snapshot`.
 fn if_unchanged(txn: Txn, snapshot: &Snapshot, key: &str) -> Txn {
-    let stored = snapshot.get(key.as_bytes());
-    txn.with_condition(
-        key.to_owned(),
-        stored.map_or(Condition::Absent, |it| Condition::Revision(it.mod_revision)),
-    )
+    let condition = match snapshot.get(key.as_bytes()) {
+        Some(stored) => Condition::Revision(stored.mod_revision),
+        None => Condition::Absent,
+    };
+    txn.with_condition(key.to_owned(), condition)
 }
 
-/// Returns the servers, and the nodes that have joined by themselves.
+fn read_report(snapshot: &Snapshot, host: &str) -> Option<Report> {
+    read(snapshot, &format!("{REPORTS}{host}"))
+}
+
+/// Returns the upgrade state of the cluster. Its hosts are the servers, and the nodes that are not
+/// upgraded together with a server.
 pub(crate) fn cluster(snapshot: &Snapshot, members: &[MemberStatus]) -> Cluster {
-    let report_of = |name: &str| read::<Report>(snapshot, &format!("{REPORTS}{name}"));
     let mut hosts = BTreeMap::new();
     for member in members {
-        let is_leader = member.is_leader;
-        let is_reachable = member.applied.is_some();
-        let state = Member {
-            is_leader,
-            is_reachable,
-            available_bytes: member.available_bytes,
-        };
         let name = format!("server/{}", member.name);
-        let report = report_of(&name);
-        hosts.insert(
-            name,
-            Host {
-                id: member.id.to_string(),
-                member: Some(state),
-                report,
-            },
-        );
+        let host = Host {
+            id: member.id.to_string(),
+            member: Some(Member {
+                is_leader: member.is_leader,
+                is_reachable: member.applied.is_some(),
+                available_bytes: member.available_bytes,
+            }),
+            report: read_report(snapshot, &name),
+        };
+        hosts.insert(name, host);
     }
+
     for (key, claim) in snapshot.prefix(storage_keys::NODE_NAMES) {
         let node = String::from_utf8_lossy(&key[storage_keys::NODE_NAMES.len()..]);
         // A host that has abandoned its join has a claim, but will never report.
-        if snapshot
-            .get(&storage_keys::object("", "nodes", "", &node))
-            .is_none()
+        let node_key = storage_keys::object("", "nodes", "", &node);
+        if snapshot.get(&node_key).is_none() {
+            continue;
+        }
+
+        let name = format!("node/{node}");
+        let uid = String::from_utf8_lossy(&claim.value()).into_owned();
+        let report = read_report(snapshot, &name);
+
+        // Skip the node of a server. A report can lie about that, so also check the UID, which a
+        // node cannot choose.
+        if let Some(report) = &report
+            && report.follows_server
+            && let Some(server) = node_names::server_name(&uid)
+            && members.iter().any(|member| member.name == server)
         {
             continue;
         }
-        let name = format!("node/{node}");
-        let uid = String::from_utf8_lossy(&claim.value()).into_owned();
-        let report = report_of(&name);
-        // A node can report anything, but cannot choose its UID.
-        let follows_server = report.as_ref().is_some_and(|report| report.follows_server)
-            && node_names::server_name(&uid)
-                .is_some_and(|server| members.iter().any(|it| it.name == server));
-        if !follows_server {
-            hosts.insert(
-                name,
-                Host {
-                    id: uid,
-                    member: None,
-                    report,
-                },
-            );
-        }
+
+        let host = Host {
+            id: uid,
+            member: None,
+            report,
+        };
+        hosts.insert(name, host);
     }
 
     let mut nodes = snapshot.prefix(storage_keys::prefix("", "nodes").as_bytes());
@@ -132,16 +146,25 @@ pub(crate) fn cluster(snapshot: &Snapshot, members: &[MemberStatus]) -> Cluster 
     }
 }
 
-/// Returns the name of a Node whose host is being rebooted. A drain does not count, because its reboot waits for an
-/// upgrade. A host that is late counts as one that is off.
+/// Returns the name of a Node if its host is rebooting right now.
+///
+/// A host that is still being drained does not count, because its reboot waits for the upgrade. Nor
+/// does a host whose reboot is overdue, which is treated as switched off.
 fn name_if_rebooting(node: &[u8]) -> Option<String> {
     let annotation = json_scan::text(node, &["metadata", "annotations", REBOOT])?;
-    // Error ignored: what cannot be read reboots nothing.
-    let state: Reboot = serde_json::from_str(&annotation).ok()?;
-    let is_down = state.phase == reboot::Phase::Rebooting && !state.is_late(jiff::Timestamp::now());
-    json_scan::text(node, &["metadata", "name"])
-        .filter(|_| is_down)
-        .map(String::from)
+    let name = json_scan::text(node, &["metadata", "name"])?;
+    let state: Reboot = match serde_json::from_str(&annotation) {
+        Ok(state) => state,
+        Err(error) => {
+            tracing::debug!(%error, node = %name, "ignoring an invalid reboot annotation");
+            return None;
+        }
+    };
+
+    if state.phase != reboot::Phase::Rebooting || state.is_late(jiff::Timestamp::now()) {
+        return None;
+    }
+    Some(String::from(name))
 }
 
 // === impl ServerState ===
@@ -165,20 +188,24 @@ impl ServerState {
             )
             .await;
         }
+
         match (method, path) {
             (&Method::GET, PATH) => {
                 let members = self.store.members().await;
-                Ok(json_response(&cluster(&*self.latest().await?, &members)))
+                let snapshot = self.latest_snapshot().await?;
+                Ok(json_response(&cluster(&snapshot, &members)))
             }
-            (&Method::POST, PATH) => Ok(json_response(
-                &self.start_rollout(parse_body(request)?).await?,
-            )),
+            (&Method::POST, PATH) => {
+                let rollout = self.start_rollout(parse_body(request)?).await?;
+                Ok(json_response(&rollout))
+            }
             (&Method::POST, REPORT) if request.body.len() > MAX_REPORT_BYTES => {
                 Err(errors::bad_request("the report is too large"))
             }
-            (&Method::POST, REPORT) => Ok(json_response(
-                &self.report(parse_body(request)?, caller).await?,
-            )),
+            (&Method::POST, REPORT) => {
+                let instruction = self.handle_report(parse_body(request)?, caller).await?;
+                Ok(json_response(&instruction))
+            }
             (_, PATH | REPORT) => Err(Status::method_not_allowed_here().into()),
             _ => Err(errors::no_such_path()),
         }
@@ -189,13 +216,15 @@ impl ServerState {
         version::check_peer(protocol).map_err(|error| errors::bad_request(&error.to_string()))
     }
 
-    /// Refuses a joining server whose version does not work with this one, or cannot read the store.
+    /// Refuses a joining server whose version does not work with this server, or is too old to read
+    /// the store.
     pub(crate) async fn check_server_version(&self, protocol: u32) -> Result<(), ApiError> {
         self.check_node_version(protocol)?;
-        let cluster = cluster_version(&*self.latest().await?);
+        let cluster = cluster_version(&*self.latest_snapshot().await?);
         if protocol < cluster {
             return Err(errors::bad_request(&format!(
-                "the cluster version is {cluster}, but the joining server has protocol version {protocol}; install the binary of the other servers"
+                "the cluster version is {cluster}, but the joining server has protocol version \
+                 {protocol}; install the binary of the other servers"
             )));
         }
         Ok(())
@@ -207,7 +236,7 @@ impl ServerState {
             .ok_or_else(|| errors::bad_request("this server cannot store binaries"))
     }
 
-    /// Returns whether the conditions of the transaction were met.
+    /// Commits a transaction. Returns `false` if its conditions were not met.
     pub(crate) async fn try_commit(&self, txn: Txn) -> Result<bool, ApiError> {
         let outcome = self
             .store
@@ -217,30 +246,32 @@ impl ServerState {
         Ok(matches!(outcome, TxnOutcome::Committed { .. }))
     }
 
+    /// Checks that the binaries were uploaded and that the cluster is ready, and stores the
+    /// rollout.
     async fn start_rollout(&self, request: Request) -> Result<Rollout, ApiError> {
         for binary in request.binaries() {
             binaries::complete(self.binaries_dir()?, binary.clone()).await?;
         }
 
         let members = self.store.members().await;
-        let snapshot = self.latest().await?;
+        let snapshot = self.latest_snapshot().await?;
         let cluster = cluster(&snapshot, &members);
         if let Some(obstacle) = cluster.obstacles(&request).first() {
             return Err(errors::conflict(&obstacle.to_string()));
         }
+
         let id = format!("{:016x}", rand::random::<u64>());
         let started = Some(jiff::Timestamp::now().as_second());
         let rollout = Rollout {
             started,
             ..cluster.start(id, &request)
         };
-        let mut txn = if_unchanged(
-            replace(&snapshot, ROLLOUT_KEY, &rollout)?,
-            &snapshot,
-            VERSION_KEY,
-        );
-        txn.ops
-            .extend(reports_of_removed_hosts(&snapshot, &cluster).map(|key| Op::Delete { key }));
+
+        let txn = replace(&snapshot, ROLLOUT_KEY, &rollout)?;
+        let mut txn = if_unchanged(txn, &snapshot, VERSION_KEY);
+        for key in reports_of_removed_hosts(&snapshot, &cluster) {
+            txn.ops.push(Op::Delete { key });
+        }
         if !self.try_commit(txn).await? {
             return Err(errors::conflict(
                 "the previous upgrade has just made progress; try again",
@@ -249,9 +280,9 @@ impl ServerState {
         Ok(rollout)
     }
 
-    /// Stores a report if it has changed, and returns what the host is to do. Without a rollout, this reads only the
-    /// local state.
-    async fn report(
+    /// Stores a report if it has changed, and returns what the host is to do. Without a rollout,
+    /// this reads only the local state.
+    async fn handle_report(
         &self,
         report: Report,
         caller: &AuthenticatedUser,
@@ -263,18 +294,20 @@ impl ServerState {
             }
             _ => return Err(errors::bad_request("a host can only report about itself")),
         };
+
         let key = format!("{REPORTS}{name}");
         let snapshot = self.store.snapshot();
-        if read::<Report>(&snapshot, &key).as_ref() != Some(&report)
-            && !self.try_commit(replace(&snapshot, &key, &report)?).await?
-        {
+        let has_changed = read_report(&snapshot, &name).as_ref() != Some(&report);
+        if has_changed && !self.try_commit(replace(&snapshot, &key, &report)?).await? {
             return Err(errors::conflict(
                 "another report of this host was stored meanwhile; try again",
             ));
         }
+
+        // Record in the rollout that the host has finished.
         let mut rollout = snapshot
             .get(ROLLOUT_KEY.as_bytes())
-            .and_then(|it| self.rollout.decode(&it.value()));
+            .and_then(|stored| self.rollout.decode(&stored.value()));
         if let Some(rollout) = &mut rollout
             && !rollout.done.contains(&name)
             && report.phase(rollout) == Some(&Phase::Done)
@@ -284,54 +317,60 @@ impl ServerState {
             self.try_commit(replace(&snapshot, ROLLOUT_KEY, rollout.as_ref())?)
                 .await?;
         }
+
         let has_order = rollout.is_some_and(|rollout| {
             !rollout.done.contains(&name)
                 && rollout.hosts.contains(&name)
                 && !matches!(report.phase(&rollout), Some(Phase::Failed(_)))
         });
         let version = cluster_version(&snapshot);
-        // During a trial, the answer must prove that the host works with a quorum.
-        let needs_quorum =
-            report.is_on_trial() || (report.server.is_some() && report.build.protocol > version);
+        // While a new binary is on trial, the response must prove that the host reaches a quorum.
+        let may_raise_version = report.server.is_some() && report.build.protocol > version;
+        let needs_quorum = report.is_on_trial() || may_raise_version;
         if !has_order && !needs_quorum {
             return Ok(Instruction {
                 cluster_version: version,
                 order: None,
             });
         }
+
         self.instruct(&name, &report.build.architecture).await
     }
 
     /// Raises the cluster version if it is time, and gives a host its turn if it may restart.
     async fn instruct(&self, name: &str, architecture: &str) -> Result<Instruction, ApiError> {
         let members = self.store.members().await;
-        let snapshot = self.latest().await?;
+        let snapshot = self.latest_snapshot().await?;
         let cluster = cluster(&snapshot, &members);
         let mut instruction = Instruction {
             cluster_version: cluster.version,
             order: None,
         };
-        if let Some(version) = cluster.raised_version()
-            && self
-                .try_commit(if_unchanged(
-                    replace(&snapshot, VERSION_KEY, &version)?,
-                    &snapshot,
-                    ROLLOUT_KEY,
-                ))
-                .await?
-        {
-            instruction.cluster_version = version;
+
+        if let Some(version) = cluster.raised_version() {
+            let txn = replace(&snapshot, VERSION_KEY, &version)?;
+            let txn = if_unchanged(txn, &snapshot, ROLLOUT_KEY);
+            if self.try_commit(txn).await? {
+                instruction.cluster_version = version;
+            }
         }
+
         let is_pending =
             !cluster.has_failed() && cluster.pending().iter().any(|(host, _)| *host == name);
-        let Some(mut rollout) = cluster.rollout.clone().filter(|_| is_pending) else {
+        if !is_pending {
+            return Ok(instruction);
+        }
+        let Some(mut rollout) = cluster.rollout.clone() else {
             return Ok(instruction);
         };
+
+        // The turn counts only once it is stored, so two servers cannot grant it to two hosts.
         rollout.turn = Some(name.to_owned());
         let may_restart = cluster.may_restart(name)
             && self
                 .try_commit(replace(&snapshot, ROLLOUT_KEY, &rollout)?)
                 .await?;
+
         let sources = sources(
             members
                 .iter()
@@ -346,27 +385,31 @@ impl ServerState {
     }
 }
 
-/// Merges the addresses of the servers. The best one of each comes first, because a host of the previous release tries
-/// them one after the other.
+/// Merges the address lists of the servers: first the best address of each server, then the second
+/// best, and so on. The order matters because hosts of the previous release try the addresses
+/// sequentially.
 fn sources(servers: impl Iterator<Item = Vec<String>>) -> Vec<String> {
-    let mut ranked =
-        Vec::from_iter(servers.flat_map(|addresses| addresses.into_iter().enumerate()));
+    let mut ranked: Vec<_> = servers
+        .flat_map(|addresses| addresses.into_iter().enumerate())
+        .collect();
     ranked.sort_by_key(|(rank, _)| *rank);
     ranked.into_iter().map(|(_, address)| address).collect()
 }
 
-fn reports_of_removed_hosts(snapshot: &Snapshot, cluster: &Cluster) -> impl Iterator<Item = Bytes> {
-    let is_removed = |key: &Bytes| {
+/// Returns the keys of the reports whose hosts have left the cluster.
+fn reports_of_removed_hosts(snapshot: &Snapshot, cluster: &Cluster) -> Vec<Bytes> {
+    let mut keys = Vec::new();
+    for (key, _) in snapshot.prefix(REPORTS.as_bytes()) {
         let name = String::from_utf8_lossy(&key[REPORTS.len()..]);
-        match name.strip_prefix("node/") {
+        let is_removed = match name.strip_prefix("node/") {
             Some(node) => snapshot.get(&storage_keys::node_name(node)).is_none(),
             None => !cluster.hosts.contains_key(&*name),
+        };
+        if is_removed {
+            keys.push(key.clone());
         }
-    };
-    snapshot
-        .prefix(REPORTS.as_bytes())
-        .map(|(key, _)| key.clone())
-        .filter(is_removed)
+    }
+    keys
 }
 
 #[cfg(test)]
@@ -375,8 +418,9 @@ mod tests {
 
     use super::*;
 
-    /// A server of the previous version must be able to read what is written before the cluster version is raised. To
-    /// change a format, raise the protocol version, and write the previous format while `cluster_version` is lower.
+    /// A server of the previous version must be able to read what is written before the cluster
+    /// version is raised. To change a format, raise the protocol version, and write the previous
+    /// format while `cluster_version` is lower.
     #[test]
     fn formats_of_the_store_belong_to_a_protocol_version() {
         let formats = (store_core::command::FORMAT, store_core::checkpoint::VERSION);

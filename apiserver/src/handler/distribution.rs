@@ -1,6 +1,7 @@
 //! Requests below `/v2`: the distribution API of the image registry, and builds.
 //!
-//! Bodies are streamed to and from nodes, so neither the limit of their size nor the request timeout applies.
+//! Bodies are streamed to and from nodes, so neither the limit of their size nor the request
+//! timeout applies.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -16,7 +17,7 @@ use registry::{Builds, Caller, Error};
 use super::{ConnectionIdentity, audit};
 use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::{AuthenticatedUser, ServerState};
-use crate::sessions;
+use crate::sessions::{self, BodyEnd};
 
 /// Header by which clients recognize a registry.
 const API_VERSION: &str = "docker-distribution-api-version";
@@ -40,6 +41,8 @@ impl ServerState {
     ) -> Response<ServerBody> {
         let start = Instant::now();
         let method = parts.method.clone();
+
+        // Registry clients use basic authentication, and expect errors in the registry's format.
         password_as_bearer_token(&mut parts.headers);
         let mut response = match self.identify(&parts, peer, audited).await {
             Ok(caller) => self.serve_caller(parts, body, caller).await,
@@ -58,7 +61,9 @@ impl ServerState {
         response
             .headers_mut()
             .insert(API_VERSION, HeaderValue::from_static("registry/2.0"));
-        // All paths share their labels, since clients choose the names of repositories.
+
+        // Count all requests as `/v2`. Clients choose the repository names, so labels with the real
+        // paths could grow without limit.
         if let Ok(mut info) = RequestInfo::parse(&method, "/v2", "") {
             info.subresource = "v2".to_owned();
             self.metrics
@@ -67,13 +72,15 @@ impl ServerState {
         response
     }
 
+    /// Passes an authenticated request to the registry or to the build service.
     async fn serve_caller(
         &self,
         mut parts: Parts,
         body: ServerBody,
         user: AuthenticatedUser,
     ) -> Response<ServerBody> {
-        // The registry trusts the name of a node without asking the authorizer, which checks this.
+        // The authorizer normally rejects a replaced node, but the registry trusts the name of a
+        // node without asking the authorizer.
         if node_names::is_replaced(&self.store.snapshot(), &user.user) {
             return failure(
                 StatusCode::FORBIDDEN,
@@ -86,21 +93,24 @@ impl ServerState {
             let message = "too many concurrent transfers for this user, please try again later";
             return failure(StatusCode::TOO_MANY_REQUESTS, "TOOMANYREQUESTS", message);
         };
+
         parts.headers.remove(header::AUTHORIZATION);
         let session = self.open_session(&user, None);
         if let Some(session) = &session {
             parts.extensions.insert(session.clone());
         }
+
         let name = user.user.name.clone();
         let node = user.user.node().map(str::to_owned);
-        // The audit event is complete, and the permit free, when the body is sent.
-        let held = (permit, user.audit.clone());
+        // Hold the permit and the audit event until the response body is sent.
+        let guard = (permit, user.audit.clone());
         let caller = Caller {
             name,
             node,
             identity: Arc::new(user),
         };
         let request = Request::from_parts(parts, Body::new(body));
+
         let handle = async {
             if Builds::serves(request.uri().path()) {
                 self.builds.handle(request, caller).await
@@ -112,32 +122,35 @@ impl ServerState {
             response = handle => response,
             () = sessions::revoked(session.clone()) => return unauthorized(),
         };
+
         response.map(|body| {
-            let body = ServerBody::stream(body.map_err(move |error| {
-                let _held = &held;
-                BodyError::from(error)
-            }));
-            sessions::end_with(session, body, false)
+            let body = ServerBody::guarded_stream(body.map_err(BodyError::from), guard);
+            sessions::end_with(session, body, BodyEnd::Error)
         })
     }
 }
 
 /// Replaces basic authentication with its password as a bearer token. The user name has no meaning.
 fn password_as_bearer_token(headers: &mut HeaderMap) {
-    let token = || {
-        // Error ignored: the header stays as it is, and authenticates nobody.
-        let credentials = BASE64.decode(super::credentials(headers, "basic")?).ok()?;
-        let (_, password) = std::str::from_utf8(&credentials).ok()?.split_once(':')?;
-        HeaderValue::from_str(&format!("Bearer {password}")).ok()
-    };
-    if let Some(token) = token() {
-        headers.insert(header::AUTHORIZATION, token);
+    if let Some(password) = basic_password(headers)
+        && let Ok(value) = HeaderValue::from_str(&format!("Bearer {password}"))
+    {
+        headers.insert(header::AUTHORIZATION, value);
     }
 }
 
+/// Returns the password of basic authentication, or `None` if the header is missing or malformed.
+fn basic_password(headers: &HeaderMap) -> Option<String> {
+    let encoded = super::credentials(headers, "basic")?;
+    // Error ignored: the client receives 401, and the error could quote the password.
+    let credentials = BASE64.decode(encoded).ok()?;
+    let (_user, password) = std::str::from_utf8(&credentials).ok()?.split_once(':')?;
+    Some(password.to_owned())
+}
+
 fn unauthorized() -> Response<ServerBody> {
-    let message = "authentication required: log in with any user name, and a valid token as the password, such as one \
-        from `orlop create token SERVICEACCOUNT`";
+    let message = "authentication required: log in with any user name, and a valid token as the \
+                   password, such as one from `orlop create token SERVICEACCOUNT`";
     let mut response = failure(StatusCode::UNAUTHORIZED, "UNAUTHORIZED", message);
     response.headers_mut().insert(
         header::WWW_AUTHENTICATE,

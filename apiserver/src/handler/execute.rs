@@ -1,4 +1,13 @@
-//! Execution of an authenticated request: take a snapshot, plan, commit and respond. Repeated after write conflicts.
+//! Executes an authenticated request.
+//!
+//! The *planner* in `apiserver-core` does no I/O. It takes the request and a snapshot of the store,
+//! and returns a *plan*: a response, a transaction to commit, webhooks to call, a watch to start,
+//! and so on. This module executes the plan. After a write conflict or a webhook call, it runs the
+//! planner again.
+//!
+//! Planning starts on the thread that serves the connection, with a small work limit. A request
+//! that exceeds the limit is *expensive*: it needs an additional permit, and is planned again in
+//! the worker pool, where it cannot delay small requests.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -39,8 +48,9 @@ const MAX_PLANS: usize = 16;
 /// Maximum number of times that one request calls webhooks.
 const MAX_WEBHOOK_CALLS: usize = 256;
 
-/// Maximum work of planning a request on the threads that serve all connections, as [`work::charge`] measures it: about
-/// half a millisecond. Requests that need more are expensive, and are planned by [`ServerState::workers`].
+/// Maximum work of planning a request on the threads that serve all connections, as
+/// [`work::charge`] measures it: about half a millisecond. Requests that need more are expensive,
+/// and are planned by [`ServerState::workers`].
 pub(super) const MAX_INLINE_WORK: u64 = 128 << 10;
 /// Maximum work of planning an expensive request: some seconds.
 pub(super) const MAX_WORK: u64 = 4 << 30;
@@ -49,15 +59,17 @@ const MAX_INLINE_REVISIONS: u64 = 1000;
 /// A watch that starts with more bytes is expensive until it has sent them.
 const MAX_INLINE_START_BYTES: usize = 1 << 20;
 
-/// Input of the planner that does not change when a request is planned again.
+/// State that is carried over when a request is planned again.
 #[derive(Clone)]
 struct AttemptState {
     progress: PlanProgress,
-    /// Time and random numbers stay the same, so that the objects that webhooks have seen do not change.
+    /// Time and random numbers stay the same, so that the objects that webhooks have seen do not
+    /// change.
     now: Timestamp,
     seed: [u8; 32],
+    /// Number of plans so far that called webhooks.
     webhook_calls: usize,
-    /// Additional permit of an expensive request.
+    /// Additional permit of an expensive request. `None` while the request is not expensive.
     expensive: Option<Arc<InflightPermit>>,
     /// Whether the request holds a lock that requests of other users may wait for.
     holds_lock: bool,
@@ -66,10 +78,11 @@ struct AttemptState {
 // === impl ServerState ===
 
 impl ServerState {
-    /// Executes a request: forwards it to an aggregated API, responds from the state of this server, or plans it.
-    /// `body` is the body of a proxied request.
+    /// Executes a request: forwards it to an aggregated API, responds from the state of this
+    /// server, or plans it. `body` is the body of a proxied request.
     ///
-    /// The futures of rare steps are boxed: this future has the size of its largest step, and each request copies it.
+    /// The futures of rare steps are boxed: this future has the size of its largest step, and each
+    /// request copies it.
     pub(super) async fn execute(
         self: &Arc<Self>,
         request: &mut ParsedRequest,
@@ -79,10 +92,8 @@ impl ServerState {
     ) -> Response<ServerBody> {
         match aggregated::plan(self, request, caller) {
             Ok(Some(plan)) => {
-                return Box::pin(aggregated::forward(
-                    self, plan, request, parts, body, caller,
-                ))
-                .await;
+                let forwarding = aggregated::forward(self, plan, request, parts, body, caller);
+                return Box::pin(forwarding).await;
             }
             Ok(None) => {}
             Err(error) => return error.into_http(),
@@ -94,7 +105,7 @@ impl ServerState {
         self.plan_and_execute(request, parts, body, caller).await
     }
 
-    /// Plans a request and executes the plan, again after write conflicts.
+    /// Plans a request and executes the plan. Repeats both after a write conflict.
     async fn plan_and_execute(
         self: &Arc<Self>,
         request: &mut ParsedRequest,
@@ -126,7 +137,8 @@ impl ServerState {
                     self.respond(response, &request.headers, caller, attempt)
                 }
                 RequestPlan::Commit(commit) => {
-                    // Other requests may have written the key in the meantime: plan again.
+                    // Serialize the writes to a contended key. Other requests may write the key
+                    // while this request waits for the lock, so plan again afterwards.
                     if write_lock.is_none()
                         && let Some(key) = contended_key(&commit.txn)
                     {
@@ -144,6 +156,7 @@ impl ServerState {
                     if !Box::pin(self.call_webhooks(calls, &mut attempt)).await {
                         break;
                     }
+                    // Webhook calls have their own limit, and do not count as conflicts.
                     attempts -= 1;
                     continue;
                 }
@@ -207,8 +220,8 @@ impl ServerState {
         caller: &AuthenticatedUser,
         attempt: &AttemptState,
     ) -> Option<Response<ServerBody>> {
-        // Plan the other requests that are ready on this thread first, so that all share one sync. An idle thread
-        // continues immediately.
+        // Plan the other requests that are ready on this thread first, so that all share one sync.
+        // An idle thread continues immediately.
         tokio::task::yield_now().await;
         let outcome = match self.store.commit(commit.txn).await {
             Ok(outcome) => outcome,
@@ -216,10 +229,10 @@ impl ServerState {
         };
 
         let render = move || commit.reply.render(&outcome);
-        match self.run_like_plan(caller, attempt, render).await {
+        match self.run_inline_or_on_worker(caller, attempt, render).await {
             Ok(CommitResponse::Respond(response)) => Some(response.into_http()),
             Ok(CommitResponse::Retry) => None,
-            // It was committed.
+            // The write may have succeeded, so the client must not retry it blindly.
             Err(Aborted) => Some(commit_failure(&CommitError::Unknown).into_http()),
         }
     }
@@ -234,7 +247,8 @@ impl ServerState {
         mut attempt: AttemptState,
     ) -> Response<ServerBody> {
         let response = if plan.is_simulation {
-            // A simulation that waits for its turn must not keep the user's expensive writes waiting.
+            // A simulation that waits for its turn must not keep the user's expensive writes
+            // waiting.
             attempt.expensive = None;
             crate::plans::respond(self, caller, snapshot, plan).await
         } else {
@@ -267,7 +281,7 @@ impl ServerState {
 
         let hub = self.hub.clone();
         let started = self
-            .run_like_plan(caller, attempt, move || hub.watch(*plan))
+            .run_inline_or_on_worker(caller, attempt, move || hub.watch(*plan))
             .await;
         let watcher = match started.map_err(|Aborted| errors::stopping())? {
             Ok(watcher) => watcher,
@@ -305,6 +319,7 @@ impl ServerState {
         mut batch: DeletionBatch,
         mut attempt: AttemptState,
     ) -> Response<ServerBody> {
+        // `attempts` counts the plans of the batch that starts at `position`.
         let mut deleted = DeletedObjects::default();
         let mut attempts = 1;
         let mut position = batch.from.clone();
@@ -322,11 +337,17 @@ impl ServerState {
                 }
             };
 
-            // After a commit, respond if this was the last batch, or else move on. After a conflict, stay.
+            // After a commit, respond or advance to the next batch. After a conflict, the position
+            // stays the same, so the batch is planned again.
             if matches!(outcome, TxnOutcome::Committed { .. }) {
                 let next = batch.next.clone();
-                let record = move || (batch.record(&outcome, &mut deleted), deleted);
-                let Ok((response, all)) = self.run_like_plan(caller, &attempt, record).await else {
+                // The job may run on another thread, so `deleted` moves there and back.
+                let record = move || {
+                    let final_response = batch.record(&outcome, &mut deleted);
+                    (final_response, deleted)
+                };
+                let result = self.run_inline_or_on_worker(caller, &attempt, record).await;
+                let Ok((response, deleted_so_far)) = result else {
                     return commit_failure(&CommitError::Unknown).into_http();
                 };
                 if let Some(response) = response {
@@ -334,7 +355,8 @@ impl ServerState {
                         .into_http()
                         .map(|body| body.with_expensive_permit(attempt.expensive));
                 }
-                deleted = all;
+
+                deleted = deleted_so_far;
                 position = next.unwrap_or(position);
                 attempts = 0;
             }
@@ -366,24 +388,22 @@ impl ServerState {
         }
     }
 
-    /// Calls the webhooks that the plan needs. Returns `false` if the request has already called webhooks too often.
+    /// Calls the webhooks that the plan needs. Returns `false` if the request has already called
+    /// webhooks too often.
     async fn call_webhooks(&self, calls: WebhookCalls, attempt: &mut AttemptState) -> bool {
         attempt.webhook_calls += 1;
         if attempt.webhook_calls > MAX_WEBHOOK_CALLS {
             return false;
         }
 
+        let responses = &mut attempt.progress.webhook_responses;
         self.webhooks
-            .call_all(
-                &self.tunnels,
-                calls,
-                &mut attempt.progress.webhook_responses,
-            )
+            .call_all(&self.tunnels, calls, responses)
             .await;
         true
     }
 
-    /// Plans a request: here, or on the threads for expensive requests if it needs too much work.
+    /// Plans a request on this thread, or in the worker pool if that takes too much work.
     async fn plan(
         self: &Arc<Self>,
         snapshot: &Arc<Snapshot>,
@@ -391,6 +411,7 @@ impl ServerState {
         caller: &AuthenticatedUser,
         attempt: &mut AttemptState,
     ) -> RequestPlan {
+        // The planner refuses to delete a Node that the servers need to reach each other.
         if request.info.method == Method::DELETE
             && request.info.resource == kinds::NODE.names.plural
         {
@@ -406,7 +427,7 @@ impl ServerState {
         Box::pin(self.plan_expensive(snapshot, request, caller, attempt)).await
     }
 
-    /// Plans a request on the threads for expensive requests.
+    /// Plans a request in the worker pool.
     async fn plan_expensive(
         self: &Arc<Self>,
         snapshot: &Arc<Snapshot>,
@@ -418,23 +439,21 @@ impl ServerState {
             return RequestPlan::Respond(*error);
         }
 
-        let input = (
-            self.clone(),
-            snapshot.clone(),
-            request.clone(),
-            caller.clone(),
-            attempt.clone(),
-        );
-        let plan = move || {
-            let (state, snapshot, request, caller, attempt) = input;
-            state.plan_within(MAX_WORK, &snapshot, &request, &caller, &attempt)
-        };
-        match self.workers.run(attempt.queue(caller), plan).await {
+        let queue = attempt.queue(caller);
+        let state = self.clone();
+        let snapshot = snapshot.clone();
+        let request = request.clone();
+        let caller = caller.clone();
+        let attempt = attempt.clone();
+        let plan = move || state.plan_within(MAX_WORK, &snapshot, &request, &caller, &attempt);
+
+        match self.workers.run(queue, plan).await {
             Ok(Ok(plan)) => plan,
             Ok(Err(LimitExceeded)) => RequestPlan::Respond(CoreResponse::failure(
                 StatusCode::PAYLOAD_TOO_LARGE,
                 "RequestEntityTooLarge",
-                "the request needs too much processing time; divide it, for example read a collection in pages",
+                "the request needs too much processing time; divide it, for example read a \
+                 collection in pages",
             )),
             Err(Aborted) => RequestPlan::Respond(*errors::stopping()),
         }
@@ -446,15 +465,20 @@ impl ServerState {
         caller: &AuthenticatedUser,
         attempt: &mut AttemptState,
     ) -> Result<(), ApiError> {
-        if attempt.expensive.is_none() {
-            let permit = caller.limit.acquire_expensive().await;
-            attempt.expensive = Some(Arc::new(permit.ok_or_else(|| self.too_many_requests())?));
+        if attempt.expensive.is_some() {
+            return Ok(());
         }
+
+        let Some(permit) = caller.limit.acquire_expensive().await else {
+            return Err(self.too_many_requests());
+        };
+        attempt.expensive = Some(Arc::new(permit));
         Ok(())
     }
 
-    /// Runs a computation where the request was planned, because it processes the same objects.
-    async fn run_like_plan<T: Send + 'static>(
+    /// Runs a computation in the worker pool if the request is expensive, and otherwise on this
+    /// thread. The computation processes the same objects as the planner, so its cost is similar.
+    async fn run_inline_or_on_worker<T: Send + 'static>(
         &self,
         caller: &AuthenticatedUser,
         attempt: &AttemptState,
@@ -466,6 +490,7 @@ impl ServerState {
         }
     }
 
+    /// Runs the planner, and stops it if it needs more than `limit` units of work.
     fn plan_within(
         &self,
         limit: u64,
@@ -499,8 +524,14 @@ impl ServerState {
 
         // A panic in the planner must not affect other requests on the same connection.
         catch_unwind(AssertUnwindSafe(plan)).unwrap_or_else(|_| {
-            tracing::error!(method = %request.info.method, path = request.info.path, "request planning panicked");
-            Ok(RequestPlan::Respond(*errors::internal("request planning failed")))
+            tracing::error!(
+                method = %request.info.method,
+                path = request.info.path,
+                "request planning panicked"
+            );
+            Ok(RequestPlan::Respond(*errors::internal(
+                "request planning failed",
+            )))
         })
     }
 
@@ -512,23 +543,18 @@ impl ServerState {
         caller: &AuthenticatedUser,
         attempt: AttemptState,
     ) -> Response<ServerBody> {
-        let compressed = response.status == StatusCode::OK
+        // The audit log cannot read a compressed body.
+        let should_compress = response.status == StatusCode::OK
             && compression::should_compress(headers, response.body.len())
-            && !caller
-                .audit
-                .as_ref()
-                .is_some_and(|audit| audit.event().needs_response_body(200));
+            && !caller.audits_response_body(StatusCode::OK);
 
-        let response = if compressed {
+        let response = if should_compress {
             let body = std::mem::replace(&mut response.body, BodyChunks::One(Bytes::new()));
             let stream = compression::gzip_stream(body, self.workers.clone(), caller.limit.clone());
             let mut response = response.into_http().map(|_| ServerBody::gzip(stream));
-            response
-                .headers_mut()
-                .insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-            response
-                .headers_mut()
-                .insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
+            let headers = response.headers_mut();
+            headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+            headers.insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
             response
         } else {
             response.into_http()
@@ -536,6 +562,7 @@ impl ServerState {
         response.map(|body| body.with_expensive_permit(attempt.expensive))
     }
 
+    /// Returns a snapshot with the consistency that a request needs.
     async fn snapshot(
         &self,
         consistency: Consistency,
@@ -545,12 +572,10 @@ impl ServerState {
         let (result, revision) = match consistency {
             Consistency::Any => return Ok(self.store.snapshot()),
             Consistency::Latest => (self.store.linearizable_snapshot().await, 0),
-            Consistency::NotOlderThan(revision) | Consistency::Exact(revision) => (
-                self.store
-                    .wait_for_revision(revision, REVISION_TIMEOUT)
-                    .await,
-                revision,
-            ),
+            Consistency::NotOlderThan(revision) | Consistency::Exact(revision) => {
+                let catch_up = self.store.wait_for_revision(revision, REVISION_TIMEOUT);
+                (catch_up.await, revision)
+            }
         };
         let current = result
             .map_err(|error| read_failure(&error, self.store.snapshot().revision(), revision))?;
@@ -558,7 +583,7 @@ impl ServerState {
             return Ok(current);
         }
 
-        // Rebuilding an old state can take long.
+        // Rebuilding an old state can take long, so that is done in the worker pool.
         let store = self.store.clone();
         let rebuild = move || store.snapshot_at(revision);
         let rebuilt = if current.revision() == revision {
@@ -590,10 +615,13 @@ impl AttemptState {
         }
     }
 
-    /// Returns the user whose turn the jobs of this request wait for. With a lock, they come first, like those of
-    /// administrators.
+    /// Returns the worker queue for the jobs of this request. `None` is the administrators' queue.
     fn queue(&self, caller: &AuthenticatedUser) -> Option<UserKey> {
-        caller.limit.user_key().filter(|_| !self.holds_lock)
+        // Other users may be waiting for the lock, so its holder runs with priority.
+        if self.holds_lock {
+            return None;
+        }
+        caller.limit.user_key()
     }
 }
 

@@ -1,4 +1,8 @@
 //! Applies the rules of [`apiserver_core::revocation`] to requests and to open sessions.
+//!
+//! A *revocation* is a reason why a credential no longer counts, such as the deletion of its Node.
+//! A few requests are allowed in spite of it; for example, a node may renew its expired
+//! certificate. The revocation is then *tolerated*, and does not end the session of that request.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,16 +15,18 @@ use apiserver_core::request::RequestVerb;
 use apiserver_core::revocation::{self, Revocation};
 use http::{HeaderMap, header, request::Parts};
 use jiff::Timestamp;
+use store::CallerId;
 
 use crate::server_state::{AuthenticatedUser, ServerState};
 use crate::sessions::{Credential, CredentialKind, Session, SessionAccess};
 
 /// Interval between two checks of all sessions.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Minimum time between two checks of all sessions, while many Nodes are deleted.
+/// Minimum time between two checks of all sessions. It limits the work when many Nodes are deleted.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Delay after which the credential of a request is checked again. A client can send its body as late as it likes.
+/// Delay after which the credential of a request is checked again. A client can send its body as
+/// late as it likes.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
 // === impl ServerState ===
@@ -36,9 +42,8 @@ impl ServerState {
                 if !self.tls.trusts(chain) {
                     return Err(Revocation::Invalid);
                 }
-                if member
-                    .as_ref()
-                    .is_some_and(|member| self.store.membership().was_removed(member.0))
+                if let Some(CallerId(id)) = member
+                    && self.store.membership().was_removed(*id)
                 {
                     return Err(Revocation::ServerRemoved);
                 }
@@ -63,8 +68,10 @@ impl ServerState {
         }
     }
 
-    /// Decides about a request whose credential this server considers revoked. Returns the revocation if the request is
-    /// allowed in spite of it.
+    /// Decides about a request whose credential is revoked according to this server's state.
+    ///
+    /// Returns `None` if the latest state shows that the credential is valid, and the revocation if
+    /// it is tolerated for this request. Otherwise the error is the response for the client.
     pub(super) async fn confirm_revocation(
         &self,
         parts: &Parts,
@@ -80,10 +87,10 @@ impl ServerState {
             !impersonation::is_requested(&parts.headers) && revocation.allows(&caller.user, &info)
         };
 
-        // This server may not know a fresh claim or login yet. Without a quorum, the response is 503: after a 403, an
-        // agent that has a token would join again.
+        // This server may not know of a recent join or login yet, so check the latest state.
+        // Without a quorum, respond with 503, because 403 would make an agent join again.
         if revocation.may_be_stale() && !is_allowed(revocation) {
-            self.latest().await?;
+            self.latest_snapshot().await?;
             let Err(confirmed) = self.check_request(caller) else {
                 return Ok(None);
             };
@@ -100,25 +107,30 @@ impl ServerState {
         ))
     }
 
-    /// Checks the credential of a request again, if its client or a queue has delayed it since `start`.
-    pub(super) fn check_again(
+    /// Checks the credential of a request again, if its client or a queue has delayed it since
+    /// `start`.
+    pub(super) fn recheck_credential(
         &self,
         caller: &AuthenticatedUser,
         start: Instant,
     ) -> Result<(), ApiError> {
-        let credential = caller
-            .credential
-            .as_ref()
-            .filter(|_| start.elapsed() > RECHECK_DELAY);
-        match credential.map(|credential| self.check_credential(credential)) {
-            Some(Err(revocation)) if Some(revocation) != caller.tolerated => {
+        let Some(credential) = &caller.credential else {
+            return Ok(());
+        };
+        if start.elapsed() <= RECHECK_DELAY {
+            return Ok(());
+        }
+
+        match self.check_credential(credential) {
+            Err(revocation) if Some(revocation) != caller.tolerated => {
                 Err(Status::unauthorized().into())
             }
             _ => Ok(()),
         }
     }
 
-    /// Opens a session if the response or the connection of a request can outlast the request timeout.
+    /// Opens a session if the response or the connection of a request can outlast the request
+    /// timeout.
     pub(super) fn open_request_session(
         &self,
         caller: &AuthenticatedUser,
@@ -138,14 +150,17 @@ impl ServerState {
         Some(session)
     }
 
-    /// Opens a session that ends with the credential of the caller, and when `request` is no longer authorized. Clients in
-    /// this process have no sessions.
+    /// Opens a session that ends when the caller's credential is revoked, or when `request` is no
+    /// longer authorized. Returns `None` if the caller has no credential, like an in-process
+    /// client.
     pub(crate) fn open_session(
         &self,
         caller: &AuthenticatedUser,
         request: Option<(&RequestInfo, &HeaderMap)>,
     ) -> Option<Session> {
         let credential = caller.credential.clone()?;
+
+        // The headers are needed only to authorize an impersonation again.
         let request = request.map(|(info, headers)| {
             let headers = if impersonation::is_requested(headers) {
                 headers.clone()
@@ -165,7 +180,7 @@ impl ServerState {
     /// Ends the sessions whose access was revoked. Never returns.
     pub(crate) async fn end_revoked_sessions(self: Arc<Self>) {
         loop {
-            // A deleted node must not get the keys and images that are made right afterwards.
+            // Check at once when a node is deleted, so that it receives no later keys or images.
             tokio::select! {
                 () = self.sessions.node_revoked.notified() => {}
                 () = tokio::time::sleep(CHECK_INTERVAL - MIN_CHECK_INTERVAL) => {}
@@ -194,9 +209,8 @@ impl ServerState {
     }
 
     fn is_session_valid(&self, access: &SessionAccess) -> bool {
-        if self
-            .check_credential(&access.credential)
-            .is_err_and(|it| Some(it) != access.tolerated)
+        if let Err(revocation) = self.check_credential(&access.credential)
+            && Some(revocation) != access.tolerated
         {
             return false;
         }

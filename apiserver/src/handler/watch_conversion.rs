@@ -17,9 +17,9 @@ const MAX_WEBHOOK_CALLS: usize = 4;
 // === impl ServerState ===
 
 impl ServerState {
-    /// Converts stored objects to the version of the resource at `path`. Concurrent callers wait, and then use the
-    /// objects that the first one has converted.
-    async fn converted(
+    /// Converts stored objects to the version of the resource at `path` (group, version, plural).
+    /// Concurrent callers wait, and then reuse the objects that the first caller converted.
+    async fn convert_cached(
         &self,
         path: (&str, &str, &str),
         stored: Vec<Bytes>,
@@ -27,12 +27,15 @@ impl ServerState {
         let revision = self.derived.load().crds().revision();
         let cached = self.conversions.version(path, revision);
         let mut cached = cached.lock().await;
+        // The CRDs may have changed while this task waited for the lock.
         cached.clear_if_outdated(self.derived.load().crds().revision());
         let missing: Vec<Bytes> = stored
             .iter()
             .filter(|stored| !cached.converted.contains_key(*stored))
             .cloned()
             .collect();
+
+        // Call the webhooks that the core asks for, until it has all responses.
         let mut responses = WebhookResponses::default();
         for _ in 0..MAX_WEBHOOK_CALLS {
             match self.with_cluster(|cluster| convert(cluster, path, &missing, &responses)) {
@@ -43,17 +46,21 @@ impl ServerState {
                 }
                 ConversionStep::Failed(response) => return Err(response),
                 ConversionStep::Done(converted) => {
-                    converted
-                        .into_iter()
-                        .for_each(|(stored, converted)| cached.put(stored, converted));
-                    let found = stored.into_iter().filter_map(|stored| {
-                        let converted = cached.converted.get(&stored)?.clone();
-                        Some((stored, converted))
-                    });
-                    return Ok(found.collect());
+                    for (original, object) in converted {
+                        cached.put(original, object);
+                    }
+
+                    let mut objects = ConvertedObjects::default();
+                    for original in stored {
+                        if let Some(object) = cached.converted.get(&original) {
+                            objects.insert(original, object.clone());
+                        }
+                    }
+                    return Ok(objects);
                 }
             }
         }
+
         Err(*errors::internal(
             "the conversion webhook was called too many times for one batch",
         ))
@@ -63,11 +70,17 @@ impl ServerState {
 impl Convert for Arc<ServerState> {
     fn convert(
         &self,
-        path: (&str, &str, &str),
+        (group, version, plural): (&str, &str, &str),
         stored: Vec<Bytes>,
     ) -> BoxFuture<'static, Result<ConvertedObjects, Response>> {
         let state = self.clone();
-        let path = (path.0.to_owned(), path.1.to_owned(), path.2.to_owned());
-        Box::pin(async move { state.converted((&path.0, &path.1, &path.2), stored).await })
+        let group = group.to_owned();
+        let version = version.to_owned();
+        let plural = plural.to_owned();
+        Box::pin(async move {
+            state
+                .convert_cached((&group, &version, &plural), stored)
+                .await
+        })
     }
 }

@@ -25,7 +25,8 @@ pub(crate) fn plan(
     })
 }
 
-/// Forwards the request and returns the server's response. `streamed` is the body, unless `request` contains it.
+/// Forwards the request and returns the server's response. `streamed` is the body, unless `request`
+/// contains it.
 pub(crate) async fn forward(
     state: &ServerState,
     mut forwarded: ForwardedRequest,
@@ -34,15 +35,18 @@ pub(crate) async fn forward(
     streamed: ServerBody,
     caller: &AuthenticatedUser,
 ) -> Response<ServerBody> {
+    // `take_upgrade` must inspect and edit the outgoing headers, so lend them to `parts`.
     parts.headers = std::mem::take(&mut forwarded.headers);
     let upgrade = take_upgrade(&mut parts);
     forwarded.headers = parts.headers;
+
     if let Some(audit) = &caller.audit {
         forwarded.headers.insert(AUDIT_ID, audit.id.clone());
     }
     if upgrade.is_none() {
         forwarded.headers.remove(header::CONNECTION);
     }
+
     let body = if request.body.is_empty() {
         streamed
     } else {
@@ -56,14 +60,13 @@ pub(crate) async fn forward(
         Some(Err(error)) => return unreachable_backend(error),
         None => return unreachable_backend("the server is stopping".into()),
     };
+
     match aggregator::response_headers(response.status(), response.headers()) {
-        Ok(headers) => relay(
-            state,
-            upgrade,
-            response,
-            headers,
-            Box::new(caller.audit.clone()),
-        ),
+        Ok(headers) => {
+            // The audit event is complete only when the response has ended.
+            let guard = Box::new(caller.audit.clone());
+            relay(state, upgrade, response, headers, guard)
+        }
         Err(error) => error.into_http(),
     }
 }

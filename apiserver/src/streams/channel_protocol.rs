@@ -9,7 +9,8 @@ use tokio_tungstenite::tungstenite::Message;
 pub(super) enum ChannelEncoding {
     /// One byte with the channel number, then the data.
     Binary,
-    /// One digit with the channel number, then the data in base64. For clients that only support text.
+    /// One digit with the channel number, then the data in base64. For clients that only support
+    /// text.
     Base64,
 }
 
@@ -25,23 +26,30 @@ impl ChannelEncoding {
         }
     }
 
-    /// Decodes a client's message into channel and data; `None` if the message has no channel.
+    /// Splits a client's message into its channel and data. Returns `None` for control messages,
+    /// and for empty or malformed messages.
     ///
-    /// Whether the message is text or binary does not matter. Kubernetes ignores it too, and some clients send typed
-    /// input as text.
+    /// Whether the message is text or binary does not matter. Kubernetes ignores it too, and some
+    /// clients send typed input as text.
     pub(super) fn decode(self, message: Message) -> Option<(u8, Bytes)> {
         let payload: Bytes = match message {
             Message::Binary(bytes) => bytes,
             Message::Text(text) => text.into(),
             _ => return None,
         };
-        let first = *payload.first()?;
+        let first_byte = *payload.first()?;
         let data = payload.slice(1..);
+
         match self {
-            ChannelEncoding::Binary => Some((first, data)),
-            // Error ignored: an invalid message of a client reaches no stream.
+            ChannelEncoding::Binary => Some((first_byte, data)),
             ChannelEncoding::Base64 => {
-                Some((first.checked_sub(b'0')?, STANDARD.decode(data).ok()?.into()))
+                let channel = first_byte.checked_sub(b'0')?;
+                // The error is not logged, because it quotes the user's input.
+                let Ok(data) = STANDARD.decode(data) else {
+                    tracing::debug!(channel, "dropping a message that is not valid base64");
+                    return None;
+                };
+                Some((channel, data.into()))
             }
         }
     }

@@ -1,4 +1,7 @@
-//! Sends a search in logs to all nodes, and merges their answers by time (docs/adr/078-log-search.md).
+//! Sends a log search to the nodes, and merges their answers by time (ADR 078).
+//!
+//! The merge assumes that each node sends its lines in the order of their times. If a node fails,
+//! the search continues, and a record in the response says that lines may be missing.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,11 +25,26 @@ const FRAME_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Answer of one node.
 struct Source {
-    /// Name of the node, if the caller may know it.
-    name: Option<String>,
-    /// `None` after the end. Dropping it stops the search on the node.
+    node: String,
+    /// Whether the caller may learn the name of the node.
+    is_visible: bool,
+    /// `None` once the node has finished or failed. Dropping the session stops the node's search.
     session: Option<(SessionSender, SessionReceiver)>,
+    /// Lines that were received, but not yet sent to the client.
     lines: VecDeque<Line>,
+}
+
+/// Reason why the answer of a node is incomplete.
+#[derive(Debug, thiserror::Error)]
+enum ReceiveError {
+    #[error("{0}")]
+    Agent(String),
+    #[error("the connection was closed")]
+    Closed,
+    #[error("it has sent nothing for {} s", FRAME_TIMEOUT.as_secs())]
+    Timeout,
+    #[error("invalid answer: {0}")]
+    Invalid(serde_json::Error),
 }
 
 /// Returns the response. Nodes are read only as fast as the client reads it.
@@ -35,10 +53,10 @@ pub(super) async fn serve(
     plan: &LogSearchPlan,
     guard: LongRunningGuard,
 ) -> Response<ServerBody> {
-    let mut first = Vec::new();
+    let mut notices = Vec::new();
     if plan.exceeds_retention {
         let message = "logs of ended pods are kept for only 7 days".to_owned();
-        Record::Notice { message }.write(&mut first);
+        Record::Notice { message }.write(&mut notices);
     }
 
     let json = serde_json::json!(plan.search).to_string();
@@ -52,25 +70,27 @@ pub(super) async fn serve(
 
     let mut sources = Vec::new();
     for (node, session) in plan.nodes.iter().zip(sessions) {
-        let name = plan
-            .visible_nodes
-            .as_ref()
-            .is_none_or(|it| it.contains(node))
-            .then(|| node.clone());
+        let is_visible = match &plan.visible_nodes {
+            Some(visible_nodes) => visible_nodes.contains(node),
+            None => true,
+        };
         let mut source = Source {
-            name,
+            node: node.clone(),
+            is_visible,
             session: None,
             lines: VecDeque::new(),
         };
         match session {
             Ok(session) => source.session = Some(session.split()),
-            Err(error) => source.fail(&error.to_string(), &mut first),
+            Err(error) => source.fail(&error, &mut notices),
         }
         sources.push(source);
     }
 
-    let rest = stream::unfold(Some(sources), next_chunk);
-    let chunks = stream::iter((!first.is_empty()).then_some(first)).chain(rest);
+    let records = stream::unfold(Some(sources), next_chunk);
+    let chunks = stream::iter([notices])
+        .chain(records)
+        .filter(|chunk| future::ready(!chunk.is_empty()));
     let frames = chunks.map(|chunk| Ok::<_, BodyError>(Frame::data(Bytes::from(chunk))));
     let frames = frames.take_until(state.stop.clone().cancelled_owned());
 
@@ -82,21 +102,20 @@ pub(super) async fn serve(
     response
 }
 
-/// Returns the records that can be sent before a node must be awaited again. The sources are `None` after the last one.
+/// Returns the records that are ready to be sent, and the sources for the next call. After the
+/// final record, the returned sources are `None`.
 async fn next_chunk(sources: Option<Vec<Source>>) -> Option<(Vec<u8>, Option<Vec<Source>>)> {
     let mut sources = sources?;
     let mut out = Vec::new();
     loop {
-        // The earliest line is known only when each node has sent one, or has ended.
-        if let Some(index) = sources
-            .iter()
-            .position(|it| it.session.is_some() && it.lines.is_empty())
-        {
+        // The earliest line is known only when every node has a pending line or has finished.
+        if let Some(index) = sources.iter().position(Source::needs_lines) {
+            // Send what is ready before waiting for the node.
             if !out.is_empty() {
                 return Some((out, Some(sources)));
             }
-            if let Err(why) = sources[index].receive(&mut out).await {
-                sources[index].fail(&why, &mut out);
+            if let Err(error) = sources[index].receive(&mut out).await {
+                sources[index].fail(&error, &mut out);
             }
         } else if let Some(line) = pop_earliest(&mut sources) {
             Record::Line(line).write(&mut out);
@@ -108,35 +127,39 @@ async fn next_chunk(sources: Option<Vec<Source>>) -> Option<(Vec<u8>, Option<Vec
 }
 
 fn pop_earliest(sources: &mut [Source]) -> Option<Line> {
-    let waiting = sources.iter_mut().filter(|it| !it.lines.is_empty());
-    waiting
-        .min_by_key(|it| it.lines.front().map(|line| line.time))?
-        .lines
-        .pop_front()
+    let earliest_source = sources
+        .iter_mut()
+        .filter(|source| !source.lines.is_empty())
+        .min_by_key(|source| source.lines.front().map(|line| line.time))?;
+    earliest_source.lines.pop_front()
 }
 
 // === impl Source ===
 
 impl Source {
-    /// Reads one frame, and writes its notices to `out`. The error says why the answer is incomplete.
-    async fn receive(&mut self, out: &mut Vec<u8>) -> Result<(), String> {
+    /// Whether the node is still searching, but has no pending line.
+    fn needs_lines(&self) -> bool {
+        self.session.is_some() && self.lines.is_empty()
+    }
+
+    /// Reads one frame. Queues its lines, and writes its notices to `out`.
+    async fn receive(&mut self, out: &mut Vec<u8>) -> Result<(), ReceiveError> {
         let Some((_, receiver)) = &mut self.session else {
             return Ok(());
         };
-        let data = match tokio::time::timeout(FRAME_TIMEOUT, receiver.next()).await {
-            Ok(Ok(Some(frame::Frame::Data(data)))) => data,
-            Ok(Ok(Some(frame::Frame::Error(failure)))) => return Err(failure.message),
-            Ok(_) => return Err("the connection was closed".to_owned()),
-            Err(_) => {
-                return Err(format!(
-                    "it has sent nothing for {} s",
-                    FRAME_TIMEOUT.as_secs()
-                ));
+        let Ok(frame) = tokio::time::timeout(FRAME_TIMEOUT, receiver.next()).await else {
+            return Err(ReceiveError::Timeout);
+        };
+        let data = match frame {
+            Ok(Some(frame::Frame::Data(data))) => data,
+            Ok(Some(frame::Frame::Error(failure))) => {
+                return Err(ReceiveError::Agent(failure.message));
             }
+            _ => return Err(ReceiveError::Closed),
         };
 
         for record in serde_json::Deserializer::from_slice(&data).into_iter::<Record>() {
-            match record.map_err(|error| format!("invalid answer: {error}"))? {
+            match record.map_err(ReceiveError::Invalid)? {
                 Record::Line(line) => self.lines.push_back(line),
                 Record::End => self.session = None,
                 notice => notice.write(out),
@@ -145,13 +168,16 @@ impl Source {
         Ok(())
     }
 
-    fn fail(&mut self, why: &str, out: &mut Vec<u8>) {
+    /// Gives up on the node, and writes a record that tells the client.
+    fn fail(&mut self, error: &dyn std::error::Error, out: &mut Vec<u8>) {
+        // The error is not logged, because it can quote a line of a container's log.
+        tracing::debug!(node = self.node, "log search failed on a node; skipping it");
         self.session = None;
-        let message = match &self.name {
-            Some(name) => format!("lines of node {name} may be missing: {why}"),
-            None => {
-                "lines may be missing, because a node did not answer; try again later".to_owned()
-            }
+
+        let message = if self.is_visible {
+            format!("lines of node {} may be missing: {error}", self.node)
+        } else {
+            "lines may be missing, because a node did not answer; try again later".to_owned()
         };
         Record::Silent { message }.write(out);
     }

@@ -57,9 +57,12 @@ pub(super) async fn serve_logs(
     parts: Parts,
     guard: LongRunningGuard,
 ) -> Result<Response<ServerBody>, ApiError> {
-    let handshake = websocket::is_requested(&parts.headers)
-        .then(|| websocket::accept(&parts.headers, PROTOCOLS));
-    let handshake = handshake.transpose()?;
+    let handshake = if websocket::is_requested(&parts.headers) {
+        Some(websocket::accept(&parts.headers, PROTOCOLS)?)
+    } else {
+        None
+    };
+
     let session = state
         .tunnels
         .open(node, request)
@@ -76,6 +79,7 @@ pub(super) async fn serve_logs(
         };
         Some((item, receiver))
     });
+
     if let Some(handshake) = handshake {
         let as_base64 = handshake.protocol == BASE64_PROTOCOL;
         upgrade(state, parts, guard, move |upgraded| {
@@ -83,16 +87,16 @@ pub(super) async fn serve_logs(
         });
         return Ok(handshake.response);
     }
+
     // A stopping server ends followed logs.
     let lines = lines.take_until(state.stop.clone().cancelled_owned());
     let frames = lines
         .try_filter(|bytes| future::ready(!bytes.is_empty()))
         .map_ok(Frame::data);
-    // Dropping the body closes the session.
-    let mut response = Response::new(ServerBody::guarded_stream(
-        StreamBody::new(frames),
-        (sender, guard),
-    ));
+
+    // The body owns the sender, so the session closes when the client disconnects.
+    let body = ServerBody::guarded_stream(StreamBody::new(frames), (sender, guard));
+    let mut response = Response::new(body);
     response
         .headers_mut()
         .insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
@@ -107,24 +111,32 @@ async fn send_messages(
     _session: SessionSender,
 ) {
     let (mut sink, mut incoming) = websocket::socket(upgraded).await.split();
-    let message = |bytes: Bytes| match as_base64 {
-        true => Message::Text(BASE64.encode(bytes).into()),
-        false => Message::Binary(bytes),
-    };
     let send = async {
         // As in Kubernetes, an empty message tells the client that the log is open.
-        let mut next = Some(Bytes::new());
-        while let Some(bytes) = next
-            && sink.send(message(bytes)).await.is_ok()
-        {
-            next = lines.next().await.and_then(Result::ok);
+        sink.send(encode_message(Bytes::new(), as_base64)).await?;
+        while let Some(bytes) = lines.try_next().await? {
+            sink.send(encode_message(bytes, as_base64)).await?;
         }
+        Ok::<(), BodyError>(())
     };
     // Reading answers pings, and detects that the client has closed the connection.
-    let receive = async { while let Some(Ok(_)) = incoming.next().await {} };
+    let receive = async { while websocket::next_message(&mut incoming).await.is_some() {} };
+
     tokio::select! {
-        () = send => {}
+        result = send => {
+            if let Err(error) = result {
+                tracing::debug!(%error, "cannot stream the log; closing the WebSocket");
+            }
+        }
         () = receive => {}
     }
     websocket::close(sink).await;
+}
+
+fn encode_message(bytes: Bytes, as_base64: bool) -> Message {
+    if as_base64 {
+        Message::Text(BASE64.encode(bytes).into())
+    } else {
+        Message::Binary(bytes)
+    }
 }

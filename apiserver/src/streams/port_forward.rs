@@ -1,5 +1,5 @@
-//! Port forwarding to pods, over SPDY, over SPDY inside a WebSocket, or over WebSocket channels. A failed connection is
-//! reported on its own error stream; the other connections continue.
+//! Port forwarding to pods, over SPDY, over SPDY inside a WebSocket, or over WebSocket channels. A
+//! failed connection is reported on its own error stream; the other connections continue.
 
 use std::sync::Arc;
 
@@ -17,7 +17,9 @@ use super::{spdy as spdy_connection, websocket};
 use crate::metrics::LongRunningGuard;
 use crate::response_body::ServerBody;
 use crate::server_state::ServerState;
-use crate::tunnel::{SessionOpenError, TunnelRegistry, TunnelSession};
+use crate::tunnel::{
+    SessionOpenError, SessionReceiver, SessionSender, TunnelRegistry, TunnelSession,
+};
 
 mod spdy;
 mod websocket_channels;
@@ -26,8 +28,8 @@ mod websocket_channels;
 const PROTOCOL: &str = "portforward.k8s.io";
 /// Protocol name for SPDY inside WebSocket messages.
 const TUNNEL_PROTOCOL: &str = "SPDY/3.1+portforward.k8s.io";
-/// Maximum number of chunks per connection that wait to be sent to the agent. When the queue is full because the pod
-/// does not read, the client's other connections have to wait too.
+/// Maximum number of chunks per connection that wait to be sent to the agent. When the queue is
+/// full because the pod does not read, the client's other connections have to wait too.
 const QUEUE_LIMIT: usize = 8;
 
 /// Pod that the ports are forwarded to.
@@ -40,8 +42,11 @@ pub(super) struct PodTarget {
 
 /// Transport that the client has requested.
 enum ForwardTransport {
+    /// SPDY directly on the upgraded connection.
     Spdy,
+    /// SPDY inside WebSocket messages.
     Tunnel,
+    /// A pair of WebSocket channels for each port.
     Channels(ChannelEncoding),
 }
 
@@ -52,19 +57,28 @@ struct PodConnector {
     pod: Arc<PodTarget>,
 }
 
-/// Input of one connection, from the client. If the channel is closed without [`ForwardInput::End`], the client has
-/// reset the connection.
+/// Input of one connection, from the client. If the channel is closed without
+/// [`ForwardInput::End`], the client has reset the connection.
 enum ForwardInput {
     Bytes(Bytes),
     End,
+}
+
+/// How one direction of a forwarded connection has ended.
+#[derive(PartialEq, Eq)]
+enum Shutdown {
+    /// The other direction continues.
+    Half,
+    /// The whole connection is over.
+    Full,
 }
 
 /// Output of one connection, to the client.
 trait ForwardOutput {
     /// Sends data of the connection. Returns `false` if the client has disconnected.
     fn bytes(&self, bytes: &[u8]) -> impl Future<Output = bool> + Send;
-    /// Reports that the pod has closed its direction without an error. Returns `true` if the client may still send
-    /// data.
+    /// Reports that the pod has closed its direction without an error. Returns `true` if the client
+    /// may still send data.
     fn end(&self) -> impl Future<Output = bool> + Send;
     /// Reports that the connection has failed.
     fn fail(&self, message: &str) -> impl Future<Output = ()> + Send;
@@ -99,11 +113,10 @@ impl ForwardTransport {
         ports: &[u16],
     ) -> Result<(Self, Response<ServerBody>), ApiError> {
         if spdy_connection::is_requested(headers) {
-            return Ok((
-                ForwardTransport::Spdy,
-                spdy_connection::accept(headers, PROTOCOL)?,
-            ));
+            let response = spdy_connection::accept(headers, PROTOCOL)?;
+            return Ok((ForwardTransport::Spdy, response));
         }
+
         let protocols = [
             &[TUNNEL_PROTOCOL],
             &websocket_channels::PROTOCOLS[..],
@@ -114,6 +127,8 @@ impl ForwardTransport {
         if accepted.protocol == TUNNEL_PROTOCOL {
             return Ok((ForwardTransport::Tunnel, accepted.response));
         }
+
+        // Channels cannot be opened later, so the query must name all ports.
         let encoding = ChannelEncoding::from_protocol(accepted.protocol);
         match ports.len() {
             0 => Err(errors::bad_request("query parameter \"port\" is required")),
@@ -135,13 +150,8 @@ impl ForwardTransport {
                 spdy::run(BufReader::new(StreamReader::new(read)), write, connector).await;
             }
             ForwardTransport::Channels(encoding) => {
-                websocket_channels::run(
-                    websocket::socket(upgraded).await,
-                    encoding,
-                    connector,
-                    ports,
-                )
-                .await;
+                let socket = websocket::socket(upgraded).await;
+                websocket_channels::run(socket, encoding, connector, ports).await;
             }
         }
     }
@@ -172,8 +182,8 @@ impl PodConnector {
         format!("error forwarding port {port} to pod {name}, uid {uid}: {reason}")
     }
 
-    /// Connects to a port and forwards data until both directions have ended, the client has reset the connection, or
-    /// an error occurs.
+    /// Connects to a port and forwards data until both directions have ended, the client has reset
+    /// the connection, or an error occurs.
     async fn forward(
         &self,
         port: u16,
@@ -185,46 +195,75 @@ impl PodConnector {
             Err(error) => return output.fail(&self.failure(port, &error)).await,
         };
         let (sender, mut receiver) = session.split();
-        // Completes when the client's direction has ended. Returns `false` if the client has reset the connection.
-        let client_to_pod = async {
-            while let Some(item) = input.recv().await {
-                let sent = match item {
-                    ForwardInput::Bytes(bytes) => sender.send_all(bytes, frame::Frame::Data).await,
-                    ForwardInput::End => {
-                        // If the agent has disconnected, the other direction reports it.
-                        let _ = sender.send(frame::Frame::End(true)).await;
-                        return true;
-                    }
-                };
-                if sent.is_err() {
-                    return true;
-                }
-            }
-            false
-        };
-        // Completes when the pod's direction has ended. Returns `false` if the whole connection has ended.
-        let pod_to_client = async {
-            let reason = loop {
-                match receiver.next().await {
-                    Ok(Some(frame::Frame::Data(bytes))) => {
-                        if !output.bytes(&bytes).await {
-                            return false;
-                        }
-                    }
-                    Ok(Some(frame::Frame::End(_))) => return output.end().await,
-                    Ok(Some(frame::Frame::Error(failure))) => break failure.message,
-                    Ok(Some(_)) => {}
-                    Ok(None) => break "connection closed by the node".to_owned(),
-                    Err(error) => break error.to_string(),
-                }
-            };
-            output.fail(&self.failure(port, &reason)).await;
-            false
-        };
+
+        let client_to_pod = copy_to_pod(&mut input, &sender);
+        let pod_to_client = self.copy_to_client(port, &mut receiver, output);
         tokio::pin!(client_to_pod, pod_to_client);
         tokio::select! {
-            continues = &mut pod_to_client => if continues { client_to_pod.await; },
-            continues = &mut client_to_pod => if continues { pod_to_client.await; },
+            shutdown = &mut pod_to_client => {
+                if shutdown == Shutdown::Half {
+                    client_to_pod.await;
+                }
+            }
+            shutdown = &mut client_to_pod => {
+                if shutdown == Shutdown::Half {
+                    pod_to_client.await;
+                }
+            }
         }
     }
+
+    /// Passes the pod's data to the client, and reports a failure of the connection to it.
+    async fn copy_to_client(
+        &self,
+        port: u16,
+        receiver: &mut SessionReceiver,
+        output: &(impl ForwardOutput + Sync),
+    ) -> Shutdown {
+        let reason = loop {
+            match receiver.next().await {
+                Ok(Some(frame::Frame::Data(bytes))) => {
+                    if !output.bytes(&bytes).await {
+                        return Shutdown::Full;
+                    }
+                }
+                Ok(Some(frame::Frame::End(_))) => {
+                    let client_may_send = output.end().await;
+                    return if client_may_send {
+                        Shutdown::Half
+                    } else {
+                        Shutdown::Full
+                    };
+                }
+                Ok(Some(frame::Frame::Error(failure))) => break failure.message,
+                Ok(Some(_)) => {}
+                Ok(None) => break "connection closed by the node".to_owned(),
+                Err(error) => break error.to_string(),
+            }
+        };
+
+        output.fail(&self.failure(port, &reason)).await;
+        Shutdown::Full
+    }
+}
+
+/// Passes the client's data to the pod.
+async fn copy_to_pod(input: &mut mpsc::Receiver<ForwardInput>, sender: &SessionSender) -> Shutdown {
+    // Sending fails only if the agent has disconnected, which the other direction reports.
+    while let Some(item) = input.recv().await {
+        match item {
+            ForwardInput::Bytes(bytes) => {
+                if sender.send_all(bytes, frame::Frame::Data).await.is_err() {
+                    return Shutdown::Half;
+                }
+            }
+            ForwardInput::End => {
+                let _ = sender.send(frame::Frame::End(true)).await;
+                return Shutdown::Half;
+            }
+        }
+    }
+
+    // The client has reset the connection.
+    Shutdown::Full
 }

@@ -1,5 +1,5 @@
-//! Proxies requests to pods, service endpoints and nodes, through the tunnel of the node. Each request has its own
-//! connection, which is never reused.
+//! Proxies requests to pods, service endpoints and nodes, through the tunnel of the node. Each
+//! request has its own connection, which is never reused.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,6 +21,7 @@ use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tracing::Instrument as _;
 
 use crate::cert_verifier;
 use crate::http_response::IntoHttp as _;
@@ -56,30 +57,27 @@ pub(super) async fn serve_proxy(
         Ok(response) => response,
         Err(error) => return unreachable_backend(error),
     };
+
     let host = host(&parts);
     let headers = headers::response_headers(backend_response.headers(), &proxied, &host);
-    let response = relay(
-        state,
-        client,
-        backend_response,
-        headers,
-        Box::new((connection, guard)),
-    );
+    let guards = Box::new((connection, guard));
+    let response = relay(state, client, backend_response, headers, guards);
     page::rewrite_links(response, proxied, host)
         .await
         .unwrap_or_else(unreachable_backend)
 }
 
-/// Returns the upgrade that the client requests. Removes the request if its connection cannot be upgraded.
+/// Returns the protocol upgrade that the client requests, if any. If the client's connection cannot
+/// be upgraded, removes the `Upgrade` header, so that the backend does not switch either.
 pub(super) fn take_upgrade(parts: &mut Parts) -> Option<RequestedUpgrade> {
-    let connection = parts
-        .extensions
-        .remove::<OnUpgrade>()
-        .filter(|_| parts.version == Version::HTTP_11);
-    let Some(connection) = connection else {
-        parts.headers.remove(header::UPGRADE);
-        return None;
+    let connection = match parts.extensions.remove::<OnUpgrade>() {
+        Some(connection) if parts.version == Version::HTTP_11 => connection,
+        _ => {
+            parts.headers.remove(header::UPGRADE);
+            return None;
+        }
     };
+
     let session = parts.extensions.get::<Session>().cloned();
     Some(RequestedUpgrade {
         connection,
@@ -88,8 +86,9 @@ pub(super) fn take_upgrade(parts: &mut Parts) -> Option<RequestedUpgrade> {
     })
 }
 
-/// Passes a backend's response to the client, with these headers. The connections are joined only if both sides agree
-/// on an upgrade (CVE-2018-1002105). `guards` is dropped when the response or the upgraded connection ends.
+/// Passes a backend's response to the client, with these headers. The connections are joined only
+/// if both sides agree on an upgrade (CVE-2018-1002105). `guards` is dropped when the response or
+/// the upgraded connection ends.
 pub(super) fn relay(
     state: &ServerState,
     client: Option<RequestedUpgrade>,
@@ -110,16 +109,19 @@ pub(super) fn relay(
         *response.headers_mut() = headers;
         return response;
     }
-    let requested = client.as_ref().map(|client| &client.protocol);
-    let accepted = headers::upgrade(backend_response.headers());
-    let protocol = accepted
-        .filter(|accepted| is_same_protocol(requested, accepted))
-        .cloned();
-    let (Some(client), Some(protocol)) = (client, protocol) else {
-        return unreachable_backend("backend switched to a protocol that was not requested".into());
+
+    let (client, protocol) = match (client, headers::upgrade(backend_response.headers())) {
+        (Some(client), Some(protocol)) if is_same_protocol(&client.protocol, protocol) => {
+            (client, protocol.clone())
+        }
+        _ => {
+            let message = "backend switched to a protocol that was not requested";
+            return unreachable_backend(message.into());
+        }
     };
     let backend = hyper::upgrade::on(&mut backend_response);
     copy_upgraded(state, client, backend, guards);
+
     let mut response = Response::new(ServerBody::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     *response.headers_mut() = headers;
@@ -132,30 +134,27 @@ pub(super) fn relay(
 
 /// Returns the response if the request to a backend has failed.
 pub(super) fn unreachable_backend(error: BodyError) -> Response<ServerBody> {
-    ApiError::from(Status::unavailable(format!(
-        "error trying to reach service: {error}"
-    )))
-    .into_http()
+    let message = format!("error trying to reach service: {error}");
+    ApiError::from(Status::unavailable(message)).into_http()
 }
 
-fn is_same_protocol(requested: Option<&HeaderValue>, accepted: &HeaderValue) -> bool {
-    requested.is_some_and(|requested| {
-        requested
-            .as_bytes()
-            .eq_ignore_ascii_case(accepted.as_bytes())
-    })
+fn is_same_protocol(requested: &HeaderValue, accepted: &HeaderValue) -> bool {
+    requested
+        .as_bytes()
+        .eq_ignore_ascii_case(accepted.as_bytes())
 }
 
 /// Returns the host that the client has requested.
 fn host(parts: &Parts) -> String {
-    let header = parts
-        .headers
-        .get(header::HOST)
-        .and_then(|host| host.to_str().ok());
-    header
-        .or(parts.uri.authority().map(|authority| authority.as_str()))
-        .unwrap_or_default()
-        .to_owned()
+    if let Some(value) = parts.headers.get(header::HOST)
+        && let Ok(host) = value.to_str()
+    {
+        return host.to_owned();
+    }
+    match parts.uri.authority() {
+        Some(authority) => authority.to_string(),
+        None => String::new(),
+    }
 }
 
 /// Sends the request through a new connection, which is closed when the guard is dropped.
@@ -170,6 +169,7 @@ async fn forward(
     *request.method_mut() = parts.method.clone();
     *request.uri_mut() = proxied.target.parse::<Uri>()?;
     *request.headers_mut() = request_headers(parts, proxied);
+
     match &proxied.backend {
         ProxyBackend::Agent => {
             let session = state
@@ -189,8 +189,8 @@ async fn forward(
                 return send(state, session.into_pipe(), request).await;
             }
 
-            // The certificate is not verified. The node's tunnel and the pod's address identify the backend, and most
-            // backends have self-signed certificates.
+            // The certificate is not verified. The node's tunnel and the pod's address identify the
+            // backend, and most backends have self-signed certificates.
             let connector = TlsConnector::from(Arc::new(cert_verifier::for_any_certificate()?));
             let stream = connector
                 .connect(ServerName::IpAddress((*ip).into()), session.into_pipe())
@@ -211,6 +211,7 @@ fn request_headers(parts: &Parts, proxied: &ProxyRequest) -> HeaderMap {
     headers
 }
 
+/// Sends a request over `io`. A background task drives the connection until the guard is dropped.
 async fn send(
     state: &ServerState,
     io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -219,21 +220,23 @@ async fn send(
     let (mut sender, connection) = hosthttp::connect(io).await?;
     let closed = CancellationToken::new();
     let guard = closed.clone().drop_guard();
-    state.tasks.spawn(async move {
+
+    let task = async move {
         tokio::select! {
             ended = connection => if let Err(error) = ended {
                 tracing::debug!(%error, "backend connection failed");
             },
             () = closed.cancelled() => {}
         }
-    });
-    Ok((
-        sender.send_request(request.map(hosthttp::box_body)).await?,
-        guard,
-    ))
+    };
+    state.tasks.spawn(task.in_current_span());
+
+    let response = sender.send_request(request.map(hosthttp::box_body)).await?;
+    Ok((response, guard))
 }
 
-/// Copies data between two upgraded connections, until one of them ends, the server stops, or the access is revoked.
+/// Copies data between two upgraded connections, until one of them ends, the server stops, or the
+/// access is revoked.
 fn copy_upgraded(
     state: &ServerState,
     client: RequestedUpgrade,
@@ -246,7 +249,8 @@ fn copy_upgraded(
         ..
     } = client;
     let stop = state.stop.clone();
-    state.tasks.spawn(async move {
+
+    let task = async move {
         let _guards = guards;
         let copy = async {
             match tokio::try_join!(client, backend) {
@@ -267,10 +271,12 @@ fn copy_upgraded(
             () = sessions::revoked(session) => {}
             () = stop.cancelled() => {}
         }
-    });
+    };
+    state.tasks.spawn(task.in_current_span());
 }
 
-/// Body of a backend's response. It ends when the server stops. Dropping it closes the connection to the backend.
+/// Body of a backend's response. It ends when the server stops. Dropping it closes the connection
+/// to the backend.
 struct ProxiedBody {
     body: Incoming,
     stop: Pin<Box<dyn Future<Output = ()> + Send>>,
@@ -285,13 +291,13 @@ impl HttpBody for ProxiedBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        match Pin::new(&mut self.body).poll_frame(context) {
-            Poll::Pending => {
-                let ended = self.stop.as_mut().poll(context);
-                ended.map(|()| Some(Err("the server is stopping".into())))
-            }
-            Poll::Ready(frame) => Poll::Ready(frame.map(|frame| frame.map_err(BodyError::from))),
+        let frame = Pin::new(&mut self.body).poll_frame(context);
+
+        // Data that has already arrived is still delivered while the server stops.
+        if frame.is_pending() && self.stop.as_mut().poll(context).is_ready() {
+            return Poll::Ready(Some(Err("the server is stopping".into())));
         }
+        frame.map_err(BodyError::from)
     }
 
     fn is_end_stream(&self) -> bool {

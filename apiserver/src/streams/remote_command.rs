@@ -1,6 +1,7 @@
 //! Remote commands: exec and attach, over WebSocket or SPDY.
 //!
-//! Besides stdin, stdout and stderr, there are channels for terminal sizes and for the final Status.
+//! Besides stdin, stdout and stderr, there are channels for terminal sizes and for the final
+//! Status.
 
 use apiserver_core::errors::ApiError;
 use apiserver_core::plan_types::connect_plan::StdioFlags;
@@ -28,11 +29,10 @@ pub(super) async fn serve_command(
     parts: Parts,
     guard: LongRunningGuard,
 ) -> Result<Response<ServerBody>, ApiError> {
+    // Validate the handshake first, because opening the session starts the command.
     let (websocket_protocol, response) = if spdy_connection::is_requested(&parts.headers) {
-        (
-            None,
-            spdy_connection::accept(&parts.headers, spdy::PROTOCOL)?,
-        )
+        let response = spdy_connection::accept(&parts.headers, spdy::PROTOCOL)?;
+        (None, response)
     } else {
         let accepted = socket::accept(&parts.headers, &websocket::PROTOCOLS)?;
         (Some(accepted.protocol), accepted.response)
@@ -91,8 +91,13 @@ struct TerminalSize {
 
 /// Parses a terminal size. Invalid input is ignored, as clients expect.
 fn parse_resize(payload: &[u8]) -> Option<Resize> {
-    // Error ignored: the terminal keeps its size.
-    let size: TerminalSize = serde_json::from_slice(payload).ok()?;
+    let size: TerminalSize = match serde_json::from_slice(payload) {
+        Ok(size) => size,
+        Err(error) => {
+            tracing::debug!(%error, "cannot parse the terminal size; keeping the previous size");
+            return None;
+        }
+    };
     Some(Resize {
         width: size.width.into(),
         height: size.height.into(),
@@ -114,12 +119,14 @@ fn exit_status(code: i32) -> String {
     .to_string()
 }
 
-/// Returns the message of a Status that describes a failure.
+/// Returns the message of a Status, or `None` if the Status reports success.
 fn failure_message(status: &str) -> Option<String> {
     // Error ignored: the server has encoded this Status itself.
     let status: Value = serde_json::from_str(status).ok()?;
-    (status["status"] != "Success")
-        .then(|| status["message"].as_str().unwrap_or_default().to_owned())
+    if status["status"] == "Success" {
+        return None;
+    }
+    Some(status["message"].as_str().unwrap_or_default().to_owned())
 }
 
 /// Returns the Status for a command that could not be run to its end.

@@ -1,4 +1,5 @@
-//! SPDY/3.1 handshake and frames. Clients before Kubernetes 1.31 use SPDY directly, later ones inside a WebSocket.
+//! SPDY/3.1 handshake and frames. Clients before Kubernetes 1.31 use SPDY directly, later ones
+//! inside a WebSocket.
 
 use std::io;
 
@@ -18,6 +19,9 @@ use crate::response_body::ServerBody;
 
 pub use hosthttp::spdy as frames;
 pub(super) use hosthttp::spdy::{SpdyError, SpdyFrame, SpdyReader, SpdyWriter};
+
+/// Empty frame that tells [`write_all`] to close the connection.
+pub(super) const END_OF_FRAMES: Bytes = Bytes::new();
 
 const PROTOCOL_HEADER: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 
@@ -59,7 +63,18 @@ pub(super) fn split(
     )
 }
 
-/// Writes queued frames until an empty one, or until all senders are dropped.
+/// Returns a header of a stream, or `None` if the header is missing or empty.
+pub(super) fn stream_header<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
+    let (_, value) = headers
+        .iter()
+        .find(|(key, _)| key.eq_ignore_ascii_case(name))?;
+    if value.is_empty() {
+        return None;
+    }
+    Some(value)
+}
+
+/// Writes queued frames until [`END_OF_FRAMES`], or until all senders are dropped.
 pub(super) async fn write_all(
     mut write: impl Sink<Bytes, Error = io::Error> + Unpin,
     mut queue: mpsc::Receiver<Bytes>,
@@ -68,15 +83,19 @@ pub(super) async fn write_all(
         if frame.is_empty() {
             break;
         }
-        let written = if queue.is_empty() {
+
+        // Flush only after the last queued frame.
+        let result = if queue.is_empty() {
             write.send(frame).await
         } else {
             write.feed(frame).await
         };
-        if written.is_err() {
+        if let Err(error) = result {
+            tracing::debug!(%error, "cannot write to the client; closing the SPDY connection");
             return;
         }
     }
+
     // This only fails if the client has already disconnected.
     let _ = write.close().await;
 }

@@ -12,20 +12,22 @@ use http::{HeaderMap, Response, StatusCode, header, request::Parts};
 use http_body_util::BodyExt as _;
 use tokio::time::{Instant, timeout};
 use tokio_tungstenite::tungstenite::{self, Message, Utf8Bytes};
+use tracing::Instrument as _;
 
 use super::websocket::{self, Socket};
 use crate::http_response::IntoHttp as _;
 use crate::inflight_limit::UserLimit;
 use crate::response_body::ServerBody;
 use crate::server_state::ServerState;
-use crate::sessions::{self, Session};
+use crate::sessions::{self, BodyEnd, Session};
 
 /// Interval of pings. They keep proxies from closing an idle watch.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// A client that accepts or answers nothing for this long is disconnected.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Returns the response of a watch unchanged, or continues it over a WebSocket if the client requests one.
+/// Returns the response of a watch unchanged, or continues it over a WebSocket if the client
+/// requests one.
 pub(crate) fn upgrade_if_requested(
     state: &Arc<ServerState>,
     limit: &UserLimit,
@@ -40,6 +42,8 @@ pub(crate) fn upgrade_if_requested(
         Ok(response) => response,
         Err(error) => return error.into_http(),
     };
+
+    // The connection limit no longer covers an upgraded connection, so these watches need permits.
     let Some(user_permit) = limit.try_acquire_websocket_watch() else {
         let message =
             "this user has too many watches over WebSocket; close some, or watch over HTTP";
@@ -49,31 +53,41 @@ pub(crate) fn upgrade_if_requested(
         let message = "too many watches over WebSocket, please try again later";
         return ApiError::from(Status::too_many_requests(message, 1)).into_http();
     };
+
     let is_json = watch
         .headers()
         .get(header::CONTENT_TYPE)
         .is_some_and(|value| value == JSON);
     let session = parts.extensions.get::<Session>().cloned();
     let upgrade = hyper::upgrade::on(http::Request::from_parts(parts, ()));
-    let events = sessions::end_with(session, watch.into_body(), true);
+    let events = sessions::end_with(session, watch.into_body(), BodyEnd::Normal);
+
     let server = state.clone();
-    state.tasks.spawn(async move {
+    let task = async move {
         let _permits = (permit, user_permit);
         let serve = async {
-            // An error means that the client has disconnected.
-            let Ok(upgraded) = upgrade.await else { return };
+            let upgraded = match upgrade.await {
+                Ok(upgraded) => upgraded,
+                Err(error) => {
+                    tracing::debug!(%error, "protocol upgrade failed; ending the watch");
+                    return;
+                }
+            };
             let mut socket = websocket::send_only_socket(upgraded).await;
             match send_events(&mut socket, events, is_json).await {
                 Ok(()) => websocket::close(socket).await,
                 Err(error) => tracing::debug!(%error, "watch over WebSocket failed"),
             }
         };
-        // A stopping server ends the events, so that the client gets the last bookmark and a close message.
+
+        // A stopping server ends the events, so that the client gets the last bookmark and a close
+        // message.
         tokio::select! {
             () = serve => {}
             () = server.drain_timeout() => {}
         }
-    });
+    };
+    state.tasks.spawn(task.in_current_span());
     response
 }
 
@@ -84,31 +98,37 @@ async fn send_events(
     is_json: bool,
 ) -> tungstenite::Result<()> {
     let timed_out = || tungstenite::Error::Io(std::io::ErrorKind::TimedOut.into());
-    let mut heard = Instant::now();
-    let mut next_ping = heard + PING_INTERVAL;
+    let mut last_received_at = Instant::now();
+    let mut next_ping = last_received_at + PING_INTERVAL;
+
     loop {
         let messages: Vec<Message> = tokio::select! {
             frame = events.frame() => {
                 let Some(Ok(frame)) = frame else { return Ok(()) };
                 let chunk = frame.into_data().unwrap_or_default();
-                encoder::split_events(chunk, is_json).into_iter().map(|event| message(event, is_json)).collect()
+                encoder::split_events(chunk, is_json)
+                    .into_iter()
+                    .map(|event| message(event, is_json))
+                    .collect()
             }
             received = socket.next() => {
                 if matches!(received.transpose()?, None | Some(Message::Close(_))) {
                     return Ok(());
                 }
-                heard = Instant::now();
+                last_received_at = Instant::now();
                 Vec::new()
             }
             () = tokio::time::sleep_until(next_ping) => {
-                if heard.elapsed() > CLIENT_TIMEOUT {
+                if last_received_at.elapsed() > CLIENT_TIMEOUT {
                     return Err(timed_out());
                 }
                 next_ping = Instant::now() + PING_INTERVAL;
                 vec![Message::Ping(Bytes::new())]
             }
         };
-        // Also flush without messages: otherwise the pongs for a client that does not read would accumulate.
+
+        // Also flush without messages: otherwise the pongs for a client that does not read would
+        // accumulate.
         let send = async {
             for message in messages {
                 socket.feed(message).await?;

@@ -4,6 +4,7 @@ use std::{io, time::Duration};
 
 use apiserver_core::errors::{self, ApiError};
 use bytes::Bytes;
+use futures::stream::SplitStream;
 use futures::{Sink, SinkExt as _, Stream, StreamExt as _};
 use http::{HeaderMap, HeaderValue, Response, header};
 use hyper::upgrade::Upgraded;
@@ -44,30 +45,21 @@ pub(super) fn is_requested(headers: &HeaderMap) -> bool {
         && header_has(headers, header::CONNECTION, "upgrade")
 }
 
-/// Validates the handshake. `protocols` are the supported ones, best first. An empty one accepts clients that name
-/// none.
+/// Validates the handshake, and selects the first of `protocols` that the client offers. An empty
+/// name in the list accepts clients that offer no protocol.
 pub(super) fn accept(
     headers: &HeaderMap,
     protocols: &[&'static str],
 ) -> Result<WebSocketHandshake, ApiError> {
     let mut response = accept_key(headers)?;
-    let protocol = protocols
-        .iter()
-        .find(|protocol| match protocol.is_empty() {
-            true => !headers.contains_key(header::SEC_WEBSOCKET_PROTOCOL),
-            false => header_has(headers, header::SEC_WEBSOCKET_PROTOCOL, protocol),
-        })
-        .ok_or_else(|| {
-            let named: Vec<&str> = protocols
-                .iter()
-                .copied()
-                .filter(|name| !name.is_empty())
-                .collect();
-            let supported = named.join(", ");
-            errors::bad_request(&format!(
-                "unable to negotiate protocol: server supports {supported}"
-            ))
-        })?;
+    let Some(protocol) = protocols.iter().find(|name| is_offered(headers, name)) else {
+        let mut names = protocols.to_vec();
+        names.retain(|name| !name.is_empty());
+        let supported = names.join(", ");
+        return Err(errors::bad_request(&format!(
+            "unable to negotiate protocol: server supports {supported}"
+        )));
+    };
 
     if !protocol.is_empty() {
         response.headers_mut().insert(
@@ -78,20 +70,29 @@ pub(super) fn accept(
     Ok(WebSocketHandshake { response, protocol })
 }
 
-/// Validates the handshake of a stream whose messages do not depend on the protocol, and returns the response. It names
-/// the client's first protocol, because browsers fail if they offer protocols and none is chosen.
+fn is_offered(headers: &HeaderMap, protocol: &str) -> bool {
+    if protocol.is_empty() {
+        !headers.contains_key(header::SEC_WEBSOCKET_PROTOCOL)
+    } else {
+        header_has(headers, header::SEC_WEBSOCKET_PROTOCOL, protocol)
+    }
+}
+
+fn first_offered_protocol(headers: &HeaderMap) -> Option<HeaderValue> {
+    let names = headers.get(header::SEC_WEBSOCKET_PROTOCOL)?.to_str().ok()?;
+    let name = names
+        .split(',')
+        .map(str::trim)
+        .find(|name| !name.is_empty())?;
+    HeaderValue::from_str(name).ok()
+}
+
+/// Validates the handshake of a stream whose messages do not depend on the protocol, and returns
+/// the response. It names the client's first protocol, because browsers fail if they offer
+/// protocols and none is chosen.
 pub(super) fn accept_any(headers: &HeaderMap) -> Result<Response<ServerBody>, ApiError> {
     let mut response = accept_key(headers)?;
-    let offered = headers
-        .get(header::SEC_WEBSOCKET_PROTOCOL)
-        .and_then(|value| value.to_str().ok());
-    let first = offered.and_then(|names| {
-        names
-            .split(',')
-            .map(str::trim)
-            .find(|name| !name.is_empty())
-    });
-    if let Some(protocol) = first.and_then(|name| HeaderValue::from_str(name).ok()) {
+    if let Some(protocol) = first_offered_protocol(headers) {
         response
             .headers_mut()
             .insert(header::SEC_WEBSOCKET_PROTOCOL, protocol);
@@ -99,7 +100,8 @@ pub(super) fn accept_any(headers: &HeaderMap) -> Result<Response<ServerBody>, Ap
     Ok(response)
 }
 
-/// Validates upgrade, key and version, and returns the response with `Sec-WebSocket-Accept`, but without a protocol.
+/// Validates upgrade, key and version, and returns the response with `Sec-WebSocket-Accept`, but
+/// without a protocol.
 fn accept_key(headers: &HeaderMap) -> Result<Response<ServerBody>, ApiError> {
     if !is_requested(headers) {
         return Err(errors::bad_request("Upgrade request required"));
@@ -142,6 +144,17 @@ pub(super) async fn send_only_socket(upgraded: Upgraded) -> Socket {
     WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await
 }
 
+/// Returns the client's next message, or `None` if the connection has ended or failed.
+pub(super) async fn next_message(stream: &mut SplitStream<Socket>) -> Option<Message> {
+    match stream.next().await? {
+        Ok(message) => Some(message),
+        Err(error) => {
+            tracing::debug!(%error, "cannot read from the client; closing the WebSocket");
+            None
+        }
+    }
+}
+
 /// Sends a close message and closes the connection.
 pub(super) async fn close(mut sink: impl Sink<Message, Error = tungstenite::Error> + Unpin) {
     let normal = CloseFrame {
@@ -153,10 +166,13 @@ pub(super) async fn close(mut sink: impl Sink<Message, Error = tungstenite::Erro
         let _ = sink.send(Message::Close(Some(normal))).await;
         let _ = sink.close().await;
     };
-    let _ = tokio::time::timeout(CLOSE_TIMEOUT, closing).await;
+    if tokio::time::timeout(CLOSE_TIMEOUT, closing).await.is_err() {
+        tracing::debug!("client did not read the close message in time; disconnecting");
+    }
 }
 
-/// Returns the binary messages of both directions as bytes.
+/// Turns a WebSocket into a sink and a stream of bytes. Writing an empty buffer closes the
+/// WebSocket. Incoming messages that are not binary are skipped.
 pub(super) fn bytes(
     socket: Socket,
 ) -> (
@@ -172,6 +188,7 @@ pub(super) fn bytes(
         };
         futures::future::ready(Ok(message))
     });
+
     let stream = stream.filter_map(|message| {
         futures::future::ready(match message {
             Ok(Message::Binary(bytes)) => Some(Ok(bytes)),

@@ -1,4 +1,8 @@
 //! Binaries that a server keeps for other hosts, in files that are named by their digest.
+//!
+//! Binaries are transferred in chunks. `PUT DIGEST/OFFSET` uploads a chunk, `POST DIGEST/SIZE`
+//! completes the upload, and `GET DIGEST/OFFSET` downloads a chunk. A binary can be downloaded only
+//! after its digest was verified.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -15,7 +19,7 @@ use upgrade_core::gzip;
 
 use crate::response_body::compression::accepts_gzip;
 
-/// File of the upload. There is only one, so that abandoned uploads do not fill the disk.
+/// Name of the file that all uploads share, so that abandoned uploads cannot fill the disk.
 const UPLOAD: &str = "upload";
 
 /// Handles `GET`, `PUT` and `POST` of `DIGEST/OFFSET`.
@@ -26,12 +30,7 @@ pub(super) async fn handle(
     headers: &HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
-    let parsed = chunk
-        .split_once('/')
-        .and_then(|(digest, offset)| Some((digest, offset.parse::<u64>().ok()?)));
-    let Some((digest, offset)) =
-        parsed.filter(|(digest, offset)| is_digest(digest) && *offset < MAX_BINARY_BYTES)
-    else {
+    let Some((digest, offset)) = parse_chunk_path(chunk) else {
         return Err(errors::no_such_path());
     };
 
@@ -54,20 +53,18 @@ pub(super) async fn handle(
                 } else {
                     body
                 };
-                write_chunk(&dir, offset, &chunk).map(|()| Vec::new())
+                write_chunk(&dir, offset, &chunk)
             };
-            blocking(write).await?
+            blocking(write).await?;
+            Vec::new()
         }
         Method::POST => {
-            complete(
-                dir,
-                Binary {
-                    digest: digest.to_owned(),
-                    size: offset,
-                    ..Binary::default()
-                },
-            )
-            .await?;
+            let binary = Binary {
+                digest: digest.to_owned(),
+                size: offset,
+                ..Binary::default()
+            };
+            complete(dir, binary).await?;
             Vec::new()
         }
         _ => return Err(api::status::Status::method_not_allowed_here().into()),
@@ -81,24 +78,38 @@ pub(super) async fn handle(
     })
 }
 
+/// Splits and validates `DIGEST/OFFSET`. A valid digest is safe to use as a file name.
+fn parse_chunk_path(path: &str) -> Option<(&str, u64)> {
+    let (digest, offset) = path.split_once('/')?;
+    let offset: u64 = offset.parse().ok()?;
+    if !is_digest(digest) || offset >= MAX_BINARY_BYTES {
+        return None;
+    }
+    Some((digest, offset))
+}
+
 /// Makes the upload available under its digest, unless the binary is already there.
 pub(super) async fn complete(dir: PathBuf, binary: Binary) -> Result<(), ApiError> {
     if !is_digest(&binary.digest) {
         return Err(errors::bad_request("digest: must be 64 hexadecimal digits"));
     }
+
     blocking(move || {
         let upload = dir.join(UPLOAD);
         let target = dir.join(&binary.digest);
         if target.exists() {
             return Ok(());
         }
+
         let mut file = File::open(&upload)?;
         let mut hash = Sha256::new();
         let size = io::copy(&mut file, &mut hash)?;
         if size != binary.size || format!("{:x}", hash.finalize()) != binary.digest {
-            let message = "the upload does not match its digest. Use the address of one server, not of a load balancer, and run only one upgrade at a time";
+            let message = "the upload does not match its digest. Use the address of one server, \
+                           not of a load balancer, and run only one upgrade at a time";
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
+
         file.sync_all()?;
         fs::rename(upload, target)?;
         atomic_file::sync_dir(&dir)
@@ -122,17 +133,20 @@ fn write_chunk(dir: &Path, offset: u64, chunk: &[u8]) -> io::Result<()> {
         .truncate(offset == 0)
         .open(dir.join(UPLOAD))?;
     file.write_all_at(chunk, offset)?;
-    // Otherwise the next sync of the Raft log could wait for the whole binary.
+
+    // Sync each chunk. Otherwise the next sync of the Raft log could wait for the whole binary.
     file.sync_data()
 }
 
+/// Runs file operations on a blocking thread, and converts their error to a response.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, ApiError> {
-    let result = tokio::task::spawn_blocking(work)
-        .await
-        .map_err(io::Error::other)
-        .and_then(|result| result);
+    let result = match tokio::task::spawn_blocking(work).await {
+        Ok(result) => result,
+        Err(error) => Err(io::Error::other(error)),
+    };
+
     result.map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => Box::new(Response::failure(
             StatusCode::NOT_FOUND,
@@ -216,7 +230,7 @@ mod tests {
 
         for (headers, is_compressed) in [(plain, false), (gzip_in(header::ACCEPT_ENCODING), true)] {
             let response = handle(dir(), &Method::GET, &start, &headers, Bytes::new()).await;
-            assert!(response.is_ok_and(|it| it.headers.is_empty() != is_compressed));
+            assert!(response.is_ok_and(|response| response.headers.is_empty() != is_compressed));
         }
     }
 }

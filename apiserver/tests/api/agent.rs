@@ -200,7 +200,8 @@ async fn session(mut client: Client, session_request: SessionRequest, backend: S
         }
         _ => {}
     }
-    // Read the response to its end. Dropping it earlier would cancel the stream and lose sent frames.
+    // Read the response to its end. Dropping it earlier would cancel the stream and lose sent
+    // frames.
     drop(frames);
     while let Ok(Some(_)) = incoming.message().await {}
 }

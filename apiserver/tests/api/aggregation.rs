@@ -24,7 +24,8 @@ use crate::support::Cluster;
 
 const API: &str = "/apis/example.com/v1";
 
-/// Starts a server that requires a client certificate of this CA. Returns its address and its own certificate.
+/// Starts a server that requires a client certificate of this CA. Returns its address and its own
+/// certificate.
 async fn start_server(client_ca: &str) -> (SocketAddr, String) {
     let own =
         rcgen::generate_simple_self_signed(["api.default.svc".to_owned()]).expect("a certificate");

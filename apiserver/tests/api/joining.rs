@@ -15,7 +15,8 @@ use crate::support::{Client, Cluster};
 const NODE: &str = "/api/v1/nodes/n1";
 const RENEW: &str = "/orlop/v1/certificate";
 
-/// Joins as `n1`, or renews the certificate. Returns the status, the response and a client with the certificate.
+/// Joins as `n1`, or renews the certificate. Returns the status, the response and a client with the
+/// certificate.
 async fn certificate(
     cluster: &Cluster,
     client: &mut Client,

@@ -30,7 +30,8 @@ async fn oversized_body_is_rejected() {
             &"RequestEntityTooLarge".into()
         )
     );
-    // The server does not read the rest of the body, so this connection is unusable. A new one works.
+    // The server does not read the rest of the body, so this connection is unusable. A new one
+    // works.
     let (status, _) = cluster.admin_client().await.get(path).await;
     assert_eq!(status, StatusCode::OK);
     cluster.stop().await;
@@ -204,7 +205,8 @@ async fn shutdown_ends_watches_and_idle_connections() {
         .expect("the idle connection ends properly");
 }
 
-/// A stopping server soon accepts no new connections, but it still serves slow clients that are already connected.
+/// A stopping server soon accepts no new connections, but it still serves slow clients that are
+/// already connected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shutdown_waits_for_recently_connected_clients() {
     let cluster = Cluster::start().await;
@@ -239,7 +241,8 @@ async fn shutdown_waits_for_recently_connected_clients() {
 /// One user has used up its limit. Other users, administrators and watches are not affected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn in_flight_limit_affects_only_one_user() {
-    // Connecting this often can take long. The requests must not time out before the end of the test.
+    // Connecting this often can take long. The requests must not time out before the end of the
+    // test.
     let cluster =
         Cluster::start_with(|options| options.limits.request = scaled(Duration::from_secs(600)))
             .await;

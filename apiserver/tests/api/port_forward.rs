@@ -215,7 +215,7 @@ async fn check_forwarding(mut client: Spdy) {
     client.connect(1, 8080, "0").await;
     client.connect(5, REFUSED, "1").await;
     client.data(3, b"hello ", 0).await;
-    client.read_until(|it| it.ended(&[5, 7])).await;
+    client.read_until(|received| received.ended(&[5, 7])).await;
     let (error, _) = client.received(5);
     assert!(
         error.starts_with("error forwarding port 1 to pod web, uid "),
@@ -226,7 +226,9 @@ async fn check_forwarding(mut client: Spdy) {
     client.connect(9, 8081, "2").await;
     client.data(11, b"second", FIN).await;
     client.data(3, b"world ", FIN).await;
-    client.read_until(|it| it.ended(&[1, 3, 9, 11])).await;
+    client
+        .read_until(|received| received.ended(&[1, 3, 9, 11]))
+        .await;
     assert_eq!(client.received(3).0, "hello world bye");
     assert_eq!(client.received(11).0, "secondbye");
     assert_eq!(
@@ -242,7 +244,9 @@ async fn check_forwarding(mut client: Spdy) {
         .await;
     let large = vec![b'x'; 200 << 10];
     client.data(15, &large, FIN).await;
-    client.read_until(|it| it.ended(&[13, 15])).await;
+    client
+        .read_until(|received| received.ended(&[13, 15]))
+        .await;
     assert_eq!(client.received(15).0.len(), large.len() + 3);
     client
         .open(
@@ -251,7 +255,7 @@ async fn check_forwarding(mut client: Spdy) {
         )
         .await;
     client.control(PING, &7_u32.to_be_bytes()).await;
-    client.read_until(|it| it.pings == [7]).await;
+    client.read_until(|received| received.pings == [7]).await;
     assert_eq!(client.resets, [17]);
 }
 
@@ -282,7 +286,7 @@ async fn many_connections_are_forwarded_concurrently() {
         .iter()
         .flat_map(|stream| [*stream, stream + 2])
         .collect();
-    client.read_until(|it| it.ended(&all)).await;
+    client.read_until(|received| received.ended(&all)).await;
     for stream in first {
         assert_eq!(client.received(stream + 2).0, format!("{stream}bye"));
     }

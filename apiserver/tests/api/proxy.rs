@@ -238,11 +238,13 @@ async fn upgrades_need_the_consent_of_both_sides() {
         response.starts_with("HTTP/1.1 101 ") && response.ends_with("\r\n\r\nHELLO"),
         "{response}"
     );
-    // The backend does not upgrade: the next request is for this server, and does not reach the backend.
+    // The backend does not upgrade: the next request is for this server, and does not reach the
+    // backend.
     let response = exchange(&cluster, &format!("{}{next}", head("/plain", upgrade))).await;
     assert_eq!(response.matches("HTTP/1.1 200 ").count(), 2, "{response}");
     assert!(response.contains("gitVersion"), "{response}");
-    // The backend switches to a protocol that was not requested: the client's connection remains HTTP.
+    // The backend switches to a protocol that was not requested: the client's connection remains
+    // HTTP.
     for other_headers in ["", "connection: Upgrade\r\nupgrade: whisper\r\n"] {
         let response = exchange(
             &cluster,
@@ -276,7 +278,7 @@ async fn unreachable_backend_is_unavailable() {
     assert!(
         body["message"]
             .as_str()
-            .is_some_and(|it| it.starts_with("error trying to reach service: ")),
+            .is_some_and(|message| message.starts_with("error trying to reach service: ")),
         "{body}"
     );
     // Unauthorized users do not learn whether the backend exists.

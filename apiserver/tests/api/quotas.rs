@@ -1,4 +1,5 @@
-//! Quotas with concurrent requests: the limit is never exceeded, and no request is rejected while there is quota left.
+//! Quotas with concurrent requests: the limit is never exceeded, and no request is rejected while
+//! there is quota left.
 
 use bytes::Bytes;
 use http::{Method, Request, StatusCode, header};

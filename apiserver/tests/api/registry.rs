@@ -1,4 +1,5 @@
-//! The image registry behind the server: authentication, RBAC, audit log and metrics, and the pod of a build.
+//! The image registry behind the server: authentication, RBAC, audit log and metrics, and the pod
+//! of a build.
 
 use apiserver::{AuditOptions, AuditPolicy, LogRotation};
 use base64::Engine as _;

@@ -142,7 +142,8 @@ impl Cluster {
         }
     }
 
-    /// Connects again as a client of [`Self::client_with_key`]. A revocation closes the previous connection.
+    /// Connects again as a client of [`Self::client_with_key`]. A revocation closes the previous
+    /// connection.
     pub async fn reconnect(&self, client: &Client) -> Client {
         let (certificate, key) = client.identity.as_ref().expect("a certificate");
         self.client_with_key(certificate, key).await

@@ -1,5 +1,5 @@
-//! Only cluster administrators may upload binaries, and the relay refuses hosts that are more than one protocol version
-//! apart (ADR 050).
+//! Only cluster administrators may upload binaries, and the relay refuses hosts that are more than
+//! one protocol version apart (ADR 050).
 
 use futures::{SinkExt as _, StreamExt as _};
 use http::{Method, StatusCode};

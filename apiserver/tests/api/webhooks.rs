@@ -54,7 +54,8 @@ enum Signer {
 type Respond = dyn Fn(&str, &Value) -> Value + Send + Sync;
 
 impl Webhook {
-    /// Starts a webhook. `respond` gets the path and the review's `request`, and returns its `response`.
+    /// Starts a webhook. `respond` gets the path and the review's `request`, and returns its
+    /// `response`.
     pub async fn start(
         name: &str,
         respond: impl Fn(&str, &Value) -> Value + Send + Sync + 'static,
@@ -401,7 +402,7 @@ fn convert(request: &Value) -> Value {
                 _ => {
                     let (host, port) = spec["hostPort"]
                         .as_str()
-                        .and_then(|it| it.split_once(':'))
+                        .and_then(|text| text.split_once(':'))
                         .expect("both");
                     json!({"host": host, "port": port})
                 }

@@ -1,4 +1,5 @@
-//! Port forwarding over SPDY. Each connection has an error stream and a data stream with the same request id.
+//! Port forwarding over SPDY. Each connection has an error stream and a data stream with the same
+//! request id.
 
 use std::collections::HashMap;
 use std::io;
@@ -9,9 +10,12 @@ use futures::Sink;
 use tokio::io::AsyncRead;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tracing::Instrument as _;
 
 use super::{ForwardInput, ForwardOutput, PodConnector, QUEUE_LIMIT};
-use crate::streams::spdy::{SpdyError, SpdyFrame, SpdyReader, SpdyWriter, frames, write_all};
+use crate::streams::spdy::{
+    SpdyError, SpdyFrame, SpdyReader, SpdyWriter, frames, stream_header, write_all,
+};
 
 /// Maximum number of frames that wait to be written.
 const FRAME_QUEUE_LIMIT: usize = 16;
@@ -69,6 +73,7 @@ pub(super) async fn run(
 ) {
     let (frames, queue) = mpsc::channel(FRAME_QUEUE_LIMIT);
     let Some(writer) = SpdyWriter::new() else {
+        tracing::warn!("cannot set up SPDY header compression; closing the connection");
         return;
     };
     let streams = ForwardStreams {
@@ -79,11 +84,13 @@ pub(super) async fn run(
         inputs: HashMap::new(),
         connections: JoinSet::new(),
     };
+
     // Reading ends when the client disconnects. This also ends its connections.
     tokio::select! {
         () = write_all(write, queue) => {}
         ended = streams.run(SpdyReader::new(read)) => if let Err(error) = ended {
-            tracing::debug!(error = &error as &dyn std::error::Error, "closed SPDY connection after an error");
+            let error: &dyn std::error::Error = &error;
+            tracing::debug!(error, "closed SPDY connection after an error");
         },
     }
 }
@@ -132,103 +139,110 @@ impl ForwardStreams {
         let _ = self.frames.send(frame).await;
     }
 
+    /// Passes input to the connection whose data stream is `stream`, if there is such a connection.
     async fn input(&self, stream: u32, input: ForwardInput) {
         if let Some(sender) = self.inputs.get(&stream) {
-            // An error means that the connection has failed. Its error stream has already reported that.
+            // An error means that the connection has failed. Its error stream has already reported
+            // that.
             let _ = sender.send(input).await;
         }
     }
 
+    async fn refuse(&self, stream: u32) {
+        tracing::debug!(stream, "refusing a port forwarding stream");
+        self.send_frame(frames::reset(stream, frames::REFUSED))
+            .await;
+    }
+
+    /// Accepts or refuses a new stream. The second stream of a pair starts the connection.
     async fn open(&mut self, stream: u32, headers: &[(String, String)]) -> Result<(), SpdyError> {
         self.remove_stale().await;
-        let Some(headers) = parse_headers(stream, headers).filter(|_| self.has_room(stream)) else {
-            self.send_frame(frames::reset(stream, frames::REFUSED))
-                .await;
-            return Ok(());
-        };
+
         let StreamHeaders {
             kind,
             port,
             request_id,
-        } = headers;
-        if self
-            .unpaired
-            .get(&request_id)
-            .is_some_and(|unpaired| unpaired.kind == kind)
-        {
-            // The connection already has a stream of this type.
-            self.send_frame(frames::reset(stream, frames::REFUSED))
-                .await;
-            return Ok(());
-        }
+        } = match parse_headers(stream, headers) {
+            Some(headers) if self.can_accept(stream, &headers) => headers,
+            _ => {
+                self.refuse(stream).await;
+                return Ok(());
+            }
+        };
 
         let reply = self.writer.reply(stream).ok_or(SpdyError::Headers)?;
         self.send_frame(reply).await;
-        let Some(other) = self.unpaired.remove(&request_id) else {
-            self.unpaired.insert(
-                request_id,
-                UnpairedStream {
-                    kind,
-                    stream,
-                    opened_at: Instant::now(),
-                },
-            );
+        let Some(counterpart) = self.unpaired.remove(&request_id) else {
+            let unpaired = UnpairedStream {
+                kind,
+                stream,
+                opened_at: Instant::now(),
+            };
+            self.unpaired.insert(request_id, unpaired);
             return Ok(());
         };
+
         let (data, error) = match kind {
-            ForwardStreamType::Data => (stream, other.stream),
-            ForwardStreamType::Error => (other.stream, stream),
+            ForwardStreamType::Data => (stream, counterpart.stream),
+            ForwardStreamType::Error => (counterpart.stream, stream),
         };
         let (sender, input) = mpsc::channel(QUEUE_LIMIT);
         self.inputs.insert(data, sender);
+
         let connector = self.connector.clone();
         let pair = StreamPair {
             data,
             error,
             frames: self.frames.clone(),
         };
-        self.connections
-            .spawn(async move { connector.forward(port, input, &pair).await });
+        let connection = async move { connector.forward(port, input, &pair).await };
+        self.connections.spawn(connection.in_current_span());
         Ok(())
     }
 
-    fn has_room(&self, stream: u32) -> bool {
-        self.unpaired.len() + 2 * self.inputs.len() < MAX_STREAMS
-            && !self.inputs.contains_key(&stream)
+    fn can_accept(&self, stream: u32, headers: &StreamHeaders) -> bool {
+        let open_streams = self.unpaired.len() + 2 * self.inputs.len();
+        if open_streams >= MAX_STREAMS || self.inputs.contains_key(&stream) {
+            return false;
+        }
+
+        // A connection has only one stream of each type.
+        match self.unpaired.get(&headers.request_id) {
+            Some(counterpart) => counterpart.kind != headers.kind,
+            None => true,
+        }
     }
 
     /// Removes finished connections, and streams whose counterpart did not arrive in time.
     async fn remove_stale(&mut self) {
         while self.connections.try_join_next().is_some() {}
         self.inputs.retain(|_, sender| !sender.is_closed());
+
         let expired = self
             .unpaired
             .extract_if(|_, unpaired| unpaired.opened_at.elapsed() > PAIR_TIMEOUT);
         let expired: Vec<u32> = expired.map(|(_, unpaired)| unpaired.stream).collect();
         for stream in expired {
-            self.send_frame(frames::reset(stream, frames::REFUSED))
-                .await;
+            self.refuse(stream).await;
         }
     }
 }
 
-/// Parses the headers of a new stream. Clients without request ids open the error stream first, then the data stream.
+/// Parses the headers of a new stream. Returns `None` if its type or port is missing or invalid.
 fn parse_headers(stream: u32, headers: &[(String, String)]) -> Option<StreamHeaders> {
-    let header = |name: &str| {
-        let found = headers
-            .iter()
-            .find(|(key, _)| key.eq_ignore_ascii_case(name));
-        found
-            .map(|(_, value)| value.as_str())
-            .filter(|value| !value.is_empty())
-    };
-    let kind = match header("streamtype")? {
+    let kind = match stream_header(headers, "streamtype")? {
         "error" => ForwardStreamType::Error,
         "data" => ForwardStreamType::Data,
         _ => return None,
     };
-    let port = header("port")?.parse().ok().filter(|port| *port > 0)?;
-    let request_id = match (header("requestid"), kind) {
+    let port: u16 = stream_header(headers, "port")?.parse().ok()?;
+    if port == 0 {
+        return None;
+    }
+
+    // A client without request IDs opens the error stream first, and then the data stream. Its
+    // stream IDs increase by 2, so the error stream's ID identifies the pair.
+    let request_id = match (stream_header(headers, "requestid"), kind) {
         (Some(request_id), _) => request_id.to_owned(),
         (None, ForwardStreamType::Error) => stream.to_string(),
         (None, ForwardStreamType::Data) => stream.checked_sub(2)?.to_string(),

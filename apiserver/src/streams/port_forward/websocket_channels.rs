@@ -1,5 +1,6 @@
-//! Port forwarding over WebSocket channels. Each port has one connection, with one channel for data and the next one
-//! for errors. The first two bytes of each channel are the port, in little-endian order.
+//! Port forwarding over WebSocket channels. Each port has one connection, with one channel for data
+//! and the next one for errors. The first two bytes of each channel are the port, in little-endian
+//! order.
 
 use futures::{SinkExt as _, StreamExt as _, stream::SplitStream};
 use tokio::sync::mpsc;
@@ -9,15 +10,16 @@ use super::{ForwardInput, ForwardOutput, PodConnector, QUEUE_LIMIT};
 use crate::streams::channel_protocol::ChannelEncoding;
 use crate::streams::websocket::{self, Socket};
 
-/// Supported protocols, best first. Some clients name none.
+/// Supported protocols, best first. The empty name accepts clients that request no protocol.
 pub(super) const PROTOCOLS: [&str; 3] = ["v4.channel.k8s.io", "v4.base64.channel.k8s.io", ""];
-/// Number of channel pairs.
+/// Maximum number of ports. Each port takes two of the 256 channels.
 pub(super) const MAX_PORTS: usize = 128;
 /// Maximum number of messages that wait to be written.
 const MESSAGE_QUEUE_LIMIT: usize = 16;
 
 /// The two channels of one port, for output to the client.
 struct PortChannels {
+    /// Number of the data channel. The error channel has the next number.
     data: u8,
     encoding: ChannelEncoding,
     messages: mpsc::Sender<Message>,
@@ -32,9 +34,11 @@ pub(super) async fn run(
 ) {
     let (mut sink, stream) = socket.split();
     let (messages, mut queue) = mpsc::channel(MESSAGE_QUEUE_LIMIT);
+
     let mut senders = Vec::new();
     let mut connections = Vec::new();
-    for (data, port) in (0_u8..=254).step_by(2).zip(ports) {
+    let data_channels = (0..=u8::MAX).step_by(2);
+    for (data, port) in data_channels.zip(ports) {
         let (sender, input) = mpsc::channel(QUEUE_LIMIT);
         senders.push(sender);
         let connector = &connector;
@@ -48,11 +52,14 @@ pub(super) async fn run(
             connector.forward(port, input, &output).await;
         });
     }
+    // Only the connections keep senders, so the queue closes after the last connection.
     drop(messages);
-    let all = futures::future::join_all(connections);
+
+    let forward = futures::future::join_all(connections);
     let write = async {
         while let Some(message) = queue.recv().await {
-            if sink.send(message).await.is_err() {
+            if let Err(error) = sink.send(message).await {
+                tracing::debug!(%error, "cannot write to the client; ending port forwarding");
                 return;
             }
         }
@@ -60,7 +67,7 @@ pub(super) async fn run(
     };
     tokio::select! {
         // All connections have ended, and everything is written.
-        _ = async { tokio::join!(all, write) } => {}
+        _ = async { tokio::join!(forward, write) } => {}
         () = read(stream, encoding, senders) => {}
     }
 }
@@ -71,7 +78,7 @@ async fn read(
     encoding: ChannelEncoding,
     senders: Vec<mpsc::Sender<ForwardInput>>,
 ) {
-    while let Some(Ok(message)) = stream.next().await {
+    while let Some(message) = websocket::next_message(&mut stream).await {
         if message.is_close() {
             return;
         }
@@ -80,7 +87,8 @@ async fn read(
             && !bytes.is_empty()
             && let Some(sender) = senders.get(index)
         {
-            // An error means that the connection has ended. Its channels have already reported that.
+            // An error means that the connection has ended. Its channels have already reported
+            // that.
             let _ = sender.send(ForwardInput::Bytes(bytes)).await;
         }
     }
@@ -88,14 +96,17 @@ async fn read(
 
 /// Returns the index of the port whose data channel this is; `None` for an error channel.
 fn port_index(channel: u8) -> Option<usize> {
-    channel
-        .is_multiple_of(2)
-        .then_some(usize::from(channel / 2))
+    if channel.is_multiple_of(2) {
+        Some(usize::from(channel / 2))
+    } else {
+        None
+    }
 }
 
 // === impl PortChannels ===
 
 impl PortChannels {
+    /// Sends the port number, with which both channels must begin.
     async fn send_port(&self, port: u16) {
         for channel in [self.data, self.data + 1] {
             // An error means that the client has disconnected.
@@ -115,8 +126,8 @@ impl ForwardOutput for PortChannels {
             .is_ok()
     }
 
-    /// The protocol has no message for the end of a channel, in either direction. The WebSocket closes after the last
-    /// connection.
+    /// The protocol has no message for the end of a channel, in either direction. The WebSocket
+    /// closes after the last connection.
     async fn end(&self) -> bool {
         false
     }

@@ -13,7 +13,8 @@ use hyper::body::{Body as _, Frame};
 
 use crate::response_body::{BodyError, ServerBody};
 
-/// Rewrites the links of an HTML page. Returns other responses, large pages and unknown encodings unchanged.
+/// Rewrites the links of an HTML page. Returns other responses, large pages and unknown encodings
+/// unchanged.
 pub(super) async fn rewrite_links(
     response: Response<ServerBody>,
     proxied: ProxyRequest,
@@ -22,26 +23,35 @@ pub(super) async fn rewrite_links(
     if !is_page(&response) {
         return Ok(response);
     }
+
     let (mut parts, mut body) = response.into_parts();
     let mut page = BytesMut::new();
     while let Some(frame) = body.frame().await {
-        page.extend_from_slice(&frame?.into_data().unwrap_or_default());
+        // A frame without data contains trailers, which are dropped.
+        if let Ok(data) = frame?.into_data() {
+            page.extend_from_slice(&data);
+        }
+
         if page.len() > MAX_PAGE_BYTES {
-            let frames = futures::stream::iter([Ok(Frame::data(page.freeze()))])
-                .chain(BodyStream::new(body));
-            return Ok(Response::from_parts(
-                parts,
-                ServerBody::stream(StreamBody::new(frames)),
-            ));
+            tracing::debug!("proxied page is too large; leaving its links unchanged");
+            let buffered_part = futures::stream::iter([Ok(Frame::data(page.freeze()))]);
+            let frames = buffered_part.chain(BodyStream::new(body));
+            let body = ServerBody::stream(StreamBody::new(frames));
+            return Ok(Response::from_parts(parts, body));
         }
     }
+
+    let span = tracing::Span::current();
     let rewrite = move || {
+        let _entered = span.enter();
         let page = page.freeze();
         let decoded = decode(&page, parts.headers.get(header::CONTENT_ENCODING));
         let Some(rewritten) = decoded.and_then(|page| html::rewrite_links(&page, &proxied, &host))
         else {
+            tracing::debug!("leaving the links of a proxied page unchanged");
             return Response::from_parts(parts, ServerBody::one(page));
         };
+
         parts.headers.remove(header::CONTENT_ENCODING);
         parts.headers.remove(header::CONTENT_LENGTH);
         Response::from_parts(parts, ServerBody::one(rewritten))
@@ -66,21 +76,30 @@ fn is_page(response: &Response<ServerBody>) -> bool {
 
 /// Decompresses a page; `None` if it is damaged or too large, or if the encoding is unknown.
 fn decode(page: &Bytes, encoding: Option<&HeaderValue>) -> Option<Bytes> {
-    fn read(decoder: impl Read) -> Option<Bytes> {
-        let mut decoded = Vec::new();
-        let length = decoder
-            .take(MAX_PAGE_BYTES as u64 + 1)
-            .read_to_end(&mut decoded)
-            .ok()?;
-        (length <= MAX_PAGE_BYTES).then(|| decoded.into())
-    }
-    match encoding.map(HeaderValue::as_bytes) {
-        None => Some(page.clone()),
-        Some(b"gzip") => read(MultiGzDecoder::new(&page[..])),
+    let Some(encoding) = encoding else {
+        return Some(page.clone());
+    };
+
+    match encoding.as_bytes() {
+        b"gzip" => decompress(MultiGzDecoder::new(&page[..])),
         // Some servers leave out the zlib header that RFC 9110 requires.
-        Some(b"deflate") => {
-            read(ZlibDecoder::new(&page[..])).or_else(|| read(DeflateDecoder::new(&page[..])))
-        }
-        Some(_) => None,
+        b"deflate" => decompress(ZlibDecoder::new(&page[..]))
+            .or_else(|| decompress(DeflateDecoder::new(&page[..]))),
+        _ => None,
     }
+}
+
+fn decompress(decoder: impl Read) -> Option<Bytes> {
+    // Read one byte beyond the limit, to tell whether the page exceeds it.
+    let mut decoder = decoder.take(MAX_PAGE_BYTES as u64 + 1);
+    let mut page = Vec::new();
+    if let Err(error) = decoder.read_to_end(&mut page) {
+        tracing::debug!(%error, "cannot decompress a proxied page");
+        return None;
+    }
+
+    if page.len() > MAX_PAGE_BYTES {
+        return None;
+    }
+    Some(page.into())
 }

@@ -1,7 +1,7 @@
 //! Remote commands over SPDY/3.1, which clients before Kubernetes 1.31 use.
 //!
-//! The client opens separate streams for errors, stdin, stdout, stderr and terminal sizes. The header `streamtype`
-//! contains the purpose.
+//! The client opens separate streams for errors, stdin, stdout, stderr and terminal sizes. The
+//! header `streamtype` contains the purpose.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -44,6 +44,7 @@ pub(in crate::streams) async fn run(
     let (sender, receiver) = session.split();
     let (frames, queue) = mpsc::channel(FRAME_QUEUE_LIMIT);
     let (opened, ready) = oneshot::channel();
+
     let input = CommandInput {
         reader: SpdyReader::new(read),
         kinds: HashMap::new(),
@@ -51,7 +52,7 @@ pub(in crate::streams) async fn run(
         opened: Some(opened),
         frames: frames.clone(),
         sender,
-        size: BytesMut::new(),
+        resize_buffer: BytesMut::new(),
     };
     let output = async {
         tokio::join!(
@@ -59,41 +60,49 @@ pub(in crate::streams) async fn run(
             spdy::write_all(write, queue)
         );
     };
+
     // The output ends with the command. The input ends when the client disconnects.
     tokio::select! {
         () = output => {}
         ended = input.run() => if let Err(error) = ended {
-            tracing::debug!(error = &error as &dyn std::error::Error, "closed SPDY connection after an error");
+            let error: &dyn std::error::Error = &error;
+            tracing::debug!(error, "closed SPDY connection after an error");
         },
     }
 }
 
 /// Returns the streams that the client must open.
 fn expected_streams(streams: StdioFlags) -> Vec<StreamType> {
-    let types = [
-        (true, StreamType::Error),
-        (streams.stdin, StreamType::Stdin),
-        (streams.stdout, StreamType::Stdout),
-        (streams.stderr && !streams.tty, StreamType::Stderr),
-        (streams.tty, StreamType::Resize),
-    ];
+    let mut types = vec![StreamType::Error];
+    if streams.stdin {
+        types.push(StreamType::Stdin);
+    }
+    if streams.stdout {
+        types.push(StreamType::Stdout);
+    }
+
+    // A terminal merges stderr into stdout.
+    if streams.tty {
+        types.push(StreamType::Resize);
+    } else if streams.stderr {
+        types.push(StreamType::Stderr);
+    }
     types
-        .into_iter()
-        .filter(|(is_expected, _)| *is_expected)
-        .map(|(_, kind)| kind)
-        .collect()
 }
 
 /// Transfers input from the client to the agent.
 struct CommandInput<R> {
     reader: SpdyReader<R>,
+    /// Type of each open stream, by stream ID.
     kinds: HashMap<u32, StreamType>,
     expected: Vec<StreamType>,
     /// Receives the stream ids by type, once all expected streams are open.
     opened: Option<oneshot::Sender<HashMap<StreamType, u32>>>,
+    /// Queue of the frames for the client.
     frames: mpsc::Sender<Bytes>,
     sender: SessionSender,
-    size: BytesMut,
+    /// Start of a terminal size message whose end has not arrived yet.
+    resize_buffer: BytesMut,
 }
 
 // === impl CommandInput ===
@@ -117,13 +126,16 @@ impl<R: tokio::io::AsyncRead + Unpin> CommandInput<R> {
                         self.send_to_agent(frame::Frame::CloseStdin(true)).await;
                     }
                 }
-                SpdyFrame::Data { stream, bytes, fin } => self.data(stream, bytes, fin).await,
+                SpdyFrame::Data { stream, bytes, fin } => {
+                    self.handle_data(stream, bytes, fin).await
+                }
                 SpdyFrame::Reset { stream }
                     if self.kinds.get(&stream) == Some(&StreamType::Stdin) =>
                 {
                     self.send_to_agent(frame::Frame::CloseStdin(true)).await;
                 }
                 SpdyFrame::Ping { id } => {
+                    // An error means that the output has ended.
                     let _ = self.frames.send(frames::pong(id)).await;
                 }
                 SpdyFrame::Reset { .. } | SpdyFrame::Other => {}
@@ -132,23 +144,20 @@ impl<R: tokio::io::AsyncRead + Unpin> CommandInput<R> {
         Ok(())
     }
 
+    /// Records the type of a new stream. Streams of unknown types are ignored.
     fn open(&mut self, stream: u32, headers: &[(String, String)]) {
-        let kind = headers
-            .iter()
-            .find(|(name, _)| name.eq_ignore_ascii_case("streamtype"));
-        let kind = kind.and_then(|(_, value)| match value.as_str() {
-            "error" => Some(StreamType::Error),
-            "stdin" => Some(StreamType::Stdin),
-            "stdout" => Some(StreamType::Stdout),
-            "stderr" => Some(StreamType::Stderr),
-            "resize" => Some(StreamType::Resize),
-            _ => None,
-        });
-        if let Some(kind) = kind {
-            self.kinds.insert(stream, kind);
-        }
+        let kind = match spdy::stream_header(headers, "streamtype") {
+            Some("error") => StreamType::Error,
+            Some("stdin") => StreamType::Stdin,
+            Some("stdout") => StreamType::Stdout,
+            Some("stderr") => StreamType::Stderr,
+            Some("resize") => StreamType::Resize,
+            _ => return,
+        };
+        self.kinds.insert(stream, kind);
     }
 
+    /// Lets the output begin, once the client has opened all expected streams.
     fn report_open_streams(&mut self) {
         let open: HashMap<StreamType, u32> = self
             .kinds
@@ -163,7 +172,7 @@ impl<R: tokio::io::AsyncRead + Unpin> CommandInput<R> {
         }
     }
 
-    async fn data(&mut self, stream: u32, bytes: Bytes, fin: bool) {
+    async fn handle_data(&mut self, stream: u32, bytes: Bytes, fin: bool) {
         match self.kinds.get(&stream) {
             Some(StreamType::Stdin) => {
                 if !bytes.is_empty() {
@@ -174,15 +183,16 @@ impl<R: tokio::io::AsyncRead + Unpin> CommandInput<R> {
                 }
             }
             Some(StreamType::Resize) => {
-                self.size.extend_from_slice(&bytes);
-                while let Some(end) = self.size.iter().position(|byte| *byte == b'}') {
-                    let line = self.size.split_to(end + 1);
-                    if let Some(size) = parse_resize(&line) {
+                // Sizes are flat JSON objects, so each message ends at the next closing brace.
+                self.resize_buffer.extend_from_slice(&bytes);
+                while let Some(end) = self.resize_buffer.iter().position(|byte| *byte == b'}') {
+                    let message = self.resize_buffer.split_to(end + 1);
+                    if let Some(size) = parse_resize(&message) {
                         self.send_to_agent(frame::Frame::Resize(size)).await;
                     }
                 }
-                if self.size.len() > MAX_RESIZE_BYTES {
-                    self.size.clear();
+                if self.resize_buffer.len() > MAX_RESIZE_BYTES {
+                    self.resize_buffer.clear();
                 }
             }
             _ => {}
@@ -195,16 +205,19 @@ impl<R: tokio::io::AsyncRead + Unpin> CommandInput<R> {
     }
 }
 
-/// Transfers output from the agent to the client: frames for the writer, and an empty one at the end.
+/// Transfers output from the agent to the client. Sending to `frames` fails only if the client has
+/// disconnected, which the writer logs.
 async fn output(
     ready: oneshot::Receiver<HashMap<StreamType, u32>>,
     mut receiver: SessionReceiver,
     frames: mpsc::Sender<Bytes>,
 ) {
     let Ok(Ok(streams)) = tokio::time::timeout(OPEN_TIMEOUT, ready).await else {
-        let _ = frames.send(Bytes::new()).await;
+        tracing::debug!("client did not open its streams in time; closing the connection");
+        let _ = frames.send(spdy::END_OF_FRAMES).await;
         return;
     };
+
     loop {
         let (kind, bytes, has_ended) = match next_output(&mut receiver).await {
             CommandOutput::Stdout(bytes) => (StreamType::Stdout, bytes, false),
@@ -220,14 +233,19 @@ async fn output(
             break;
         }
     }
-    let ends = [StreamType::Stdout, StreamType::Stderr, StreamType::Error]
-        .into_iter()
-        .filter_map(|kind| streams.get(&kind));
-    let last = streams.values().copied().max().unwrap_or_default();
-    let closing = ends
-        .map(|stream| frames::fin(*stream))
-        .chain([frames::goaway(last), Bytes::new()]);
-    for frame in closing {
+
+    // Close the output streams, and then the connection.
+    let mut closing_frames = Vec::new();
+    for kind in [StreamType::Stdout, StreamType::Stderr, StreamType::Error] {
+        if let Some(stream) = streams.get(&kind) {
+            closing_frames.push(frames::fin(*stream));
+        }
+    }
+    let last_stream = streams.values().copied().max().unwrap_or_default();
+    closing_frames.push(frames::goaway(last_stream));
+    closing_frames.push(spdy::END_OF_FRAMES);
+
+    for frame in closing_frames {
         if frames.send(frame).await.is_err() {
             return;
         }

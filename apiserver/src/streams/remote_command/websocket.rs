@@ -1,8 +1,8 @@
 //! Remote commands over WebSocket channels.
 //!
-//! The channels are 0 for stdin, 1 for stdout, 2 for stderr, 3 for the final Status and 4 for terminal sizes. In v5, a
-//! message on channel 255 closes the channel in its payload. Before v4, channel 3 contains only the error message, and
-//! nothing after a success.
+//! The channels are 0 for stdin, 1 for stdout, 2 for stderr, 3 for the final Status and 4 for
+//! terminal sizes. In v5, a message on channel 255 closes the channel in its payload. Before v4,
+//! channel 3 contains only the error message, and nothing after a success.
 
 use std::time::{Duration, Instant};
 
@@ -27,7 +27,8 @@ const ERROR: u8 = 3;
 const RESIZE: u8 = 4;
 const CLOSE: u8 = 255;
 
-/// Supported protocols, best first. Clients that name none get the oldest.
+/// Supported protocols, best first. A client that requests no protocol is served the oldest
+/// version.
 pub(in crate::streams) const PROTOCOLS: [&str; 6] = [
     "v5.channel.k8s.io",
     "v4.channel.k8s.io",
@@ -39,18 +40,20 @@ pub(in crate::streams) const PROTOCOLS: [&str; 6] = [
 
 /// How long the output waits for a client that does not respond to a ping.
 const PONG_TIMEOUT: Duration = Duration::from_secs(1);
-/// Minimum and maximum time that a client gets to set up its streams after it has started to read, because clients do
-/// not report when they are done. Within these limits, it is the time that the client took to respond to a ping.
-const STREAM_SETUP_DELAY: (Duration, Duration) =
-    (Duration::from_millis(10), Duration::from_millis(200));
-/// How long a client has to read the last output and to close the connection, after the command has ended.
+/// Minimum time that a client is given to set up its streams after it has started to read.
+const MIN_SETUP_DELAY: Duration = Duration::from_millis(10);
+/// Maximum time that a client is given to set up its streams.
+const MAX_SETUP_DELAY: Duration = Duration::from_millis(200);
+/// How long a client has to read the last output and to close the connection, after the command has
+/// ended.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Differences between the protocol versions.
 #[derive(Clone, Copy)]
 struct ChannelVersion {
     encoding: ChannelEncoding,
-    /// Whether the protocol is v5. Its clients can close stdin, and some of them lose output that arrives too early.
+    /// Whether the protocol is v5. Its clients can close stdin, and some of them lose output that
+    /// arrives too early.
     v5: bool,
     /// Whether channel 3 contains a Status.
     status: bool,
@@ -67,22 +70,33 @@ pub(in crate::streams) async fn run(
     let (sender, receiver) = session.split();
     let version = ChannelVersion::from_protocol(protocol);
     let (pong_sender, pong) = oneshot::channel();
+
     // The output ends with the command. The input ends when the client disconnects.
     tokio::select! {
-        () = output(&mut sink, receiver, streams, version, pong) => {}
+        result = output(&mut sink, receiver, streams, version, pong) => {
+            if let Err(error) = result {
+                tracing::debug!(%error, "cannot write to the client; dropping the output");
+            }
+        }
         () = input(&mut stream, sender, version, pong_sender) => return,
     }
 
-    // Input for a closed socket resets the connection, which drops the output that a slow client has not received. So
-    // only the sending side is closed, which is what some clients wait for.
+    // Close only the sending side, which some clients wait for, and discard further input. If input
+    // reached a fully closed socket, the kernel would reset the connection, and a slow client would
+    // lose the rest of the output.
     let Ok(mut socket) = sink.reunite(stream) else {
+        // This cannot happen, because both halves come from the same socket.
         return;
     };
     let linger = async {
         socket.get_mut().shutdown().await?;
         tokio::io::copy(socket.get_mut(), &mut tokio::io::sink()).await
     };
-    let _ = tokio::time::timeout(LINGER_TIMEOUT, linger).await;
+    match tokio::time::timeout(LINGER_TIMEOUT, linger).await {
+        Ok(Ok(_)) => {}
+        Ok(Err(error)) => tracing::debug!(%error, "connection failed after the command ended"),
+        Err(_) => tracing::debug!("client did not disconnect in time; closing the connection"),
+    }
 }
 
 /// Transfers output from the agent to the client, until the command ends or the client disconnects.
@@ -92,63 +106,61 @@ async fn output(
     streams: StdioFlags,
     version: ChannelVersion,
     pong: oneshot::Receiver<()>,
-) {
-    if version.v5 && wait_for_client(sink, pong).await.is_err() {
-        return;
+) -> Result<(), tungstenite::Error> {
+    if version.v5 {
+        wait_for_client(sink, pong).await?;
     }
+
     // An empty message tells the client that the streams are open, before there is any output.
-    let first = if streams.stdout {
+    let first_channel = if streams.stdout {
         STDOUT
     } else if streams.stderr {
         STDERR
     } else {
         ERROR
     };
-    if sink
-        .send(version.encoding.encode(first, b""))
-        .await
-        .is_err()
-    {
-        return;
-    }
-    loop {
-        let (message, has_ended) = match next_output(&mut receiver).await {
-            CommandOutput::Stdout(bytes) => (version.encoding.encode(STDOUT, &bytes), false),
-            CommandOutput::Stderr(bytes) => (version.encoding.encode(STDERR, &bytes), false),
-            CommandOutput::Ended(status) => match version.final_status(status) {
-                Some(message) => (version.encoding.encode(ERROR, message.as_bytes()), true),
-                None => return websocket::close(sink).await,
-            },
+    let encoding = version.encoding;
+    sink.send(encoding.encode(first_channel, b"")).await?;
+
+    let status = loop {
+        let message = match next_output(&mut receiver).await {
+            CommandOutput::Stdout(bytes) => encoding.encode(STDOUT, &bytes),
+            CommandOutput::Stderr(bytes) => encoding.encode(STDERR, &bytes),
+            CommandOutput::Ended(status) => break status,
         };
-        if sink.send(message).await.is_err() {
-            return;
-        }
-        if has_ended {
-            return websocket::close(sink).await;
-        }
+        sink.send(message).await?;
+    };
+
+    if let Some(text) = version.final_status(status) {
+        sink.send(encoding.encode(ERROR, text.as_bytes())).await?;
     }
+    websocket::close(sink).await;
+    Ok(())
 }
 
 /// Waits until the client has set up its streams.
 ///
-/// client-go before 1.34 starts to read before its streams exist, and drops data that has no stream yet
-/// (<https://github.com/kubernetes/kubernetes/pull/131203>). Many commands have already ended when the handshake
-/// completes, so their whole output would be lost.
+/// client-go before 1.34 starts to read before its streams exist, and drops data that has no stream
+/// yet (<https://github.com/kubernetes/kubernetes/pull/131203>). Many commands have already ended
+/// when the handshake completes, so their whole output would be lost.
 async fn wait_for_client(
     sink: &mut SplitSink<Socket, Message>,
     pong: oneshot::Receiver<()>,
 ) -> Result<(), tungstenite::Error> {
     let pinged_at = Instant::now();
     sink.send(Message::Ping(Bytes::new())).await?;
-    // Continue without a pong: late output is better than none.
-    let _ = tokio::time::timeout(PONG_TIMEOUT, pong).await;
-    let (min, max) = STREAM_SETUP_DELAY;
-    tokio::time::sleep(pinged_at.elapsed().clamp(min, max)).await;
+    if tokio::time::timeout(PONG_TIMEOUT, pong).await.is_err() {
+        tracing::debug!("client did not answer the ping; sending the output anyway");
+    }
+
+    // Clients do not report when their streams exist, so estimate the time from the ping.
+    let delay = pinged_at.elapsed().clamp(MIN_SETUP_DELAY, MAX_SETUP_DELAY);
+    tokio::time::sleep(delay).await;
     Ok(())
 }
 
-/// Transfers input from the client to the agent, until the client closes the connection. Notifies `pong_sender` when
-/// the client reads.
+/// Transfers input from the client to the agent, until the client closes the connection. Notifies
+/// `pong_sender` when the client reads.
 async fn input(
     stream: &mut SplitStream<Socket>,
     sender: SessionSender,
@@ -156,15 +168,18 @@ async fn input(
     pong_sender: oneshot::Sender<()>,
 ) {
     let mut pong_sender = Some(pong_sender);
-    while let Some(Ok(message)) = stream.next().await {
+    while let Some(message) = websocket::next_message(stream).await {
         if message.is_close() {
             return;
         }
         if message.is_pong() {
-            // An error means that the output no longer waits for the pong.
-            pong_sender.take().map(|pong_sender| pong_sender.send(()));
+            if let Some(pong_sender) = pong_sender.take() {
+                // An error means that the output no longer waits for the pong.
+                let _ = pong_sender.send(());
+            }
             continue;
         }
+
         let Some((channel, data)) = version.encoding.decode(message) else {
             continue;
         };
@@ -179,7 +194,8 @@ async fn input(
     }
 }
 
-/// Converts a client's message to a frame for the agent; `None` if the message is not relevant for commands.
+/// Converts a client's message to a frame for the agent; `None` if the message is not relevant for
+/// commands.
 fn input_frame(channel: u8, data: Bytes, half_close: bool) -> Option<Frame> {
     match channel {
         STDIN if !data.is_empty() => Some(Frame::Stdin(data.into())),
@@ -202,7 +218,7 @@ impl ChannelVersion {
         }
     }
 
-    /// Returns the last message of the error channel.
+    /// Returns the last message of the error channel, or `None` if this version sends no message.
     fn final_status(self, status: String) -> Option<String> {
         if self.status {
             Some(status)

@@ -1,5 +1,5 @@
-//! Attempts to bypass authorization with subresources, selectors, collections, methods, impersonation and granted
-//! roles.
+//! Attempts to bypass authorization with subresources, selectors, collections, methods,
+//! impersonation and granted roles.
 
 use http::{HeaderValue, Method, StatusCode};
 use serde_json::{Value, json};

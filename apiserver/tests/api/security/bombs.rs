@@ -12,7 +12,8 @@ use crate::support::{Client, Cluster};
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
-/// Sends a body with a content type. Returns status and body, and checks that the response is fast and small.
+/// Sends a body with a content type. Returns status and body, and checks that the response is fast
+/// and small.
 async fn send_body(
     client: &mut Client,
     method: Method,

@@ -1,4 +1,5 @@
-//! Resource exhaustion by unauthenticated clients: connections, handshakes, headers and bodies that never end.
+//! Resource exhaustion by unauthenticated clients: connections, handshakes, headers and bodies that
+//! never end.
 
 use std::time::{Duration, Instant};
 
@@ -30,7 +31,8 @@ async fn unauthenticated_connections_only_displace_each_other() {
     let mut robot = cluster.client(None).await.with_token(&token);
     assert_eq!(robot.get("/api").await.0, StatusCode::OK);
     let mut admin = cluster.admin_client().await;
-    // With TLS 1.3, the client's handshake ends before the server has read its certificate. A response proves that it has.
+    // With TLS 1.3, the client's handshake ends before the server has read its certificate. A
+    // response proves that it has.
     assert_eq!(admin.get("/api").await.0, StatusCode::OK);
 
     // Start handshakes without completing them.

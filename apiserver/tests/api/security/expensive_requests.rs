@@ -16,7 +16,8 @@ const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 /// Number of requests of another client that the server must answer during an expensive one.
 const MIN_ANSWERED: usize = 5;
 
-/// With one thread, the other client gets no response while that thread works for the expensive request.
+/// With one thread, the other client gets no response while that thread works for the expensive
+/// request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn expensive_requests_do_not_block_other_clients() {
     let cluster = Cluster::start().await;

@@ -1,4 +1,5 @@
-//! Helpers for the attacks: raw requests, users with few permissions, and a check that the server still responds.
+//! Helpers for the attacks: raw requests, users with few permissions, and a check that the server
+//! still responds.
 
 use std::time::{Duration, Instant};
 
@@ -58,7 +59,8 @@ pub fn user(cluster: &Cluster, name: &str) -> IssuedCert {
         .expect("issued")
 }
 
-/// Gives a user permissions in the namespace `default` or in the whole cluster, and returns a client of that user.
+/// Gives a user permissions in the namespace `default` or in the whole cluster, and returns a
+/// client of that user.
 pub async fn user_with(cluster: &Cluster, name: &str, cluster_wide: bool, rules: Value) -> Client {
     let mut admin = cluster.admin_client().await;
     let (scope, kind) = match cluster_wide {

@@ -182,7 +182,11 @@ impl Credential {
             .expect("a WebSocket");
 
         let ended = async move {
-            while let Some(Ok(false)) = socket.next().await.map(|it| it.map(|it| it.is_close())) {}
+            while let Some(Ok(message)) = socket.next().await {
+                if message.is_close() {
+                    break;
+                }
+            }
         };
         (format!("WebSocket {path}"), ended.boxed_local())
     }
@@ -387,7 +391,8 @@ async fn open_streams(
     way: Way,
     credential: &Credential,
 ) -> Vec<Stream> {
-    // Idle connections come first, so that the server has identified them when the last response has begun.
+    // Idle connections come first, so that the server has identified them when the last response
+    // has begun.
     let mut streams = Vec::new();
     if matches!(credential, Credential::Certificate(..)) && way != Way::Unbind {
         streams.push(credential.open_idle(cluster, "http/1.1").await);
@@ -498,7 +503,8 @@ async fn check(identity: Identity, way: Way) {
         "subjects": [{"apiGroup": group, "kind": "Group", "name": "system:authenticated"}]});
     create(&cluster, BINDINGS, &binding).await;
 
-    // On a busy machine, a credential can expire before its streams are open. The next one then lasts longer.
+    // On a busy machine, a credential can expire before its streams are open. The next one then
+    // lasts longer.
     let mut lifetime = scaled(Duration::from_secs(if way == Way::Expiry {
         5
     } else {

@@ -1,4 +1,5 @@
-//! Request smuggling: ambiguous message lengths, forged internal headers, and impersonation of proxied requests.
+//! Request smuggling: ambiguous message lengths, forged internal headers, and impersonation of
+//! proxied requests.
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, StatusCode};

@@ -1,4 +1,5 @@
-//! Protocol upgrades: a connection switches only if both sides agree, and data after a request is never misinterpreted.
+//! Protocol upgrades: a connection switches only if both sides agree, and data after a request is
+//! never misinterpreted.
 
 use super::raw_sockets::{assert_responsive, codes, exchange, user};
 use crate::agent::Agent;
