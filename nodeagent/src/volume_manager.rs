@@ -237,6 +237,17 @@ impl VolumeManager {
             .cloned()
     }
 
+    /// Returns the claim of a local volume, or `None` if the volume is not published for any pod.
+    pub(crate) fn claim_of_local_volume(&self, handle: &str) -> Option<ObjectKey> {
+        let state = self.state();
+        let published = state.published.values().find(|published| {
+            let volume = &published.request.volume;
+            volume.driver == local_volume::DRIVER && volume.handle == handle
+        })?;
+        let claim = published.claim.as_ref()?.lock();
+        Some(claim.key.clone())
+    }
+
     /// Returns the uids of the pods that have volumes to unpublish.
     pub(crate) fn pod_uids(&self) -> BTreeSet<String> {
         self.state()

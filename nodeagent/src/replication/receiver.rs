@@ -20,6 +20,7 @@ struct Peer<'a> {
 
 /// Serves a connection of the node `name`.
 pub(super) fn run(replication: &Replication, name: &str, stream: &mut dyn Stream) {
+    let _span = tracing::error_span!("receive_replica", peer = %name).entered();
     let peer = Peer {
         replication,
         name,

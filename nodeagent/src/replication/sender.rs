@@ -11,6 +11,7 @@ use api_typed::replication::CUT_INTERVAL;
 use client::core::event_correlator::EventType;
 use nodeagent_core::replication::assignments::Group;
 use parking_lot::Mutex;
+use tracing::Span;
 use volume_store::loop_volume::changes;
 use volume_store::loop_volume::replication::{Source, send_cut};
 
@@ -97,13 +98,15 @@ impl Task {
         loop {
             let is_last = self.is_finishing.load(Ordering::Relaxed);
             let started = Instant::now();
+            let round = self.round_span().entered();
             let sent = self.send(&mut connection);
             if is_last || self.is_cancelled.load(Ordering::Relaxed) {
                 return;
             }
-            self.volumes
-                .iter()
-                .for_each(|volume| volume.record_copy(sent.as_ref().err()));
+            for volume in &self.volumes {
+                volume.record_copy(sent.as_ref().err());
+            }
+            drop(round);
 
             if sent.is_ok() {
                 backoff = MIN_BACKOFF;
@@ -114,6 +117,24 @@ impl Task {
                 backoff = CUT_INTERVAL.min(backoff * 2);
             }
         }
+    }
+
+    /// Returns the span of one round. It names only the claims that a pod on this node has
+    /// mounted, because an assignment does not name its claim.
+    fn round_span(&self) -> Span {
+        let volumes: Vec<&str> = self.group.volumes.iter().map(String::as_str).collect();
+        let claims: Vec<String> = volumes
+            .iter()
+            .filter_map(|name| self.node.volumes.claim_of_local_volume(name))
+            .map(|claim| claim.to_string())
+            .collect();
+
+        tracing::error_span!(
+            "replicate",
+            volume = %volumes.join(","),
+            claim = %claims.join(","),
+            peer = %self.group.peer,
+        )
     }
 
     /// Waits until the next cut is due. In a switchover, that is as soon as the last pod has released a volume.

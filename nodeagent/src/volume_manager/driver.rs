@@ -123,9 +123,10 @@ pub(crate) fn blocking<T: Send + 'static>(
     let path = path.to_owned();
     async move {
         let busy = BusyPath::take(path)?;
+        let span = tracing::Span::current();
         let thread = tokio::task::spawn_blocking(move || {
             let _busy = busy;
-            work()
+            span.in_scope(work)
         });
         thread
             .await
