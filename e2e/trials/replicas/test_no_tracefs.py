@@ -4,6 +4,7 @@ import sys
 
 from lab.hosts import Lab
 from lab.installation import install
+from lab.waiting import wait_until
 from trials.replicas import without_fsopen
 from trials.replicas.claims import findings, wait_for_finding
 from trials.replicas.files import ReplicaFile, needs_e2fsprogs
@@ -32,3 +33,13 @@ def test_no_tracefs(lab: Lab) -> None:
     primary.start("agent")
     replica = lab[workload.claim.wait_until_protected().replica]
     ReplicaFile(replica, workload.claim).wait_for_row("orders")
+
+    # The default log names the obstacle once, and explains the first copy.
+    wait_until(lambda: "finished the full copy" in primary.log("agent"), "the end is logged")
+    lines = primary.log("agent").splitlines()
+    [obstacle] = [line for line in lines if "cannot replicate" in line and "tracefs" in line]
+    assert "WARN" in obstacle
+    [start] = [line for line in lines if "starting a full copy" in line]
+    assert "INFO" in start
+    assert "the replica is new" in start
+    assert f"replicate{{volume={workload.claim.volume_name()} claim=" in start

@@ -10,6 +10,7 @@ use api_typed::replication::{File, MAX_LAG, Problem, Reason, Report, Takeover};
 use jiff::Timestamp;
 use nodeagent_core::replication::{Files, ReplicatedVolume, Step};
 use parking_lot::Mutex;
+use tracing::{debug, info, warn};
 use volume_store::loop_volume::LoopVolume;
 use volume_store::loop_volume::balloon::MIN_FREE_BYTES;
 use volume_store::loop_volume::replication::{Replica, Source, State, VolumeId};
@@ -34,10 +35,27 @@ pub(super) struct Volume {
 struct Activity {
     is_stepping: bool,
     step_failure: Option<(Instant, Problem)>,
-    /// Times of the first and the last of consecutive failures of the copy, and the last cause.
-    copy_failure: Option<(Instant, Instant, Problem)>,
+    copy_failure: Option<CopyFailure>,
+    /// Reason of the last warning about the copy. `None` if a copy has succeeded since.
+    logged_reason: Option<Reason>,
     /// Epoch of the last promotion, and the time of its cut.
     promoted: Option<(u64, Timestamp)>,
+}
+
+/// Series of consecutive failures to copy a volume.
+struct CopyFailure {
+    first_at: Instant,
+    last_at: Instant,
+    /// Cause of the last failure.
+    problem: Problem,
+}
+
+impl CopyFailure {
+    /// Returns whether users should know about the failure. A short failure, such as a restart of
+    /// the other agent, is routine.
+    fn is_lasting(&self) -> bool {
+        self.first_at.elapsed() >= MAX_LAG || self.problem.reason == Reason::Unsupported
+    }
 }
 
 impl Volume {
@@ -87,19 +105,16 @@ impl Volume {
             });
         }
 
-        // A short failure, such as a restart of the other agent, is not reported.
         activity
             .copy_failure
-            .take_if(|(_, last, _)| last.elapsed() >= FAILURE_TIMEOUT);
-        let lasting = (activity.copy_failure.clone()).filter(|(first, _, it)| {
-            first.elapsed() >= MAX_LAG || it.reason == Reason::Unsupported
-        });
+            .take_if(|failure| failure.last_at.elapsed() >= FAILURE_TIMEOUT);
+        let problem = match (&activity.step_failure, &activity.copy_failure) {
+            (Some((_, problem)), _) => Some(problem.clone()),
+            (None, Some(failure)) if failure.is_lasting() => Some(failure.problem.clone()),
+            (None, _) => None,
+        };
         Ok(Some(Report {
-            problem: activity
-                .step_failure
-                .clone()
-                .map(|(_, it)| it)
-                .or(lasting.map(|(_, _, it)| it)),
+            problem,
             promoted_cut: activity
                 .promoted
                 .filter(|(at, _)| *at == epoch)
@@ -108,13 +123,32 @@ impl Volume {
         }))
     }
 
-    /// Records the result of an attempt to copy the volume.
+    /// Records the result of an attempt to copy the volume; `None` is a success. A lasting failure
+    /// is logged once, and so is its end.
     pub(super) fn record_copy(&self, error: Option<&io::Error>) {
-        let failure = &mut self.activity.lock().copy_failure;
-        let first = failure
-            .as_ref()
-            .map_or_else(Instant::now, |(first, ..)| *first);
-        *failure = error.map(|error| (first, Instant::now(), problem(error)));
+        let volume = self.file.id().name;
+        let mut activity = self.activity.lock();
+        let previous_failure = activity.copy_failure.take();
+        let Some(error) = error else {
+            if activity.logged_reason.take().is_some() {
+                info!(target: "orlop::volumes", %volume, "the volume is replicated again");
+            }
+            return;
+        };
+
+        let now = Instant::now();
+        let failure = CopyFailure {
+            first_at: previous_failure.map_or(now, |failure| failure.first_at),
+            last_at: now,
+            problem: problem(error),
+        };
+        if failure.is_lasting() && activity.logged_reason != Some(failure.problem.reason) {
+            activity.logged_reason = Some(failure.problem.reason);
+            warn!(%error, %volume, "cannot replicate the volume, will retry");
+        } else {
+            debug!(%error, %volume, "a replication round failed, will retry");
+        }
+        activity.copy_failure = Some(failure);
     }
 
     /// Returns how far the replica is behind.
@@ -137,7 +171,7 @@ impl Volume {
             .lock()
             .copy_failure
             .as_ref()
-            .map(|(first, ..)| first.elapsed());
+            .map(|failure| failure.first_at.elapsed());
         ReplicaProgress {
             lag_seconds: state.lag(now).map(|lag| lag.as_secs()),
             remaining_bytes: self.source.remaining_bytes(),
@@ -162,7 +196,12 @@ impl Volume {
 
     /// Changes the files. The replica is locked meanwhile, so it receives nothing.
     fn execute(&self, node: &KubeletContext, step: Step, epoch: u64) -> io::Result<()> {
-        tracing::info!(path = ?self.file.path(), ?step, "changing the file of a replicated volume");
+        info!(
+            target: "orlop::volumes",
+            path = ?self.file.path(),
+            ?step,
+            "changing the file of a replicated volume"
+        );
         match step {
             Step::Promote => {
                 // A failover may use a part of the disk's reserve.

@@ -15,6 +15,7 @@ use nix::libc;
 use parking_lot::Mutex;
 use rustix::fs::{Advice, fadvise};
 use serde::{Deserialize, Serialize};
+use tracing::warn;
 
 use super::LoopVolume;
 use crate::loop_device::LoopDevice;
@@ -41,8 +42,26 @@ struct Known {
     blocks: BlockSet,
     /// Whether other blocks may have changed too.
     is_incomplete: bool,
+    /// First reason for `is_incomplete`. It is only used for the log.
+    #[serde(default)]
+    gap: Option<Gap>,
     /// File as it was when all its changes were last accounted for.
     file: Option<Fingerprint>,
+}
+
+/// Reason why the recorded blocks may not be all the blocks that changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub(super) enum Gap {
+    #[error("the kernel lost write events")]
+    LostEvents,
+    #[error("the write events could not be read")]
+    Unreadable,
+    #[error("the file of the volume was replaced, for example by a restore")]
+    Replaced,
+    #[error("the volume was resized while it was not in use")]
+    Resized,
+    #[error("the volume changed while the kernel was not tracing its writes")]
+    Untraced,
 }
 
 /// Changes that another process can go on with, until the next boot.
@@ -117,11 +136,22 @@ impl Changes {
         self.state.lock().known.is_incomplete
     }
 
+    /// Returns why the changes are incomplete, or `None` if they are complete.
+    pub(super) fn gap(&self) -> Option<Gap> {
+        let known = &self.state.lock().known;
+        if !known.is_incomplete {
+            return None;
+        }
+        // The state that an earlier version saved does not include the reason.
+        Some(known.gap.unwrap_or(Gap::Untraced))
+    }
+
     /// Forgets all changes, also the unknown ones. The caller must then find the blocks that it needs.
     pub fn clear(&self) {
         let known = &mut self.state.lock().known;
         known.blocks = BlockSet::default();
         known.is_incomplete = false;
+        known.gap = None;
     }
 
     /// Stops, and forgets everything. Changes count from the next [`Changes::drain`].
@@ -138,19 +168,48 @@ impl Changes {
         }
     }
 
+    /// Continues from the state that [`Changes::suspend`] returned in an earlier process.
     pub(super) fn resume(&self, Suspended { tracker, known }: Suspended) {
-        // Error ignored: without a tracker, the fingerprint shows whether the file has changed.
-        let tracker = tracker.and_then(|position| Tracker::resume(position).ok());
+        let tracker = match tracker.map(Tracker::resume).transpose() {
+            Ok(tracker) => tracker,
+            // The trace instance of a device that was detached meanwhile may have been removed.
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            Err(error) => {
+                warn!(
+                    %error,
+                    path = ?self.volume.path,
+                    "cannot resume tracing writes; the volume is copied in full if it changed"
+                );
+                None
+            }
+        };
         *self.state.lock() = State { tracker, known };
     }
 }
 
+// === impl Known ===
+
+impl Known {
+    fn record_gap(&mut self, gap: Gap) {
+        self.is_incomplete = true;
+        self.gap.get_or_insert(gap);
+    }
+}
+
+// === impl State ===
+
 impl State {
     fn drain(&mut self, path: &Path) -> io::Result<()> {
         let drained = self.try_drain(path);
-        if drained.is_err() {
+        if let Err(error) = &drained {
             self.tracker = None;
-            self.known.is_incomplete = true;
+            if error.kind() == ErrorKind::NotFound {
+                // The file is missing between the two renames of a restore.
+                self.known.record_gap(Gap::Replaced);
+            } else if !self.known.is_incomplete {
+                warn!(%error, ?path, "cannot read write events; the volume will be copied in full");
+                self.known.record_gap(Gap::Unreadable);
+            }
         }
         drained
     }
@@ -169,17 +228,29 @@ impl State {
             changed,
         };
         let previous = self.known.file.replace(file).unwrap_or(file);
+        if previous.inode != file.inode {
+            self.known.record_gap(Gap::Replaced);
+        }
 
         if let Some(tracker) = &mut self.tracker {
             // The device has the lock of the file. So if it is still attached, it has made all changes.
             let is_attached = tracker.is_attached() && previous.inode == file.inode;
-            self.known.is_incomplete |= !tracker.drain(&mut self.known.blocks)?;
+            let has_all_events = tracker.drain(&mut self.known.blocks)?;
+            if !has_all_events {
+                self.known.record_gap(Gap::LostEvents);
+            }
             if is_attached {
                 return Ok(());
             }
             self.tracker = None;
         }
-        self.known.is_incomplete |= previous != file;
+
+        // Without a tracker, only the fingerprint shows whether the file changed.
+        if previous.size != file.size {
+            self.known.record_gap(Gap::Resized);
+        } else if previous != file {
+            self.known.record_gap(Gap::Untraced);
+        }
         Ok(())
     }
 }

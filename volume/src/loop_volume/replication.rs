@@ -3,6 +3,7 @@
 //! A process has at most one [`Source`] and one [`Replica`] for each volume. One node calls [`send_cut`] repeatedly on a
 //! stream, for which the other one runs [`serve`]. After an error, both close the stream. Timeouts are up to the stream.
 
+mod full_copy;
 mod protocol;
 mod receiver;
 mod replica;

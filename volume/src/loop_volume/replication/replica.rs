@@ -344,7 +344,13 @@ impl Locked<'_> {
             .is_some_and(|(cut, _)| cut.number > offer.number)
         {
             self.files.require_few_kept()?;
-            self.keep()?;
+            let kept_number = self.keep()?;
+            tracing::warn!(
+                volume = %self.files.id.name,
+                kept_number,
+                "the replica is ahead of its volume; keeping it for `orlop volume recover`, \
+                 and receiving a full copy"
+            );
         }
         let staging = match self
             .inner

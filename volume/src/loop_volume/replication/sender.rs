@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use rustix::fs::{SeekFrom, seek};
 
+use super::full_copy::Cause;
 use super::protocol::{
     self, CHUNK, Cut, Extent, MAX_DATA_BYTES, MAX_EXTENTS, MAX_HASHES, Offer, Request, Response,
     Stream, invalid,
@@ -90,6 +91,7 @@ pub fn send_cut(
     let began = sent?;
     for member in sender.members {
         member.progress.acknowledged = Some((peer.to_owned(), member.size));
+        member.source.full_copy_log.lock().finish();
     }
     Ok(began)
 }
@@ -156,8 +158,8 @@ impl Sender<'_> {
         } in &mut self.members
         {
             is_idle &= source.unchanged_since(progress)?.is_some();
-            if source.changes.is_incomplete() {
-                source.start_comparison(progress);
+            if let Some(gap) = source.changes.gap() {
+                source.start_comparison(progress, Cause::Gap(gap));
             }
             volumes.push(Offer {
                 volume: source.files.id.clone(),

@@ -9,11 +9,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tracing::{debug, warn};
 
+use super::full_copy::{Cause, FullCopyLog};
 use super::protocol::{Cut, Holding};
 use super::{Files, VolumeId, acquire};
 use crate::loop_device::LoopDevice;
-use crate::loop_volume::changes::{BlockSet, Changes, Suspended};
+use crate::loop_volume::changes::{BlockSet, Changes, Gap, Suspended};
 use crate::loop_volume::{Content, lock};
 
 /// Extension of the file with the highest number of a cut.
@@ -31,6 +33,7 @@ pub struct Source {
     pub(super) progress: Mutex<Progress>,
     /// Estimate of the data that remains to be compared.
     pub(super) uncompared_bytes: AtomicU64,
+    pub(super) full_copy_log: Mutex<FullCopyLog>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -79,17 +82,33 @@ impl Source {
 
         // Without a usable file, hashes are compared.
         let mut progress = Progress::default();
-        if let Ok(Some(saved)) = saved
-            && saved.boot_id == boot_id()?
-        {
-            changes.resume(saved.changes);
-            progress = saved.progress;
+        let mut log = FullCopyLog::new(&files.id.name);
+        match saved {
+            Ok(Some(saved)) if saved.boot_id == boot_id()? => {
+                changes.resume(saved.changes);
+                progress = saved.progress;
+                if progress.base.is_none() {
+                    log.record(Cause::Unfinished);
+                }
+            }
+            Ok(Some(_)) => log.record(Cause::Reboot),
+            Ok(None) => log.record(Cause::NoSavedState),
+            Err(error) => {
+                warn!(
+                    %error,
+                    volume = %files.id.name,
+                    "cannot read the saved list of written blocks; the volume needs a full copy"
+                );
+                log.record(Cause::DamagedSavedState);
+            }
         }
+
         Ok(Self {
             files,
             changes,
             progress: Mutex::new(progress),
             uncompared_bytes: AtomicU64::new(0),
+            full_copy_log: Mutex::new(log),
         })
     }
 
@@ -137,9 +156,14 @@ impl Source {
         work: &mut dyn FnMut() -> io::Result<()>,
     ) -> io::Result<()> {
         // Pods do not depend on the replica. The next cut reports these errors, or compares hashes.
-        let _ = self.changes.track();
+        let volume = &self.files.id.name;
+        if let Err(error) = self.changes.track() {
+            debug!(%error, volume, "cannot trace a mount or unmount; continuing without tracing");
+        }
         let result = work();
-        let _ = self.changes.drain();
+        if let Err(error) = self.changes.drain() {
+            debug!(%error, volume, "cannot read the writes of a mount or unmount; continuing");
+        }
         result
     }
 
@@ -192,6 +216,11 @@ impl Source {
     }
 
     fn reset(&self, progress: &mut Progress) -> io::Result<()> {
+        // If this node sends the volume again, it sends another file.
+        let mut log = FullCopyLog::new(&self.files.id.name);
+        log.record(Cause::Gap(Gap::Replaced));
+        *self.full_copy_log.lock() = log;
+
         *progress = Progress::default();
         self.changes.reset();
         self.uncompared_bytes.store(0, Ordering::Relaxed);
@@ -239,7 +268,8 @@ impl Source {
     }
 
     /// Begins to compare hashes from the start.
-    pub(super) fn start_comparison(&self, progress: &mut Progress) {
+    pub(super) fn start_comparison(&self, progress: &mut Progress, cause: Cause) {
+        self.full_copy_log.lock().record(cause);
         *progress = Progress {
             staging: progress.staging,
             ..Progress::default()
@@ -252,19 +282,25 @@ impl Source {
         if holding.cut.is_some() && holding.cut == progress.pending {
             progress.base = holding.cut;
         }
-        let has_staged = progress.staging.replace(holding.staging) == Some(holding.staging);
-        let can_go_on = if progress.base.is_some() {
-            progress.base == holding.cut
-        } else {
-            has_staged
-        };
+        let previous_staging = progress.staging.replace(holding.staging);
+        let has_staged_blocks = previous_staging == Some(holding.staging);
 
-        if !can_go_on {
-            self.start_comparison(progress);
-        } else if !has_staged {
-            std::mem::take(&mut progress.sent)
-                .ranges(u64::MAX)
-                .for_each(|range| self.changes.mark(range));
+        if progress.base.is_none() {
+            if !has_staged_blocks {
+                self.start_comparison(progress, Cause::ReplicaInterrupted);
+            }
+        } else if progress.base != holding.cut {
+            self.start_comparison(progress, Cause::CutMismatch);
+        } else if !has_staged_blocks {
+            // The replica dropped the blocks that were sent since the base, so send them again.
+            let dropped_blocks = std::mem::take(&mut progress.sent);
+            for range in dropped_blocks.ranges(u64::MAX) {
+                self.changes.mark(range);
+            }
+        }
+
+        if progress.base.is_none() {
+            self.full_copy_log.lock().start(holding.cut.is_some());
         }
     }
 
@@ -281,6 +317,10 @@ impl Source {
         }
         self.set_number(cut.number)?;
         fs::rename(&replica.path, &volume.path)?;
+
+        let mut log = FullCopyLog::new(&self.files.id.name);
+        log.is_promoted = true;
+        *self.full_copy_log.lock() = log;
 
         self.changes.reset();
         self.changes.drain()?;

@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use nix::mount::MsFlags;
 use tempfile::TempDir;
 
+use super::full_copy::Cause;
 use super::*;
 use crate::ext4::tests::{IDENTITY, check};
-use crate::loop_volume::changes::BLOCK;
+use crate::loop_volume::changes::{BLOCK, Gap};
 use crate::loop_volume::tests::{Fixture, MIB};
 use crate::loop_volume::{Content, Freezer, list, lock};
 
@@ -207,6 +208,11 @@ impl Node {
             .all(|it| fs::read(self.volume(it).path()).unwrap() == fs::read(to.image(it)).unwrap())
     }
 
+    /// Returns the cause of the last full copy that was logged since the previous call.
+    fn take_logged_cause(&self) -> Option<Cause> {
+        self.sources[0].full_copy_log.lock().logged_cause.take()
+    }
+
     /// Returns whether the next cut needs no comparison.
     fn has_base(&self) -> bool {
         self.sources[0].drain().unwrap();
@@ -322,8 +328,10 @@ fn idle_volume_sends_little_and_writes_nothing() {
 #[ignore = "needs root, loop devices, tracefs"]
 fn restarts_of_pods_and_agents_send_only_changes() {
     let [mut a, mut b] = Node::pair(Content::Ext4, 1, 16);
+    assert_eq!(a.take_logged_cause(), Some(Cause::NewReplica));
     a.write(0, 4 * MIB);
     a.cut(&b).unwrap();
+    assert_eq!(a.take_logged_cause(), None);
 
     a.release(0);
     assert!(a.has_base());
@@ -335,12 +343,14 @@ fn restarts_of_pods_and_agents_send_only_changes() {
     b.restart();
     assert!(a.has_base());
     assert!(a.cut(&b).unwrap() < MIB / 4 && a.is_equal(&b));
+    assert_eq!(a.take_logged_cause(), None);
 
     // The agent is killed.
     fs::write(a.mount_point(0).join("other"), "y").unwrap();
     a.restart();
     assert!(!a.has_base());
     assert!(a.cut(&b).unwrap() < MIB / 2 && a.is_equal(&b));
+    assert_eq!(a.take_logged_cause(), Some(Cause::NoSavedState));
 
     // Something else changes the detached file.
     a.release(0);
@@ -352,6 +362,11 @@ fn restarts_of_pods_and_agents_send_only_changes() {
         .unwrap();
     assert!(!a.has_base() && !a.sources[0].is_copied_to("peer").unwrap());
     assert!(a.cut(&b).is_ok() && a.is_equal(&b));
+    assert_eq!(a.take_logged_cause(), Some(Cause::Gap(Gap::Untraced)));
+
+    a.volume(0).extend(20 * MIB).unwrap();
+    a.cut(&b).unwrap();
+    assert_eq!(a.take_logged_cause(), Some(Cause::Gap(Gap::Resized)));
 }
 
 #[test]
@@ -389,6 +404,7 @@ fn lost_events_are_noticed_and_zeroing_is_recorded() {
     (0..1000).for_each(|number| device.write_all_at(b"x", 2 * number * BLOCK).unwrap());
     device.sync_all().unwrap();
     assert!(!a.has_base() && a.cut(&b).is_ok() && a.is_equal(&b));
+    assert_eq!(a.take_logged_cause(), Some(Cause::Gap(Gap::LostEvents)));
 
     // Only the counter of the device shows this write.
     fs::write(instance.join("tracing_on"), "0").unwrap();
