@@ -1,5 +1,5 @@
-//! Keeps file operations off the workers of the async runtime, which a stalled disk would block together with all their
-//! other tasks.
+//! Keeps file operations off the workers of the async runtime, which a stalled disk would block
+//! together with all their other tasks.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -7,16 +7,17 @@ use std::task::Poll;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Semaphore;
 
-/// Maximum number of threads that a stalled disk can block in [`may_block`]. Further tasks wait without a thread.
+/// Maximum number of threads that a stalled disk can block in [`may_block`]. Further tasks wait
+/// without a thread.
 const MAX_THREADS: usize = 16;
 
 static THREADS: Semaphore = Semaphore::const_new(MAX_THREADS);
 
-/// Runs `work`, which may block. The other tasks of this worker move to another thread meanwhile. A runtime with a single
-/// thread cannot do that, and is blocked.
+/// Runs `work`, which may block. The other tasks of this worker move to another thread meanwhile. A
+/// runtime with a single thread cannot do that, and is blocked.
 pub fn run<T>(work: impl FnOnce() -> T) -> T {
-    let has_workers =
-        Handle::try_current().is_ok_and(|it| it.runtime_flavor() == RuntimeFlavor::MultiThread);
+    let has_workers = Handle::try_current()
+        .is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
     if has_workers {
         tokio::task::block_in_place(work)
     } else {
@@ -24,31 +25,39 @@ pub fn run<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Runs a task that mixes waiting with blocking calls: each of its steps is [`run`]. It needs no thread while it waits.
+/// Runs a task that mixes waiting with blocking calls, by polling it inside [`run`]. The task
+/// occupies no thread while it waits.
 ///
-/// Calls must not be nested, because the inner one could wait for the thread that the outer one has.
+/// Calls must not be nested, because the inner call could wait for the permit that the outer call
+/// holds.
 pub fn may_block<F: Future>(task: F) -> impl Future<Output = F::Output> {
     let mut task = Box::pin(task);
     async move {
         loop {
-            let thread = THREADS.acquire().await;
+            let permit = THREADS.acquire().await;
             let step = poll_fn(|context| Poll::Ready(run(|| task.as_mut().poll(context)))).await;
-            drop(thread);
+            drop(permit);
             if let Poll::Ready(output) = step {
                 return output;
             }
-            // The task has the waker, and calls it when it can continue.
-            let mut is_woken = false;
-            poll_fn(|_| {
-                if std::mem::replace(&mut is_woken, true) {
-                    Poll::Ready(())
-                } else {
-                    Poll::Pending
-                }
-            })
-            .await;
+
+            // The task has registered the waker, and calls it when the task can continue.
+            wait_for_wakeup().await;
         }
     }
+}
+
+/// Returns `Pending` once, without arranging for a wakeup itself.
+async fn wait_for_wakeup() {
+    let mut was_polled = false;
+    poll_fn(|_| {
+        if was_polled {
+            return Poll::Ready(());
+        }
+        was_polled = true;
+        Poll::Pending
+    })
+    .await;
 }
 
 #[cfg(test)]

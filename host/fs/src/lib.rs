@@ -1,6 +1,8 @@
-//! Linux file systems: mounts, blocking calls, and deletion of directories that containers have written.
+//! Linux file systems: mounts, blocking calls, and deletion of directories that containers have
+//! written.
 //!
-//! The node agent and the container runtime use it, which must not depend on each other.
+//! This is a crate of its own because both the node agent and the container runtime need it, and
+//! they must not depend on each other.
 
 pub mod blocking;
 pub mod mounts;

@@ -6,15 +6,19 @@ use std::path::Path;
 
 /// Deletes a directory and everything in it. Succeeds if it does not exist.
 ///
-/// Unlike `std::fs::remove_dir_all`, it needs the same stack and the same number of descriptors for any depth:
-/// otherwise a container could stop the agent with deeply nested directories. No process may change the directory any
-/// more.
+/// Unlike `std::fs::remove_dir_all`, it needs the same stack and the same number of descriptors for
+/// any depth: otherwise a container could stop the agent with deeply nested directories. No process
+/// may change the directory any more.
+///
+/// # Errors
+/// If an entry cannot be read, moved or deleted. The call can then be repeated.
 pub fn remove_tree(dir: &Path) -> io::Result<()> {
     let mut moved = 0u64;
     loop {
         let Some(entries) = atomic_file::if_exists(fs::read_dir(dir))? else {
             return Ok(());
         };
+
         let mut is_empty = true;
         for entry in entries {
             let entry = entry?;
@@ -23,7 +27,8 @@ pub fn remove_tree(dir: &Path) -> io::Result<()> {
                 fs::remove_file(entry.path())?;
                 continue;
             }
-            // Move the directories in this one up, so that the tree gets flatter.
+
+            // Instead of descending, move the subdirectories up into `dir` for the next pass.
             for child in fs::read_dir(entry.path())? {
                 let child = child?;
                 if child.file_type()?.is_dir() {
@@ -35,12 +40,14 @@ pub fn remove_tree(dir: &Path) -> io::Result<()> {
             }
             fs::remove_dir(entry.path())?;
         }
+
         if is_empty {
             return fs::remove_dir(dir);
         }
     }
 }
 
+/// Returns a path in `dir` that does not exist, and advances `number` as far as that needs.
 fn unused_name(dir: &Path, number: &mut u64) -> std::path::PathBuf {
     loop {
         let path = dir.join(format!(".removed-{number}"));
