@@ -1,8 +1,8 @@
 //! Creates and grows ext4 file systems, so that a host needs neither `mkfs.ext4` nor `resize2fs`.
 //!
 //! With the feature `meta_bg` and without `flex_bg`, a block group contains all its own metadata,
-//! so a file system grows by appending groups, and nothing has to move. Fields have their names and offsets from
-//! <https://docs.kernel.org/filesystems/ext4/>.
+//! so a file system grows by appending groups, and nothing has to move. Fields have their names and
+//! offsets from <https://docs.kernel.org/filesystems/ext4/>.
 
 mod block_group;
 mod free_blocks;
@@ -40,14 +40,17 @@ const S_VOLUME_NAME: usize = 0x78;
 const S_OVERHEAD_CLUSTERS: usize = 0x248;
 const S_CHECKSUM: usize = 0x3FC;
 
+/// Value of `s_state` for a file system that was unmounted without errors.
+const STATE_CLEAN: u32 = 1;
+
 /// `has_journal`, `ext_attr`, `dir_index`.
 const FEATURES_COMPAT: u32 = 0x4 | 0x8 | 0x20;
 /// `filetype`, `meta_bg`, `extent`, `64bit`.
 const FEATURES_INCOMPAT: u32 = 0x2 | 0x10 | 0x40 | 0x80;
 /// `needs_recovery`: the journal must be replayed.
 const FEATURE_RECOVER: u32 = 0x4;
-/// `large_dir`. A file system with small groups has it, so that versions of Orlop which assume the usual size do not
-/// recognize the format, and leave it to the kernel.
+/// `large_dir`. A file system with small groups has it, so that versions of Orlop which assume the
+/// usual size do not recognize the format, and leave it to the kernel.
 const FEATURE_LARGE_DIR: u32 = 0x4000;
 /// `sparse_super`, `large_file`, `huge_file`, `dir_nlink`, `extra_isize`, `metadata_csum`.
 const FEATURES_RO_COMPAT: u32 = 0x1 | 0x2 | 0x8 | 0x20 | 0x40 | 0x400;
@@ -69,12 +72,13 @@ pub struct Identity {
 
 /// Writes an empty file system into a file that contains only zeros.
 ///
-/// Its root directory is writable for all users. It has no `lost+found`, because databases refuse to initialize a
-/// directory that is not empty; `e2fsck` creates one when it needs it.
+/// Its root directory is writable for all users. It has no `lost+found`, because databases refuse
+/// to initialize a directory that is not empty; `e2fsck` creates one when it needs it.
 pub(crate) fn format(file: &File, identity: &Identity, layout: Layout) -> io::Result<()> {
     let blocks = layout.usable_blocks(file.metadata()?.len())?;
     let mut superblock = new_superblock(identity, layout);
     let first = first_group(&superblock);
+
     let data_blocks = inodes::write(
         file,
         first,
@@ -82,9 +86,11 @@ pub(crate) fn format(file: &File, identity: &Identity, layout: Layout) -> io::Re
         &identity.uuid,
         identity.created,
     )?;
+
     let mut descriptors = Record::zeroed(BLOCK_SIZE);
     let free_blocks = first.initialize(file, blocks, data_blocks, &mut descriptors)?;
     file.write_all_at(&descriptors.0, first.descriptor_offset())?;
+
     superblock.set_u32(S_BLOCKS_COUNT, blocks.min(first.blocks));
     superblock.set_u32(S_FREE_BLOCKS_COUNT, free_blocks);
     superblock.set_u32(S_FREE_INODES_COUNT, first.inodes - RESERVED_INODES);
@@ -100,6 +106,7 @@ pub(crate) fn layout(file: &File) -> io::Result<Layout> {
             "the superblock of the file system is damaged",
         ));
     }
+
     Ok(Layout {
         blocks_per_group: first.blocks,
         inodes_per_group: first.inodes,
@@ -108,7 +115,8 @@ pub(crate) fn layout(file: &File) -> io::Result<Layout> {
     })
 }
 
-/// Returns the size of a file system in bytes. If it is mounted, only its device has the current value.
+/// Returns the size of a file system in bytes. If it is mounted, only its device has the current
+/// value.
 pub(crate) fn size(file: &File) -> io::Result<u64> {
     Ok(offset_of(read_superblock(file)?.u32(S_BLOCKS_COUNT)))
 }
@@ -120,14 +128,17 @@ pub(crate) fn max_size(file: &File) -> io::Result<u64> {
         .map(offset_of)
 }
 
-/// Grows a file system that is not mounted to the size of its file. Does nothing if its journal must be replayed first.
+/// Grows a file system that is not mounted to the size of its file. Does nothing if its journal
+/// must be replayed first.
 ///
-/// The superblock is written last. If this function is interrupted, it must be called again before the next mount.
+/// The superblock is written last. If this function is interrupted, it must be called again before
+/// the next mount.
 pub(crate) fn grow(file: &File) -> io::Result<()> {
     let superblock = read_superblock(file)?;
     if !is_clean(&superblock) {
         return Ok(());
     }
+
     let blocks = layout(file)?.usable_blocks(file.metadata()?.len())?;
     if (1..blocks).contains(&superblock.u32(S_BLOCKS_COUNT)) {
         add_blocks(file, superblock, blocks)
@@ -139,14 +150,16 @@ pub(crate) fn grow(file: &File) -> io::Result<()> {
 /// Grows the mounted file system that has this directory to a size in bytes.
 ///
 /// # Errors
-/// `PermissionDenied` without the capability `CAP_SYS_RESOURCE`, even if the file system has this size already.
+/// `PermissionDenied` without the capability `CAP_SYS_RESOURCE`, even if the file system has this
+/// size already.
 pub(crate) fn grow_mounted(directory: &impl AsRawFd, bytes: u64) -> io::Result<()> {
     // SAFETY: the kernel only reads the number, which outlives the call.
     unsafe { ioctl::resize_fs(directory.as_raw_fd(), &(bytes / BLOCK_SIZE as u64)) }?;
     Ok(())
 }
 
-/// Returns whether a file system has the features of [`format`]. Someone may have changed them with `tune2fs`.
+/// Returns whether a file system has the features of [`format`]. Someone may have changed them with
+/// `tune2fs`.
 fn has_known_format(superblock: &Record) -> bool {
     superblock.u32(S_FEATURE_INCOMPAT) & !(FEATURE_RECOVER | FEATURE_LARGE_DIR) == FEATURES_INCOMPAT
         && superblock.u32(S_FEATURE_RO_COMPAT) == FEATURES_RO_COMPAT
@@ -183,13 +196,15 @@ fn new_superblock(identity: &Identity, layout: Layout) -> Record {
     superblock.set_u32(S_BLOCKS_PER_GROUP, layout.blocks_per_group);
     superblock.set_u32(0x24, layout.blocks_per_group); // s_clusters_per_group
     superblock.set_u32(S_INODES_PER_GROUP, layout.inodes_per_group);
+
     superblock.set_u16(0x36, 0xFFFF); // s_max_mnt_count: no periodic checks
     superblock.set_u16(0x38, 0xEF53); // s_magic
-    superblock.set_u16(S_STATE, 1); // clean
+    superblock.set_u16(S_STATE, STATE_CLEAN);
     superblock.set_u16(0x3C, 2); // s_errors: remount read-only
     superblock.set_u32(0x4C, 1); // s_rev_level
     superblock.set_u32(0x54, RESERVED_INODES + 1); // s_first_ino
     superblock.set_u16(0x58, block_group::INODE_SIZE); // s_inode_size
+
     superblock.set_u32(0x5C, FEATURES_COMPAT); // s_feature_compat
     let large_dir = if layout.blocks_per_group < BLOCKS_PER_GROUP {
         FEATURE_LARGE_DIR
@@ -198,6 +213,7 @@ fn new_superblock(identity: &Identity, layout: Layout) -> Record {
     };
     superblock.set_u32(S_FEATURE_INCOMPAT, FEATURES_INCOMPAT | large_dir);
     superblock.set_u32(S_FEATURE_RO_COMPAT, FEATURES_RO_COMPAT);
+
     superblock.set(S_UUID, &identity.uuid);
     if layout.is_thin {
         superblock.set(S_VOLUME_NAME, THIN_LABEL);
@@ -222,37 +238,52 @@ fn add_blocks(file: &File, mut superblock: Record, blocks: u32) -> io::Result<()
     let old_groups = old_blocks.div_ceil(first.blocks);
     let groups = blocks.div_ceil(first.blocks);
     let mut free_blocks = superblock.u32(S_FREE_BLOCKS_COUNT);
+
     for group in (old_groups - 1..groups).map(|number| Group { number, ..first }) {
         let mut descriptors = Record::read(file, group.descriptor_offset(), BLOCK_SIZE)?;
-        free_blocks += match group.number < old_groups {
-            true => group.extend(file, old_blocks, blocks, &mut descriptors)?,
-            false => group.initialize(file, blocks, 0, &mut descriptors)?,
+        free_blocks += if group.number < old_groups {
+            group.extend(file, old_blocks, blocks, &mut descriptors)?
+        } else {
+            group.initialize(file, blocks, 0, &mut descriptors)?
         };
         for offset in group.descriptor_copies(groups) {
             file.write_all_at(&descriptors.0, offset)?;
         }
     }
+
     let free_inodes = superblock.u32(S_FREE_INODES_COUNT) + (groups - old_groups) * first.inodes;
     superblock.set_u32(S_INODES_COUNT, groups * first.inodes);
     superblock.set_u32(S_BLOCKS_COUNT, blocks);
     superblock.set_u32(S_FREE_BLOCKS_COUNT, free_blocks);
     superblock.set_u32(S_FREE_INODES_COUNT, free_inodes);
-    // The kernel calculates it again.
+    // Zero makes the kernel calculate the overhead again.
     superblock.set_u32(S_OVERHEAD_CLUSTERS, 0);
-    let mut write_superblock = |group: u32, offset: u64| {
-        superblock.set_u16(S_BLOCK_GROUP_NR, group.min(u16::MAX.into()));
-        superblock.set_u32(
-            S_CHECKSUM,
-            Checksum::START.update(&superblock.0[..S_CHECKSUM]).0,
-        );
-        file.write_all_at(&superblock.0, offset)
-    };
+
+    // The primary superblock makes the new groups visible, so all else must be durable first.
     for number in (1..groups).filter(|number| block_group::has_superblock(*number)) {
-        write_superblock(number, offset_of(number * first.blocks))?;
+        write_superblock(
+            file,
+            &mut superblock,
+            number,
+            offset_of(number * first.blocks),
+        )?;
     }
     file.sync_all()?;
-    write_superblock(0, SUPERBLOCK_OFFSET)?;
+    write_superblock(file, &mut superblock, 0, SUPERBLOCK_OFFSET)?;
     file.sync_all()
+}
+
+/// Writes the copy of the superblock that belongs to a group, with its own checksum.
+fn write_superblock(
+    file: &File,
+    superblock: &mut Record,
+    group: u32,
+    offset: u64,
+) -> io::Result<()> {
+    superblock.set_u16(S_BLOCK_GROUP_NR, group.min(u16::MAX.into()));
+    let Checksum(checksum) = Checksum::START.update(&superblock.0[..S_CHECKSUM]);
+    superblock.set_u32(S_CHECKSUM, checksum);
+    file.write_all_at(&superblock.0, offset)
 }
 
 #[cfg(test)]
@@ -270,8 +301,8 @@ pub(crate) mod tests {
         created: 1_700_000_000,
     };
 
-    /// Checks that `e2fsck` finds nothing but the missing `lost+found`, and returns the size in MiB. `options` select
-    /// a backup of the superblock.
+    /// Checks that `e2fsck` finds nothing but the missing `lost+found`, and returns the size in
+    /// MiB. `options` select a backup of the superblock.
     pub(crate) fn check(path: &Path, options: &[&str]) -> u32 {
         let mut e2fsck = Command::new("e2fsck");
         e2fsck

@@ -25,9 +25,13 @@ pub(super) fn journal_records(file: &File, first: Group) -> io::Result<Option<Ra
     let inode = read_journal_inode(file, first)?;
     // eh_magic and eh_entries; eh_depth.
     let is_one_extent = inode.u32(0x28) == 0x1_F30A && inode.u32(0x2C) >> 16 == 0;
-    let start = inode.u32(0x3C);
-    let blocks = inode.u32(0x38) & 0x7FFF; // ee_start, ee_len
-    Ok(is_one_extent.then(|| start.saturating_add(1)..start.saturating_add(blocks)))
+    if !is_one_extent {
+        return Ok(None);
+    }
+
+    let start = inode.u32(0x3C); // ee_start
+    let blocks = inode.u32(0x38) & 0x7FFF; // ee_len
+    Ok(Some(start.saturating_add(1)..start.saturating_add(blocks)))
 }
 
 fn read_journal_inode(file: &File, first: Group) -> io::Result<Record> {
@@ -50,6 +54,7 @@ pub(super) fn write(
         &journal_superblock(journal_blocks, uuid).0,
         offset_of(journal.start),
     )?;
+
     for (number, mode, links, extent) in [
         (ROOT, 0o040_777, 2, root..root + 1),
         (JOURNAL, 0o100_600, 1, journal),
@@ -69,9 +74,11 @@ fn checksum_of(first: Group, inode: u32) -> Checksum {
     first.checksum.update(&inode.to_le_bytes()).update(&[0; 4])
 }
 
+/// Returns an inode whose data is one extent of blocks. Its checksum is not set yet.
 fn inode(mode: u32, links: u32, extent: Range<u32>, time: u32) -> Record {
     let blocks = extent.end - extent.start;
     let bytes = blocks * BLOCK_SIZE as u32;
+
     let mut inode = Record::zeroed(INODE_SIZE as usize);
     inode.set_u16(0x0, mode); // i_mode
     inode.set_u32(0x4, bytes); // i_size
@@ -81,6 +88,7 @@ fn inode(mode: u32, links: u32, extent: Range<u32>, time: u32) -> Record {
     inode.set_u16(0x1A, links); // i_links_count
     inode.set_u32(0x1C, bytes / 512); // i_blocks
     inode.set_u32(0x20, 0x8_0000); // i_flags: has extents
+
     inode.set_u16(0x28, 0xF30A); // eh_magic
     inode.set_u16(0x2A, 1); // eh_entries
     inode.set_u16(0x2C, 4); // eh_max
@@ -94,17 +102,21 @@ fn inode(mode: u32, links: u32, extent: Range<u32>, time: u32) -> Record {
 fn root_directory(first: Group) -> Record {
     const ENTRY: usize = 12;
     const TAIL: usize = BLOCK_SIZE - ENTRY;
+    const TYPE_DIRECTORY: u8 = 2;
+    const TYPE_CHECKSUM: u8 = 0xDE;
+
     let mut block = Record::zeroed(BLOCK_SIZE);
-    for (at, end, inode, file_type, name) in [
-        (0, ENTRY, ROOT, 2, "."),
-        (ENTRY, TAIL, ROOT, 2, ".."),
-        (TAIL, BLOCK_SIZE, 0, 0xDE, ""),
+    for (offset, end, inode, file_type, name) in [
+        (0, ENTRY, ROOT, TYPE_DIRECTORY, "."),
+        (ENTRY, TAIL, ROOT, TYPE_DIRECTORY, ".."),
+        (TAIL, BLOCK_SIZE, 0, TYPE_CHECKSUM, ""),
     ] {
-        block.set_u32(at, inode);
-        block.set_u16(at + 4, (end - at) as u32); // rec_len
-        block.set(at + 6, &[name.len() as u8, file_type]);
-        block.set(at + 8, name.as_bytes());
+        block.set_u32(offset, inode);
+        block.set_u16(offset + 4, (end - offset) as u32); // rec_len
+        block.set(offset + 6, &[name.len() as u8, file_type]);
+        block.set(offset + 8, name.as_bytes());
     }
+
     block.set_u32(
         TAIL + 8,
         checksum_of(first, ROOT).update(&block.0[..TAIL]).0,
@@ -115,7 +127,7 @@ fn root_directory(first: Group) -> Record {
 /// Returns the superblock of an empty journal. Its fields are big-endian.
 fn journal_superblock(blocks: u32, uuid: &[u8; 16]) -> Record {
     let mut block = Record::zeroed(BLOCK_SIZE);
-    let mut set = |at: usize, value: u32| block.set(at, &value.to_be_bytes());
+    let mut set = |offset: usize, value: u32| block.set(offset, &value.to_be_bytes());
     set(0x0, 0xC03B_3998); // h_magic
     set(0x4, 4); // h_blocktype: superblock, version 2
     set(0xC, BLOCK_SIZE as u32); // s_blocksize

@@ -1,4 +1,5 @@
-//! Sizes of the groups, of the journal and of the inode tables, which are chosen when a file system is created and never change.
+//! Sizes of the groups, of the journal and of the inode tables, which are chosen when a file system
+//! is created and never change.
 
 use std::io;
 use std::ops::Range;
@@ -8,10 +9,10 @@ use super::record::{BLOCK_SIZE, Checksum, offset_of};
 
 /// Size of the smallest file system.
 const MIN_BYTES: u64 = 16 << 20;
-/// A smaller file system gets one inode per block, like the type `small` of mke2fs.conf(5).
+/// A file system below this size gets one inode per block, like the type `small` of mke2fs.conf(5).
 const SMALL_BYTES: u64 = 512 << 20;
-/// Only a new group brings new inodes. A smaller file system would have no second group of the usual size after it was
-/// doubled, so its groups have the size that it was created with.
+/// Below this size, the groups are as large as the initial file system. Only a new group adds
+/// inodes, and with groups of the usual size, doubling such a file system would add none.
 const SMALL_GROUPS_BYTES: u64 = 72 << 20;
 /// One inode per 16 KiB, as `mkfs.ext4` does by default.
 const DEFAULT_INODES_PER_GROUP: u32 = BLOCKS_PER_GROUP / 4;
@@ -57,6 +58,7 @@ impl Layout {
             DEFAULT_INODES_PER_GROUP
         };
         let journal_blocks = (blocks_in(bytes) / 32).clamp(MIN_JOURNAL_BLOCKS, MAX_JOURNAL_BLOCKS);
+
         Self {
             blocks_per_group,
             inodes_per_group,
@@ -65,8 +67,8 @@ impl Layout {
         }
     }
 
-    /// Returns the layout for a thin volume. Journal and inode tables are always allocated, so their size follows that
-    /// of the disk if the volume is larger.
+    /// Returns the layout for a thin volume. Journal and inode tables are always allocated, so
+    /// their size follows that of the disk if the volume is larger.
     pub fn thin(bytes: u64, disk_bytes: u64) -> Self {
         let mut layout = Self {
             is_thin: true,
@@ -89,28 +91,31 @@ impl Layout {
         }
     }
 
-    /// Takes over the inodes of an original, so that its files fit. If either file system is larger than its disk, the
-    /// number also follows the size of this disk.
+    /// Adopts the `original` number of inodes per group, so that the files of the original fit into
+    /// a copy. If either file system is larger than its disk, the number is also scaled to this
+    /// disk.
     fn with_inodes_like(self, original: u32) -> Self {
         let inodes = if original < DEFAULT_INODES_PER_GROUP {
             original.max(self.inodes_per_group)
         } else {
             let is_limited_by_disk =
                 self.is_thin && self.inodes_per_group < DEFAULT_INODES_PER_GROUP;
-            let own = if is_limited_by_disk {
+            let base_inodes = if is_limited_by_disk {
                 self.inodes_per_group
             } else {
                 DEFAULT_INODES_PER_GROUP
             };
-            own * original.min(BLOCKS_PER_GROUP) / DEFAULT_INODES_PER_GROUP
+            base_inodes * original.min(BLOCKS_PER_GROUP) / DEFAULT_INODES_PER_GROUP
         };
+
         Self {
             inodes_per_group: inodes.next_multiple_of(INODES_PER_BLOCK),
             ..self
         }
     }
 
-    /// Takes over the groups of an original, so that its files fit. `blocks` is 0 if they have the usual size.
+    /// Adopts the blocks and inodes per group of an original, so that its files fit into a copy.
+    /// `blocks` may be 0 for groups of the usual size.
     pub fn with_groups_like(self, blocks: u32, inodes: u32) -> Self {
         let group = Group {
             number: 0,
@@ -121,6 +126,7 @@ impl Layout {
         if !group.is_valid() || blocks == BLOCKS_PER_GROUP {
             return self.with_inodes_like(inodes);
         }
+
         let inodes_per_group = inodes
             .next_multiple_of(INODES_PER_BLOCK)
             .max(2 * INODES_PER_BLOCK);
@@ -139,11 +145,14 @@ impl Layout {
 
     /// Returns the number of blocks of a file system that fills a file of this size.
     pub fn usable_blocks(self, bytes: u64) -> io::Result<u32> {
-        let blocks = u32::try_from(bytes / BLOCK_SIZE as u64)
-            .ok()
-            .filter(|_| bytes >= MIN_BYTES);
-        let blocks =
-            blocks.ok_or_else(|| io::Error::other("a file system needs between 16Mi and 16Ti"))?;
+        let blocks = match u32::try_from(bytes / BLOCK_SIZE as u64) {
+            Ok(blocks) if bytes >= MIN_BYTES => blocks,
+            _ => {
+                return Err(io::Error::other(
+                    "a file system needs between 16Mi and 16Ti",
+                ));
+            }
+        };
         if blocks
             .div_ceil(self.blocks_per_group)
             .checked_mul(self.inodes_per_group)
@@ -154,13 +163,16 @@ impl Layout {
             ));
         }
 
-        let rest = blocks % self.blocks_per_group;
-        let is_too_short = rest < self.inodes_per_group / INODES_PER_BLOCK + MIN_GROUP_BLOCKS;
-        Ok(if is_too_short { blocks - rest } else { blocks })
+        let last_group_blocks = blocks % self.blocks_per_group;
+        let inode_table_blocks = self.inodes_per_group / INODES_PER_BLOCK;
+        if last_group_blocks < inode_table_blocks + MIN_GROUP_BLOCKS {
+            return Ok(blocks - last_group_blocks);
+        }
+        Ok(blocks)
     }
 
-    /// Returns the byte ranges with metadata that a file system gets when its file grows from `old_bytes`, which is 0
-    /// for a new one, to `bytes`.
+    /// Returns the byte ranges with metadata that a file system gets when its file grows from
+    /// `old_bytes`, which is 0 for a new one, to `bytes`.
     pub fn metadata(self, old_bytes: u64, bytes: u64) -> io::Result<Vec<Range<u64>>> {
         let groups = |bytes| {
             self.usable_blocks(bytes)
@@ -171,7 +183,9 @@ impl Layout {
         } else {
             groups(old_bytes)?
         };
-        let range = |number| {
+
+        let mut ranges = Vec::new();
+        for number in old_groups..groups(bytes)? {
             let blocks = self.blocks_per_group;
             let group = Group {
                 number,
@@ -179,15 +193,15 @@ impl Layout {
                 inodes: self.inodes_per_group,
                 checksum: Checksum::START,
             };
-            // The root directory and the journal.
+            // The first group also holds the root directory and the journal.
             let files = if number == 0 {
                 1 + self.journal_blocks
             } else {
                 0
             };
-            offset_of(number * blocks)..offset_of(group.first_data_block() + files)
-        };
-        Ok((old_groups..groups(bytes)?).map(range).collect())
+            ranges.push(offset_of(number * blocks)..offset_of(group.first_data_block() + files));
+        }
+        Ok(ranges)
     }
 }
 

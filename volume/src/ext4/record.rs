@@ -50,21 +50,21 @@ impl Record {
         Ok(record)
     }
 
-    pub fn u32(&self, at: usize) -> u32 {
-        u32::from_le_bytes(std::array::from_fn(|index| self.0[at + index]))
+    pub fn u32(&self, offset: usize) -> u32 {
+        u32::from_le_bytes(std::array::from_fn(|index| self.0[offset + index]))
     }
 
-    pub fn set(&mut self, at: usize, bytes: &[u8]) {
-        self.0[at..at + bytes.len()].copy_from_slice(bytes);
+    pub fn set(&mut self, offset: usize, bytes: &[u8]) {
+        self.0[offset..offset + bytes.len()].copy_from_slice(bytes);
     }
 
     /// Stores the lower half of `value`.
-    pub fn set_u16(&mut self, at: usize, value: u32) {
-        self.set(at, &value.to_le_bytes()[..2]);
+    pub fn set_u16(&mut self, offset: usize, value: u32) {
+        self.set(offset, &value.to_le_bytes()[..2]);
     }
 
-    pub fn set_u32(&mut self, at: usize, value: u32) {
-        self.set(at, &value.to_le_bytes());
+    pub fn set_u32(&mut self, offset: usize, value: u32) {
+        self.set(offset, &value.to_le_bytes());
     }
 
     /// Stores the halves of `value` in two fields.
@@ -73,11 +73,16 @@ impl Record {
         self.set_u16(high, value >> 16);
     }
 
+    /// Sets or clears a range of bits. Bit 0 is the least significant bit of the first byte.
     pub fn set_bits(&mut self, bits: Range<u32>, value: bool) {
         for bit in bits {
             let byte = &mut self.0[bit as usize / 8];
-            let shift = bit % 8;
-            *byte = (*byte & !(1 << shift)) | (u8::from(value) << shift);
+            let mask = 1 << (bit % 8);
+            if value {
+                *byte |= mask;
+            } else {
+                *byte &= !mask;
+            }
         }
     }
 }
@@ -87,9 +92,12 @@ impl Record {
 impl Checksum {
     pub const START: Self = Self(u32::MAX);
 
+    /// Returns the checksum after `bytes` were appended to the data that it covers.
     pub fn update(self, bytes: &[u8]) -> Self {
-        Self(bytes.iter().fold(self.0, |crc, byte| {
-            (crc >> 8) ^ CRC32C_TABLE[usize::from(crc as u8 ^ byte)]
-        }))
+        let Self(mut crc) = self;
+        for byte in bytes {
+            crc = (crc >> 8) ^ CRC32C_TABLE[usize::from(crc as u8 ^ byte)];
+        }
+        Self(crc)
     }
 }
