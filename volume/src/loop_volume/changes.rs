@@ -1,5 +1,11 @@
-//! Finds the blocks of volumes that were written, and copies them up to one point in time while pods go on writing.
-//! See `docs/adr/076-replicated-volumes.md`.
+//! Finds the blocks of volumes that were written, and copies them up to one point in time while
+//! pods go on writing. See `docs/adr/076-replicated-volumes.md`.
+//!
+//! The kernel emits a trace event for each completed write to a loop device. A *tracker* collects
+//! these events, and *draining* it adds their blocks to the [`Changes`] of the volume. While a
+//! volume has no tracker, a *fingerprint* of its file shows whether anything changed, but not what.
+//! After such a change, or after lost events, the changes are *incomplete*, and the caller must
+//! compare the whole volume.
 
 mod block_set;
 mod rounds;
@@ -25,7 +31,8 @@ use tracker::Position;
 pub(super) use tracker::Tracker;
 pub use tracker::{probe, remove_detached_trackers};
 
-/// Blocks of a volume that remain to be copied. It neither keeps the volume attached nor locks its file.
+/// Blocks of a volume that remain to be copied. It neither keeps the volume attached nor locks its
+/// file.
 pub struct Changes {
     volume: LoopVolume,
     state: Mutex<State>,
@@ -37,6 +44,7 @@ struct State {
     known: Known,
 }
 
+/// What is known about the changes of a volume.
 #[derive(Default, Serialize, Deserialize)]
 struct Known {
     blocks: BlockSet,
@@ -64,21 +72,23 @@ pub(super) enum Gap {
     Untraced,
 }
 
-/// Changes that another process can go on with, until the next boot.
+/// State from which another process can continue to track changes, until the next boot.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Suspended {
     tracker: Option<Position>,
     known: Known,
 }
 
+/// Metadata that differs after any change of a file.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Fingerprint {
     inode: u64,
     size: u64,
+    /// The file's `ctime`, in seconds and nanoseconds.
     changed: (i64, i64),
 }
 
-/// Reads a file past the page cache.
+/// Reads a file with direct I/O if possible, so that a copy does not fill the page cache.
 pub(super) struct Reader {
     pub file: File,
     is_direct: bool,
@@ -88,7 +98,7 @@ pub(super) struct Reader {
 // === impl Changes ===
 
 impl Changes {
-    /// Returns an empty set for a volume, which must have no other one.
+    /// Returns an empty set of changes. There must be at most one such set for each volume.
     pub fn new(volume: LoopVolume) -> Self {
         Self {
             volume,
@@ -96,13 +106,14 @@ impl Changes {
         }
     }
 
-    /// Records the writes from now on, if the volume is attached. It can be repeated.
+    /// Starts to record writes, unless the volume is detached or its writes are already recorded.
     ///
     /// # Errors
     /// `Unsupported` if the kernel cannot record them.
     pub fn track(&self) -> io::Result<()> {
         let mut state = self.state.lock();
         state.drain(&self.volume.path)?;
+
         if state.tracker.is_none()
             && let Some(device) = LoopDevice::find(&self.volume.path)?
         {
@@ -115,8 +126,11 @@ impl Changes {
         Ok(())
     }
 
-    /// Adds the blocks that were written since the last call. It is cheap, and must be called about every 250 ms, or the
-    /// kernel's buffer overflows. [`copy`] calls it between its writes.
+    /// Adds the blocks that were written since the last call. It is cheap, and must be called about
+    /// every 250 ms, or the kernel's buffer overflows. [`copy`] calls it between its writes.
+    ///
+    /// # Errors
+    /// If the file or the events cannot be read. The changes are then incomplete.
     pub fn drain(&self) -> io::Result<()> {
         self.state.lock().drain(&self.volume.path)
     }
@@ -131,7 +145,8 @@ impl Changes {
         self.state.lock().known.blocks.bytes()
     }
 
-    /// Returns whether unknown blocks may have changed: events were lost, or the file has changed without a tracker.
+    /// Returns whether unknown blocks may have changed: events were lost, or the file has changed
+    /// without a tracker.
     pub fn is_incomplete(&self) -> bool {
         self.state.lock().known.is_incomplete
     }
@@ -146,7 +161,8 @@ impl Changes {
         Some(known.gap.unwrap_or(Gap::Untraced))
     }
 
-    /// Forgets all changes, also the unknown ones. The caller must then find the blocks that it needs.
+    /// Forgets all changes, also the unknown ones. The caller must then find the blocks that it
+    /// needs.
     pub fn clear(&self) {
         let known = &mut self.state.lock().known;
         known.blocks = BlockSet::default();
@@ -233,7 +249,8 @@ impl State {
         }
 
         if let Some(tracker) = &mut self.tracker {
-            // The device has the lock of the file. So if it is still attached, it has made all changes.
+            // The device holds the lock of the file, so nothing else can have changed the file if
+            // the device is still attached.
             let is_attached = tracker.is_attached() && previous.inode == file.inode;
             let has_all_events = tracker.drain(&mut self.known.blocks)?;
             if !has_all_events {
@@ -264,7 +281,8 @@ impl Reader {
             .custom_flags(libc::O_DIRECT)
             .open(path)
         {
-            // A loop device uses the page cache of such a file too, so that is current.
+            // The file system does not support direct I/O. The loop device then uses the page cache
+            // too, so cached data is current.
             Err(error) if error.kind() == ErrorKind::InvalidInput => (File::open(path)?, false),
             file => (file?, true),
         };
@@ -275,29 +293,25 @@ impl Reader {
         })
     }
 
-    /// Reads whole blocks. Those after the end of the file are zeros.
+    /// Reads a range of whole blocks. Bytes after the end of the file are zeros.
     pub fn read(&mut self, range: Range<u64>) -> io::Result<&mut [u8]> {
+        // Direct I/O needs a buffer that is aligned to a block.
         let length = (range.end - range.start) as usize;
         self.buffer
             .resize(self.buffer.len().max(length + BLOCK as usize), 0);
         let padding = self.buffer.as_ptr().addr().wrapping_neg() % BLOCK as usize;
         let data = &mut self.buffer[padding..padding + length];
 
-        let available = self
-            .file
-            .metadata()?
-            .len()
-            .saturating_sub(range.start)
-            .min(length as u64) as usize;
+        let file_size = self.file.metadata()?.len();
+        let available = file_size.saturating_sub(range.start).min(length as u64) as usize;
         let mut done = 0;
         while done < available {
-            done += match self
-                .file
-                .read_at(&mut data[done..], range.start + done as u64)?
-            {
-                0 => return Err(ErrorKind::UnexpectedEof.into()),
-                count => count,
-            };
+            let offset = range.start + done as u64;
+            let count = self.file.read_at(&mut data[done..], offset)?;
+            if count == 0 {
+                return Err(ErrorKind::UnexpectedEof.into());
+            }
+            done += count;
         }
         data[done..].fill(0);
 

@@ -1,7 +1,15 @@
-//! Keeps the replica of a volume on another node current: `docs/adr/076-replicated-volumes.md`. All functions block.
+//! Keeps the replica of a volume on another node current: `docs/adr/076-replicated-volumes.md`. All
+//! functions block.
 //!
-//! A process has at most one [`Source`] and one [`Replica`] for each volume. One node calls [`send_cut`] repeatedly on a
-//! stream, for which the other one runs [`serve`]. After an error, both close the stream. Timeouts are up to the stream.
+//! - The *source* is the side of the node whose pods use the volume.
+//! - A *cut* is the state of a volume at one point in time, as a power failure could have left it.
+//! - A *group* is a set of volumes that are cut at the same point in time.
+//! - Blocks are *staged* when the replica's node has stored them, but not yet committed their cut.
+//! - A *kept* file holds data that would otherwise be overwritten. Only a user deletes it.
+//!
+//! A process has at most one [`Source`] and one [`Replica`] for each volume. One node calls
+//! [`send_cut`] repeatedly on a stream, for which the other one runs [`serve`]. After an error,
+//! both close the stream. Timeouts are up to the stream.
 
 mod full_copy;
 mod protocol;
@@ -28,7 +36,7 @@ pub use sender::send_cut;
 pub use source::Source;
 
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Number of kept files of a volume at which a peer can cause no further one.
+/// Maximum number of kept files of a volume that a peer can cause, so that it cannot fill the disk.
 const MAX_KEPT: usize = 3;
 
 /// Files of a replicated volume on one node.
@@ -81,14 +89,23 @@ impl Files {
             file.sync_all()?;
             fs::rename(&temporary, self.path(extension))
         });
-        written.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+        if let Err(error) = written {
+            if let Err(error) = atomic_file::ignore_not_found(fs::remove_file(&temporary)) {
+                tracing::debug!(%error, ?temporary, "cannot delete a temporary file; leaving it");
+            }
+            return Err(error);
+        }
+
         self.replica.sync_dirs()
     }
 
     /// Deletes a file durably. It writes nothing if the file does not exist.
     fn remove(&self, extension: &str) -> io::Result<()> {
         let removed = atomic_file::if_exists(fs::remove_file(self.path(extension)))?;
-        removed.map_or(Ok(()), |()| self.replica.sync_dirs())
+        if removed.is_some() {
+            self.replica.sync_dirs()?;
+        }
+        Ok(())
     }
 
     /// Fails if the node has [`MAX_KEPT`] kept files of the volume.
@@ -98,10 +115,11 @@ impl Files {
             .iter()
             .filter_map(|file| self.id.kept_number(&file.id().name))
             .count();
+
         if count >= MAX_KEPT {
             return Err(io::Error::other(format!(
-                "its replica of {} is ahead of the volume, and it already keeps {count} files of that volume; delete \
-                 those that are not needed with `orlop volume recover`",
+                "its replica of {} is ahead of the volume, and it already keeps {count} files of \
+                 that volume; delete those that are not needed with `orlop volume recover`",
                 self.id.name
             )));
         }
@@ -114,12 +132,11 @@ impl Files {
             .elapsed()
             .map_err(io::Error::other)?
             .as_secs();
+
         loop {
-            match file.rename(&LoopVolume::new(
-                &self.node_dir,
-                &self.id.kept(number).name,
-                self.id.content,
-            )?) {
+            let name = self.id.kept(number).name;
+            let target = LoopVolume::new(&self.node_dir, &name, self.id.content)?;
+            match file.rename(&target) {
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => number += 1,
                 renamed => return renamed.map(|()| number),
             }
@@ -134,12 +151,9 @@ fn acquire<T>(state: &Mutex<T>) -> io::Result<MutexGuard<'_, T>> {
 }
 
 fn random() -> io::Result<u64> {
-    let generated = ring::rand::generate(&ring::rand::SystemRandom::new());
-    Ok(u64::from_le_bytes(
-        generated
-            .map_err(|_| io::Error::other("cannot get a random number"))?
-            .expose(),
-    ))
+    let bytes = ring::rand::generate(&ring::rand::SystemRandom::new())
+        .map_err(|_| io::Error::other("cannot get a random number"))?;
+    Ok(u64::from_le_bytes(bytes.expose()))
 }
 
 #[cfg(test)]

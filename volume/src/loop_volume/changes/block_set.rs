@@ -10,16 +10,17 @@ pub const BLOCK: u64 = 4096;
 const PAGE_WORDS: usize = 32;
 const PAGE_BLOCKS: u64 = PAGE_WORDS as u64 * 64;
 
-/// Set of the blocks of a volume. It takes 256 bytes for each 8 MiB of the volume in which it has a block. All offsets
-/// and ranges are in bytes.
+/// Set of the blocks of a volume. It takes 256 bytes for each 8 MiB of the volume in which it has a
+/// block. All offsets and ranges are in bytes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct BlockSet {
-    /// No page is empty.
+    /// Parts of the bitmap, by their index. A page is removed when its last bit is cleared.
     pages: BTreeMap<u64, [u64; PAGE_WORDS]>,
+    /// Number of blocks in the set.
     blocks: u64,
 }
 
-/// Returns the page, the word and the bit of a block.
+/// Returns the index of a block's page, the index of its word in that page, and its bit mask.
 fn position(block: u64) -> (u64, usize, u64) {
     (
         block / PAGE_BLOCKS,
@@ -38,7 +39,9 @@ impl BlockSet {
     pub fn insert(&mut self, range: Range<u64>) {
         for (page, word, bit) in (range.start / BLOCK..range.end.div_ceil(BLOCK)).map(position) {
             let word = &mut self.pages.entry(page).or_default()[word];
-            self.blocks += u64::from(*word & bit == 0);
+            if *word & bit == 0 {
+                self.blocks += 1;
+            }
             *word |= bit;
         }
     }
@@ -72,6 +75,7 @@ impl BlockSet {
         Some(range)
     }
 
+    /// Returns the first run of adjacent blocks at or after `offset`, limited to `max_bytes`.
     fn next(&self, offset: u64, max_bytes: u64) -> Option<Range<u64>> {
         let first = offset / BLOCK;
         let block = self
@@ -79,7 +83,10 @@ impl BlockSet {
             .range(first / PAGE_BLOCKS..)
             .find_map(|(page, words)| {
                 let mut blocks = first.max(page * PAGE_BLOCKS)..(page + 1) * PAGE_BLOCKS;
-                blocks.find(|block| words[position(*block).1] & position(*block).2 != 0)
+                blocks.find(|block| {
+                    let (_, word, bit) = position(*block);
+                    words[word] & bit != 0
+                })
             })?;
 
         let mut range = block * BLOCK..(block + 1) * BLOCK;

@@ -1,7 +1,15 @@
-//! Copies written blocks in rounds, each of which has those that were written during the previous one.
+//! Copies the written blocks of volumes in rounds, while pods keep writing.
+//!
+//! Each round copies the blocks that were written during the previous round:
+//!
+//! 1. While much remains and the rounds get smaller, blocks go directly to the sink.
+//! 2. The last rounds are held in memory. They end at a *quiet* moment, at which no block remains
+//!    and no write is in flight. The copy has the state of that moment.
+//! 3. If no quiet moment comes, the file systems are frozen briefly to force one.
 
 use std::fs;
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,20 +25,26 @@ const READ_BYTES: u64 = 1 << 20;
 const LAST_ROUNDS_BYTES: u64 = 4 << 20;
 /// Maximum size of the last rounds.
 const MAX_HELD_BYTES: u64 = 32 << 20;
-/// Part of it for the rounds without a freeze.
+/// Part of [`MAX_HELD_BYTES`] that the rounds before a freeze may use.
 const MAX_QUIET_BYTES: u64 = 8 << 20;
 const ATTEMPTS: usize = 3;
 const QUIET_TIMEOUT: Duration = Duration::from_millis(200);
 const FREEZE_TIMEOUT: Duration = Duration::from_millis(700);
+/// Interval at which a round reads write events, so that the kernel's buffer does not overflow.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(50);
+/// Interval at which the last rounds check whether the writes in flight have completed.
+const IN_FLIGHT_INTERVAL: Duration = Duration::from_micros(200);
 
-/// Receives the index of a volume, an offset, and at most 1 MiB of whole blocks. Later data replaces earlier data. If
-/// the size of a file is no multiple of the block size, zeros follow its end.
+/// Receives the index of a volume, an offset, and at most 1 MiB of whole blocks. Later data
+/// replaces earlier data. If the size of a file is no multiple of the block size, zeros follow its
+/// end.
 pub type Sink<'a> = dyn FnMut(usize, u64, &[u8]) -> io::Result<()> + Send + 'a;
 
 /// Arguments of [`copy`].
 #[derive(Clone, Copy)]
 pub struct Options<'a> {
-    /// Directory of the node, for the file that has [`snapshot::recover`] thaw its volumes.
+    /// Directory of the node. A marker file there tells [`snapshot::recover`] to thaw the volumes
+    /// after a crash.
     pub node_dir: &'a Path,
     /// Freezer of the node.
     pub freezer: &'a Freezer,
@@ -44,11 +58,19 @@ struct Rounds<'a> {
     options: Options<'a>,
 }
 
-/// Copies the changes of several volumes up to a state that a power cut could have left. The file systems are frozen only
-/// if no moment without writes comes, and never while the sink is called.
+/// Blocks of the last rounds that wait in memory for the sink.
+struct HeldBlocks {
+    /// Index of the volume.
+    index: usize,
+    offset: u64,
+    data: Vec<u8>,
+}
+
+/// Copies the changes of several volumes up to a state that a power cut could have left. The file
+/// systems are frozen only if no moment without writes comes, and never while the sink is called.
 ///
-/// The copy has all that pods have written before the returned time. After an error, the changes still have each block
-/// that the sink has not accepted.
+/// The copy has all that pods have written before the returned time. After an error, the changes
+/// still have each block that the sink has not accepted.
 ///
 /// # Errors
 /// `TimedOut` if the volumes are written too fast. `InvalidData` if [`Changes::is_incomplete`].
@@ -59,7 +81,7 @@ pub fn copy(
 ) -> io::Result<Instant> {
     let readers = volumes
         .iter()
-        .map(|it| Reader::open(&it.volume.path))
+        .map(|changes| Reader::open(&changes.volume.path))
         .collect::<io::Result<_>>()?;
     let mut rounds = Rounds {
         volumes,
@@ -74,13 +96,16 @@ pub fn copy(
             && (LAST_ROUNDS_BYTES..limit).contains(&remaining)
         {
             rounds.round(sink, &|| false)?;
+            // Another round is only worthwhile if this round reduces the remainder by a tenth.
             limit = remaining / 10 * 9;
             // Otherwise, the page cache collects more than the last rounds can hold.
             began = sync(volumes)?;
         }
 
         match rounds.finish(sink) {
-            Err(error) if error.kind() == ErrorKind::TimedOut => {}
+            Err(error) if error.kind() == ErrorKind::TimedOut => {
+                tracing::debug!(%error, "cannot finish the last rounds of a copy in time");
+            }
             finished => return finished.map(|()| began),
         }
     }
@@ -88,6 +113,9 @@ pub fn copy(
 }
 
 /// Syncs the file systems, and marks the written blocks. Returns the time at which the sync began.
+///
+/// # Errors
+/// If a volume cannot be synced, or its writes cannot be recorded.
 pub fn sync(volumes: &[&Changes]) -> io::Result<Instant> {
     let began = Instant::now();
     with_roots(volumes, |roots| {
@@ -96,7 +124,8 @@ pub fn sync(volumes: &[&Changes]) -> io::Result<Instant> {
     Ok(began)
 }
 
-/// Runs `work` with the root directories of the volumes that are mounted. Block volumes are synced instead.
+/// Runs `work` with the root directories of the volumes that are mounted. Block volumes are synced
+/// instead.
 fn with_roots(
     volumes: &[&Changes],
     work: impl FnOnce(Vec<OwnedFd>) -> io::Result<()>,
@@ -116,7 +145,8 @@ fn with_roots(
         devices.push(device);
     }
 
-    // A root can be the last mount. The writes of that unmount must be seen while the device is attached.
+    // Closing a root can unmount its file system, which writes to it. `devices` keeps the devices
+    // attached until these writes are drained.
     let result = work(roots);
     volumes.iter().try_for_each(|changes| changes.drain())?;
     result
@@ -130,6 +160,7 @@ fn too_fast() -> io::Error {
 }
 
 impl Rounds<'_> {
+    /// Reads the latest write events, and returns the number of bytes that remain to be copied.
     fn remaining(&self) -> io::Result<u64> {
         let mut bytes = 0;
         for changes in self.volumes {
@@ -145,7 +176,8 @@ impl Rounds<'_> {
         Ok(bytes)
     }
 
-    /// Passes once over each volume, or until `is_over`.
+    /// Copies the changed blocks of each volume once, in ascending order. Stops early when
+    /// `is_over` returns `true`.
     fn round(&mut self, sink: &mut Sink<'_>, is_over: &dyn Fn() -> bool) -> io::Result<()> {
         let mut drained = Instant::now();
         for (index, changes) in self.volumes.iter().enumerate() {
@@ -156,7 +188,7 @@ impl Rounds<'_> {
                 if self.options.is_cancelled.load(Ordering::Relaxed) {
                     return Err(ErrorKind::Interrupted.into());
                 }
-                if drained.elapsed() > Duration::from_millis(50) {
+                if drained.elapsed() > DRAIN_INTERVAL {
                     self.remaining()?;
                     drained = Instant::now();
                 }
@@ -166,20 +198,31 @@ impl Rounds<'_> {
                 };
                 offset = range.end;
                 budget = budget.saturating_sub(range.end - range.start);
-                let reader = &mut self.readers[index];
-                let copied = reader.file.metadata().and_then(|file| {
-                    // A device that has got another file can have reported blocks after the end.
-                    let end = range.end.min(file.len().next_multiple_of(super::BLOCK));
-                    if range.start < end {
-                        sink(index, range.start, reader.read(range.start..end)?)
-                    } else {
-                        Ok(())
-                    }
-                });
-                copied.inspect_err(|_| changes.mark(range))?;
+
+                if let Err(error) = self.copy_range(index, &range, sink) {
+                    changes.mark(range);
+                    return Err(error);
+                }
             }
         }
         Ok(())
+    }
+
+    fn copy_range(
+        &mut self,
+        index: usize,
+        range: &Range<u64>,
+        sink: &mut Sink<'_>,
+    ) -> io::Result<()> {
+        let reader = &mut self.readers[index];
+
+        // A device that was reused for another file can have reported blocks after the end.
+        let file_end = reader.file.metadata()?.len().next_multiple_of(super::BLOCK);
+        let end = range.end.min(file_end);
+        if range.start >= end {
+            return Ok(());
+        }
+        sink(index, range.start, reader.read(range.start..end)?)
     }
 
     /// Copies until no write is in flight, and none has completed since the last round began.
@@ -188,26 +231,26 @@ impl Rounds<'_> {
         loop {
             let mut is_busy = false;
             for changes in self.volumes {
-                is_busy |= changes
-                    .state
-                    .lock()
-                    .tracker
-                    .as_ref()
-                    .map_or(Ok(false), |it| it.is_busy())?;
+                if let Some(tracker) = &changes.state.lock().tracker {
+                    is_busy |= tracker.is_busy()?;
+                }
             }
+
             if self.remaining()? > 0 {
                 self.round(sink, &|| began.elapsed() > timeout)?;
             } else if is_busy {
-                std::thread::sleep(Duration::from_micros(200));
+                std::thread::sleep(IN_FLIGHT_INTERVAL);
             } else {
                 return Ok(());
             }
+
             if began.elapsed() > timeout {
                 return Err(too_fast());
             }
         }
     }
 
+    /// Copies the remaining blocks while the file systems are frozen.
     fn freeze(&mut self, sink: &mut Sink<'_>) -> io::Result<()> {
         // A freeze is useless if its blocks would not fit.
         sync(self.volumes)?;
@@ -232,7 +275,7 @@ impl Rounds<'_> {
         let mut held = Vec::new();
         let mut finished = self.until_quiet(&mut hold(&mut held, MAX_QUIET_BYTES), QUIET_TIMEOUT);
 
-        // A backup can have the freezer for minutes.
+        // Do not wait for the freezer, because a backup can hold it for minutes.
         if finished
             .as_ref()
             .is_err_and(|error| error.kind() == ErrorKind::TimedOut)
@@ -241,9 +284,17 @@ impl Rounds<'_> {
             finished = self.freeze(&mut hold(&mut held, MAX_HELD_BYTES));
         }
 
+        // After the first error of the sink, mark the remaining blocks for the next copy.
         let mut sent = Ok(());
-        for (index, offset, data) in held {
-            sent = sent.and_then(|()| sink(index, offset, &data));
+        for HeldBlocks {
+            index,
+            offset,
+            data,
+        } in held
+        {
+            if sent.is_ok() {
+                sent = sink(index, offset, &data);
+            }
             if sent.is_err() {
                 self.volumes[index].mark(offset..offset + data.len() as u64);
             }
@@ -252,18 +303,22 @@ impl Rounds<'_> {
     }
 }
 
-/// Returns a sink that adds to `held`, until that has `max_bytes`.
+/// Returns a sink that appends to `held`, and fails with `TimedOut` beyond a total of `max_bytes`.
 fn hold(
-    held: &mut Vec<(usize, u64, Vec<u8>)>,
+    held: &mut Vec<HeldBlocks>,
     max_bytes: u64,
 ) -> impl FnMut(usize, u64, &[u8]) -> io::Result<()> + Send {
-    let mut bytes: u64 = held.iter().map(|(_, _, data)| data.len() as u64).sum();
+    let mut bytes: u64 = held.iter().map(|blocks| blocks.data.len() as u64).sum();
     move |index, offset, data| {
         bytes += data.len() as u64;
         if bytes > max_bytes {
             return Err(too_fast());
         }
-        held.push((index, offset, data.to_vec()));
+        held.push(HeldBlocks {
+            index,
+            offset,
+            data: data.to_vec(),
+        });
         Ok(())
     }
 }

@@ -1,4 +1,9 @@
-//! Records the writes to a loop device in a trace instance of the kernel, which outlives this process.
+//! Records the writes to a loop device in a trace instance of the kernel, which outlives this
+//! process.
+//!
+//! A *trace instance* is a directory in tracefs with its own event buffer. The buffer can overflow,
+//! so the tracker adds up the sectors of all events, and compares the sum with the device's own
+//! counter in sysfs. If the counter is ahead, events were lost.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
@@ -18,6 +23,11 @@ const EVENT: &str = "events/block/block_rq_complete";
 const SECTOR: u64 = 512;
 /// Size of the buffers of all processors together, in KiB. An event takes about 60 bytes.
 const BUFFERS_KIB: usize = 4096;
+/// Column of the writes in a device's `inflight` file.
+const INFLIGHT_WRITES: usize = 1;
+/// Columns in a device's `stat` file.
+const STAT_WRITTEN_SECTORS: usize = 6;
+const STAT_DISCARDED_SECTORS: usize = 13;
 
 /// Trace instance for a device. It is removed when this value is dropped.
 pub(in crate::loop_volume) struct Tracker {
@@ -34,6 +44,7 @@ pub(in crate::loop_volume) struct Position {
     name: String,
     /// Directory of the device in sysfs.
     device: PathBuf,
+    /// Result of [`attachment`] when the tracker started.
     attachment: Option<String>,
     /// Value of the device's counter that the events account for.
     sectors: u64,
@@ -62,6 +73,7 @@ fn mount_tracefs() -> io::Result<OwnedFd> {
             format!("cannot record the writes to volumes: the kernel must {needed}: {error}");
         io::Error::new(ErrorKind::Unsupported, message)
     };
+
     let mounted = fsopen("tracefs", FsOpenFlags::FSOPEN_CLOEXEC).and_then(|context| {
         fsconfig_create(&context)?;
         fsmount(
@@ -73,7 +85,8 @@ fn mount_tracefs() -> io::Result<OwnedFd> {
     let tracefs = mounted
         .map_err(|error| unsupported("let Orlop mount tracefs (CONFIG_FTRACE)", error.into()))?;
 
-    let needed = "have the trace event block_rq_complete (CONFIG_EVENT_TRACING), without lockdown=confidentiality";
+    let needed = "have the trace event block_rq_complete (CONFIG_EVENT_TRACING), \
+                  without lockdown=confidentiality";
     File::open(root(&tracefs).join(EVENT).join("enable"))
         .map_err(|error| unsupported(needed, error))?;
     Ok(tracefs)
@@ -84,25 +97,34 @@ fn root(tracefs: &OwnedFd) -> PathBuf {
 }
 
 /// Removes the instances of all devices that are detached.
+///
+/// # Errors
+/// If tracefs cannot be mounted, or its instances cannot be listed.
 pub fn remove_detached_trackers() -> io::Result<()> {
     let tracefs = mount_tracefs()?;
     remove_leftovers(&root(&tracefs).join("instances"), "", "")
 }
 
-/// Removes the instances that killed processes have left for files that their devices no longer have.
+/// Removes the instances that killed processes left behind: the instances of detached devices, and
+/// the instances of `device` whose names do not start with `prefix`.
 fn remove_leftovers(instances: &Path, device: &str, prefix: &str) -> io::Result<()> {
     for entry in fs::read_dir(instances)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
-        let Some((other, _)) = name
+        let Some((traced_device, _)) = name
             .strip_prefix("orlop-")
-            .and_then(|it| it.split_once('-'))
+            .and_then(|rest| rest.split_once('-'))
         else {
             continue;
         };
-        let is_detached = !Path::new("/sys/block").join(other).join("loop").exists();
-        if is_detached || (other == device && !name.starts_with(prefix)) {
-            // Fails if a process still reads it.
-            let _ = fs::remove_dir(instances.join(name));
+        let is_detached = !Path::new("/sys/block")
+            .join(traced_device)
+            .join("loop")
+            .exists();
+        if is_detached || (traced_device == device && !name.starts_with(prefix)) {
+            // This fails if a process still reads the instance.
+            if let Err(error) = fs::remove_dir(instances.join(&name)) {
+                tracing::debug!(%error, name, "cannot remove a stale trace instance; leaving it");
+            }
         }
     }
     Ok(())
@@ -117,11 +139,16 @@ fn attachment(device: &Path) -> Option<String> {
     Some(sequence + backing.rsplit('/').next()?)
 }
 
-/// Returns the first sector and the number of sectors in a line such as `block_rq_complete: 7,0 W () 16 + 8 [0]`.
+/// Returns the first sector and the number of sectors in a line such as `block_rq_complete: 7,0 W
+/// () 16 + 8 [0]`.
 fn parse_event(line: &str) -> Option<(u64, u64)> {
-    let mut words = line.split_once(") ")?.1.split(' ');
-    // Error ignored: the caller takes any other line for lost events.
-    Some((words.next()?.parse().ok()?, words.nth(1)?.parse().ok()?))
+    let (_, request) = line.split_once(") ")?;
+    let mut words = request.split(' ');
+    let first_sector = words.next()?;
+    let sector_count = words.nth(1)?;
+
+    // Error ignored: the caller treats any other line as a sign of lost events.
+    Some((first_sector.parse().ok()?, sector_count.parse().ok()?))
 }
 
 // === impl Tracker ===
@@ -140,6 +167,7 @@ impl Tracker {
             fs::remove_dir(&dir)?;
         }
         fs::create_dir(&dir)?;
+
         let sysfs = Path::new("/sys/block").join(device.name());
         let position = Position {
             name,
@@ -161,6 +189,7 @@ impl Tracker {
         fs::write(dir.join(EVENT).join("filter"), filter)?;
         fs::write(dir.join(EVENT).join("enable"), "1")?;
 
+        // The device only counts sectors while its statistics are enabled.
         let statistics = tracker.position.device.join("queue/iostats");
         if fs::read(&statistics)?.starts_with(b"0") {
             fs::write(statistics, "1")?;
@@ -169,7 +198,7 @@ impl Tracker {
         Ok(tracker)
     }
 
-    /// Goes on with the instance that [`Tracker::suspend`] has left, since the last boot.
+    /// Continues with the instance that [`Tracker::suspend`] left during the same boot.
     pub fn resume(position: Position) -> io::Result<Self> {
         Self::open(mount_tracefs()?, position)
     }
@@ -207,14 +236,14 @@ impl Tracker {
 
     /// Returns whether a write is in flight.
     pub fn is_busy(&self) -> io::Result<bool> {
-        Ok(self.sum("inflight", &[1])? > 0)
+        Ok(self.sum_columns("inflight", &[INFLIGHT_WRITES])? > 0)
     }
 
     /// Adds the blocks whose writes have completed to a set. Returns `false` if events were lost.
     pub fn drain(&mut self, blocks: &mut BlockSet) -> io::Result<bool> {
         // The kernel records a write before it counts it.
         let counted = self.counter()?;
-        let before = self.position.sectors;
+        let previous_sectors = self.position.sectors;
         let mut is_complete = self.read_events(blocks)?;
         if self.position.sectors < counted {
             // An event is invisible while its processor has not finished an earlier one.
@@ -222,16 +251,21 @@ impl Tracker {
             is_complete &= self.read_events(blocks)? && self.position.sectors >= counted;
         }
 
+        // Align the sum with the counter again. That is only exact while nothing is written.
         if !is_complete {
             self.position.sectors = self.counter()?;
             self.position.is_estimate = true;
-        } else if self.position.is_estimate && self.position.sectors == before && !self.is_busy()? {
+        } else if self.position.is_estimate
+            && self.position.sectors == previous_sectors
+            && !self.is_busy()?
+        {
             self.position.sectors = counted;
             self.position.is_estimate = false;
         }
         Ok(is_complete)
     }
 
+    /// Reads all available events into `blocks`. Returns `false` if any line is not an event.
     fn read_events(&mut self, blocks: &mut BlockSet) -> io::Result<bool> {
         // The kernel returns whole lines, and no more than fit.
         let mut buffer = [0; 1 << 15];
@@ -243,25 +277,24 @@ impl Tracker {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 length => length?,
             };
-            for event in String::from_utf8_lossy(&buffer[..length])
-                .lines()
-                .map(parse_event)
-            {
-                is_complete &= event.is_some();
-                if let Some((start, sectors)) = event {
-                    blocks.insert(start * SECTOR..(start + sectors) * SECTOR);
-                    self.position.sectors += sectors;
-                }
+
+            for line in String::from_utf8_lossy(&buffer[..length]).lines() {
+                let Some((start, sectors)) = parse_event(line) else {
+                    is_complete = false;
+                    continue;
+                };
+                blocks.insert(start * SECTOR..(start + sectors) * SECTOR);
+                self.position.sectors += sectors;
             }
         }
     }
 
     /// Returns the number of sectors that were written, zeroed or discarded.
     fn counter(&self) -> io::Result<u64> {
-        self.sum("stat", &[6, 13])
+        self.sum_columns("stat", &[STAT_WRITTEN_SECTORS, STAT_DISCARDED_SECTORS])
     }
 
-    fn sum(&self, file: &str, columns: &[usize]) -> io::Result<u64> {
+    fn sum_columns(&self, file: &str, columns: &[usize]) -> io::Result<u64> {
         let text = fs::read_to_string(self.position.device.join(file))?;
         let values = text
             .split_whitespace()
@@ -276,8 +309,10 @@ impl Tracker {
 impl Drop for Instance {
     fn drop(&mut self) {
         if let Some(name) = &self.name {
-            // If this fails, a later tracker removes it.
-            let _ = fs::remove_dir(root(&self.tracefs).join("instances").join(name));
+            let dir = root(&self.tracefs).join("instances").join(name);
+            if let Err(error) = fs::remove_dir(dir) {
+                tracing::debug!(%error, name, "cannot remove a trace instance; leaving it");
+            }
         }
     }
 }

@@ -1,6 +1,8 @@
 //! Messages between the source and the replica. Each request gets one response.
 //!
-//! A frame is JSON and then data that is compressed with zstd, each after its length in 4 bytes.
+//! ```text
+//! frame = length: u32 | message as JSON | length: u32 | data, compressed with zstd
+//! ```
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::ops::Range;
@@ -20,13 +22,14 @@ pub(super) const MAX_EXTENTS: usize = 4096;
 /// Maximum size of the data of a request.
 pub(super) const MAX_DATA_BYTES: usize = 4 << 20;
 const MAX_JSON_BYTES: usize = 1 << 20;
+const COMPRESSION_LEVEL: i32 = 1;
 
 /// Connection between two nodes.
 pub trait Stream: Read + Write + Send {}
 
 impl<T: Read + Write + Send> Stream for T {}
 
-/// State of a volume that a replica has had.
+/// Identifies the state of a volume at one point in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Cut {
     /// Increases with each cut, also across promotions.
@@ -35,10 +38,11 @@ pub(super) struct Cut {
     pub id: u64,
 }
 
+/// Message from the source to the replica.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Request {
-    /// Begins a cut of a group. Later requests name a volume by its index. If the group is idle, and the replicas have
-    /// the cuts that their sources expect, this is the whole cut.
+    /// Begins a cut of a group. Later requests name a volume by its index. If the group is idle,
+    /// and the replicas have the cuts that their sources expect, this is the whole cut.
     Begin {
         volumes: Vec<Offer>,
         idle_for: Option<Duration>,
@@ -54,6 +58,7 @@ pub(super) enum Request {
     Commit { cuts: Vec<Cut>, age: Duration },
 }
 
+/// Answer of the replica to a [`Request`].
 #[derive(Serialize, Deserialize)]
 pub(super) enum Response {
     Begun(Vec<Holding>),
@@ -71,13 +76,16 @@ pub(super) struct Offer {
     pub is_thin: bool,
     /// Highest number that the source has given to a cut.
     pub number: u64,
+    /// Cut that the source expects the replica to have. `None` during a full copy.
     pub base: Option<Cut>,
+    /// Last [`Holding::staging`] that the source received.
     pub staging: Option<u64>,
 }
 
-/// What a replica has.
+/// State of a replica at the beginning of a cut.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Holding {
+    /// Last committed cut. `None` until the first copy is complete.
     pub cut: Option<Cut>,
     /// Random number that changes whenever staged blocks are dropped.
     pub staging: u64,
@@ -91,6 +99,7 @@ pub(super) struct Extent {
     pub is_hole: bool,
 }
 
+/// Returns the first 128 bits of the SHA-256 hash of a chunk.
 pub(super) fn hash(chunk: &[u8]) -> u128 {
     let digest = ring::digest::digest(&ring::digest::SHA256, chunk);
     digest
@@ -106,6 +115,7 @@ pub(super) fn invalid() -> io::Error {
     )
 }
 
+/// Writes one frame, and flushes the stream.
 pub(super) fn send(
     stream: &mut dyn Stream,
     message: &impl Serialize,
@@ -114,17 +124,20 @@ pub(super) fn send(
     let compressed = if data.is_empty() {
         Vec::new()
     } else {
-        zstd::bulk::compress(data, 1)?
+        zstd::bulk::compress(data, COMPRESSION_LEVEL)?
     };
+
     let mut frame = Vec::new();
     for part in [serde_json::to_vec(message)?, compressed] {
         frame.extend((part.len() as u32).to_be_bytes());
         frame.extend(part);
     }
+
     stream.write_all(&frame)?;
     stream.flush()
 }
 
+/// Reads one frame, and returns its message and its decompressed data.
 pub(super) fn receive<T: DeserializeOwned>(stream: &mut dyn Stream) -> io::Result<(T, Vec<u8>)> {
     let message = serde_json::from_slice(&receive_part(stream, MAX_JSON_BYTES)?)?;
     let compressed = receive_part(stream, zstd::zstd_safe::compress_bound(MAX_DATA_BYTES))?;

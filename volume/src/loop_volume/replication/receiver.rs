@@ -14,15 +14,23 @@ use super::replica::{self, Locked, Replica};
 
 /// Maximum number of volumes in a group.
 const MAX_VOLUMES: usize = 256;
-/// Maximum size of a volume, which is that of ext4 with 32-bit block numbers.
+/// Maximum size of a volume in bytes: the limit of ext4 with 32-bit block numbers.
 const MAX_SIZE: u64 = 1 << 44;
 
-/// Decisions of the node, for one peer. No replica is locked during a call, except during `require_space`.
+/// Decisions of the node, for one peer. No replica is locked during a call, except during
+/// `require_space`.
 pub trait Receiver {
-    /// Returns the replica of a volume, if the peer may write it now, with this size. It is called for each request.
+    /// Returns the replica of a volume, if the peer may write it now, with this size. It is called
+    /// for each request.
+    ///
+    /// # Errors
+    /// If the peer may not write the replica, or the replica cannot be opened.
     fn replica(&self, volume: &VolumeId, size: u64) -> io::Result<Arc<Replica>>;
 
-    /// Fails with `StorageFull` unless replicas may take this much more of the disk.
+    /// Checks that replicas may use `bytes` more of the disk.
+    ///
+    /// # Errors
+    /// `StorageFull` if they may not.
     fn require_space(&self, bytes: u64) -> io::Result<()>;
 
     /// Returns whether a cut of these volumes, which is on the disk, may be acknowledged.
@@ -37,6 +45,9 @@ struct Connection<'a> {
 }
 
 /// Serves a stream until the peer closes it. An error of a request is also sent to the peer.
+///
+/// # Errors
+/// If the stream or a request fails. The caller must then close the stream.
 pub fn serve(stream: &mut dyn Stream, receiver: &dyn Receiver) -> io::Result<()> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let mut connection = Connection {
@@ -44,23 +55,21 @@ pub fn serve(stream: &mut dyn Stream, receiver: &dyn Receiver) -> io::Result<()>
         number: NEXT.fetch_add(1, Ordering::Relaxed),
         group: Vec::new(),
     };
+
     loop {
         let (request, data) = match protocol::receive(stream) {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(()),
             received => received?,
         };
+
         match connection.handle(request, &data) {
             Ok(response) => protocol::send(stream, &response, &[])?,
             Err(error) => {
-                let is_full = error.kind() == ErrorKind::StorageFull;
-                protocol::send(
-                    stream,
-                    &Response::Failed {
-                        is_full,
-                        message: error.to_string(),
-                    },
-                    &[],
-                )?;
+                let response = Response::Failed {
+                    is_full: error.kind() == ErrorKind::StorageFull,
+                    message: error.to_string(),
+                };
+                protocol::send(stream, &response, &[])?;
                 return Err(error);
             }
         }
@@ -69,6 +78,7 @@ pub fn serve(stream: &mut dyn Stream, receiver: &dyn Receiver) -> io::Result<()>
 
 impl Connection<'_> {
     fn handle(&mut self, mut request: Request, data: &[u8]) -> io::Result<Response> {
+        // `Begin` defines the group to which the following requests refer.
         if let Request::Begin { volumes, .. } = &mut request {
             let names: BTreeSet<_> = volumes.iter().map(|offer| &offer.volume.name).collect();
             let has_valid_sizes = volumes
@@ -80,6 +90,7 @@ impl Connection<'_> {
             self.group = std::mem::take(volumes);
         }
 
+        // Ask the node for the replicas each time, since the peer can lose its role at any moment.
         let volumes: Vec<_> = self
             .group
             .iter()
@@ -92,13 +103,14 @@ impl Connection<'_> {
         let replicas = replicas.collect::<io::Result<Vec<_>>>()?;
         let mut locked = replicas
             .iter()
-            .map(|it| it.lock_for(self.number))
+            .map(|replica| replica.lock_for(self.number))
             .collect::<io::Result<Vec<_>>>()?;
+
         let response = self.execute(&mut locked, request, data);
         if let Err(error) = &response {
-            locked
-                .iter_mut()
-                .for_each(|replica| replica.handle_error(error));
+            for replica in &mut locked {
+                replica.handle_error(error);
+            }
         }
         drop(locked);
 
@@ -116,8 +128,11 @@ impl Connection<'_> {
         request: Request,
         data: &[u8],
     ) -> io::Result<Response> {
+        if group.is_empty() {
+            return Err(invalid());
+        }
+
         match request {
-            _ if group.is_empty() => Err(invalid()),
             Request::Begin { idle_for, .. } => self.begin(group, idle_for),
             Request::Compare { index, hashes }
                 if index < group.len() && hashes.len() <= MAX_HASHES =>
@@ -151,11 +166,14 @@ impl Connection<'_> {
             holdings.push(holding);
         }
 
-        let Some(age) = idle_for.filter(|_| is_current) else {
-            return Ok(Response::Begun(holdings));
-        };
-        group.iter_mut().for_each(|replica| replica.confirm(age));
-        Ok(Response::Acknowledged)
+        // An idle group whose replicas are current needs no further requests.
+        if is_current && let Some(age) = idle_for {
+            for replica in group {
+                replica.confirm(age);
+            }
+            return Ok(Response::Acknowledged);
+        }
+        Ok(Response::Begun(holdings))
     }
 
     fn write(
@@ -164,6 +182,7 @@ impl Connection<'_> {
         extents: &[Extent],
         mut data: &[u8],
     ) -> io::Result<Response> {
+        // Validate all extents, and sort their data by volume, before anything is written.
         let mut pieces = vec![Vec::new(); group.len()];
         for Extent {
             index,
@@ -171,21 +190,21 @@ impl Connection<'_> {
             is_hole,
         } in extents
         {
-            replica::check_range(range, self.group.get(*index).ok_or_else(invalid)?.size)?;
+            let offer = self.group.get(*index).ok_or_else(invalid)?;
+            replica::check_range(range, offer.size)?;
             let length = if *is_hole {
                 0
             } else {
                 (range.end - range.start) as usize
             };
-            pieces[*index].push((range.clone(), data.split_off(..length).ok_or_else(invalid)?));
+            let blocks = data.split_off(..length).ok_or_else(invalid)?;
+            pieces[*index].push((range.clone(), blocks));
         }
 
-        for (replica, pieces) in group
-            .iter_mut()
-            .zip(pieces)
-            .filter(|(_, pieces)| !pieces.is_empty())
-        {
-            replica.stage(&pieces, &|bytes| self.require_space(bytes))?;
+        for (replica, pieces) in group.iter_mut().zip(pieces) {
+            if !pieces.is_empty() {
+                replica.stage(&pieces, &|bytes| self.require_space(bytes))?;
+            }
         }
         Ok(Response::Written)
     }

@@ -1,9 +1,16 @@
 //! The files of a replica.
 //!
-//! The first copy is written to the replica's file itself. Later blocks are staged at their offsets in a sparse file.
-//! To commit a cut, each volume of the group writes its [`Record`] to the file `prepared`. One empty file then commits all
-//! of them. Each volume applies its staged blocks, and renames `prepared` to `cut`. After a crash, it does that again if
-//! the empty file exists, and otherwise drops the blocks.
+//! The first copy is written to the replica's file itself. Later blocks are staged at their offsets
+//! in a sparse file.
+//!
+//! A cut is committed for a whole group in three steps:
+//!
+//! 1. Each volume writes its [`Record`] to its file `prepared`.
+//! 2. One empty file `committed` is created. From now on, the cut counts for all volumes.
+//! 3. Each volume applies its staged blocks, and renames `prepared` to `cut`.
+//!
+//! After a crash, a volume repeats step 3 if the empty file exists, and otherwise drops its staged
+//! blocks.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -50,11 +57,12 @@ pub enum State {
 /// Status of a replica.
 #[derive(Clone, Copy, Debug)]
 pub struct Status {
-    /// How much it has.
+    /// Whether the replica exists and is complete.
     pub state: State,
-    /// Time of its last cut, by the clock of this node. After a restart, it is that of the last cut with changes.
+    /// Time of the last cut, by the clock of this node. Cuts without changes are not saved, so
+    /// after a restart this is the time of the last cut with changes.
     pub cut_time: Option<SystemTime>,
-    /// The same by the monotonic clock, if this process has received the cut.
+    /// Time of the last cut by the monotonic clock. `None` unless this process received the cut.
     pub cut_at: Option<Instant>,
 }
 
@@ -72,6 +80,7 @@ struct Inner {
     staged: BlockSet,
 }
 
+/// Description of a cut on the disk, with all that is needed to apply the cut after a crash.
 #[derive(Serialize, Deserialize)]
 struct Record {
     cut: Cut,
@@ -131,6 +140,8 @@ pub(super) fn commit(
         records.push(record);
         crash_point()?;
     }
+
+    // This file commits the cut for the whole group.
     File::create(commit_path(files, commit))?;
     files.replica.sync_dirs()?;
 
@@ -142,7 +153,8 @@ pub(super) fn commit(
     fs::remove_file(commit_path(files, commit))
 }
 
-/// Returns the time of a cut with an age that a peer has sent. Times before 1970 can be neither saved nor reported.
+/// Returns the time of a cut with an age that a peer has sent. Times before 1970 can be neither
+/// saved nor reported.
 fn time_before(age: Duration) -> SystemTime {
     SystemTime::now()
         .checked_sub(age)
@@ -155,20 +167,25 @@ fn commit_path(files: &Files, commit: u64) -> PathBuf {
 
 /// Deletes the files that commit cuts, if no replica needs them.
 fn remove_finished_commits(dir: &Path) -> io::Result<()> {
-    let list = |extension: &str| -> io::Result<Vec<PathBuf>> {
-        let mut paths = fs::read_dir(dir)?
-            .map(|entry| Ok(entry?.path()))
-            .collect::<io::Result<Vec<_>>>()?;
-        paths.retain(|path| path.extension() == Some(extension.as_ref()));
-        Ok(paths)
-    };
-    // In this order, because other groups go on committing.
-    let commits = list(COMMITTED)?;
-    if list(PREPARED)?.is_empty() {
-        commits.iter().try_for_each(fs::remove_file)
-    } else {
-        Ok(())
+    // List the commits first, because other groups keep committing meanwhile.
+    let commits = files_with_extension(dir, COMMITTED)?;
+    if files_with_extension(dir, PREPARED)?.is_empty() {
+        for path in commits {
+            fs::remove_file(path)?;
+        }
     }
+    Ok(())
+}
+
+fn files_with_extension(dir: &Path, extension: &str) -> io::Result<Vec<PathBuf>> {
+    let mut paths = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        if path.extension() == Some(extension.as_ref()) {
+            paths.push(path);
+        }
+    }
+    Ok(paths)
 }
 
 fn create(path: &Path) -> io::Result<File> {
@@ -187,7 +204,8 @@ fn flush(file: &File) -> io::Result<()> {
     Ok(fadvise(file, 0, None, Advice::DontNeed)?)
 }
 
-/// Gives the file of a replica the size of its volume. That of a fully allocated volume is allocated too.
+/// Resizes the file of a replica to the size of its volume. Unless the volume is thin, also
+/// allocates the whole file.
 fn fit(file: &File, size: u64, is_thin: bool) -> io::Result<()> {
     if file.metadata()?.len() != size {
         file.set_len(size)?;
@@ -199,10 +217,12 @@ fn fit(file: &File, size: u64, is_thin: bool) -> io::Result<()> {
     }
 }
 
+/// Returns how many of `size` bytes are not allocated on the disk yet.
 fn missing_bytes(file: &File, size: u64) -> io::Result<u64> {
     Ok(size.saturating_sub(file.metadata()?.blocks() * 512))
 }
 
+/// Marks a place at which tests simulate a crash.
 #[cfg(not(test))]
 fn crash_point() -> io::Result<()> {
     Ok(())
@@ -215,6 +235,9 @@ use super::tests::crash_point;
 
 impl Replica {
     /// Returns the replica of a volume on the node whose directory is `node_dir`.
+    ///
+    /// # Errors
+    /// If the name of the volume is invalid.
     pub fn new(node_dir: &Path, volume: VolumeId) -> io::Result<Self> {
         Ok(Self {
             files: Files::new(node_dir, volume)?,
@@ -223,16 +246,24 @@ impl Replica {
         })
     }
 
-    /// Returns the status. The first call finishes a cut that a crash has interrupted; later ones do not wait.
+    /// Returns the status. The first call finishes a cut that a crash has interrupted; later ones
+    /// do not wait.
     ///
     /// # Errors
     /// If such a cut cannot be finished, for example on a full disk.
     pub fn status(&self) -> io::Result<Status> {
-        let known = *self.status.lock();
-        known.map_or_else(|| Ok(self.lock()?.status()), Ok)
+        let cached_status = *self.status.lock();
+        match cached_status {
+            Some(status) => Ok(status),
+            None => Ok(self.lock()?.status()),
+        }
     }
 
-    /// Makes the replica the file that pods mount, and returns the time of its cut. `source` goes on from that cut.
+    /// Makes the replica the file that pods mount, and returns the time of its cut. `source` goes
+    /// on from that cut.
+    ///
+    /// # Errors
+    /// If the replica is incomplete or busy, the volume already exists, or the disk fails.
     pub fn promote(&self, source: &Source) -> io::Result<SystemTime> {
         let mut locked = self.lock()?;
         let (cut, time) = locked
@@ -241,7 +272,8 @@ impl Replica {
             .ok_or_else(|| io::Error::other("the replica is not complete"))?;
         locked.drop_staged()?;
 
-        // The journal is replayed before the balloon allocates the rest, which it does before pods get the volume.
+        // Mounting replays the journal, so the metadata must be allocated now. The balloon
+        // allocates the rest before pods use the volume.
         let replica = &self.files.replica;
         if let Some(layout) = replica.thin_layout()? {
             let file = replica.open()?;
@@ -287,11 +319,17 @@ impl Replica {
     }
 
     /// Keeps the replica for the user under `VolumeId::kept`, and returns its number.
+    ///
+    /// # Errors
+    /// If the replica is busy, or its file cannot be renamed.
     pub fn keep(&self) -> io::Result<u64> {
         self.lock()?.keep()
     }
 
     /// Deletes the replica. Succeeds if it does not exist.
+    ///
+    /// # Errors
+    /// If the replica is busy, or its files cannot be deleted.
     pub fn delete(&self) -> io::Result<()> {
         let mut locked = Locked {
             replica: self,
@@ -299,10 +337,10 @@ impl Replica {
             inner: acquire(&self.inner)?,
         };
         locked.inner.is_recovered = false;
+
         // In this order, a crash leaves no file that only seems complete.
-        [CUT, PREPARED]
-            .into_iter()
-            .try_for_each(|extension| self.files.remove(extension))?;
+        self.files.remove(CUT)?;
+        self.files.remove(PREPARED)?;
         self.files.replica.delete()?;
         locked.recover()
     }
@@ -352,13 +390,14 @@ impl Locked<'_> {
                  and receiving a full copy"
             );
         }
-        let staging = match self
-            .inner
-            .staging
-            .filter(|staging| Some(*staging) == offer.staging)
-        {
-            Some(staging) => staging,
-            None => self.drop_staged().and_then(|()| random())?,
+
+        // The staged blocks are only useful if the source knows which blocks they are.
+        let staging = match self.inner.staging {
+            Some(staging) if offer.staging == Some(staging) => staging,
+            _ => {
+                self.drop_staged()?;
+                random()?
+            }
         };
 
         if self.inner.cut.is_none() {
@@ -366,13 +405,15 @@ impl Locked<'_> {
             let file = create(&self.files.replica.path)?;
             self.inner.exists = true;
             disable_copy_on_write(&file);
-            require_space(if offer.is_thin {
+            let needed_bytes = if offer.is_thin {
                 0
             } else {
                 missing_bytes(&file, offer.size)?
-            })?;
+            };
+            require_space(needed_bytes)?;
             fit(&file, offer.size, offer.is_thin)?;
         }
+
         self.inner.staging = Some(staging);
         Ok(Holding {
             cut: self.inner.cut.map(|(cut, _)| cut),
@@ -386,35 +427,37 @@ impl Locked<'_> {
         self.inner.cut_at = Instant::now().checked_sub(age);
     }
 
-    /// Returns the offsets of the chunks that have another hash, with their staged blocks.
+    /// Returns the offsets of the chunks whose hashes differ from `hashes`. Staged blocks count as
+    /// if they were already applied.
     pub fn differing(&self, size: u64, hashes: &[(u64, u128)]) -> io::Result<Vec<u64>> {
         self.require_begun()?;
         let mut replica = Reader::open(&self.files.replica.path)?;
-        let has_staged = self.inner.staged.bytes() > 0;
-        let mut staged = has_staged
-            .then(|| Reader::open(&self.files.path(STAGED)))
-            .transpose()?;
+        let mut staged = if self.inner.staged.bytes() > 0 {
+            Some(Reader::open(&self.files.path(STAGED))?)
+        } else {
+            None
+        };
 
         let mut differing = Vec::new();
         for &(start, hash) in hashes {
-            let range = start
-                ..start
-                    .saturating_add(CHUNK)
-                    .min(size.next_multiple_of(BLOCK));
+            let volume_end = size.next_multiple_of(BLOCK);
+            let range = start..start.saturating_add(CHUNK).min(volume_end);
             check_range(&range, size)?;
             let chunk = replica.read(range.clone())?;
             for (offset, block) in range
                 .step_by(BLOCK as usize)
                 .zip(chunk.chunks_mut(BLOCK as usize))
             {
-                if let Some(staged) = staged
-                    .as_mut()
-                    .filter(|_| self.inner.staged.contains(offset))
+                if let Some(staged) = &mut staged
+                    && self.inner.staged.contains(offset)
                 {
                     block.copy_from_slice(staged.read(offset..offset + BLOCK)?);
                 }
             }
-            differing.extend((protocol::hash(chunk) != hash).then_some(start));
+
+            if protocol::hash(chunk) != hash {
+                differing.push(start);
+            }
         }
         Ok(differing)
     }
@@ -427,18 +470,21 @@ impl Locked<'_> {
     ) -> io::Result<()> {
         self.require_begun()?;
         let replica = self.files.replica.open()?;
-        let staged = self
-            .inner
-            .cut
-            .map(|_| create(&self.files.path(STAGED)))
-            .transpose()?;
+        // The first copy has no earlier cut to protect, so it writes to the replica directly.
+        let staged = if self.inner.cut.is_some() {
+            Some(create(&self.files.path(STAGED))?)
+        } else {
+            None
+        };
+
         let bytes: u64 = pieces.iter().map(|(_, data)| data.len() as u64).sum();
         let missing = missing_bytes(&replica, replica.metadata()?.len())?;
-        require_space(if staged.is_some() {
+        let needed_bytes = if staged.is_some() {
             bytes
         } else {
             bytes.min(missing)
-        })?;
+        };
+        require_space(needed_bytes)?;
 
         let target = staged.as_ref().unwrap_or(&replica);
         for (range, data) in pieces {
@@ -450,9 +496,9 @@ impl Locked<'_> {
                 vec![range.clone()]
             };
             if staged.is_some() {
-                changed
-                    .into_iter()
-                    .for_each(|range| self.inner.staged.insert(range));
+                for range in changed {
+                    self.inner.staged.insert(range);
+                }
             }
         }
         flush(target)
@@ -462,30 +508,33 @@ impl Locked<'_> {
     pub fn bytes_to_apply(&self, offer: &Offer) -> io::Result<u64> {
         self.require_begun()?;
         let missing = missing_bytes(&self.files.replica.open()?, offer.size)?;
-        Ok(if offer.is_thin {
-            missing.min(self.inner.staged.bytes())
+        if offer.is_thin {
+            Ok(missing.min(self.inner.staged.bytes()))
         } else {
-            missing
-        })
+            Ok(missing)
+        }
     }
 
     /// Frees the staged blocks after a request has failed, possibly in the middle.
     pub fn handle_error(&mut self, error: &io::Error) {
         // A first copy that lacks space goes on without comparing hashes again.
-        if self.inner.cut.is_some()
-            || error.kind() != ErrorKind::StorageFull
-            || !self.inner.is_recovered
-        {
-            // The next request or status tries again, and returns the error.
-            let _ = self.recover();
+        let is_first_copy = self.inner.cut.is_none();
+        if is_first_copy && error.kind() == ErrorKind::StorageFull && self.inner.is_recovered {
+            return;
+        }
+
+        // The next request or status tries again, and returns the error.
+        if let Err(error) = self.recover() {
+            let volume = &self.files.id.name;
+            tracing::debug!(%error, volume, "cannot recover a replica, will retry");
         }
     }
 
     fn require_begun(&self) -> io::Result<()> {
-        self.inner
-            .staging
-            .map(drop)
-            .ok_or_else(|| io::Error::other("the replica has changed during the copy"))
+        if self.inner.staging.is_none() {
+            return Err(io::Error::other("the replica has changed during the copy"));
+        }
+        Ok(())
     }
 
     fn keep(&mut self) -> io::Result<u64> {
@@ -503,8 +552,12 @@ impl Locked<'_> {
                 self.apply(&record)?;
             }
             self.files.remove(PREPARED)?;
-            // Another thread may delete them too. The next recovery deletes what remains.
-            let _ = remove_finished_commits(self.files.replica.dir());
+
+            // Another thread may delete the same files. The next recovery deletes what remains.
+            let dir = self.files.replica.dir();
+            if let Err(error) = remove_finished_commits(dir) {
+                tracing::debug!(%error, ?dir, "cannot delete finished commits; leaving them");
+            }
         }
         self.drop_staged()?;
         self.load()
@@ -522,7 +575,7 @@ impl Locked<'_> {
             self.files.remove(CUT)?;
         }
 
-        // The time of an idle volume is later in memory.
+        // If the cut is the same, keep the time in memory: `confirm` may have advanced it.
         let record = self.files.read::<Record>(CUT)?;
         if self.inner.cut.map(|(cut, _)| cut) != record.as_ref().map(|record| record.cut) {
             self.inner.cut = record.map(|record| (record.cut, record.time));
@@ -532,6 +585,8 @@ impl Locked<'_> {
         Ok(())
     }
 
+    /// Writes the staged blocks of a committed cut to the replica. It can be repeated after a
+    /// crash.
     fn apply(&mut self, record: &Record) -> io::Result<()> {
         let replica = self.files.replica.open()?;
         if !record.staged.is_empty() {
@@ -541,14 +596,13 @@ impl Locked<'_> {
                 extents::punch(&replica, &extents::subtract(slice::from_ref(range), &data))?;
                 for range in data {
                     for start in range.clone().step_by(CHUNK as usize) {
-                        replica.write_all_at(
-                            staged.read(start..range.end.min(start + CHUNK))?,
-                            start,
-                        )?;
+                        let end = range.end.min(start + CHUNK);
+                        replica.write_all_at(staged.read(start..end)?, start)?;
                     }
                 }
             }
         }
+
         crash_point()?;
         fit(&replica, record.size, record.is_thin)?;
         flush(&replica)?;
@@ -582,6 +636,11 @@ impl Locked<'_> {
 
 impl Drop for Locked<'_> {
     fn drop(&mut self) {
-        *self.replica.status.lock() = self.inner.is_recovered.then(|| self.status());
+        let status = if self.inner.is_recovered {
+            Some(self.status())
+        } else {
+            None
+        };
+        *self.replica.status.lock() = status;
     }
 }

@@ -1,4 +1,10 @@
 //! Sends a cut of a group of volumes.
+//!
+//! 1. `Begin` asks what the replicas have. For an idle group, that is the whole cut.
+//! 2. `Compare` finds the chunks that differ: in the whole volume if the written blocks are
+//!    unknown, and otherwise in one random sample.
+//! 3. `Write` stages the blocks that differ or were written.
+//! 4. `Commit` makes the staged blocks the new state of all replicas.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -32,6 +38,7 @@ struct Sender<'a> {
     data: Vec<u8>,
 }
 
+/// Volume of the group, whose progress is locked for the duration of the cut.
 struct Member<'a> {
     source: &'a Source,
     progress: &'a mut Progress,
@@ -40,12 +47,13 @@ struct Member<'a> {
     is_thin: bool,
 }
 
-/// Sends one cut of a group to the node `peer`, and waits for its acknowledgement. The replicas then have all that pods
-/// have written before the returned time. After an error, the next call goes on where this one has ended.
+/// Sends one cut of a group to the node `peer`, and waits for its acknowledgement. The replicas
+/// then have all that pods have written before the returned time. After an error, the next call
+/// goes on where this one has ended.
 ///
 /// # Errors
-/// `Unsupported` if the kernel cannot record writes. `StorageFull` if a disk is full. `TimedOut` if the volumes are
-/// written too fast. `Interrupted` once `is_cancelled` is set.
+/// `Unsupported` if the kernel cannot record writes. `StorageFull` if a disk is full. `TimedOut` if
+/// the volumes are written too fast. `Interrupted` once `is_cancelled` is set.
 pub fn send_cut(
     group: &[&Source],
     peer: &str,
@@ -58,6 +66,7 @@ pub fn send_cut(
         .iter()
         .map(|source| acquire(&source.progress))
         .collect::<io::Result<Vec<_>>>()?;
+
     let mut members = Vec::new();
     for (source, progress) in group.iter().zip(&mut locked) {
         source.changes.track()?;
@@ -84,6 +93,8 @@ pub fn send_cut(
         freezer,
         is_cancelled,
     });
+
+    // After an error, the next cut must send the blocks that the replica did not confirm.
     for extent in sender.extents.into_iter().filter(|extent| !extent.is_hole) {
         group[extent.index].changes.mark(extent.range);
     }
@@ -108,7 +119,8 @@ impl Sender<'_> {
             return Ok(synced);
         }
 
-        // A comparison that has just begun no longer knows of a restore since the reader was opened.
+        // Starting a comparison forgets all changes, including a restore that replaced the file
+        // after the reader was opened. So check for such a restore here.
         for Member { source, reader, .. } in &self.members {
             if reader.file.metadata()?.ino() != fs::metadata(&source.files.volume.path)?.ino() {
                 return Err(io::Error::other(
@@ -132,6 +144,7 @@ impl Sender<'_> {
         }
 
         let mut sink = |index: usize, offset: u64, data: &[u8]| {
+            // A write to the sampled chunk explains why the chunk differed.
             let end = offset + data.len() as u64;
             self.members[index]
                 .progress
@@ -145,7 +158,8 @@ impl Sender<'_> {
         Ok(began)
     }
 
-    /// Returns whether the cut is complete, because nothing has changed.
+    /// Offers the volumes to the replica's node. Returns `true` if that completed the cut, because
+    /// nothing has changed.
     fn begin(&mut self, synced: Instant) -> io::Result<bool> {
         let mut volumes = Vec::new();
         let mut is_idle = true;
@@ -171,13 +185,12 @@ impl Sender<'_> {
             });
         }
 
-        match self.call(
-            &Request::Begin {
-                volumes,
-                idle_for: is_idle.then(|| synced.elapsed()),
-            },
-            &[],
-        )? {
+        let idle_for = if is_idle {
+            Some(synced.elapsed())
+        } else {
+            None
+        };
+        match self.call(&Request::Begin { volumes, idle_for }, &[])? {
             Response::Acknowledged if is_idle => Ok(true),
             Response::Begun(holdings) if holdings.len() == self.members.len() => {
                 for (member, holding) in self.members.iter_mut().zip(&holdings) {
@@ -189,6 +202,7 @@ impl Sender<'_> {
         }
     }
 
+    /// Compares the rest of a volume with its replica, and marks the chunks that differ.
     fn compare_all(&mut self, index: usize, is_cancelled: &AtomicBool) -> io::Result<()> {
         loop {
             let Member {
@@ -198,12 +212,12 @@ impl Sender<'_> {
                 size,
                 ..
             } = &self.members[index];
-            let rest = size.saturating_sub(progress.compared);
+            let remaining_bytes = size.saturating_sub(progress.compared);
             let allocated = reader.file.metadata()?.blocks() * 512;
             source
                 .uncompared_bytes
-                .store(rest.min(allocated), Ordering::Relaxed);
-            if rest == 0 {
+                .store(remaining_bytes.min(allocated), Ordering::Relaxed);
+            if remaining_bytes == 0 {
                 return Ok(());
             }
             if is_cancelled.load(Ordering::Relaxed) {
@@ -216,46 +230,43 @@ impl Sender<'_> {
         }
     }
 
-    /// Repairs those of the next chunks with data that differ, and sends the holes between them. Returns the next offset.
+    /// Compares up to `chunks` chunks with data from `offset` on, and repairs the chunks that
+    /// differ. Holes are sent without a comparison. Returns the offset at which to continue.
     fn compare(&mut self, index: usize, mut offset: u64, chunks: usize) -> io::Result<u64> {
         let end = self.members[index].size.next_multiple_of(BLOCK);
         let mut hashes = Vec::new();
         while offset < end && hashes.len() < chunks {
-            let data = extents::next_data(&self.members[index].reader.file, offset)?;
-            let start = data
-                .map_or(end, |data| end.min(data / CHUNK * CHUNK))
-                .max(offset);
+            let start = match extents::next_data(&self.members[index].reader.file, offset)? {
+                Some(data_offset) => (data_offset / CHUNK * CHUNK).clamp(offset, end),
+                None => end,
+            };
             self.add(index, offset..start, &[])?;
             offset = end.min(start + CHUNK);
             if start < end {
-                hashes.push((
-                    start,
-                    protocol::hash(self.members[index].reader.read(start..offset)?),
-                ));
+                let chunk = self.members[index].reader.read(start..offset)?;
+                hashes.push((start, protocol::hash(chunk)));
             }
         }
 
         self.flush()?;
-        let Response::Differing(differing) = self.call(
-            &Request::Compare {
-                index,
-                hashes: hashes.clone(),
-            },
-            &[],
-        )?
-        else {
+        let request = Request::Compare {
+            index,
+            hashes: hashes.clone(),
+        };
+        let Response::Differing(differing) = self.call(&request, &[])? else {
             return Err(invalid());
         };
-        for (start, _) in hashes
-            .into_iter()
-            .filter(|(start, _)| differing.contains(start))
-        {
-            self.repair(index, start..end.min(start + CHUNK))?;
+
+        for (start, _) in hashes {
+            if differing.contains(&start) {
+                self.repair(index, start..end.min(start + CHUNK))?;
+            }
         }
         Ok(offset)
     }
 
-    /// Repairs a chunk that differs from the replica. Outside a full comparison, it also records the difference.
+    /// Repairs a chunk that differs from the replica. Outside a full comparison, it also records
+    /// the difference.
     fn repair(&mut self, index: usize, chunk: Range<u64>) -> io::Result<()> {
         let Member {
             source,
@@ -269,9 +280,15 @@ impl Sender<'_> {
             return Ok(());
         }
 
-        // The balloon punches holes without a write.
+        // The balloon punches holes without a write, so holes in a thin volume explain a
+        // difference.
         let has_holes = extents::total(&extents::data_within(&reader.file, chunk.clone())?) < CHUNK;
-        progress.difference = (!(*is_thin && has_holes)).then(|| chunk.clone());
+        progress.difference = if *is_thin && has_holes {
+            None
+        } else {
+            Some(chunk.clone())
+        };
+
         let data = reader.read(chunk.clone())?.to_vec();
         self.add(index, chunk, &data)
     }
@@ -330,6 +347,7 @@ impl Sender<'_> {
         Ok(())
     }
 
+    /// Sends the blocks that [`Sender::add`] collected.
     fn flush(&mut self) -> io::Result<()> {
         if !self.extents.is_empty() {
             let data = std::mem::take(&mut self.data);
@@ -364,16 +382,14 @@ impl Sender<'_> {
             cuts.push(cut);
         }
 
-        let Response::Acknowledged = self.call(
-            &Request::Commit {
-                cuts,
-                age: began.elapsed(),
-            },
-            &[],
-        )?
-        else {
+        let request = Request::Commit {
+            cuts,
+            age: began.elapsed(),
+        };
+        let Response::Acknowledged = self.call(&request, &[])? else {
             return Err(invalid());
         };
+
         for Member { progress, .. } in &mut self.members {
             progress.base = progress.pending.take();
             progress.sent = changes::BlockSet::default();
@@ -383,7 +399,8 @@ impl Sender<'_> {
 
     fn call(&mut self, request: &Request, data: &[u8]) -> io::Result<Response> {
         protocol::send(self.stream, request, data)?;
-        match protocol::receive(self.stream)?.0 {
+        let (response, _) = protocol::receive(self.stream)?;
+        match response {
             Response::Failed { is_full, message } => {
                 let kind = if is_full {
                     ErrorKind::StorageFull
@@ -392,7 +409,7 @@ impl Sender<'_> {
                 };
                 let message: String = message
                     .chars()
-                    .filter(|it| !it.is_control())
+                    .filter(|character| !character.is_control())
                     .take(MAX_MESSAGE_CHARS)
                     .collect();
                 Err(io::Error::new(

@@ -36,10 +36,12 @@ pub struct Source {
     pub(super) full_copy_log: Mutex<FullCopyLog>,
 }
 
+/// How far the replica has followed the volume.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Progress {
-    /// Cut from which the volume differs only in its changes and in `sent`. Without one, hashes are compared.
+    /// Cut from which the volume differs only in its recorded changes and in `sent`. `None` if
+    /// there is no such cut, so that the whole volume must be compared.
     pub base: Option<Cut>,
     /// Cut that was sent, but not acknowledged.
     pub pending: Option<Cut>,
@@ -73,7 +75,12 @@ fn boot_id() -> io::Result<String> {
 // === impl Source ===
 
 impl Source {
-    /// Returns the source of a volume of the node whose directory is `node_dir`. It goes on from [`Source::save`].
+    /// Opens the source of a volume on the node whose directory is `node_dir`. It continues from
+    /// the state that [`Source::save`] wrote during the same boot, if any.
+    ///
+    /// # Errors
+    /// If the name of the volume is invalid, the saved state cannot be deleted, or the boot ID
+    /// cannot be read.
     pub fn open(node_dir: &Path, volume: VolumeId) -> io::Result<Self> {
         let files = Files::new(node_dir, volume)?;
         let changes = Changes::new(files.volume.clone());
@@ -112,7 +119,11 @@ impl Source {
         })
     }
 
-    /// Leaves the state to the next process, which then need not compare hashes. Cancel the cut in progress first.
+    /// Leaves the state to the next process, which then need not compare hashes. Cancel the cut in
+    /// progress first.
+    ///
+    /// # Errors
+    /// `ResourceBusy` during a cut, or the error of writing the state.
     pub fn save(&self) -> io::Result<()> {
         let mut progress = acquire(&self.progress)?;
         let boot_id = boot_id()?;
@@ -132,24 +143,31 @@ impl Source {
         self.changes.drain()
     }
 
-    /// Runs `mount`, which calls `LoopVolume::mount` or `LoopVolume::attach_block`, and records its writes.
+    /// Runs `mount`, which calls `LoopVolume::mount` or `LoopVolume::attach_block`, and records its
+    /// writes.
+    ///
+    /// # Errors
+    /// If the volume cannot be attached, or `mount` fails. A failure to record writes is not an
+    /// error.
     pub fn around_mount(&self, mount: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()> {
         self.while_attached(Some(self.files.volume.attach()?), mount)
     }
 
     /// Runs `release`, which calls `LoopVolume::release`, and records its writes.
+    ///
+    /// # Errors
+    /// If the device of the volume cannot be looked up, or `release` fails.
     pub fn around_release(&self, release: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()> {
         let volume = &self.files.volume;
-        self.while_attached(
-            if volume.size()?.is_some() {
-                LoopDevice::find(&volume.path)?
-            } else {
-                None
-            },
-            release,
-        )
+        let device = if volume.size()?.is_some() {
+            LoopDevice::find(&volume.path)?
+        } else {
+            None
+        };
+        self.while_attached(device, release)
     }
 
+    /// Runs `work`, and keeps the device open until its write events have been read.
     fn while_attached(
         &self,
         _device: Option<LoopDevice>,
@@ -167,8 +185,8 @@ impl Source {
         result
     }
 
-    /// Returns, once, the offset at which the last cut has found a difference from the replica that no write explains.
-    /// It means nothing after a cut that has failed.
+    /// Takes the offset at which the last cut found a difference from the replica that no write
+    /// explains. The result is only meaningful after a successful cut.
     pub fn take_difference(&self) -> Option<u64> {
         self.progress
             .try_lock()?
@@ -182,8 +200,11 @@ impl Source {
         self.changes.bytes() + self.uncompared_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the file is detached, and has not changed since the last cut that `peer` has acknowledged. It is
-    /// `false` during a cut.
+    /// Returns whether the file is detached, and has not changed since the last cut that `peer` has
+    /// acknowledged. It is `false` during a cut.
+    ///
+    /// # Errors
+    /// If the state of the file or of its device cannot be read.
     pub fn is_copied_to(&self, peer: &str) -> io::Result<bool> {
         let Some(progress) = self.progress.try_lock() else {
             return Ok(false);
@@ -209,7 +230,10 @@ impl Source {
         Ok(number)
     }
 
-    /// Deletes all that the node has for the copy, when it is no longer the source. The volume stays.
+    /// Deletes the replication state when this node is no longer the source. The volume stays.
+    ///
+    /// # Errors
+    /// `ResourceBusy` during a cut, or the error of deleting the state.
     pub fn forget(&self) -> io::Result<()> {
         let mut progress = acquire(&self.progress)?;
         self.reset(&mut progress)
@@ -224,18 +248,18 @@ impl Source {
         *progress = Progress::default();
         self.changes.reset();
         self.uncompared_bytes.store(0, Ordering::Relaxed);
-        [SAVED, NUMBER]
-            .into_iter()
-            .try_for_each(|extension| self.files.remove(extension))
+        self.files.remove(SAVED)?;
+        self.files.remove(NUMBER)
     }
 
-    /// Fails if the file system has recorded an error since it was last mounted. The replica may not have the damage.
+    /// Fails if the file system has recorded an error since it was last mounted. The replica may
+    /// still be intact, so the damage must not be copied.
     pub(super) fn require_no_errors(&self, progress: &mut Progress) -> io::Result<()> {
         if self.files.id.content == Content::Ext4
             && let Some(device) = LoopDevice::find(&self.files.volume.path)?
             && device.ext4_setting("").try_exists()?
         {
-            // `errors_count` also has the errors of earlier mounts.
+            // Compare times, because `errors_count` includes the errors of earlier mounts.
             let text = fs::read_to_string(device.ext4_setting("last_error_time"))?;
             let error_time: u64 = text.trim().parse().map_err(io::Error::other)?;
             let mut mount_time = [0; 4];
@@ -247,8 +271,9 @@ impl Source {
 
         if progress.has_errors {
             return Err(io::Error::other(format!(
-                "the file system of {} has errors (see `dmesg`), so nothing is copied to its replica until it is mounted \
-                 again; use the replica with `orlop volume move CLAIM --to-node NODE --adopt`, or restore a backup",
+                "the file system of {} has errors (see `dmesg`), so nothing is copied to its \
+                 replica until it is mounted again; use the replica with \
+                 `orlop volume move CLAIM --to-node NODE --adopt`, or restore a backup",
                 self.files.id.name
             )));
         }
@@ -258,13 +283,15 @@ impl Source {
     /// Returns the last acknowledged cut, if the file still has that state.
     pub(super) fn unchanged_since(&self, progress: &Progress) -> io::Result<Option<Cut>> {
         self.changes.drain()?;
-        let has_size =
+        let has_same_size =
             progress.acknowledged.as_ref().map(|(_, size)| *size) == self.files.volume.size()?;
         let has_changes =
             self.changes.is_incomplete() || self.changes.bytes() + progress.sent.bytes() > 0;
-        Ok(progress
-            .base
-            .filter(|_| has_size && !has_changes && progress.pending.is_none()))
+
+        if !has_same_size || has_changes || progress.pending.is_some() {
+            return Ok(None);
+        }
+        Ok(progress.base)
     }
 
     /// Begins to compare hashes from the start.
@@ -277,8 +304,9 @@ impl Source {
         self.changes.clear();
     }
 
-    /// Goes on from what the replica has.
+    /// Decides from the state of the replica whether to continue or to compare the whole volume.
     pub(super) fn handle_holding(&self, progress: &mut Progress, holding: &Holding) {
+        // The replica may have committed a cut whose acknowledgement was lost.
         if holding.cut.is_some() && holding.cut == progress.pending {
             progress.base = holding.cut;
         }
@@ -310,7 +338,7 @@ impl Source {
             volume, replica, ..
         } = &self.files;
         let mut progress = acquire(&self.progress)?;
-        // Nothing mounts the file before its fingerprint is known.
+        // The lock keeps the file from being mounted before its fingerprint is taken.
         let locked = lock(replica.open()?)?;
         if volume.size()?.is_some() {
             return Err(ErrorKind::AlreadyExists.into());
@@ -333,26 +361,35 @@ impl Source {
         replica.sync_dirs()
     }
 
-    /// Runs `demote`, which takes the file away, with the cut whose state the file has.
+    /// Ends the role of the source: calls `demote`, which moves the file away, with the last cut.
+    /// Fails if the file has changed since that cut.
     pub(super) fn end(&self, demote: &dyn Fn(Cut) -> io::Result<()>) -> io::Result<()> {
         let mut progress = acquire(&self.progress)?;
         let _locked = lock(self.files.volume.open()?)?;
-        let changed = || io::Error::other("the volume has changed since it was last copied");
-        demote(self.unchanged_since(&progress)?.ok_or_else(changed)?)?;
+        let Some(cut) = self.unchanged_since(&progress)? else {
+            return Err(io::Error::other(
+                "the volume has changed since it was last copied",
+            ));
+        };
+
+        demote(cut)?;
         self.reset(&mut progress)
     }
 
+    /// Returns the highest number that was given to a cut, or 0 before the first cut.
     pub(super) fn number(&self) -> io::Result<u64> {
-        match fs::read(self.files.path(NUMBER)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
+        let Some(content) = atomic_file::if_exists(fs::read(self.files.path(NUMBER)))? else {
+            return Ok(0);
+        };
+        match content.first_chunk() {
+            Some(bytes) => Ok(u64::from_le_bytes(*bytes)),
             // The file is empty after a crash during its creation.
-            bytes => Ok(bytes?
-                .first_chunk()
-                .map_or(0, |bytes| u64::from_le_bytes(*bytes))),
+            None => Ok(0),
         }
     }
 
-    /// Overwrites the file in place, which works on a full disk.
+    /// Saves the highest number of a cut. The file is overwritten in place, which works on a full
+    /// disk.
     pub(super) fn set_number(&self, number: u64) -> io::Result<()> {
         self.files.replica.create_dir()?;
         let file = File::options()

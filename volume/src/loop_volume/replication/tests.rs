@@ -204,8 +204,9 @@ impl Node {
     }
 
     fn is_equal(&self, to: &Self) -> bool {
-        (0..self.ids.len())
-            .all(|it| fs::read(self.volume(it).path()).unwrap() == fs::read(to.image(it)).unwrap())
+        (0..self.ids.len()).all(|index| {
+            fs::read(self.volume(index).path()).unwrap() == fs::read(to.image(index)).unwrap()
+        })
     }
 
     /// Returns the cause of the last full copy that was logged since the previous call.
@@ -222,9 +223,9 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        (0..self.ids.len()).for_each(|it| {
-            self.volume(it)
-                .release(Some(&self.mount_point(it)))
+        (0..self.ids.len()).for_each(|index| {
+            self.volume(index)
+                .release(Some(&self.mount_point(index)))
                 .unwrap()
         });
     }
