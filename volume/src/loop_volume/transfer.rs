@@ -1,5 +1,5 @@
-//! The node's side of the protocol by which backups, restores and moves read and write the files in its volumes.
-//! See the crate `transfer`.
+//! The node's side of the protocol by which backups, restores and moves read and write the files in
+//! its volumes. See the crate `transfer`.
 
 mod files;
 mod reader;

@@ -14,7 +14,7 @@ const CHECK_INTERVAL_BYTES: usize = 64 << 20;
 /// Length of the longest path of a directory that can be opened, and of a name in it.
 const MAX_PATH_BYTES: usize = 4096 + 256;
 
-/// Connection to a node. Its methods fail with `ResourceBusy` if a volume must not be in use, but is.
+/// Connection to a node. Every method fails if the connection is lost or the response is invalid.
 pub struct Client {
     input: BufReader<Box<dyn Read + Send>>,
     output: BufWriter<Box<dyn Write + Send>>,
@@ -32,11 +32,14 @@ fn unexpected() -> io::Error {
     io::Error::other("the node has sent an invalid response")
 }
 
-/// Returns whether an entry may follow others in a listing.
+/// Returns whether `entry` may follow `entries` in a listing. A listing starts with the root, is
+/// sorted by path, and has each entry inside a listed directory, so no path leads out of the
+/// volume.
 fn may_follow(entries: &[Entry], entry: &Entry) -> bool {
     let Some(previous) = entries.last() else {
         return entry.path.is_empty() && entry.file_type() == FileType::Directory;
     };
+
     let path = entry.path();
     let is_directory = previous.file_type() == FileType::Directory;
     let mut open_directories = previous.path().ancestors().skip(usize::from(!is_directory));
@@ -44,7 +47,7 @@ fn may_follow(entries: &[Entry], entry: &Entry) -> bool {
         && path > previous.path()
         && path
             .components()
-            .all(|it| matches!(it, Component::Normal(_)))
+            .all(|component| matches!(component, Component::Normal(_)))
         && open_directories.any(|directory| Some(directory) == path.parent())
 }
 
@@ -60,6 +63,9 @@ impl Client {
     }
 
     /// Returns whether the node has a volume.
+    ///
+    /// # Errors
+    /// If the node cannot look up the volume.
     pub fn exists(&mut self, volume: &VolumeId) -> io::Result<bool> {
         match self.call(&Request::Exists(volume.clone()))?.0 {
             Response::Exists(exists) => Ok(exists),
@@ -67,12 +73,18 @@ impl Client {
         }
     }
 
-    /// Fails unless the node has room for new volumes of this size.
+    /// Checks that the node has room for new volumes of this size.
+    ///
+    /// # Errors
+    /// If the node lacks the space.
     pub fn check_space(&mut self, bytes: u64) -> io::Result<()> {
         self.execute(&Request::CheckSpace { bytes })
     }
 
     /// Renames a volume that is not in use.
+    ///
+    /// # Errors
+    /// `ResourceBusy` if the volume is in use. Also fails if it is missing, or the name is taken.
     pub fn rename(&mut self, volume: &VolumeId, name: &str) -> io::Result<()> {
         self.execute(&Request::Rename {
             volume: volume.clone(),
@@ -81,11 +93,18 @@ impl Client {
     }
 
     /// Deletes a volume that is not in use. Succeeds if it does not exist.
+    ///
+    /// # Errors
+    /// `ResourceBusy` if the volume is in use.
     pub fn delete(&mut self, volume: &VolumeId) -> io::Result<()> {
         self.execute(&Request::Delete(volume.clone()))
     }
 
-    /// Makes a volume that is not in use a replaced file of the volume `name`. Succeeds if it does not exist.
+    /// Makes a volume that is not in use a replaced file of the volume `name`. Succeeds if it does
+    /// not exist.
+    ///
+    /// # Errors
+    /// `ResourceBusy` if the volume is in use.
     pub fn set_aside(&mut self, volume: &VolumeId, name: &str) -> io::Result<()> {
         self.execute(&Request::SetAside {
             volume: volume.clone(),
@@ -93,9 +112,12 @@ impl Client {
         })
     }
 
-    /// Returns the numbers of the replaced and [kept](VolumeId::kept) files of a volume, the oldest first. A number
-    /// is about the time of the replacement, in seconds since 1970. A node that does not keep replaced files closes the
-    /// connection.
+    /// Returns the numbers of the replaced and [kept](VolumeId::kept) files of a volume, the oldest
+    /// first. A number is about the time of the replacement, in seconds since 1970. A node that
+    /// does not keep replaced files closes the connection.
+    ///
+    /// # Errors
+    /// If the node cannot list its files.
     pub fn replaced(&mut self, volume: &VolumeId) -> io::Result<Vec<u64>> {
         match self.call(&Request::ListReplaced(volume.clone()))?.0 {
             Response::Replaced(numbers) => Ok(numbers),
@@ -103,7 +125,11 @@ impl Client {
         }
     }
 
-    /// Makes a replaced file the file of its volume, which must not be in use. The present file becomes a replaced one.
+    /// Makes a replaced file the file of its volume, which must not be in use. The present file
+    /// becomes a replaced one.
+    ///
+    /// # Errors
+    /// `ResourceBusy` if the volume is in use. Also fails if no file has this number.
     pub fn recover(&mut self, volume: &VolumeId, number: u64) -> io::Result<()> {
         self.execute(&Request::Recover {
             volume: volume.clone(),
@@ -111,8 +137,12 @@ impl Client {
         })
     }
 
-    /// Lists volumes at one point in time. If the previous listing was of the same volumes, the node also keeps a copy of
-    /// the files that have changed since the first one.
+    /// Lists volumes at one point in time. If the previous listing was of the same volumes, the
+    /// node also keeps a copy of the files that have changed since the first one.
+    ///
+    /// # Errors
+    /// `ResourceBusy` if a block volume is in use. Also fails if a volume cannot be read, or would
+    /// stay frozen for longer than `freeze_timeout`.
     pub fn list(
         &mut self,
         volumes: &[VolumeId],
@@ -120,12 +150,12 @@ impl Client {
     ) -> io::Result<Vec<Listing>> {
         let mut listings = Vec::<Listing>::new();
         let mut budget = 2 * MAX_LISTING_BYTES;
-        let mut response = self
-            .call(&Request::List {
-                volumes: volumes.to_vec(),
-                freeze_timeout,
-            })?
-            .0;
+        let request = Request::List {
+            volumes: volumes.to_vec(),
+            freeze_timeout,
+        };
+        let (mut response, _) = self.call(&request)?;
+
         loop {
             let is_last = listings.len() == volumes.len();
             match (response, listings.last_mut()) {
@@ -141,12 +171,16 @@ impl Client {
                 (Response::Done, _) if is_last => return Ok(listings),
                 _ => return Err(unexpected()),
             }
-            response = self.receive()?.0;
+            (response, _) = self.receive()?;
         }
     }
 
-    /// Returns at least one byte of a file from `offset` on, which must be before its end. `None` if the file has changed
-    /// since it was listed. `volume` and `entry` are indexes into the last listing.
+    /// Returns at least one byte of a file from `offset` on, which must be before its end. `None`
+    /// if the file has changed since it was listed. `volume` and `entry` are indexes into the last
+    /// listing.
+    ///
+    /// # Errors
+    /// If an index or the offset is out of range, or the node cannot read the file.
     pub fn read(
         &mut self,
         volume: usize,
@@ -165,6 +199,9 @@ impl Client {
     }
 
     /// Copies a volume that nothing writes to, to a new volume of another node.
+    ///
+    /// # Errors
+    /// If either node fails, the target exists, or a file changes during the copy.
     pub fn copy(
         &mut self,
         source: &VolumeId,
@@ -176,8 +213,14 @@ impl Client {
             .pop()
             .ok_or_else(unexpected)?;
         let mut upload = destination.create(target, listing.size, false)?;
+
         for (index, entry) in listing.entries.iter().enumerate() {
-            let mut offset = if upload.add(entry)? { 0 } else { entry.size };
+            let needs_data = upload.add(entry)?;
+            if !needs_data {
+                continue;
+            }
+
+            let mut offset = 0;
             while offset < entry.size {
                 let changed =
                     || io::Error::other(format!("{:?} has changed during the copy", entry.path()));
@@ -189,8 +232,11 @@ impl Client {
         upload.commit()
     }
 
-    /// Begins to create a volume. Unless `replace` is set, it must not exist. Otherwise it must not be in use, and the
-    /// commit makes its file a replaced one.
+    /// Begins to create a volume. Unless `replace` is set, it must not exist. Otherwise it must not
+    /// be in use, and the commit makes its file a replaced one.
+    ///
+    /// # Errors
+    /// If the node lacks the space, or the volume exists and cannot be replaced.
     pub fn create(
         &mut self,
         volume: &VolumeId,
@@ -210,9 +256,10 @@ impl Client {
     }
 
     fn execute(&mut self, request: &Request) -> io::Result<()> {
-        matches!(self.call(request)?.0, Response::Done)
-            .then_some(())
-            .ok_or_else(unexpected)
+        match self.call(request)? {
+            (Response::Done, _) => Ok(()),
+            _ => Err(unexpected()),
+        }
     }
 
     fn call(&mut self, request: &Request) -> io::Result<(Response, Vec<u8>)> {
@@ -238,8 +285,11 @@ impl Client {
 // === impl Upload ===
 
 impl Upload<'_> {
-    /// Adds a file after its directory. Returns whether its data must be written next: only the first hard link of a
-    /// regular file has data.
+    /// Adds a file after its directory. Returns whether its data must be written next: only the
+    /// first hard link of a regular file has data.
+    ///
+    /// # Errors
+    /// If the connection fails. Errors of the node are only reported by a later flush or commit.
     pub fn add(&mut self, entry: &Entry) -> io::Result<bool> {
         if entry.links > 1 && entry.file_type() != FileType::Directory {
             let existing = self
@@ -251,14 +301,19 @@ impl Upload<'_> {
                     path: entry.path.clone(),
                     existing: existing.clone(),
                 };
-                return send(&mut self.client.output, &link, &[]).map(|()| false);
+                send(&mut self.client.output, &link, &[])?;
+                return Ok(false);
             }
         }
+
         send(&mut self.client.output, &Request::Add(entry.clone()), &[])?;
         Ok(entry.size > 0)
     }
 
     /// Completes the volume. It is on the disk of the node when this returns.
+    ///
+    /// # Errors
+    /// If the node could not write any of the files, or cannot complete the volume.
     pub fn commit(self) -> io::Result<()> {
         self.client.execute(&Request::Commit)
     }

@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 
 /// Bits of `st_mode` with the type of the file (`S_IFMT`).
 const TYPE_MASK: u32 = 0o170000;
+/// Approximate memory that an extended attribute needs besides its name and value.
+const XATTR_OVERHEAD_BYTES: usize = 64;
 
 /// Seconds and nanoseconds since 1970.
 pub type Time = (i64, i32);
@@ -61,7 +63,8 @@ pub enum FileType {
     Unknown = TYPE_MASK,
 }
 
-/// Returns the path with these bytes. On Windows, where paths are not bytes, it is empty unless they are UTF-8.
+/// Returns the path with these bytes. On Windows, where paths are not bytes, it is empty unless
+/// they are UTF-8.
 pub fn path_of_bytes(bytes: &[u8]) -> &Path {
     #[cfg(unix)]
     let path = <std::ffi::OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(bytes);
@@ -92,7 +95,7 @@ impl Entry {
         use FileType::{
             BlockDevice, CharacterDevice, Directory, Fifo, RegularFile, Socket, Symlink,
         };
-        let mut known = [
+        let known_types = [
             RegularFile,
             Directory,
             Symlink,
@@ -100,10 +103,10 @@ impl Entry {
             Socket,
             CharacterDevice,
             BlockDevice,
-        ]
-        .into_iter();
-        known
-            .find(|it| it.as_raw_mode() == self.mode & TYPE_MASK)
+        ];
+        known_types
+            .into_iter()
+            .find(|file_type| file_type.as_raw_mode() == self.mode & TYPE_MASK)
             .unwrap_or(FileType::Unknown)
     }
 
@@ -112,7 +115,7 @@ impl Entry {
         let xattrs: usize = self
             .xattrs
             .iter()
-            .map(|(name, value)| name.len() + value.len() + 64)
+            .map(|(name, value)| name.len() + value.len() + XATTR_OVERHEAD_BYTES)
             .sum();
         size_of::<Self>() + self.path.len() + self.target.len() + xattrs
     }

@@ -1,8 +1,9 @@
 //! Protocol by which backups, restores and moves read and write the files in the volumes of a node.
 //! See `docs/adr/026-volume-backups.md`.
 //!
-//! A [`Client`] talks to a node over one byte stream. When the stream ends, the node releases all volumes and discards
-//! those that are incomplete. The node's side is in the crate `hostfs`; this one builds for any operating system.
+//! A [`Client`] talks to a node over one byte stream. When the stream ends, the node releases all
+//! volumes and discards the incomplete volumes. The node's side is in the crate `volume-store`, so
+//! that this crate builds for any operating system.
 
 mod client;
 mod entry;
@@ -21,8 +22,8 @@ pub const PATH: &str = "/volumes";
 /// Part of the name of a kept file, between the name of its volume and its number.
 const KEPT_INFIX: &str = "-kept-";
 
-/// What a volume contains. It is part of the file name, so that the kernel never mounts what a pod has written as a
-/// block device: ext4 is not safe against crafted images.
+/// What a volume contains. It is part of the file name, so that the kernel never mounts what a pod
+/// has written as a block device: ext4 is not safe against crafted images.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Content {
     /// An ext4 file system, which only the kernel writes.
@@ -45,13 +46,14 @@ pub struct VolumeId {
 pub struct Size {
     /// Size of its file.
     pub bytes: u64,
-    /// Maximum size of the journal of a file system. With a larger one than the original, a copy might not fit.
+    /// Maximum number of blocks in the journal of a file system. If a copy had a larger journal
+    /// than the original, the files might not fit.
     pub journal_blocks: u32,
     /// Number of blocks in each block group of a file system; 0 lets the node choose.
     #[serde(default)]
     pub blocks_per_group: u32,
-    /// Number of inodes in each block group of a file system; 0 lets the node choose. With fewer or more than the original,
-    /// a copy might not fit.
+    /// Number of inodes in each block group of a file system; 0 lets the node choose. With fewer or
+    /// more than the original, a copy might not fit.
     pub inodes_per_group: u32,
 }
 
@@ -60,15 +62,16 @@ pub struct Size {
 pub struct Listing {
     /// Size of the volume.
     pub size: Size,
-    /// Its root directory and everything below it, sorted by path. A block volume has one file, `device`.
+    /// Its root directory and everything below it, sorted by path. A block volume has one file,
+    /// `device`.
     pub entries: Vec<Entry>,
 }
 
 // === impl VolumeId ===
 
 impl VolumeId {
-    /// Returns the file with the data that this volume had before the restore with a number. Unlike other replaced
-    /// files, a node never deletes it by itself.
+    /// Returns the file with the data that this volume had before the restore with a number. Unlike
+    /// other replaced files, a node never deletes it by itself.
     pub fn kept(&self, number: u64) -> Self {
         Self {
             name: format!("{}{KEPT_INFIX}{number}", self.name),

@@ -14,7 +14,8 @@ use crate::{Entry, Size, VolumeId};
 
 /// Maximum size of each of the two parts of a frame.
 pub const MAX_PART_BYTES: usize = 2 << 20;
-/// Maximum memory for the entries of the volumes that are listed together: about three million files.
+/// Maximum memory for the entries of the volumes that are listed together: about three million
+/// files.
 pub const MAX_LISTING_BYTES: usize = 512 << 20;
 
 /// Message of a client. Each has one response, unless it says otherwise.
@@ -92,6 +93,9 @@ pub enum Response {
 }
 
 /// Writes a frame, without flushing it.
+///
+/// # Errors
+/// If the message cannot be encoded, or the stream fails.
 pub fn send(stream: &mut impl Write, message: &impl Serialize, data: &[u8]) -> io::Result<()> {
     let json = serde_json::to_vec(message)?;
     for part in [&json, data] {
@@ -101,20 +105,27 @@ pub fn send(stream: &mut impl Write, message: &impl Serialize, data: &[u8]) -> i
     stream.write_all(data)
 }
 
-/// Reads a frame.
+/// Reads the length of one part of a frame, and returns a buffer of that length.
+fn allocate_part(stream: &mut impl Read) -> io::Result<Vec<u8>> {
+    let mut length = [0; 4];
+    stream.read_exact(&mut length)?;
+
+    let length = u32::from_be_bytes(length) as usize;
+    if length > MAX_PART_BYTES {
+        return Err(io::Error::other(
+            "the peer has sent a message that is too large",
+        ));
+    }
+    Ok(vec![0; length])
+}
+
+/// Reads a frame, and returns its message and its data.
+///
+/// # Errors
+/// `UnexpectedEof` if the stream has ended. Also fails if the frame is too large or invalid.
 pub fn receive<T: DeserializeOwned>(stream: &mut impl Read) -> io::Result<(T, Vec<u8>)> {
-    let mut buffer = || {
-        let mut length = [0; 4];
-        stream.read_exact(&mut length)?;
-        match u32::from_be_bytes(length) as usize {
-            length @ ..=MAX_PART_BYTES => Ok(vec![0; length]),
-            _ => Err(io::Error::other(
-                "the peer has sent a message that is too large",
-            )),
-        }
-    };
-    let mut json = buffer()?;
-    let mut data = buffer()?;
+    let mut json = allocate_part(stream)?;
+    let mut data = allocate_part(stream)?;
     stream.read_exact(&mut json)?;
     stream.read_exact(&mut data)?;
     Ok((serde_json::from_slice(&json)?, data))

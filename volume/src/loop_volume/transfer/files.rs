@@ -37,9 +37,12 @@ pub(super) fn path_of(file: &impl AsRawFd) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
+/// Returns the names and values of a file's extended attributes, sorted by name.
 fn read_xattrs(location: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
     let mut buffer = [MaybeUninit::<u8>::uninit(); MAX_XATTR_BYTES];
-    let names = rustix::fs::llistxattr(location, &mut buffer)?.0.to_vec();
+    let (names, _) = rustix::fs::llistxattr(location, &mut buffer)?;
+    let names = names.to_vec();
+
     let mut xattrs = Vec::new();
     for name in names
         .split(|byte| *byte == 0)
@@ -50,6 +53,7 @@ fn read_xattrs(location: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
             .map_err(|_| io::Error::other("the name of an extended attribute is not UTF-8"))?;
         xattrs.push((name, value.to_vec()));
     }
+
     xattrs.sort();
     Ok(xattrs)
 }

@@ -1,8 +1,9 @@
 //! Reads volumes as they were at one point in time, while pods keep writing to them.
 //!
-//! The file systems are frozen only while their files are listed. A file is read afterwards, and its change time proves
-//! that it is still the listed one. If that fails, the client lists again. The blocks of the files that have changed since
-//! the first listing are then copied to the disk of the node, and the copy is completed during the freeze.
+//! The file systems are frozen only while their files are listed. A file is read afterwards, and
+//! its change time proves that it is still the listed one. If that fails, the client lists again.
+//! The blocks of the files that have changed since the first listing are then copied to the disk of
+//! the node, and the copy is completed during the freeze.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -32,8 +33,8 @@ use crate::loop_volume::{Content, LoopVolume, snapshot};
 
 /// Longest tick of the clock that gives files their times.
 const CLOCK_TICK: Duration = Duration::from_millis(10);
-/// Maximum ratio of the length of all files to the size of their volume. A pod could otherwise keep a backup busy for
-/// days with a sparse file or with hard links.
+/// Maximum ratio of the length of all files to the size of their volume. A pod could otherwise keep
+/// a backup busy for days with a sparse file or with hard links.
 const MAX_SPARSE_FACTOR: u64 = 64;
 /// Maximum number of extents of the changed files of a volume. They take 128 MiB of memory.
 const MAX_EXTENTS: usize = 4 << 20;
@@ -65,7 +66,8 @@ fn walk(root: &OwnedFd, budget: &mut usize, is_cancelled: &AtomicBool) -> io::Re
     while let Some(entry) = pending.pop() {
         if entry.file_type() == FileType::Directory {
             let first = pending.len();
-            // A pod may delete a file, but not during the listing that counts.
+            // A pod may delete the directory meanwhile. That cannot happen during the final
+            // listing, for which the file system is frozen.
             let listed = if_exists(read_children(
                 root,
                 entry.path(),
@@ -79,6 +81,8 @@ fn walk(root: &OwnedFd, budget: &mut usize, is_cancelled: &AtomicBool) -> io::Re
                     format!("cannot list directory {:.200?}: {error}", entry.path()),
                 )
             })?;
+
+            // Sort in reverse, because the stack yields its last entry first.
             pending[first..].sort_unstable_by(|a, b| b.path.cmp(&a.path));
         }
         entries.push(entry);
@@ -96,7 +100,7 @@ fn read_children(
 ) -> io::Result<()> {
     let directory = open_beneath(root, path, OFlags::PATH | OFlags::DIRECTORY)?;
     for child in fs::read_dir(path_of(&directory))? {
-        check(is_cancelled)?;
+        check_cancelled(is_cancelled)?;
         let child = child?;
         let Some(entry) = if_exists(read_entry(&child.path(), path.join(child.file_name())))?
         else {
@@ -110,25 +114,27 @@ fn read_children(
     Ok(())
 }
 
-/// Returns the ranges of a device that hold these files, after a check that the node has the space to add them to `copy`.
+/// Returns the ranges of a device that hold these files, after a check that the node has the space
+/// to add them to `copy`.
 fn blocks_to_copy(node: &Node, copy: &BlockCopy, files: &Mappings) -> io::Result<Vec<Range<u64>>> {
     let blocks = extents::merge(
         files
             .values()
             .flatten()
-            .map(|it| it.device.clone())
+            .map(|mapping| mapping.device.clone())
             .collect(),
     );
-    (node.require_copy_space)(extents::total(&blocks).saturating_sub(extents::total(&copy.copied)))
-        .map_err(|error| {
-            io::Error::other(format!(
-                "cannot copy the files that are being written: {error}"
-            ))
-        })?;
+
+    let added_bytes = extents::total(&blocks).saturating_sub(extents::total(&copy.copied));
+    (node.require_copy_space)(added_bytes).map_err(|error| {
+        io::Error::other(format!(
+            "cannot copy the files that are being written: {error}"
+        ))
+    })?;
     Ok(blocks)
 }
 
-fn check(is_cancelled: &AtomicBool) -> io::Result<()> {
+fn check_cancelled(is_cancelled: &AtomicBool) -> io::Result<()> {
     if is_cancelled.load(Ordering::Relaxed) {
         Err(ErrorKind::Interrupted.into())
     } else {
@@ -136,7 +142,8 @@ fn check(is_cancelled: &AtomicBool) -> io::Result<()> {
     }
 }
 
-/// Reads a part of a file from a copy of its blocks. `data` keeps its zeros where the file has none.
+/// Reads a part of a file from a copy of its blocks. `data` keeps its zeros where the file has
+/// none.
 fn read_mapped(
     blocks: &File,
     mappings: &[Mapping],
@@ -166,14 +173,17 @@ fn read_mapped(
 impl Reader {
     /// Opens volumes. File systems that no pod uses are mounted.
     pub fn open(volumes: Vec<LoopVolume>) -> io::Result<Self> {
-        let open = |volume: LoopVolume| {
+        let mut sources = Vec::new();
+        for volume in volumes {
+            // Fail early, and with the path in the message, if the volume does not exist.
             volume.open()?;
-            let root = (volume.content == Content::Ext4)
-                .then(|| open_root(&volume.attach()?))
-                .transpose()?;
-            Ok(Source { volume, root })
-        };
-        let sources = volumes.into_iter().map(open).collect::<io::Result<_>>()?;
+            let root = match volume.content {
+                Content::Ext4 => Some(open_root(&volume.attach()?)?),
+                Content::Block => None,
+            };
+            sources.push(Source { volume, root });
+        }
+
         Ok(Self {
             sources,
             listings: Vec::new(),
@@ -192,7 +202,9 @@ impl Reader {
 
     /// Lists all volumes at one point in time.
     pub fn list(&mut self, node: &Node, freeze_timeout: Duration) -> io::Result<&[Listing]> {
-        (self.listings, self.copies) = (Vec::new(), HashMap::new());
+        self.listings = Vec::new();
+        self.copies = HashMap::new();
+
         let roots = self
             .sources
             .iter()
@@ -257,8 +269,8 @@ impl Reader {
         };
         let read = file.read_exact_at(&mut data, offset);
         // A write changes the time before the data, so the check must follow the read.
-        let now = entry_of(PathBuf::new(), &file.metadata()?);
-        if (now.inode, now.ctime, now.size) != (entry.inode, entry.ctime, entry.size) {
+        let current = entry_of(PathBuf::new(), &file.metadata()?);
+        if (current.inode, current.ctime, current.size) != (entry.inode, entry.ctime, entry.size) {
             return Ok(None);
         }
         read.map(|()| Some(data))
@@ -272,8 +284,8 @@ impl Reader {
             .collect()
     }
 
-    /// Returns an empty copy for each file system, with the index of its source. The first listing needs none. A block
-    /// volume is not frozen, so a copy would not be safer than a read.
+    /// Returns an empty copy for each file system, with the index of its source. The first listing
+    /// needs none. A block volume is not frozen, so a copy would not be safer than a read.
     fn begin_copies(&self, node: &Node) -> io::Result<Vec<(usize, BlockCopy)>> {
         let mut copies = Vec::new();
         for (index, Source { volume, root }) in self.sources.iter().enumerate() {
@@ -291,33 +303,48 @@ impl Reader {
 
     /// Copies the changed files while pods write, and returns how many bytes that took.
     fn prepare(&self, node: &Node, copies: &mut [(usize, BlockCopy)]) -> io::Result<u64> {
-        // This also fills the caches of the kernel, which shortens the freeze. It can fail while pods write.
-        let Ok(listings) = self.list_sources(&AtomicBool::new(false)) else {
-            return Ok(0);
+        // This also fills the caches of the kernel, which shortens the freeze. It can fail while
+        // pods write.
+        let listings = match self.list_sources(&AtomicBool::new(false)) {
+            Ok(listings) => listings,
+            Err(error) => {
+                tracing::debug!(%error, "cannot list volumes in use; copying during the freeze");
+                return Ok(0);
+            }
         };
 
         let mut bytes = 0;
         for (index, copy) in copies {
             let files = self.map_changed(*index, &listings, false)?;
-            // A thin volume cannot give space back while it is frozen. The check that counts is made then.
-            if let Ok(blocks) = blocks_to_copy(node, copy, &files)
-                && copy.is_tracked()
-            {
+
+            // Ask for the space now, because a thin volume cannot give any back while it is frozen.
+            // Only the check during the freeze is final.
+            let blocks = match blocks_to_copy(node, copy, &files) {
+                Ok(blocks) => blocks,
+                Err(error) => {
+                    let path = self.sources[*index].volume.path();
+                    tracing::debug!(%error, ?path, "no space to copy ahead; left to the freeze");
+                    continue;
+                }
+            };
+            if copy.is_tracked() {
                 bytes += copy.prepare(blocks, &|| node.freezer.is_stopped())?;
             }
         }
         Ok(bytes)
     }
 
-    /// Returns where those files of a source are on its device that have changed since the first listing.
+    /// Finds the files of a source that changed since the first listing, and returns where their
+    /// data is on the device.
     fn map_changed(
         &self,
         index: usize,
         listings: &[Listing],
         is_frozen: bool,
     ) -> io::Result<Mappings> {
-        let is_changed =
-            |it: &&Entry| it.size > 0 && self.first_listed.is_some_and(|time| it.ctime >= time);
+        let is_changed = |entry: &&Entry| {
+            entry.size > 0 && self.first_listed.is_some_and(|time| entry.ctime >= time)
+        };
         let changed = listings[index]
             .entries
             .iter()
@@ -333,7 +360,10 @@ impl Reader {
                 .and_then(|file| file.ok_or_else(locked));
             let mappings = match file.and_then(|file| extents::mappings(&file, 0, budget)) {
                 // A pod may have replaced the file. It is left for a later round.
-                Err(_) if !is_frozen => continue,
+                Err(error) if !is_frozen => {
+                    tracing::debug!(%error, inode, "cannot map a file; left to a later round");
+                    continue;
+                }
                 mappings => mappings?,
             };
             budget -= mappings.len();
@@ -381,29 +411,29 @@ impl Source {
             .fold(0, u64::saturating_add);
         if length / MAX_SPARSE_FACTOR > metadata.len() {
             let message = format!(
-                "sparse files or hard links make its files over {MAX_SPARSE_FACTOR} times as large as the volume"
+                "sparse files or hard links make its files over {MAX_SPARSE_FACTOR} times as \
+                 large as the volume"
             );
             return Err(io::Error::other(message));
         }
 
-        let layout = self
-            .root
-            .as_ref()
-            .map(|_| ext4::layout(&self.volume.open()?))
-            .transpose()?;
-        let (journal_blocks, blocks_per_group, inodes_per_group) = layout.map_or((0, 0, 0), |it| {
-            (it.journal_blocks, it.blocks_per_group, it.inodes_per_group)
-        });
-        let size = Size {
+        let mut size = Size {
             bytes: metadata.len(),
-            journal_blocks,
-            blocks_per_group,
-            inodes_per_group,
+            journal_blocks: 0,
+            blocks_per_group: 0,
+            inodes_per_group: 0,
         };
+        if self.root.is_some() {
+            let layout = ext4::layout(&self.volume.open()?)?;
+            size.journal_blocks = layout.journal_blocks;
+            size.blocks_per_group = layout.blocks_per_group;
+            size.inodes_per_group = layout.inodes_per_group;
+        }
         Ok(Listing { size, entries })
     }
 
-    /// Opens the file at the path of an entry. `None` if a pod has removed or replaced it, or holds a lease on it.
+    /// Opens the file at the path of an entry. `None` if a pod has removed or replaced it, or holds
+    /// a lease on it.
     fn open(&self, entry: &Entry) -> io::Result<Option<File>> {
         const CHANGED: [Errno; 6] = [
             Errno::NOENT,
@@ -417,7 +447,9 @@ impl Source {
             return self.volume.open().map(Some);
         };
         match open_beneath(root, entry.path(), OFlags::RDONLY | OFlags::NONBLOCK) {
-            Err(error) if Errno::from_io_error(&error).is_some_and(|it| CHANGED.contains(&it)) => {
+            Err(error)
+                if Errno::from_io_error(&error).is_some_and(|errno| CHANGED.contains(&errno)) =>
+            {
                 Ok(None)
             }
             file => Ok(Some(file?.into())),

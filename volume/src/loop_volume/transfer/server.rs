@@ -79,7 +79,8 @@ pub fn serve(node: &Node, input: impl Read, output: impl Write) -> io::Result<()
 }
 
 impl Session<'_> {
-    /// Returns the last response to a request, and its data.
+    /// Executes a request, and returns its last response with the data. Returns `None` for a
+    /// request that has no response.
     fn execute(
         &mut self,
         request: Request,
@@ -88,10 +89,8 @@ impl Session<'_> {
     ) -> io::Result<Option<(Response, Vec<u8>)>> {
         match request {
             Request::Exists(volume) => {
-                return Ok(Some((
-                    Response::Exists(self.volume(&volume)?.size()?.is_some()),
-                    Vec::new(),
-                )));
+                let exists = self.volume(&volume)?.size()?.is_some();
+                return Ok(Some((Response::Exists(exists), Vec::new())));
             }
             Request::CheckSpace { bytes } => (self.node.check_space)(bytes)?,
             Request::SetAside { volume, name } => {
@@ -100,10 +99,8 @@ impl Session<'_> {
                     .set_aside(&self.volume(&VolumeId { name, ..volume })?)?;
             }
             Request::ListReplaced(volume) => {
-                return Ok(Some((
-                    Response::Replaced(self.replaced(&volume)?),
-                    Vec::new(),
-                )));
+                let numbers = self.replaced(&volume)?;
+                return Ok(Some((Response::Replaced(numbers), Vec::new())));
             }
             Request::Recover { volume, number } => {
                 self.volume(&volume)?.recover(number)?;
@@ -129,14 +126,12 @@ impl Session<'_> {
                 entry,
                 offset,
             } => {
-                let data = self
-                    .reader
-                    .as_ref()
-                    .ok_or(ErrorKind::InvalidInput)?
-                    .read(volume, entry, offset)?;
-                return Ok(Some(data.map_or((Response::Changed, Vec::new()), |data| {
-                    (Response::Done, data)
-                })));
+                let reader = self.reader.as_ref().ok_or(ErrorKind::InvalidInput)?;
+                let response = match reader.read(volume, entry, offset)? {
+                    Some(data) => (Response::Done, data),
+                    None => (Response::Changed, Vec::new()),
+                };
+                return Ok(Some(response));
             }
             Request::Create {
                 volume,
@@ -144,24 +139,21 @@ impl Session<'_> {
                 replace,
             } => {
                 self.writer = Err(WriterError::NotCreated);
-                (self.node.require_space)(self.volume(&volume)?.bytes_to_restore(size)?)?;
-                self.writer = Ok(Writer::create(
-                    self.volume(&volume)?,
-                    size,
-                    replace,
-                    &(self.node.new_identity)(),
-                )?);
+                let volume = self.volume(&volume)?;
+                (self.node.require_space)(volume.bytes_to_restore(size)?)?;
+                let identity = (self.node.new_identity)();
+                self.writer = Ok(Writer::create(volume, size, replace, &identity)?);
             }
             Request::Add(entry) => return self.write(|writer| writer.add(entry)),
             Request::Link { path, existing } => {
                 return self.write(|writer| writer.link(&path, &existing));
             }
             Request::Append => return self.write(|writer| writer.append(data)),
-            Request::Check => drop(
-                self.writer
-                    .as_ref()
-                    .map_err(|error| io::Error::other(error.clone()))?,
-            ),
+            Request::Check => {
+                if let Err(error) = &self.writer {
+                    return Err(io::Error::other(error.clone()));
+                }
+            }
             Request::Commit => {
                 std::mem::replace(&mut self.writer, Err(WriterError::NotCreated))
                     .map_err(io::Error::other)?
@@ -183,6 +175,8 @@ impl Session<'_> {
             .iter()
             .map(|id| self.volume(id))
             .collect::<io::Result<Vec<_>>>()?;
+
+        // Reuse the reader of the same volumes, which knows the time of their first listing.
         let reader = match self
             .reader
             .take()
@@ -194,10 +188,9 @@ impl Session<'_> {
 
         for listing in self.reader.insert(reader).list(self.node, freeze_timeout)? {
             send(output, &Response::Volume(listing.size), &[])?;
-            listing
-                .entries
-                .iter()
-                .try_for_each(|entry| send(output, &Response::Entry(entry.clone()), &[]))?;
+            for entry in &listing.entries {
+                send(output, &Response::Entry(entry.clone()), &[])?;
+            }
         }
 
         Ok(())

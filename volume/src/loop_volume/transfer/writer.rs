@@ -1,6 +1,7 @@
 //! Creates a volume from files. It gets its name only when it is complete and on the disk.
 //!
-//! The node formats the file system itself, so the kernel never mounts an image that comes from a backup.
+//! The node formats the file system itself, so the kernel never mounts an image that comes from a
+//! backup.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
@@ -20,7 +21,8 @@ use crate::loop_volume::balloon::{Balloon, MIN_FREE_BYTES};
 use crate::loop_volume::freezer::open_root;
 use crate::loop_volume::{Content, LoopVolume, allocate, disable_copy_on_write, lock, thin};
 
-/// Blocks of this size that contain only zeros are not written, so that sparse files fit into the volume again.
+/// Blocks of this size that contain only zeros are not written, so that sparse files fit into the
+/// volume again.
 const ZERO_BLOCK: [u8; 4096] = [0; 4096];
 
 /// Incomplete volume. Its file has no name, so nothing is left if the process is killed.
@@ -34,7 +36,8 @@ pub(super) struct Writer {
     /// Balloon of a thin volume.
     balloon: Option<Balloon>,
     current: Option<OpenFile>,
-    /// Directories get their metadata last: new files would change their times, and inherit their default ACLs.
+    /// Directories get their metadata last: new files would change their times, and inherit their
+    /// default ACLs.
     directories: Vec<Entry>,
 }
 
@@ -45,7 +48,8 @@ struct OpenFile {
     written: u64,
 }
 
-/// Returns the open parent directory of a path, and a location of the path that is valid while it is open.
+/// Returns the open parent directory of a path, and a location of the path that is valid while it
+/// is open.
 fn locate(root: &OwnedFd, path: &Path) -> io::Result<(OwnedFd, PathBuf)> {
     let parent = open_beneath(
         root,
@@ -64,6 +68,7 @@ fn locate(root: &OwnedFd, path: &Path) -> io::Result<(OwnedFd, PathBuf)> {
 /// Sets the metadata of a file that was created with the type of `entry`.
 fn set_metadata(root: &OwnedFd, entry: &Entry) -> io::Result<()> {
     let (_parent, location) = locate(root, entry.path())?;
+
     // The owner comes first: changing it removes capabilities and the set-user-ID bit.
     lchown(&location, Some(entry.uid), Some(entry.gid))?;
     for (name, value) in &entry.xattrs {
@@ -81,9 +86,10 @@ fn set_metadata(root: &OwnedFd, entry: &Entry) -> io::Result<()> {
 }
 
 fn times_of(entry: &Entry) -> Timestamps {
+    let (seconds, nanoseconds) = entry.mtime;
     let time = Timespec {
-        tv_sec: entry.mtime.0,
-        tv_nsec: entry.mtime.1.into(),
+        tv_sec: seconds,
+        tv_nsec: nanoseconds.into(),
     };
     Timestamps {
         last_access: time,
@@ -94,7 +100,8 @@ fn times_of(entry: &Entry) -> Timestamps {
 // === impl Writer ===
 
 impl Writer {
-    /// Allocates an empty volume. If `replace` is set, an existing one is locked now, and set aside by the commit.
+    /// Allocates an empty volume. If `replace` is set, an existing one is locked now, and set aside
+    /// by the commit.
     pub fn create(
         volume: LoopVolume,
         size: Size,
@@ -120,21 +127,24 @@ impl Writer {
         disable_copy_on_write(&image);
 
         let layout = volume.layout_of_copy(size)?;
-        let balloon = layout
-            .is_thin
-            .then(|| thin::format(&image, size.bytes, layout, identity))
-            .transpose()?;
+        let balloon = if layout.is_thin {
+            Some(thin::format(&image, size.bytes, layout, identity)?)
+        } else {
+            None
+        };
         let root = if let Some(balloon) = &balloon {
             balloon.lower_kernel_reserve();
             Some(open_root(balloon.device())?)
         } else {
             allocate(&image, size.bytes)?;
-            let mount = || {
-                ext4::format(&image, identity, layout)?;
-                image.sync_all()?;
-                open_root(&LoopDevice::attach(&image)?)
-            };
-            (volume.content == Content::Ext4).then(mount).transpose()?
+            match volume.content {
+                Content::Ext4 => {
+                    ext4::format(&image, identity, layout)?;
+                    image.sync_all()?;
+                    Some(open_root(&LoopDevice::attach(&image)?)?)
+                }
+                Content::Block => None,
+            }
         };
 
         Ok(Self {
@@ -154,6 +164,7 @@ impl Writer {
         let Some(balloon) = &self.balloon else {
             return Ok(());
         };
+
         let usage = balloon.usage()?;
         if usage.free < STEP_BYTES && usage.unallocated > 0 {
             require_space(STEP_BYTES)?;
@@ -221,13 +232,17 @@ impl Writer {
 
     /// Appends data to the regular file that was added last.
     pub fn append(&mut self, data: &[u8]) -> io::Result<()> {
-        let current = self
-            .current
-            .as_mut()
-            .filter(|it| it.written + data.len() as u64 <= it.entry.size);
-        let OpenFile { file, written, .. } = current.ok_or(ErrorKind::InvalidInput)?;
+        let OpenFile {
+            entry,
+            file,
+            written,
+        } = self.current.as_mut().ok_or(ErrorKind::InvalidInput)?;
+        if *written + data.len() as u64 > entry.size {
+            return Err(ErrorKind::InvalidInput.into());
+        }
 
-        // Start of the data that is not written yet, and start of the next block of the file.
+        // Skip the blocks that contain only zeros. `start` is the first byte that is not written
+        // yet, and `position` is the next byte to examine.
         let mut start = 0;
         let mut position = 0;
         while position < data.len() {
@@ -249,13 +264,14 @@ impl Writer {
     pub fn commit(mut self) -> io::Result<()> {
         self.close_file()?;
         if let Some(root) = self.root.take() {
-            self.directories
-                .iter()
-                .try_for_each(|directory| set_metadata(&root, directory))?;
+            for directory in &self.directories {
+                set_metadata(&root, directory)?;
+            }
             rustix::fs::syncfs(root)?;
         }
         self.balloon = None;
         self.image.sync_all()?;
+
         if let Some(locked) = &self.replaced {
             self.volume.set_aside_locked(locked, &self.volume)?;
         }
@@ -269,6 +285,7 @@ impl Writer {
         self.volume.sync_dirs()
     }
 
+    /// Checks that the current file has all its data, and sets its metadata.
     fn close_file(&mut self) -> io::Result<()> {
         let Some(OpenFile { entry, written, .. }) = self.current.take() else {
             return Ok(());
@@ -279,6 +296,7 @@ impl Writer {
                 entry.path()
             )));
         }
+
         match &self.root {
             Some(root) => set_metadata(root, &entry),
             // The time shows whether a block volume has changed since its backup.
