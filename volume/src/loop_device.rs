@@ -1,7 +1,7 @@
 //! Loop devices, see loop(4).
 //!
-//! A new device has the flag `LO_FLAGS_AUTOCLEAR`: the kernel detaches it when it is neither open nor mounted, so a
-//! process that is killed leaves none behind.
+//! A new device has the flag `LO_FLAGS_AUTOCLEAR`: the kernel detaches it when it is neither open
+//! nor mounted, so a process that is killed leaves none behind.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,7 +13,8 @@ use nix::errno::Errno;
 
 const LO_FLAGS_AUTOCLEAR: u32 = 4;
 const LO_FLAGS_DIRECT_IO: u32 = 16;
-/// Sector size of the devices. Direct I/O requires that it is not smaller than that of the host's disk.
+/// Sector size of the devices. For direct I/O, it must be at least the sector size of the host's
+/// disk.
 const SECTOR_SIZE: u32 = 4096;
 /// Maximum number of attempts to get a free device before another process does.
 const ATTACH_ATTEMPTS: usize = 100;
@@ -65,7 +66,8 @@ pub(crate) struct LoopDevice {
 // === impl LoopDevice ===
 
 impl LoopDevice {
-    /// Attaches a file to a free device. It uses direct I/O if the file supports that, so data is not cached twice.
+    /// Attaches a file to a free device. It uses direct I/O if the file supports that, so data is
+    /// not cached twice.
     pub fn attach(backing: &File) -> io::Result<Self> {
         let control = File::open("/dev/loop-control").map_err(|error| {
             let advice = "load the kernel module `loop`; in a container, mount the host's /dev";
@@ -74,6 +76,7 @@ impl LoopDevice {
                 format!("cannot open /dev/loop-control: {error}; {advice}"),
             )
         })?;
+
         let config = LoopConfig {
             fd: backing.as_raw_fd().cast_unsigned(),
             block_size: SECTOR_SIZE,
@@ -83,6 +86,8 @@ impl LoopDevice {
             },
             ..LoopConfig::default()
         };
+
+        // Another process can take a free device before it is configured here, so retry.
         for _ in 0..ATTACH_ATTEMPTS {
             // SAFETY: the request has no argument.
             let name = format!("loop{}", unsafe { ioctl::get_free(control.as_raw_fd()) }?);
@@ -91,6 +96,7 @@ impl LoopDevice {
                 Err(error) if is_detached(&error) => continue,
                 opened => opened?,
             };
+
             // SAFETY: the kernel only reads `config`, which has the layout that it expects.
             match unsafe { ioctl::configure(writable.as_raw_fd(), &config) } {
                 Ok(_) => {
@@ -113,13 +119,15 @@ impl LoopDevice {
         let wanted = fs::metadata(path)?;
         for entry in fs::read_dir("/sys/block")? {
             let entry = entry?;
-            // Only attached loop devices have this file. Its directory may be that of another mount namespace.
+            // Only attached loop devices have this file. The path in it may belong to another mount
+            // namespace, so compare only the file name, and then the inode.
             let Ok(backing) = fs::read_to_string(entry.path().join("loop/backing_file")) else {
                 continue;
             };
             if Path::new(backing.trim_end()).file_name() != path.file_name() {
                 continue;
             }
+
             match Self::open(entry.file_name().to_string_lossy().into_owned()) {
                 Ok((device, info)) if (info.device, info.inode) == (wanted.dev(), wanted.ino()) => {
                     return Ok(Some(device));
@@ -175,8 +183,8 @@ impl LoopDevice {
         Ok(())
     }
 
-    /// Sets whether the device accepts discard requests, which punch holes in the backing file. The kernel keeps this
-    /// setting for the next user of the device.
+    /// Sets whether the device accepts discard requests, which punch holes in the backing file. The
+    /// kernel keeps this setting for the next user of the device.
     pub fn set_discard(&self, is_enabled: bool) -> io::Result<()> {
         let queue = Path::new("/sys/block").join(&self.name).join("queue");
         let limit = if is_enabled {

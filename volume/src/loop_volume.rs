@@ -1,7 +1,10 @@
 //! Volumes on files, which are used through loop devices: `docs/adr/024-local-volumes.md`.
 //!
-//! Every operation can be repeated after a crash at any point. A loop device holds a lock on its file, so a file is
-//! never attached twice, and never changed or deleted while it is attached.
+//! Every operation can be repeated after a crash at any point. A loop device holds a lock on its
+//! file, so a file is never attached twice, and never changed or deleted while it is attached.
+//!
+//! A volume is either *fully allocated*, so that its file occupies its whole size on the disk, or
+//! *thin*, so that the file occupies more as the volume fills (see [`balloon`]).
 
 pub mod balloon;
 mod block_copy;
@@ -23,6 +26,7 @@ use std::time::Duration;
 pub use ::transfer::Content;
 use nix::mount::MsFlags;
 use rustix::fs::{FallocateFlags, IFlags};
+use tracing::{debug, warn};
 
 use crate::ext4::{self, Identity, Layout};
 use crate::loop_device::LoopDevice;
@@ -33,11 +37,12 @@ use hostfs::mounts;
 
 /// Directory of the volumes in the directory of a node.
 const VOLUMES_DIR: &str = "local-volumes";
-/// Directory of the replicas in that of the volumes.
+/// Directory of the replicas, inside the directory of the volumes.
 pub const REPLICAS_DIR: &str = "replicas";
 /// Extension of the file of a volume that is being created.
 const PARTIAL: &str = "partial";
-/// The kernel releases the file of a device only when its last user, for example udev, has closed it.
+/// The kernel releases the file of a device only when its last user, for example udev, has closed
+/// it.
 const LOCK_ATTEMPTS: u32 = 500;
 const LOCK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -54,11 +59,17 @@ pub fn directory(node_dir: &Path) -> PathBuf {
 }
 
 /// Returns the volumes of the node whose directory is `node_dir`.
+///
+/// # Errors
+/// If the directory of the volumes cannot be read.
 pub fn list(node_dir: &Path) -> io::Result<Vec<LoopVolume>> {
     list_in(&directory(node_dir))
 }
 
 /// Returns the replicas that this node has of the volumes of other nodes.
+///
+/// # Errors
+/// If the directory of the replicas cannot be read.
 pub fn list_replicas(node_dir: &Path) -> io::Result<Vec<LoopVolume>> {
     list_in(&directory(node_dir).join(REPLICAS_DIR))
 }
@@ -69,8 +80,10 @@ fn list_in(dir: &Path) -> io::Result<Vec<LoopVolume>> {
         let path = entry.path();
         let content = Content::ALL
             .into_iter()
-            .find(|it| path.extension() == Some(it.extension().as_ref()));
-        volumes.extend(content.map(|content| LoopVolume { path, content }));
+            .find(|content| path.extension() == Some(content.extension().as_ref()));
+        if let Some(content) = content {
+            volumes.push(LoopVolume { path, content });
+        }
     }
     Ok(volumes)
 }
@@ -96,6 +109,7 @@ impl LoopVolume {
                 "{name:?} is not the name of a local volume"
             )));
         }
+
         Ok(Self {
             path: dir.join(name).with_extension(content.extension()),
             content,
@@ -122,16 +136,25 @@ impl LoopVolume {
     }
 
     /// Returns the size in bytes. `None` if the volume does not exist.
+    ///
+    /// # Errors
+    /// If the metadata of the file cannot be read.
     pub fn size(&self) -> io::Result<Option<u64>> {
         Ok(atomic_file::if_exists(fs::metadata(&self.path))?.map(|metadata| metadata.len()))
     }
 
     /// Returns whether a loop device has the file, which must exist.
+    ///
+    /// # Errors
+    /// If the file does not exist, or the loop devices cannot be inspected.
     pub fn is_attached(&self) -> io::Result<bool> {
         Ok(LoopDevice::find(&self.path)?.is_some())
     }
 
     /// Creates an empty volume that is fully allocated, unless it exists.
+    ///
+    /// # Errors
+    /// If the disk is full or fails, or a file system cannot have this size.
     pub fn create(&self, bytes: u64, identity: &Identity) -> io::Result<()> {
         self.create_with(|file| {
             allocate(file, bytes)?;
@@ -153,6 +176,7 @@ impl LoopVolume {
             if locked.metadata()?.len() > bytes {
                 return Err(io::Error::other("the source is larger than the new volume"));
             }
+
             let layout = source.thin_layout()?;
             resize(file, layout, bytes)?;
             let used = extents::used(&locked, self.content)?;
@@ -203,7 +227,11 @@ impl LoopVolume {
             .try_for_each(|dir| File::open(dir)?.sync_all())
     }
 
-    /// Enlarges the file to at least `bytes`. Pods get the space after [`LoopVolume::expand`] or the next mount.
+    /// Enlarges the file to at least `bytes`. Pods get the space after [`LoopVolume::expand`] or
+    /// the next mount.
+    ///
+    /// # Errors
+    /// If the volume does not exist, or the space cannot be allocated.
     pub fn extend(&self, bytes: u64) -> io::Result<()> {
         let file = self.open()?;
         resize(
@@ -213,19 +241,24 @@ impl LoopVolume {
         )
     }
 
-    /// Returns the size of the holes in a fully allocated volume. A loop device punches one when it is asked to write
-    /// zeros, and there is no setting that prevents it.
+    /// Returns the size of the holes in a fully allocated volume. A loop device punches one when it
+    /// is asked to write zeros, and there is no setting that prevents it.
+    ///
+    /// # Errors
+    /// If the file cannot be read.
     pub fn hole_bytes(&self) -> io::Result<u64> {
         let metadata = fs::metadata(&self.path)?;
         let holes = metadata.len().saturating_sub(metadata.blocks() * 512);
-        Ok(if holes > 0 && self.is_thin()? {
-            0
-        } else {
-            holes
-        })
+        if holes > 0 && self.is_thin()? {
+            return Ok(0);
+        }
+        Ok(holes)
     }
 
     /// Allocates the holes of a fully allocated volume again.
+    ///
+    /// # Errors
+    /// If the file cannot be opened, or the disk is full.
     pub fn fill_holes(&self) -> io::Result<()> {
         if self.hole_bytes()? > 0 {
             let file = self.open()?;
@@ -263,14 +296,19 @@ impl LoopVolume {
         self.sync_dirs()
     }
 
-    /// Mounts the file system at the directory `target`, unless it is mounted there. `options` are those of ext4(5),
-    /// separated by commas.
+    /// Mounts the file system at the directory `target`, unless it is mounted there. `options` are
+    /// mount options of ext4(5), separated by commas.
+    ///
+    /// # Errors
+    /// If this is a block volume, if it cannot be attached or mounted, or if the space that a thin
+    /// volume needs cannot be allocated.
     pub fn mount(&self, target: &Path, flags: MsFlags, options: &str) -> io::Result<()> {
         self.require(Content::Ext4)?;
         let device = self.attach()?;
 
         if fs::metadata(target)?.dev() != device.file().metadata()?.rdev() {
-            // Without `noinit_itable`, the kernel would punch holes in the background after an expansion.
+            // Without `noinit_itable`, the kernel would punch holes in the background after an
+            // expansion.
             let options = format!("{options},nodiscard,noinit_itable");
             let flags = flags | MsFlags::MS_NODEV;
             nix::mount::mount(
@@ -290,23 +328,30 @@ impl LoopVolume {
     }
 
     /// Attaches a block volume until [`LoopVolume::release`], and returns the path of its device.
+    ///
+    /// # Errors
+    /// If this is not a block volume, or it cannot be attached.
     pub fn attach_block(&self) -> io::Result<PathBuf> {
         self.require(Content::Block)?;
         let device = self.attach()?;
 
-        // Everyone who can open a loop device may detach it. A pod could do that, and wait until the device gets the
-        // volume of another pod. So a second device, which the pod cannot open, keeps the first one open.
-        let holder = LoopDevice::find(&device.path())?
-            .map_or_else(|| LoopDevice::attach(device.file()), Ok)?;
+        // Everyone who can open a loop device may detach it. A pod could do that, and wait until
+        // the device gets the volume of another pod. So a second device, which the pod cannot open,
+        // keeps the first one open.
+        let holder = match LoopDevice::find(&device.path())? {
+            Some(holder) => holder,
+            None => LoopDevice::attach(device.file())?,
+        };
         holder.keep_attached()?;
         Ok(device.path())
     }
 
-    /// Grows the device of an attached volume, and its file system at `mount_point`, to the size of the file.
+    /// Grows the device of an attached volume, and its file system at `mount_point`, to the size of
+    /// the file.
     ///
     /// # Errors
-    /// `PermissionDenied` if a file system must grow, and this process does not have `CAP_SYS_RESOURCE`. It then grows
-    /// before it is mounted the next time.
+    /// `PermissionDenied` if a file system must grow, and this process does not have
+    /// `CAP_SYS_RESOURCE`. It then grows before it is mounted the next time.
     pub fn expand(&self, mount_point: &Path) -> io::Result<()> {
         let device = LoopDevice::find(&self.path)?
             .ok_or_else(|| io::Error::other("the volume is not attached"))?;
@@ -323,28 +368,42 @@ impl LoopVolume {
         }
 
         // Fails if the disk of the host is full. The volume has grown nevertheless.
-        let _ = self.fill_holes();
+        if let Err(error) = self.fill_holes() {
+            warn!(%error, path = ?self.path, "cannot allocate all of an expanded volume yet");
+        }
         Ok(())
     }
 
-    /// Unmounts the volume from `mount_point`, if there is one, and detaches it as soon as nothing else uses it.
+    /// Unmounts the volume from `mount_point`, if there is one, and detaches it as soon as nothing
+    /// else uses it.
+    ///
+    /// # Errors
+    /// If the volume cannot be unmounted, flushed or detached.
     pub fn release(&self, mount_point: Option<&Path>) -> io::Result<()> {
         let device = if self.size()?.is_some() {
             LoopDevice::find(&self.path)?
         } else {
             None
         };
-        mount_point.map_or(Ok(()), mounts::unmount)?;
+        if let Some(mount_point) = mount_point {
+            mounts::unmount(mount_point)?;
+        }
         let Some(device) = device else { return Ok(()) };
 
         // Flush before detaching: dirty pages of the device would otherwise be lost.
         device.file().sync_all()?;
-        // See `attach`.
-        let _ = device.set_discard(true);
-        LoopDevice::find(&device.path())?.map_or(Ok(()), LoopDevice::detach)?;
+
+        // `attach` disabled discards, and the kernel would keep that for the device's next user.
+        if let Err(error) = device.set_discard(true) {
+            debug!(%error, device = device.name(), "cannot enable discards; detaching anyway");
+        }
+        if let Some(holder) = LoopDevice::find(&device.path())? {
+            holder.detach()?;
+        }
         device.detach()
     }
 
+    /// Returns the loop device of the volume, and attaches the file first if necessary.
     fn attach(&self) -> io::Result<LoopDevice> {
         let device = match LoopDevice::find(&self.path)? {
             Some(device) => device,
@@ -362,7 +421,9 @@ impl LoopVolume {
         };
 
         // Fails where /sys is read-only. Discarded space is then allocated again by `fill_holes`.
-        let _ = device.set_discard(false);
+        if let Err(error) = device.set_discard(false) {
+            debug!(%error, path = ?self.path, "cannot disable discards; holes are filled later");
+        }
         Ok(device)
     }
 
@@ -390,18 +451,22 @@ impl LoopVolume {
     }
 }
 
-/// On Btrfs, overwriting a file would otherwise need free space. Other file systems do not have the flag.
-fn disable_copy_on_write(empty: &File) {
-    let _ = rustix::fs::ioctl_getflags(empty)
-        .and_then(|it| rustix::fs::ioctl_setflags(empty, it | IFlags::NOCOW));
+/// Disables copy-on-write, with which overwriting a file on Btrfs would need free space.
+fn disable_copy_on_write(empty_file: &File) {
+    let result = rustix::fs::ioctl_getflags(empty_file)
+        .and_then(|flags| rustix::fs::ioctl_setflags(empty_file, flags | IFlags::NOCOW));
+    if let Err(error) = result {
+        // This is routine, because other file systems do not have the flag.
+        debug!(%error, "cannot disable copy-on-write for a volume; using the file as it is");
+    }
 }
 
 /// Enlarges the file of a volume, which has a layout if it is thin.
 fn resize(file: &File, thin_layout: Option<Layout>, bytes: u64) -> io::Result<()> {
-    thin_layout.map_or_else(
-        || allocate(file, bytes),
-        |layout| thin::extend(file, layout, bytes),
-    )
+    match thin_layout {
+        Some(layout) => thin::extend(file, layout, bytes),
+        None => allocate(file, bytes),
+    }
 }
 
 /// Allocates all blocks of a file up to `bytes`, and only then gives it that size.
@@ -415,7 +480,8 @@ fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Takes the lock of a file. It is released when the file is closed and no loop device uses this descriptor.
+/// Takes the lock of a file. It is released when the file is closed and no loop device uses this
+/// descriptor.
 fn lock(file: File) -> io::Result<File> {
     let attempts = LOCK_ATTEMPTS;
     #[cfg(test)]

@@ -1,7 +1,8 @@
-//! The kernel's NFS 4.2 server and client, without the programs of nfs-utils: `docs/adr/077-shared-volumes.md`.
+//! The kernel's NFS 4.2 server and client, without the programs of nfs-utils:
+//! `docs/adr/077-shared-volumes.md`.
 //!
-//! The server is configured through the file system `nfsd` and the caches in `/proc/net/rpc`: nfsd(7). All functions
-//! block.
+//! The server is configured through the file system `nfsd` and the caches in `/proc/net/rpc`:
+//! nfsd(7). All functions block.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -33,7 +34,8 @@ const SQUASH_ALL: u32 = 0x4 | 0x8;
 const NO_SUBTREE_CHECK: u32 = 0x400;
 const HAS_FSID: u32 = 0x2000;
 const NOBODY: u32 = 65534;
-/// Types of the part of a file handle that identifies its export, from the kernel's `fs/nfsd/nfsfh.h`.
+/// Types of the part of a file handle that identifies its export, from the kernel's
+/// `fs/nfsd/nfsfh.h`.
 const FSID_NUM: u8 = 1;
 const FSID_UUID16: u8 = 6;
 const FSID_UUID16_INUM: u8 = 7;
@@ -54,13 +56,18 @@ pub enum Role {
 /// Host that a client or server appears as.
 #[derive(Clone, Copy, Debug)]
 pub struct Host<'a> {
-    /// Network namespace. `None`: that of this process.
+    /// Network namespace. `None` means the namespace of this process.
     pub netns: Option<&'a Path>,
-    /// Name by which the other side tells it from others. Host names are not unique.
+    /// Unique name by which the other side recognizes this host. The real host name may not be
+    /// unique.
     pub name: &'a str,
 }
 
-/// Returns whether the kernel has a role, or a module for it. Loads none.
+/// Returns whether the kernel supports a role, built in or as a module. It does not load the
+/// module.
+///
+/// # Errors
+/// If the kernel's lists of file systems or modules cannot be read.
 pub fn is_supported(role: Role) -> io::Result<bool> {
     let (file_system, module) = match role {
         Role::Client => ("nfs4", "/nfsv4.ko"),
@@ -68,7 +75,7 @@ pub fn is_supported(role: Role) -> io::Result<bool> {
     };
     if fs::read_to_string("/proc/filesystems")?
         .split_whitespace()
-        .any(|it| it == file_system)
+        .any(|name| name == file_system)
     {
         return Ok(true);
     }
@@ -78,10 +85,15 @@ pub fn is_supported(role: Role) -> io::Result<bool> {
     Ok(atomic_file::if_exists(modules)?.is_some_and(|modules| modules.contains(module)))
 }
 
-/// Exports `source` to exactly these `clients`, until [`stop`]. Starts a server unless it runs; it outlives this process,
-/// and has its mounts in `dir`.
+/// Exports `source` to exactly these `clients`, until [`stop`]. Starts a server unless it runs; it
+/// outlives this process, and has its mounts in `dir`.
 ///
-/// The path of the export and its file handles contain `key`, so that a client also has to know that.
+/// The path of the export and its file handles contain `key`, so that a client also has to know
+/// that.
+///
+/// # Errors
+/// If the namespace cannot be entered, or the kernel refuses a mount, an export or the start of the
+/// server.
 pub fn serve(
     host: Host<'_>,
     dir: &Path,
@@ -92,6 +104,7 @@ pub fn serve(
     if clients.is_empty() {
         return stop(dir);
     }
+
     let control = dir.join(CONTROL);
     let root = dir.join(ROOT);
     let export = root.join(format!("{key:032x}"));
@@ -114,13 +127,17 @@ pub fn serve(
 }
 
 /// Stops the server with the directory `dir`, and removes that. Succeeds if there is none.
+///
+/// # Errors
+/// If the server cannot be stopped, or its directories cannot be unmounted and removed.
 pub fn stop(dir: &Path) -> io::Result<()> {
     if !dir.try_exists()? {
         return Ok(());
     }
     let control = dir.join(CONTROL);
     if is_mount_point(&control)? {
-        // This also closes the files of the clients, and empties the caches, which keep the exported mounts busy.
+        // This also closes the files of the clients, and empties the caches, which keep the
+        // exported mounts busy.
         fs::write(control.join("threads"), "0\n")?;
     }
 
@@ -131,7 +148,11 @@ pub fn stop(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Mounts the export with `key` at `target`. Operations wait while the server is away, until [`abort`].
+/// Mounts the export with `key` at `target`. Operations wait while the server is away, until
+/// [`abort`].
+///
+/// # Errors
+/// If the server cannot be reached, or the mount is refused.
 pub fn mount(
     host: Host<'_>,
     server: IpAddr,
@@ -145,14 +166,17 @@ pub fn mount(
         (server.to_string(), "tcp")
     };
     let source = format!("{name}:/{key:032x}");
-    // With its own superblock, a mount can be aborted alone. Without cached failures of lookups, a file that another node
-    // has just created is found. `timeo` ends the connection to a server that has vanished after 30 seconds, not 180.
+
+    // - `nosharecache` gives the mount its own superblock, so that it can be aborted alone.
+    // - `lookupcache=positive` finds a file that another node has just created.
+    // - `timeo` ends the connection to a vanished server after 30 seconds instead of 180.
     let options = format!(
-        "vers=4.2,addr={server},port={PORT},proto={protocol},hard,timeo=100,nosharecache,lookupcache=positive"
+        "vers=4.2,addr={server},port={PORT},proto={protocol},hard,timeo=100,nosharecache,\
+         lookupcache=positive"
     );
 
     host.run(|| {
-        // The kernel would try for minutes.
+        // Check the connection first, because the kernel would keep trying for minutes.
         TcpStream::connect_timeout(&(server, PORT).into(), CONNECT_TIMEOUT)?;
         let flags = flags | MsFlags::MS_NODEV;
         Ok(nix::mount::mount(
@@ -165,8 +189,13 @@ pub fn mount(
     })
 }
 
-/// Fails the operations that wait for the server of the mount at `target`. It stays mounted, and later ones wait again.
+/// Fails the operations that wait for the server of the mount at `target`. It stays mounted, and
+/// later ones wait again.
+///
+/// # Errors
+/// If `target` cannot be opened, or the kernel refuses a forced unmount.
 pub fn abort(target: &Path) -> io::Result<()> {
+    // A forced unmount aborts the operations. The open descriptor then makes the unmount fail.
     let _busy = rustix::fs::open(target, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
     match umount2(target, MntFlags::MNT_FORCE | MntFlags::UMOUNT_NOFOLLOW) {
         Err(nix::Error::EBUSY | nix::Error::EINVAL) => Ok(()),
@@ -174,17 +203,25 @@ pub fn abort(target: &Path) -> io::Result<()> {
     }
 }
 
-/// Sends what was written to the server, and unmounts `target`. If the server is away, that needs [`abort`].
+/// Sends what was written to the server, and unmounts `target`. If the server is away, that needs
+/// [`abort`].
+///
+/// # Errors
+/// If `target` cannot be unmounted, or no thread can be started. Lost writes are only logged.
 pub fn unmount(target: &Path) -> io::Result<()> {
     if !is_mount_point(target)? {
         return Ok(());
     }
     let last_use = rustix::fs::open(target, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
-    // Error ignored: writes that were aborted or refused are lost, and the mount must not stay.
-    let _ = File::open(target).and_then(|dir| Ok(rustix::fs::syncfs(dir)?));
+
+    // Writes that were aborted or refused are lost in any case, and the mount must not stay.
+    if let Err(error) = File::open(target).and_then(|dir| Ok(rustix::fs::syncfs(dir)?)) {
+        tracing::warn!(%error, ?target, "cannot flush a shared volume; unmounting it anyway");
+    }
     mounts::unmount(target)?;
 
-    // The last user ends the session, and waits minutes for a server that is away.
+    // Closing the last descriptor ends the session, which takes minutes if the server is away. So
+    // another thread closes it.
     std::thread::Builder::new()
         .name("nfs-unmount".into())
         .spawn(move || drop(last_use))
@@ -202,9 +239,11 @@ fn mount_new(file_system: &str, target: &Path, options: &str) -> io::Result<()> 
     )?)
 }
 
-/// Starts the threads of the server, unless they run. Changes the root directory of the calling thread.
+/// Starts the threads of the server, unless they run. Changes the root directory of the calling
+/// thread.
 fn start(control: &Path) -> io::Result<()> {
-    // The server would otherwise find the socket of the host's rpcbind, and remove the entries of the host's server.
+    // The server would otherwise find the socket of the host's rpcbind, and remove the entries of
+    // the host's server.
     nix::unistd::chroot(control)?;
     if fs::read_to_string("/threads")?.trim() != "0" {
         return Ok(());
@@ -217,8 +256,8 @@ fn start(control: &Path) -> io::Result<()> {
     }
     fs::write("/threads", format!("{THREADS}\n"))?;
 
-    // No state is kept that clients could reclaim, so they need not wait to open a file. Recent kernels insist on the
-    // grace period unless a program keeps such state.
+    // No state is kept that clients could reclaim, so they need not wait to open a file. Recent
+    // kernels insist on the grace period unless a program keeps such state.
     match fs::write("/v4_end_grace", "Y\n") {
         Err(error) if error.kind() == ErrorKind::ResourceBusy => Ok(()),
         result => result,
@@ -248,6 +287,7 @@ fn read_clients() -> io::Result<BTreeSet<IpAddr>> {
         .collect()
 }
 
+/// Permits exactly these clients. An entry without a domain revokes the access of its address.
 fn set_clients(clients: &BTreeSet<IpAddr>) -> io::Result<()> {
     let known = read_clients()?;
     for address in known.difference(clients) {
@@ -261,26 +301,31 @@ fn set_clients(clients: &BTreeSet<IpAddr>) -> io::Result<()> {
 
 fn add_exports(root: &Path, export: &Path, key: u128) -> io::Result<()> {
     let inode = fs::metadata(export)?.ino();
-    export_entries(root, export, inode, key)
-        .iter()
-        .try_for_each(|(cache, entry)| write_cache(cache, entry))
+    for (cache, entry) in export_entries(root, export, inode, key) {
+        write_cache(cache, &entry)?;
+    }
+    Ok(())
+}
+
+/// Encodes a field of a cache entry in hexadecimal, for example `\x2f61` for `/a`.
+fn encode(bytes: &[u8]) -> String {
+    let mut text = r"\x".to_owned();
+    for byte in bytes {
+        text.push_str(&format!("{byte:02x}"));
+    }
+    text
 }
 
 /// Returns the entries that export the directory with this inode, each after the name of its cache.
 ///
-/// Every file handle that the kernel can issue needs an entry. For a missing entry the kernel asks `rpc.mountd`, which
-/// does not run, and the client waits forever.
+/// Every file handle that the kernel can issue needs an entry. For a missing entry the kernel asks
+/// `rpc.mountd`, which does not run, and the client waits forever.
 fn export_entries(
     root: &Path,
     export: &Path,
     inode: u64,
     key: u128,
 ) -> [(&'static str, String); 5] {
-    let encode = |bytes: &[u8]| {
-        bytes
-            .iter()
-            .fold(r"\x".to_owned(), |text, byte| text + &format!("{byte:02x}"))
-    };
     let root = encode(root.as_os_str().as_encoded_bytes());
     let export = encode(export.as_os_str().as_encoded_bytes());
     let uuid = encode(&key.to_be_bytes());
@@ -301,7 +346,8 @@ fn export_entries(
             "nfsd.export",
             format!("{DOMAIN} {export} {NEVER} {NO_SUBTREE_CHECK} {NOBODY} {NOBODY} 0 uuid {uuid}"),
         ),
-        // The UUID identifies the root of a file system. A subdirectory, as in a thin volume, also needs its inode.
+        // The UUID identifies the root of a file system. A subdirectory, as in a thin volume, also
+        // needs its inode.
         (
             "nfsd.fh",
             format!("{DOMAIN} {FSID_UUID16} {uuid} {NEVER} {export}"),
@@ -316,7 +362,8 @@ fn export_entries(
 // === impl Host ===
 
 impl Host<'_> {
-    /// Runs `work` on a new thread, which has the network namespace and the name of the host, and its own root directory.
+    /// Runs `work` on a new thread, which has the network namespace and the name of the host, and
+    /// its own root directory.
     fn run(self, work: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
         let enter_and_work = move || {
             if let Some(netns) = self.netns {
@@ -326,6 +373,7 @@ impl Host<'_> {
             nix::unistd::sethostname(self.name.get(..MAX_HOSTNAME_BYTES).unwrap_or(self.name))?;
             work()
         };
+
         std::thread::scope(|scope| {
             let thread = std::thread::Builder::new()
                 .name("nfs".into())

@@ -1,9 +1,13 @@
-//! The balloon of a thin volume: a file in its file system that occupies all blocks for which the host has no space
-//! allocated. See `docs/adr/024-local-volumes.md`.
+//! The balloon of a thin volume: a file in its file system that occupies all blocks for which the
+//! host has no space allocated. See `docs/adr/024-local-volumes.md`.
 //!
-//! **Invariant:** every block outside the balloon is allocated in the volume's file. So the kernel refuses a write with
-//! ENOSPC before it could fail on the host, whether or not a process watches. A block is allocated before it leaves the
-//! balloon, and becomes a hole only when it is durably in it.
+//! *Deflating* the balloon gives the volume free space, and *inflating* it returns space to the
+//! host. The *image* is the volume's file on the host.
+//!
+//! **Invariant:** every block outside the balloon is allocated in the volume's file. So the kernel
+//! refuses a write with ENOSPC before it could fail on the host, whether or not a process watches.
+//! A block is allocated before it leaves the balloon, and becomes a hole only when it is durably in
+//! it.
 
 use std::fs::{self, File};
 use std::io;
@@ -57,9 +61,10 @@ impl Balloon {
             device,
             image,
         };
-        // To avoid small extents, the kernel would write zeros, for which a loop device punches holes. This fails where
-        // /sys is read-only; `fill_holes` then allocates them again.
-        let _ = fs::write(balloon.device.ext4_setting("extent_max_zeroout_kb"), "0");
+
+        // To avoid small extents, the kernel would write zeros, for which a loop device punches
+        // holes. This fails where /sys is read-only; `fill_holes` then allocates them again.
+        balloon.try_set_ext4_setting("extent_max_zeroout_kb", "0");
         Ok(balloon)
     }
 
@@ -80,6 +85,9 @@ impl Balloon {
     }
 
     /// Returns the space in the volume. It does not block while the file system is frozen.
+    ///
+    /// # Errors
+    /// If the balloon or the file system cannot be inspected.
     pub fn usage(&self) -> io::Result<Usage> {
         let unallocated = rustix::fs::statat(&self.root, BALLOON, AtFlags::empty())?
             .st_size
@@ -94,7 +102,11 @@ impl Balloon {
         })
     }
 
-    /// Returns whether the balloon may grow: the volume is writable, and need not be fully allocated.
+    /// Returns whether the balloon may grow: the volume is writable, and need not be fully
+    /// allocated.
+    ///
+    /// # Errors
+    /// If the file system cannot be inspected.
     pub fn is_adjustable(&self) -> io::Result<bool> {
         Ok(!self.is_read_only()? && !self.is_full()?)
     }
@@ -111,21 +123,31 @@ impl Balloon {
             self.punch_from(&file, size)?;
             return Err(error);
         }
-        // The allocation is durable before the truncation is: each commit of the volume syncs its file.
+
+        // The allocation is durable before the truncation is: each commit of the volume syncs its
+        // file.
         file.set_len(size)
     }
 
     /// Gives up to `bytes` of the volume's free space back to the host.
+    ///
+    /// # Errors
+    /// If the balloon cannot be written, or the host cannot punch holes into the image.
     pub fn inflate(&self, bytes: u64) -> io::Result<()> {
         self.inflate_locked(&self.lock()?, bytes)
     }
 
-    /// Establishes the invariant after a file system was created, copied or grown, and frees the space that an
-    /// interrupted change has left allocated. Pods must not get a volume before this has succeeded.
+    /// Establishes the invariant after a file system was created, copied or grown, and frees the
+    /// space that an interrupted change has left allocated. Pods must not get a volume before this
+    /// has succeeded.
+    ///
+    /// # Errors
+    /// `StorageFull` if the host lacks the space, or any I/O error of the balloon or the image.
     pub fn repair(&self) -> io::Result<()> {
         if self.is_read_only()? {
             return Ok(());
         }
+
         let file = self.lock()?;
         self.punch_from(&file, 0)?;
         if self.missing_bytes()? > MIN_FREE_BYTES {
@@ -134,7 +156,11 @@ impl Balloon {
         self.allocate_outside(&file)
     }
 
-    /// Allocates the holes outside the balloon again, if the size of the volume's file shows that there are any.
+    /// Allocates the holes outside the balloon again, if the size of the volume's file shows that
+    /// there are any.
+    ///
+    /// # Errors
+    /// `StorageFull` if the host lacks the space, or any I/O error of the balloon or the image.
     pub fn fill_holes(&self) -> io::Result<()> {
         if self.missing_bytes()? > 0 {
             self.allocate_outside(&self.lock()?)
@@ -144,6 +170,9 @@ impl Balloon {
     }
 
     /// Sets whether the volume must be fully allocated, and allocates it if so.
+    ///
+    /// # Errors
+    /// `StorageFull` if the host lacks the space, or any I/O error of the balloon or the image.
     pub fn set_full(&self, is_full: bool) -> io::Result<()> {
         if self.is_read_only()? {
             return Ok(());
@@ -157,18 +186,20 @@ impl Balloon {
         Ok(())
     }
 
-    /// Grows the mounted file system to the size of its file. Pods can use new blocks at once, so the blocks are
-    /// allocated first, one group at a time.
+    /// Grows the mounted file system to the size of its file. Pods can use new blocks at once, so
+    /// the blocks are allocated first, one group at a time.
     pub(super) fn grow_file_system(&self) -> io::Result<()> {
         let mut size = ext4::size(self.device.file())?;
         let wanted = ext4::max_size(&self.image)?;
         let group_bytes = ext4::layout(&self.image)?.group_bytes();
+
         while size < wanted {
             // Fails before anything is allocated if the process may not grow a file system.
             ext4::grow_mounted(&self.root, size)?;
             let file = self.lock()?;
             let added = size..(size + 1).next_multiple_of(group_bytes).min(wanted);
             let free = self.usage()?.free;
+
             extents::allocate(&self.image, slice::from_ref(&added))?;
             ext4::grow_mounted(&self.root, added.end)?;
             // The kernel has written zeros to the inode table, which punches a hole.
@@ -182,11 +213,20 @@ impl Balloon {
         Ok(())
     }
 
-    /// Lets files use some of the blocks that the kernel keeps for itself, until the unmount. The files of a full volume
-    /// then fit into a copy, although its balloon takes a few blocks.
+    /// Lets files use some of the blocks that the kernel keeps for itself, until the unmount. The
+    /// files of a full volume then fit into a copy, although its balloon takes a few blocks.
     pub(super) fn lower_kernel_reserve(&self) {
-        // Fails where /sys is read-only. Only the copy of a completely full volume can fail because of that.
-        let _ = fs::write(self.device.ext4_setting("reserved_clusters"), "128");
+        // Fails where /sys is read-only. Only the copy of a completely full volume can fail because
+        // of that.
+        self.try_set_ext4_setting("reserved_clusters", "128");
+    }
+
+    /// Changes a setting of the mounted file system that the volume can also work without.
+    fn try_set_ext4_setting(&self, name: &str, value: &str) {
+        let path = self.device.ext4_setting(name);
+        if let Err(error) = fs::write(&path, value) {
+            tracing::debug!(%error, ?path, "cannot change a setting of ext4; keeping its default");
+        }
     }
 
     /// Writes all changes of the file system to the disk.
@@ -198,13 +238,10 @@ impl Balloon {
         if bytes < BLOCK_BYTES || self.is_full()? {
             return Ok(());
         }
+
         let size = file.metadata()?.len();
-        match rustix::fs::fallocate(
-            file,
-            FallocateFlags::empty(),
-            size,
-            bytes / BLOCK_BYTES * BLOCK_BYTES,
-        ) {
+        let length = bytes / BLOCK_BYTES * BLOCK_BYTES;
+        match rustix::fs::fallocate(file, FallocateFlags::empty(), size, length) {
             // Pods have used some of the space meanwhile. The balloon keeps what it got.
             Ok(()) | Err(Errno::NOSPC) => self.punch_from(file, size),
             Err(error) => Err(error.into()),
@@ -213,14 +250,17 @@ impl Balloon {
 
     /// Frees the host's space for the blocks of the balloon from an offset on.
     fn punch_from(&self, file: &File, offset: u64) -> io::Result<()> {
-        // After a power failure, blocks that are not durably in the balloon could belong to a deleted file again.
+        // After a power failure, blocks that are not durably in the balloon could belong to a
+        // deleted file again.
         file.sync_all()?;
         extents::punch(&self.image, &extents::physical(file, offset)?)
     }
 
+    /// Allocates all blocks of the image that are not in the balloon `file`.
     fn allocate_outside(&self, file: &File) -> io::Result<()> {
-        let all = 0..ext4::size(self.device.file())?;
-        let outside = extents::subtract(slice::from_ref(&all), &extents::physical(file, 0)?);
+        let file_system = 0..ext4::size(self.device.file())?;
+        let outside =
+            extents::subtract(slice::from_ref(&file_system), &extents::physical(file, 0)?);
         match extents::allocate(&self.image, &outside) {
             // XFS wants free space even for ranges that are allocated.
             Err(error)

@@ -1,4 +1,5 @@
-//! Finds and allocates the extents of files. Lists of ranges are in bytes, in ascending order, and disjoint.
+//! Finds and allocates the extents of files. Lists of ranges are in bytes, in ascending order, and
+//! disjoint.
 
 use std::fs::File;
 use std::io;
@@ -25,7 +26,8 @@ pub(super) struct Mapping {
     pub offset: u64,
     /// Place on the device.
     pub device: Range<u64>,
-    /// If not, it reads as zeros whatever the device holds, provided that the file system is frozen.
+    /// Whether the extent was written. If not, it reads as zeros whatever the device holds. This is
+    /// only reliable while the file system is frozen.
     pub has_data: bool,
 }
 
@@ -81,6 +83,7 @@ pub(super) fn subtract(ranges: &[Range<u64>], removed: &[Range<u64>]) -> Vec<Ran
         }
         rest.push(start..range.end);
     }
+
     rest.retain(|range| !range.is_empty());
     rest
 }
@@ -100,15 +103,13 @@ pub(super) fn merge(mut ranges: Vec<Range<u64>>) -> Vec<Range<u64>> {
 
 /// Returns where the blocks of a file, from an offset on, are on its device.
 pub(super) fn physical(file: &File, offset: u64) -> io::Result<Vec<Range<u64>>> {
-    Ok(merge(
-        mappings(file, offset, usize::MAX)?
-            .into_iter()
-            .map(|mapping| mapping.device)
-            .collect(),
-    ))
+    let mappings = mappings(file, offset, usize::MAX)?;
+    let ranges = mappings.into_iter().map(|mapping| mapping.device).collect();
+    Ok(merge(ranges))
 }
 
-/// Returns the extents of a file from an offset on, in the order of the file. Fails if there are more than `limit`.
+/// Returns the extents of a file from an offset on, in the order of the file. Fails if there are
+/// more than `limit`.
 pub(super) fn mappings(file: &File, mut offset: u64, limit: usize) -> io::Result<Vec<Mapping>> {
     let mut mappings = Vec::new();
     let end = file.metadata()?.len();
@@ -125,12 +126,15 @@ pub(super) fn mappings(file: &File, mut offset: u64, limit: usize) -> io::Result
         if map.mapped == 0 {
             break;
         }
+
         for extent in map.extents.iter().take(map.mapped as usize) {
             if extent.flags[0] & EXTENT_NOT_PLAIN != 0 || mappings.len() == limit {
                 return Err(io::Error::other(
                     "a file has too many extents, or is not stored in plain blocks",
                 ));
             }
+
+            // The first extent can begin before the requested offset.
             let skipped = offset.saturating_sub(extent.logical);
             let device = extent.physical + skipped..extent.physical + extent.length;
             let has_data = extent.flags[0] & EXTENT_NO_DATA == 0;
@@ -147,32 +151,32 @@ pub(super) fn mappings(file: &File, mut offset: u64, limit: usize) -> io::Result
 
 /// Allocates the holes in some ranges of a file.
 pub(super) fn allocate(file: &File, ranges: &[Range<u64>]) -> io::Result<()> {
-    change(file, FallocateFlags::KEEP_SIZE, ranges)
+    fallocate_ranges(file, FallocateFlags::KEEP_SIZE, ranges)
 }
 
 /// Turns some ranges of a file into holes.
 pub(super) fn punch(file: &File, ranges: &[Range<u64>]) -> io::Result<()> {
-    change(
+    fallocate_ranges(
         file,
         FallocateFlags::KEEP_SIZE | FallocateFlags::PUNCH_HOLE,
         ranges,
     )
 }
 
-fn change(file: &File, mode: FallocateFlags, ranges: &[Range<u64>]) -> io::Result<()> {
-    Ok(ranges
-        .iter()
-        .try_for_each(|range| fallocate(file, mode, range.start, range.end - range.start))?)
+fn fallocate_ranges(file: &File, mode: FallocateFlags, ranges: &[Range<u64>]) -> io::Result<()> {
+    for range in ranges {
+        fallocate(file, mode, range.start, range.end - range.start)?;
+    }
+    Ok(())
 }
 
 /// Returns the ranges that a copy of a volume needs. Its file system must be frozen or not mounted.
 pub(super) fn used(file: &File, content: Content) -> io::Result<Vec<Range<u64>>> {
     let written = written(file)?;
-    Ok(if content == Content::Ext4 {
-        subtract(&written, &ext4::unused(file)?)
-    } else {
-        written
-    })
+    match content {
+        Content::Ext4 => Ok(subtract(&written, &ext4::unused(file)?)),
+        Content::Block => Ok(written),
+    }
 }
 
 /// Returns the byte ranges that may contain other values than zeros.

@@ -25,7 +25,8 @@ mod ioctl {
     nix::ioctl_readwrite!(thaw, b'X', 120, nix::libc::c_int);
 }
 
-/// Holds the frozen file systems of a node, so that another thread can thaw them before the process exits.
+/// Holds the frozen file systems of a node, so that another thread can thaw them before the process
+/// exits.
 #[derive(Default)]
 pub struct Freezer {
     state: Mutex<FreezerState>,
@@ -44,7 +45,8 @@ pub(super) struct Frozen {
     pub(super) root: OwnedFd,
 }
 
-/// Opens the directory that pods see as the root of the volume on a device. See [`open_file_system`].
+/// Opens the directory that pods see as the root of the volume on a device. See
+/// [`open_file_system`].
 pub(super) fn open_root(device: &LoopDevice) -> io::Result<OwnedFd> {
     let root = open_file_system(device)?;
     if !ext4::layout(device.file())?.is_thin {
@@ -54,39 +56,53 @@ pub(super) fn open_root(device: &LoopDevice) -> io::Result<OwnedFd> {
     Ok(rustix::fs::openat(root, DATA_DIR, flags, Mode::empty())?)
 }
 
-/// Opens the root directory of the file system on a device, through a mount that is in no mount namespace. So it does
-/// not matter where the file system is mounted, or whether it is unmounted meanwhile.
+/// Opens the root directory of the file system on a device, through a mount that is in no mount
+/// namespace. So it does not matter where the file system is mounted, or whether it is unmounted
+/// meanwhile.
 pub(super) fn open_file_system(device: &LoopDevice) -> io::Result<OwnedFd> {
-    let mount = |mode: &str| {
-        let context = fsopen("ext4", FsOpenFlags::FSOPEN_CLOEXEC)?;
-        fsconfig_set_string(&context, "source", device.path())?;
-        // See `LoopVolume::mount`. The options only apply if the file system is not mounted yet.
-        [mode, "nodiscard", "noinit_itable"]
-            .into_iter()
-            .try_for_each(|flag| fsconfig_set_flag(&context, flag))?;
-        fsconfig_create(&context)?;
-        let attributes = MountAttrFlags::MOUNT_ATTR_NODEV | MountAttrFlags::MOUNT_ATTR_NOATIME;
-        fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, attributes)
-    };
-    // The mode must be that of the existing mounts.
-    let mounted = mount("rw").or_else(|_| mount("ro"))?;
+    // The mode must match the existing mounts, which may be read-only.
+    let mounted = mount_detached(device, "rw").or_else(|error| {
+        tracing::debug!(%error, device = device.name(), "cannot mount writable; trying read-only");
+        mount_detached(device, "ro")
+    })?;
+
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     Ok(rustix::fs::openat(mounted, ".", flags, Mode::empty())?)
 }
 
-/// Freezes a file system. `None` if that takes longer than `timeout`; it is then thawed as soon as it is frozen.
+/// Mounts the file system on a device without a mount point. `mode` is `rw` or `ro`.
+fn mount_detached(device: &LoopDevice, mode: &str) -> rustix::io::Result<OwnedFd> {
+    let context = fsopen("ext4", FsOpenFlags::FSOPEN_CLOEXEC)?;
+    fsconfig_set_string(&context, "source", device.path())?;
+    // See `LoopVolume::mount`. The options only apply if the file system is not mounted yet.
+    for flag in [mode, "nodiscard", "noinit_itable"] {
+        fsconfig_set_flag(&context, flag)?;
+    }
+    fsconfig_create(&context)?;
+
+    let attributes = MountAttrFlags::MOUNT_ATTR_NODEV | MountAttrFlags::MOUNT_ATTR_NOATIME;
+    fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, attributes)
+}
+
+/// Freezes a file system. `None` if that takes longer than `timeout`; it is then thawed as soon as
+/// it is frozen.
 ///
-/// FIFREEZE cannot be interrupted, and waits for writes in progress, which a pod can delay for ever.
+/// FIFREEZE cannot be interrupted, and waits for writes in progress, which a pod can delay for
+/// ever.
 fn freeze_within(root: OwnedFd, timeout: Duration) -> io::Result<Option<Frozen>> {
     let (sender, receiver) = mpsc::channel();
-    std::thread::Builder::new().spawn(move || drop(sender.send(Frozen::new(root))))?;
+    std::thread::Builder::new().spawn(move || {
+        // If the receiver has given up, the value is dropped, which thaws the file system.
+        let _ = sender.send(Frozen::new(root));
+    })?;
     receiver.recv_timeout(timeout).ok().transpose()
 }
 
 // === impl Freezer ===
 
 impl Freezer {
-    /// Thaws all file systems now. Work that needs them frozen fails from now on, with `Interrupted`.
+    /// Thaws all file systems now. Work that needs them frozen fails from now on, with
+    /// `Interrupted`.
     pub fn stop(&self) {
         *self.state.lock() = FreezerState {
             frozen: Vec::new(),
@@ -94,7 +110,8 @@ impl Freezer {
         };
     }
 
-    /// Reserves the freezer for this thread, so that [`Freezer::while_frozen`] does not wait. `None` if it is in use.
+    /// Reserves the freezer for this thread, so that [`Freezer::while_frozen`] does not wait.
+    /// `None` if it is in use.
     pub(super) fn try_reserve(&self) -> Option<ReentrantMutexGuard<'_, ()>> {
         self.exclusive.try_lock()
     }
@@ -104,8 +121,8 @@ impl Freezer {
         self.state.lock().is_stopped
     }
 
-    /// Freezes the file systems with these root directories, runs `work`, and thaws them. The argument of `work` is set
-    /// when its result is no longer needed.
+    /// Freezes the file systems with these root directories, runs `work`, and thaws them. The
+    /// argument of `work` is set when its result is no longer needed.
     ///
     /// # Errors
     /// `TimedOut` if the file systems would have to stay frozen for longer than `timeout`.
@@ -119,10 +136,16 @@ impl Freezer {
         if roots.is_empty() {
             return work(&is_cancelled);
         }
+
         let _exclusive = self.exclusive.lock();
-        drop(self.running()?);
-        // FIFREEZE blocks writers while it flushes dirty pages. Flushing them first shortens the freeze.
+        if self.is_stopped() {
+            return Err(ErrorKind::Interrupted.into());
+        }
+
+        // FIFREEZE blocks writers while it flushes dirty pages. Flushing them first shortens the
+        // freeze.
         roots.iter().try_for_each(rustix::fs::syncfs)?;
+
         let began = Instant::now();
         let (sender, receiver) = mpsc::channel();
         let timed_out = || {
@@ -130,6 +153,8 @@ impl Freezer {
                 format!("the data could not be copied within the freeze timeout of {timeout:?}");
             io::Error::new(ErrorKind::TimedOut, message)
         };
+        let span = tracing::Span::current();
+
         std::thread::scope(|scope| {
             let freeze = |root| {
                 let frozen = freeze_within(root, timeout.saturating_sub(began.elapsed()))?
@@ -140,14 +165,16 @@ impl Freezer {
             let result = roots.into_iter().try_for_each(freeze).and_then(|()| {
                 // Another thread works, so that a slow read or write does not delay the thaw.
                 std::thread::Builder::new()
-                    .spawn_scoped(scope, || sender.send(work(&is_cancelled)))?;
+                    .spawn_scoped(scope, || sender.send(span.in_scope(|| work(&is_cancelled))))?;
                 let received = receiver.recv_timeout(timeout.saturating_sub(began.elapsed()));
-                // A thread that is scheduled late receives a result although the timeout has passed.
-                received
-                    .ok()
-                    .filter(|_| began.elapsed() <= timeout)
-                    .ok_or_else(timed_out)?
+                // A thread that is scheduled late receives a result although the timeout has
+                // passed.
+                match received {
+                    Ok(result) if began.elapsed() <= timeout => result,
+                    _ => Err(timed_out()),
+                }
             });
+
             is_cancelled.store(true, Ordering::Relaxed);
             self.thaw().and(result)
         })
@@ -159,10 +186,13 @@ impl Freezer {
         Ok(())
     }
 
+    /// Locks the state, or fails with `Interrupted` after [`Freezer::stop`].
     fn running(&self) -> io::Result<MutexGuard<'_, FreezerState>> {
-        Some(self.state.lock())
-            .filter(|state| !state.is_stopped)
-            .ok_or_else(|| ErrorKind::Interrupted.into())
+        let state = self.state.lock();
+        if state.is_stopped {
+            return Err(ErrorKind::Interrupted.into());
+        }
+        Ok(state)
     }
 }
 
@@ -183,7 +213,11 @@ impl Frozen {
 
 impl Drop for Frozen {
     fn drop(&mut self) {
-        // SAFETY: the kernel ignores the argument. The request fails if the file system is not frozen.
-        let _ = unsafe { ioctl::thaw(self.root.as_raw_fd(), &mut 0) };
+        // SAFETY: the kernel ignores the argument.
+        match unsafe { ioctl::thaw(self.root.as_raw_fd(), &mut 0) } {
+            // `EINVAL` means that the file system was not frozen.
+            Ok(_) | Err(Errno::EINVAL) => {}
+            Err(error) => tracing::warn!(%error, "cannot thaw a volume; its writers may hang"),
+        }
     }
 }

@@ -1,5 +1,5 @@
-//! Files of volumes that a restore or a move has replaced. They stay in a directory of their own until the agent deletes
-//! them, so that they can be recovered.
+//! Files of volumes that a restore or a move has replaced. They stay in a directory of their own
+//! until the agent deletes them, so that they can be recovered.
 
 use std::fs::{self, File};
 use std::io;
@@ -9,7 +9,8 @@ use std::time::SystemTime;
 
 use super::{LoopVolume, VOLUMES_DIR, lock};
 
-/// Directory within that of the volumes, and so on the same file system. A file is named `NUMBER-VOLUME.EXTENSION`.
+/// Subdirectory of the volumes' directory, so that a rename can move files there. A file is named
+/// `NUMBER-VOLUME.EXTENSION`.
 const REPLACED_DIR: &str = "replaced";
 
 /// Replaced file of a volume.
@@ -17,13 +18,17 @@ const REPLACED_DIR: &str = "replaced";
 pub struct ReplacedFile {
     /// Path of the file.
     pub path: PathBuf,
-    /// Seconds since 1970 at which it was replaced, or more if that is needed to exceed all earlier numbers.
+    /// Seconds since 1970 at which it was replaced, or more if that is needed to exceed all earlier
+    /// numbers.
     pub number: u64,
     /// Space that it occupies on the disk.
     pub bytes: u64,
 }
 
 /// Returns the replaced files of the node whose directory is `node_dir`, the oldest first.
+///
+/// # Errors
+/// If the directory of the replaced files cannot be read.
 pub fn list(node_dir: &Path) -> io::Result<Vec<ReplacedFile>> {
     list_in(&node_dir.join(VOLUMES_DIR))
 }
@@ -31,10 +36,7 @@ pub fn list(node_dir: &Path) -> io::Result<Vec<ReplacedFile>> {
 fn list_in(volumes_dir: &Path) -> io::Result<Vec<ReplacedFile>> {
     let mut files = Vec::new();
     for entry in atomic_file::entries(&volumes_dir.join(REPLACED_DIR))? {
-        let number = entry
-            .file_name()
-            .to_str()
-            .and_then(|name| name.split_once('-')?.0.parse().ok());
+        let number = entry.file_name().to_str().and_then(parse_number);
         // Another thread may have deleted or recovered the file.
         if let (Some(number), Ok(metadata)) = (number, entry.metadata()) {
             files.push(ReplacedFile {
@@ -44,12 +46,22 @@ fn list_in(volumes_dir: &Path) -> io::Result<Vec<ReplacedFile>> {
             });
         }
     }
+
     files.sort_by_key(|file| file.number);
     Ok(files)
 }
 
+/// Returns the number at the start of a file name, or `None` if this is not a replaced file.
+fn parse_number(file_name: &str) -> Option<u64> {
+    let (number, _) = file_name.split_once('-')?;
+    number.parse().ok()
+}
+
 impl ReplacedFile {
     /// Deletes the file. Succeeds if it does not exist.
+    ///
+    /// # Errors
+    /// If the file exists and cannot be deleted.
     pub fn delete(&self) -> io::Result<()> {
         atomic_file::ignore_not_found(fs::remove_file(&self.path))
     }
@@ -58,10 +70,10 @@ impl ReplacedFile {
 impl LoopVolume {
     /// Returns the numbers of the replaced files of this volume, the oldest first.
     pub(super) fn replaced(&self) -> io::Result<Vec<u64>> {
-        let own = list_in(self.dir())?
+        let files = list_in(self.dir())?
             .into_iter()
             .filter(|file| file.path == self.replaced_path(file.number));
-        Ok(own.map(|file| file.number).collect())
+        Ok(files.map(|file| file.number).collect())
     }
 
     /// Makes the file of this volume, if it exists, a replaced file of `owner`.
@@ -79,6 +91,8 @@ impl LoopVolume {
     pub(super) fn set_aside_locked(&self, _locked: &File, owner: &LoopVolume) -> io::Result<()> {
         let dir = self.dir().join(REPLACED_DIR);
         fs::create_dir_all(&dir)?;
+
+        // Numbers must increase even if the clock was set back.
         let now = SystemTime::UNIX_EPOCH
             .elapsed()
             .unwrap_or_default()
@@ -86,6 +100,7 @@ impl LoopVolume {
         let next = list_in(self.dir())?
             .last()
             .map_or(0, |file| file.number.saturating_add(1));
+
         fs::rename(&self.path, owner.replaced_path(now.max(next)))?;
         File::open(dir)?.sync_all()?;
         self.sync_dirs()
@@ -103,6 +118,7 @@ impl LoopVolume {
                 file.display()
             )));
         }
+
         self.set_aside(self)?;
         fs::rename(file, &self.path)?;
         self.sync_dirs()
@@ -124,8 +140,8 @@ mod tests {
     #[test]
     fn every_replaced_file_can_be_recovered() {
         let dir = tempfile::tempdir().unwrap();
-        let [volume, other] =
-            ["pvc-1", "pvc-2"].map(|it| LoopVolume::new(dir.path(), it, Content::Block).unwrap());
+        let [volume, other] = ["pvc-1", "pvc-2"]
+            .map(|name| LoopVolume::new(dir.path(), name, Content::Block).unwrap());
         volume.create_dir().unwrap();
         for text in ["first", "second"] {
             fs::write(volume.path(), text).unwrap();

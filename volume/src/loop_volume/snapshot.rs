@@ -1,5 +1,5 @@
-//! Snapshots of volumes: sparse copies of their files, which are completed while their file systems are frozen.
-//! See `docs/adr/025-local-snapshots.md`.
+//! Snapshots of volumes: sparse copies of their files, which are completed while their file systems
+//! are frozen. See `docs/adr/025-local-snapshots.md`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -27,7 +27,8 @@ pub struct Snapshot {
     pub target: LoopVolume,
 }
 
-/// Returns the file of a snapshot, which need not exist. It can be copied and deleted like a volume.
+/// Returns the file of a snapshot, which need not exist. It can be copied and deleted like a
+/// volume.
 ///
 /// # Errors
 /// If the name has other characters than letters, digits and `-`.
@@ -37,8 +38,8 @@ pub fn file(node_dir: &Path, name: &str, content: Content) -> io::Result<LoopVol
 
 /// Returns the time at which the snapshots were taken. `None` if any of them does not exist.
 pub fn taken_at(snapshots: &[Snapshot]) -> Option<SystemTime> {
-    let times = snapshots.iter().map(|it| {
-        fs::metadata(&it.target.path)
+    let times = snapshots.iter().map(|snapshot| {
+        fs::metadata(&snapshot.target.path)
             .and_then(|file| file.modified())
             .ok()
     });
@@ -46,11 +47,14 @@ pub fn taken_at(snapshots: &[Snapshot]) -> Option<SystemTime> {
 }
 
 /// Estimates the disk space that a snapshot of a volume needs, in bytes.
+///
+/// # Errors
+/// If the volume does not exist or cannot be read.
 pub fn needed_bytes(volume: &LoopVolume) -> io::Result<u64> {
     let file = volume.open()?;
-    let ranges = match LoopDevice::find(&volume.path)?.filter(|_| volume.content == Content::Ext4) {
-        Some(device) => estimate_used(&file, &device)?,
-        None => extents::used(&file, volume.content)?,
+    let ranges = match LoopDevice::find(&volume.path)? {
+        Some(device) if volume.content == Content::Ext4 => estimate_used(&file, &device)?,
+        _ => extents::used(&file, volume.content)?,
     };
     Ok(extents::total(&ranges))
 }
@@ -63,11 +67,12 @@ fn estimate_used(file: &File, device: &LoopDevice) -> io::Result<Vec<Range<u64>>
     ))
 }
 
-/// Takes snapshots of several volumes at one point in time, and returns that time. It replaces existing snapshots.
+/// Takes snapshots of several volumes at one point in time, and returns that time. It replaces
+/// existing snapshots.
 ///
 /// # Errors
-/// `TimedOut` if the file systems would have to stay frozen for longer than `freeze_timeout`. `ResourceBusy` if a block
-/// volume is in use. After an error, none of the snapshots exists.
+/// `TimedOut` if the file systems would have to stay frozen for longer than `freeze_timeout`.
+/// `ResourceBusy` if a block volume is in use. After an error, none of the snapshots exists.
 pub fn take(
     snapshots: &[Snapshot],
     freezer: &Freezer,
@@ -86,8 +91,12 @@ pub fn take(
     taken
 }
 
-/// Thaws the file systems that a killed process has left frozen, and deletes its incomplete snapshots. Processes that
-/// write to a frozen file system cannot even be killed.
+/// Thaws the file systems that a killed process has left frozen, and deletes its incomplete
+/// snapshots. Processes that write to a frozen file system cannot even be killed.
+///
+/// # Errors
+/// If a volume cannot be opened, or the files cannot be listed or deleted. The call can then be
+/// repeated.
 pub fn recover(node_dir: &Path) -> io::Result<()> {
     let entries = atomic_file::entries(&node_dir.join(SNAPSHOTS_DIR))?;
     let mut partial: Vec<PathBuf> = entries.iter().map(fs::DirEntry::path).collect();
@@ -95,32 +104,35 @@ pub fn recover(node_dir: &Path) -> io::Result<()> {
     if partial.is_empty() {
         return Ok(());
     }
-    let thaw = |volume: &LoopVolume| -> io::Result<()> {
-        if let Some(device) = LoopDevice::find(&volume.path)? {
-            drop(Frozen {
-                root: open_root(&device)?,
-            });
-        }
-        Ok(())
-    };
+
     // One failure must not leave the other volumes frozen.
-    let thawed: Vec<_> = list(node_dir)?
-        .iter()
-        .filter(|it| it.content == Content::Ext4)
-        .map(thaw)
-        .collect();
-    thawed.into_iter().collect::<io::Result<()>>()?;
+    let mut outcome = Ok(());
+    for volume in list(node_dir)? {
+        if volume.content == Content::Ext4 {
+            let thawed = thaw(&volume);
+            outcome = outcome.and(thawed);
+        }
+    }
+    outcome?;
+
     partial.iter().try_for_each(fs::remove_file)
 }
 
-/// Creates a file that tells [`recover`] that file systems may be frozen. The caller deletes it after the thaw.
+fn thaw(volume: &LoopVolume) -> io::Result<()> {
+    if let Some(device) = LoopDevice::find(&volume.path)? {
+        let root = open_root(&device)?;
+        // Dropping a `Frozen` thaws its file system.
+        drop(Frozen { root });
+    }
+    Ok(())
+}
+
+/// Creates a file that tells [`recover`] that file systems may be frozen. The caller deletes it
+/// after the thaw.
 pub(super) fn create_freeze_marker(node_dir: &Path) -> io::Result<(File, PathBuf)> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
-    let marker = file(
-        node_dir,
-        &format!("freeze-{}", NEXT.fetch_add(1, Ordering::Relaxed)),
-        Content::Block,
-    )?;
+    let name = format!("freeze-{}", NEXT.fetch_add(1, Ordering::Relaxed));
+    let marker = file(node_dir, &name, Content::Block)?;
     Ok((
         marker.create_partial()?,
         marker.path.with_extension(PARTIAL),
@@ -132,16 +144,19 @@ fn write_files(
     freezer: &Freezer,
     freeze_timeout: Duration,
 ) -> io::Result<SystemTime> {
+    // Keep attached volumes attached, and lock the others so that nothing attaches them.
     let sources: BTreeMap<_, _> = snapshots
         .iter()
-        .map(|it| (&it.source.path, &it.source))
+        .map(|snapshot| (&snapshot.source.path, &snapshot.source))
         .collect();
     let mut devices = BTreeMap::new();
     let mut locks = Vec::new();
     for (path, source) in sources {
         match LoopDevice::find(path)? {
             None => locks.push(lock(source.open()?)?),
-            Some(device) if source.content == Content::Ext4 => drop(devices.insert(path, device)),
+            Some(device) if source.content == Content::Ext4 => {
+                devices.insert(path, device);
+            }
             Some(_) => {
                 let message = "a block volume cannot be frozen; stop the pods that use it";
                 return Err(io::Error::new(ErrorKind::ResourceBusy, message));
@@ -164,16 +179,23 @@ fn write_files(
         let mut copy = BlockCopy::new(source, device, file.try_clone()?)?;
         match device {
             Some(device) => copies.push((copy, device)),
-            None => drop(copy.update(extents::used(&copy.source, source.content)?, &is_stopped)?),
+            None => {
+                let used = extents::used(&copy.source, source.content)?;
+                copy.update(used, &is_stopped)?;
+            }
         }
         files.push(file);
     }
 
+    // Copy as much as possible while pods write, and only the rest during the freeze.
     block_copy::until_small(&roots, || {
-        let tracked = copies.iter_mut().filter(|(copy, _)| copy.is_tracked());
-        tracked
-            .map(|(copy, device)| copy.prepare(estimate_used(&copy.source, device)?, &is_stopped))
-            .sum()
+        let mut bytes = 0;
+        for (copy, device) in &mut copies {
+            if copy.is_tracked() {
+                bytes += copy.prepare(estimate_used(&copy.source, device)?, &is_stopped)?;
+            }
+        }
+        Ok(bytes)
     })?;
     let time = freezer.while_frozen(roots, freeze_timeout, |is_cancelled| {
         let time = SystemTime::now();
@@ -185,6 +207,7 @@ fn write_files(
     })?;
     drop((copies, locks));
 
+    // No snapshot gets its name before all of them are on the disk.
     for file in &files {
         file.set_modified(time)?;
         file.sync_all()?;

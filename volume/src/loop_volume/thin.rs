@@ -1,4 +1,5 @@
-//! Creates, copies and mounts thin volumes, whose files are allocated only outside their [`Balloon`].
+//! Creates, copies and mounts thin volumes, whose files are allocated only outside their
+//! [`Balloon`].
 
 use std::fs::{self, File};
 use std::io;
@@ -66,15 +67,19 @@ pub(super) fn complete_copy(file: &File) -> io::Result<()> {
     balloon.sync()
 }
 
-/// Replaces the mount of the whole file system at `target` with one of the directory for pods, unless that was done.
+/// Replaces the mount of the whole file system at `target` with a mount of the directory for pods,
+/// which hides the balloon. Does nothing if the mount was already replaced.
 pub(super) fn expose_data(balloon: &Balloon, target: &Path) -> io::Result<()> {
     if fs::metadata(target)?.ino() != ROOT_INODE {
         return Ok(());
     }
+
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
     let data = balloon
         .repair()
         .and_then(|()| Ok(open_tree(CWD, target.join(DATA_DIR), flags)?));
+
+    // Unmount even after an error, so that pods never see the whole file system.
     mounts::unmount(target)?;
     Ok(move_mount(
         data?,
@@ -89,24 +94,32 @@ pub(super) fn expose_data(balloon: &Balloon, target: &Path) -> io::Result<()> {
 
 impl LoopVolume {
     /// Returns whether the volume exists and has a balloon.
+    ///
+    /// # Errors
+    /// If the superblock cannot be read or is damaged.
     pub fn is_thin(&self) -> io::Result<bool> {
         Ok(self.thin_layout()?.is_some())
     }
 
     /// Opens the balloon. `None` unless the volume is thin and attached.
+    ///
+    /// # Errors
+    /// If the volume cannot be read, or its file system cannot be opened.
     pub fn balloon(&self) -> io::Result<Option<Balloon>> {
-        let device = if self.is_thin()? {
-            LoopDevice::find(&self.path)?
-        } else {
-            None
+        if !self.is_thin()? {
+            return Ok(None);
+        }
+        let Some(device) = LoopDevice::find(&self.path)? else {
+            return Ok(None);
         };
-        device
-            .map(|device| Balloon::open(self.open()?, device))
-            .transpose()
+        Balloon::open(self.open()?, device).map(Some)
     }
 
-    /// Creates an empty volume that uses the disk as it fills, unless it exists. Block volumes and very small ones are
-    /// fully allocated.
+    /// Creates an empty volume that uses the disk as it fills, unless it exists. Block volumes and
+    /// very small ones are fully allocated.
+    ///
+    /// # Errors
+    /// If the size is invalid, the disk is full or fails, or the new file system cannot be mounted.
     pub fn create_thin(&self, bytes: u64, identity: &Identity) -> io::Result<()> {
         let layout = self.preferred_layout(bytes)?;
         if !layout.is_thin {
@@ -116,11 +129,17 @@ impl LoopVolume {
     }
 
     /// Returns the disk space that [`LoopVolume::create_thin`] takes.
+    ///
+    /// # Errors
+    /// If the disk cannot be measured, or a file system cannot have this size.
     pub fn bytes_to_create_thin(&self, bytes: u64) -> io::Result<u64> {
         initial_bytes(self.preferred_layout(bytes)?, bytes)
     }
 
     /// Estimates the disk space that a copy of this volume with a size of `bytes` takes.
+    ///
+    /// # Errors
+    /// If the volume cannot be read, or its file system cannot have this size.
     pub fn bytes_to_copy(&self, bytes: u64) -> io::Result<u64> {
         match self.thin_layout()? {
             Some(layout) => {
@@ -131,6 +150,9 @@ impl LoopVolume {
     }
 
     /// Returns the disk space that [`LoopVolume::extend`] takes.
+    ///
+    /// # Errors
+    /// If the volume is missing or unreadable, or its file system cannot have this size.
     pub fn bytes_to_extend(&self, bytes: u64) -> io::Result<u64> {
         let size = self
             .size()?
@@ -159,7 +181,12 @@ impl LoopVolume {
         if self.content != Content::Ext4 || self.size()?.is_none() {
             return Ok(None);
         }
-        Ok(Some(ext4::layout(&File::open(&self.path)?)?).filter(|layout| layout.is_thin))
+        let layout = ext4::layout(&File::open(&self.path)?)?;
+        if layout.is_thin {
+            Ok(Some(layout))
+        } else {
+            Ok(None)
+        }
     }
 
     /// Returns the layout for a new volume, which is thin if possible.
@@ -167,6 +194,7 @@ impl LoopVolume {
         if self.content != Content::Ext4 || bytes <= MAX_FULL_BYTES {
             return Ok(Layout::full(bytes));
         }
+
         self.create_dir()?;
         let disk = rustix::fs::statvfs(self.dir())?;
         Ok(Layout::thin(

@@ -59,13 +59,14 @@ fn export_is_for_clients_with_its_key_and_a_dead_server_hangs_nothing() {
         netns: Some(Path::new("/run/netns/nfs-client")),
         name: "node",
     };
-    let [address, allowed, other] = [1, 2, 3].map(|it| IpAddr::from([192, 0, 2, it]));
+    let [address, allowed, other] = [1, 2, 3].map(|host| IpAddr::from([192, 0, 2, host]));
 
     let folder = tempfile::tempdir().unwrap();
-    let [dir, source, target] = ["server dir", "source", "target"].map(|it| folder.path().join(it));
+    let [dir, source, target] =
+        ["server dir", "source", "target"].map(|name| folder.path().join(name));
     [&source, &target]
         .into_iter()
-        .for_each(|it| fs::create_dir(it).unwrap());
+        .for_each(|path| fs::create_dir(path).unwrap());
     let volume = LoopVolume::new(folder.path(), "v", Content::Ext4).unwrap();
     volume
         .create_thin(
@@ -92,7 +93,7 @@ fn export_is_for_clients_with_its_key_and_a_dead_server_hangs_nothing() {
     std::os::unix::fs::chown(target.join("file"), Some(7), Some(8)).unwrap();
     assert_eq!(
         fs::metadata(source.join("file"))
-            .map(|it| (it.uid(), it.gid()))
+            .map(|metadata| (metadata.uid(), metadata.gid()))
             .unwrap(),
         (7, 8)
     );
