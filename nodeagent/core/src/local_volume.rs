@@ -1,28 +1,36 @@
-//! Decides how local volumes share the disk of their node: whether one fits, and how much free space each thin volume
-//! gets. See `docs/adr/024-local-volumes.md`.
+//! Decides how local volumes share the disk of their node: whether one fits, and how much free
+//! space each thin volume gets. See `docs/adr/024-local-volumes.md`.
+//!
+//! A *thin* volume occupies only its files and some free space on the disk. The disk's *reserve* is
+//! space that volumes must leave to the node. The *spare* space is what volumes can still take,
+//! including the free space that they would give back. Each thin volume gets a share of the spare
+//! space, and a larger share while it is *filling*, that is, while its files grow quickly.
 
 use std::time::Duration;
 
 use api_typed::local_volume::Space;
 
 const MIB: u64 = 1 << 20;
-/// Free space that a volume gets on a large disk, unless a fifth of its size is more. With a fifth, programs that watch
-/// the percentage of `df` do not take the volume for full.
+/// Free space that a volume gets on a large disk, unless a fifth of its size is more. With a fifth,
+/// programs that watch the percentage of `df` do not take the volume for full.
 const IDLE_FREE_BYTES: u64 = 512 * MIB;
 /// Free space that a volume gets on a large disk while it is filling.
 const FILLING_FREE_BYTES: u64 = 2048 * MIB;
 /// A volume is filling after its files have grown by this many bytes within a second.
 const FILLING_BYTES_PER_SECOND: u64 = 4 * MIB;
-/// Time for which it then counts as filling.
+/// Time for which a volume counts as filling after it last grew that fast.
 const FILLING_DURATION: Duration = Duration::from_secs(5);
 /// Rate at which a pod is assumed to write at most.
 const MAX_BYTES_PER_MILLISECOND: u64 = 4 * MIB;
+/// Limits of the interval at which a volume is checked.
+const MIN_CHECK_MILLISECONDS: u64 = 10;
+const MAX_CHECK_MILLISECONDS: u64 = 250;
 
 /// A volume does not fit. Sizes are in MiB.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "it needs {needed}Mi, but the disk has only {usable}Mi free besides its reserve of {reserve}Mi; request less, or \
-     free some space"
+    "it needs {needed}Mi, but the disk has only {usable}Mi free besides its reserve of \
+     {reserve}Mi; request less, or free some space"
 )]
 pub struct NoSpace {
     needed: u64,
@@ -37,7 +45,7 @@ pub struct ThinVolume {
     pub used: u64,
     /// Space that is allocated on the disk, and that pods can write.
     pub free: u64,
-    /// Rest of its size.
+    /// Part of the volume's size that is not allocated on the disk.
     pub unallocated: u64,
     /// Result of [`FillDetector::observe`].
     pub is_filling: bool,
@@ -48,7 +56,7 @@ pub struct ThinVolume {
 pub struct SharedDisk {
     /// Free space of the disk.
     pub available: u64,
-    /// Part of it that volumes must leave.
+    /// Free space that volumes must leave to the node.
     pub reserve: u64,
     /// Free space that a volume never gives back.
     pub min_free: u64,
@@ -73,7 +81,8 @@ pub struct FillDetector {
     filling_until: Duration,
 }
 
-/// Returns whether a node's space differs so much from what it has reported that a write of the Node is justified.
+/// Returns whether a node's space differs so much from what it has reported that a write of the
+/// Node is justified.
 pub fn must_report(reported: Option<Space>, current: Space) -> bool {
     let differs = |a: u64, b: u64| a.abs_diff(b) > (a.min(b) / 4).max(64 * MIB);
     reported.is_none_or(|reported| {
@@ -90,7 +99,7 @@ impl SharedDisk {
         let returnable: u64 = self
             .volumes
             .iter()
-            .map(|it| it.free.saturating_sub(self.min_free))
+            .map(|volume| volume.free.saturating_sub(self.min_free))
             .sum();
         self.available + returnable
     }
@@ -100,7 +109,8 @@ impl SharedDisk {
         self.free().saturating_sub(self.reserve)
     }
 
-    /// Returns whether `needed` bytes may be allocated now. If not, thin volumes must first give space back.
+    /// Returns whether `needed` bytes may be allocated now. If not, thin volumes must first give
+    /// space back.
     ///
     /// # Errors
     /// If less than the reserve would be left even then.
@@ -116,49 +126,61 @@ impl SharedDisk {
         Ok(needed <= self.available.saturating_sub(self.reserve))
     }
 
-    /// Returns how the free space of one of the volumes must change.
+    /// Returns how the free space of a volume must change, or `None` if it is close enough to its
+    /// target.
     pub fn adjustment(&self, volume: ThinVolume) -> Option<Adjustment> {
         let target = self.min_free + self.share(volume);
         if volume.free < target / 8 * 7 {
             let bytes = (target - volume.free).min(self.available.saturating_sub(self.reserve));
-            return (bytes >= MIB && volume.unallocated > 0)
-                .then(|| Adjustment::Grow(bytes.min(volume.unallocated)));
+            if bytes < MIB || volume.unallocated == 0 {
+                return None;
+            }
+            return Some(Adjustment::Grow(bytes.min(volume.unallocated)));
         }
+
+        // Tolerate some excess to avoid constant changes, unless the disk is short of space.
         let tolerance = if self.available < self.reserve {
             MIB
         } else {
             (target / 4).max(8 * MIB)
         };
-        (volume.free > target + tolerance).then(|| Adjustment::Shrink(volume.free - target))
+        if volume.free > target + tolerance {
+            return Some(Adjustment::Shrink(volume.free - target));
+        }
+        None
     }
 
-    /// Returns the time after which a volume must be checked again, so that a pod cannot use up its free space.
+    /// Returns the time after which a volume must be checked again, so that a pod cannot use up its
+    /// free space.
     pub fn check_interval(&self, volume: ThinVolume) -> Duration {
         let can_grow = volume.unallocated > 0 && self.spare() > 0;
-        let milliseconds = if can_grow {
-            volume.free / MAX_BYTES_PER_MILLISECOND
-        } else {
-            u64::MAX
-        };
-        Duration::from_millis(milliseconds.clamp(10, 250))
+        if !can_grow {
+            return Duration::from_millis(MAX_CHECK_MILLISECONDS);
+        }
+
+        let milliseconds = volume.free / MAX_BYTES_PER_MILLISECOND;
+        Duration::from_millis(milliseconds.clamp(MIN_CHECK_MILLISECONDS, MAX_CHECK_MILLISECONDS))
     }
 
-    /// Returns a volume's part of the spare space. One half of it is for all volumes, the other for those that fill.
+    /// Returns a volume's part of the spare space. One half of it is for all volumes, the other for
+    /// those that fill.
     fn share(&self, volume: ThinVolume) -> u64 {
-        let limit = ((volume.used + volume.free + volume.unallocated) / 5).max(IDLE_FREE_BYTES);
-        let (count, limit) = if volume.is_filling {
-            (
-                self.volumes
-                    .iter()
-                    .filter(|it| it.is_filling)
-                    .count()
-                    .max(1),
-                limit.max(FILLING_FREE_BYTES),
-            )
+        let size = volume.used + volume.free + volume.unallocated;
+        let limit = (size / 5).max(IDLE_FREE_BYTES);
+        let pool = self.spare() / 2;
+
+        if volume.is_filling {
+            let filling_count = self
+                .volumes
+                .iter()
+                .filter(|volume| volume.is_filling)
+                .count();
+            let share = pool / filling_count.max(1) as u64;
+            share.min(limit.max(FILLING_FREE_BYTES))
         } else {
-            (self.volumes.len().max(3), limit)
-        };
-        (self.spare() / 2 / count as u64).min(limit)
+            let share = pool / self.volumes.len().max(3) as u64;
+            share.min(limit)
+        }
     }
 }
 
@@ -167,15 +189,16 @@ impl SharedDisk {
 impl FillDetector {
     /// Records the used bytes of the volume at a monotonic time, and returns whether it is filling.
     pub fn observe(&mut self, used: u64, now: Duration) -> bool {
-        let (start, least) = self.window.unwrap_or((now, used));
-        if used >= least + FILLING_BYTES_PER_SECOND {
+        let (start, min_used) = self.window.unwrap_or((now, used));
+        if used >= min_used + FILLING_BYTES_PER_SECOND {
             self.filling_until = now + FILLING_DURATION;
         }
+
         let is_over = now >= start + Duration::from_secs(1);
         self.window = Some(if is_over {
             (now, used)
         } else {
-            (start, least.min(used))
+            (start, min_used.min(used))
         });
         now < self.filling_until
     }

@@ -7,13 +7,13 @@ use api_typed::local_volume::Space;
 
 /// Time for which a replaced file is kept.
 const RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
-/// Replaced files are deleted early if volumes can take less than this percentage of the disk, and less than
-/// [`MAX_HEADROOM_BYTES`].
+/// Replaced files are deleted early if volumes can take less than this percentage of the disk, and
+/// less than [`MAX_HEADROOM_BYTES`].
 const HEADROOM_PERCENT: u64 = 2;
 const MAX_HEADROOM_BYTES: u64 = 1 << 30;
 
-/// Ages of the replaced files. They are measured with the monotonic clock, so a restart of the agent prolongs them, and
-/// no step of the wall clock shortens them.
+/// Ages of the replaced files. They are measured with the monotonic clock, so a restart of the
+/// agent prolongs them, and no step of the wall clock shortens them.
 #[derive(Debug, Default)]
 pub struct ReplacedVolumes {
     first_seen: BTreeMap<u64, Duration>,
@@ -29,21 +29,29 @@ pub enum Expiry {
 }
 
 impl ReplacedVolumes {
-    /// Returns why the oldest file must be deleted, if it must. `numbers` identify all files, the oldest first.
+    /// Returns why the oldest file must be deleted, if it must. `numbers` identify all files, the
+    /// oldest first.
     pub fn expiry_of_oldest(
         &mut self,
         numbers: &[u64],
         space: Space,
         now: Duration,
     ) -> Option<Expiry> {
+        // Start the clock for new files, and forget the files that are gone.
         let first_seen =
             |number: &u64| (*number, self.first_seen.get(number).copied().unwrap_or(now));
         self.first_seen = numbers.iter().map(first_seen).collect();
-        let headroom = (space.capacity_bytes / 100 * HEADROOM_PERCENT).min(MAX_HEADROOM_BYTES);
-        if now.saturating_sub(*self.first_seen.values().next()?) >= RETENTION {
+
+        let oldest_seen_at = *self.first_seen.values().next()?;
+        if now.saturating_sub(oldest_seen_at) >= RETENTION {
             return Some(Expiry::Age);
         }
-        (space.available_bytes < headroom).then_some(Expiry::Space)
+
+        let headroom = (space.capacity_bytes / 100 * HEADROOM_PERCENT).min(MAX_HEADROOM_BYTES);
+        if space.available_bytes < headroom {
+            return Some(Expiry::Space);
+        }
+        None
     }
 }
 

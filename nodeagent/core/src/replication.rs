@@ -1,8 +1,18 @@
-//! Decides what a node does with a replicated volume: which file it keeps, whose blocks it accepts, and whether the pods
-//! of the volume may use the network. See `docs/adr/076-replicated-volumes.md`.
+//! Decides what a node does with a replicated volume: which file it keeps, whose blocks it accepts,
+//! and whether the pods of the volume may use the network. See
+//! `docs/adr/076-replicated-volumes.md`.
 //!
-//! Times are monotonic. After each call that takes `&mut self`, the caller writes [`ReplicatedVolume::saved`] to the disk
-//! if it has changed, and enforces [`ReplicatedVolume::access`]. Only then does it report, or take a step.
+//! - The *primary* runs the pods. It sends *cuts*, states of the volume at one point in time, to
+//!   the node of the *replica*.
+//! - Each acknowledged cut grants the primary a *lease*.
+//! - A primary can *promise* to *fence* itself: to cut its pods off the network when the lease
+//!   ends.
+//! - A replica whose primary has made that promise is a *standby*. It may be promoted once the
+//!   last lease that it granted has ended.
+//!
+//! Times are monotonic. After each call that takes `&mut self`, the caller writes
+//! [`ReplicatedVolume::saved`] to the disk if it has changed, and enforces
+//! [`ReplicatedVolume::access`]. Only then does it report, or take a step.
 
 pub mod assignments;
 
@@ -11,15 +21,16 @@ use std::time::Duration;
 use api_typed::replication::{Assignment, Fence, File, LEASE, MAX_LAG, Record, Report, Takeover};
 use serde::{Deserialize, Serialize};
 
-/// Time after its last acknowledgement at which a standby may be mounted. It exceeds [`LEASE`], because clocks run at
-/// different rates.
+/// Time after its last acknowledgement at which a standby may be mounted. It exceeds [`LEASE`],
+/// because clocks run at different rates.
 const PROMOTION_DELAY: Duration = Duration::from_secs(40);
-/// Maximum age of a cut, when it is acknowledged, that makes a replica current again. A slow link would otherwise begin
-/// and end a standby with each cut.
+/// Maximum age of a cut, when it is acknowledged, that makes a replica current again. A slow link
+/// would otherwise begin and end a standby with each cut.
 const CURRENT_LAG: Duration = Duration::from_secs(5);
-/// Time that a new agent has for its first cut. A restart then ends no standby.
+/// Time that a restarted agent has for its first cut before it releases its promise.
 const FIRST_CUT_TIMEOUT: Duration = Duration::from_secs(8);
-/// Time for which the file of a volume may be missing. A restore in place needs two renames to replace it.
+/// Time for which the file of a volume may be missing. A restore in place needs two renames to
+/// replace it.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time in which a restore makes a node the primary, after it has written the file there.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -62,15 +73,16 @@ pub enum Step {
     DeleteReplica,
 }
 
-/// Whether the pods of a volume may send and receive packets. The most restrictive value is the least.
+/// Whether the pods of a volume may send and receive packets. The most restrictive value is the
+/// least.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Access {
-    /// They may not.
+    /// The pods are cut off the network.
     Denied,
-    /// They may until this time, which can have passed. `None`: until the lease that an earlier agent has given to the
-    /// kernel ends, if there is one.
+    /// The pods may use the network until this time, which can be in the past. With `None`, the
+    /// lease that an earlier agent gave to the kernel still applies, if there is one.
     Leased(Option<Duration>),
-    /// They may.
+    /// The pods may use the network without a lease.
     Unlimited,
 }
 
@@ -84,6 +96,7 @@ pub struct ReplicatedVolume {
     cut_at: Option<Duration>,
     /// Time at which this node has last acknowledged a cut, or may have.
     acknowledged_at: Duration,
+    /// Whether the replica has acknowledged a recent cut.
     is_current: bool,
     /// Time since which this node should send cuts, but has no file.
     missing_since: Option<Duration>,
@@ -91,19 +104,19 @@ pub struct ReplicatedVolume {
     empty_at: Option<Duration>,
 }
 
-/// Returns whether a report must replace the one that the Node has. The message of a problem changes with the free space
-/// and with each attempt, so only its reason counts.
+/// Returns whether the report on the Node is outdated. The message of a problem changes with the
+/// free space and with each attempt, so only its reason is compared.
 pub fn must_report(reported: Option<&Report>, current: &Report) -> bool {
-    let essence = |it: &Report| {
-        (
-            it.problem.as_ref().map(|it| it.reason),
-            Report {
-                problem: None,
-                ..it.clone()
-            },
-        )
+    let Some(reported) = reported else {
+        return true;
     };
-    reported.map(essence) != Some(essence(current))
+
+    let reason = |report: &Report| report.problem.as_ref().map(|problem| problem.reason);
+    let without_problem = |report: &Report| Report {
+        problem: None,
+        ..report.clone()
+    };
+    reason(reported) != reason(current) || without_problem(reported) != without_problem(current)
 }
 
 // === impl ReplicatedVolume ===
@@ -133,7 +146,8 @@ impl ReplicatedVolume {
         &self.saved.assignment.record
     }
 
-    /// Processes the assignment that a server has listed. One from the disk cache may be older than the saved one.
+    /// Processes the assignment that a server has listed. Do not pass an assignment from the disk
+    /// cache, which may be older than the saved assignment.
     pub fn handle_assignment(&mut self, assignment: Assignment) {
         let record = &assignment.record;
         if record.epoch != self.record().epoch {
@@ -144,7 +158,8 @@ impl ReplicatedVolume {
             self.is_current = false;
         }
 
-        // The node has lost its promise, with a damaged or restored disk, but the replica still relies on it.
+        // The node has lost its promise, with a damaged or restored disk, but the replica still
+        // relies on it.
         let has_standby =
             record.is_standby && record.takeover.is_none() && record.primary == self.node;
         if has_standby && self.saved.fence == Fence::Off {
@@ -153,11 +168,12 @@ impl ReplicatedVolume {
         self.saved.assignment = assignment;
     }
 
-    /// Returns the node to which this one sends cuts, if it has the file.
+    /// Returns the node to which this node should send cuts, or `None` if it should send none.
     pub fn sends_to(&self) -> Option<&str> {
-        self.record()
-            .target()
-            .filter(|_| self.record().source() == self.node)
+        if self.record().source() != self.node {
+            return None;
+        }
+        self.record().target()
     }
 
     /// Returns whether this node receives the cuts.
@@ -178,8 +194,8 @@ impl ReplicatedVolume {
         }
     }
 
-    /// Processes the file that this node has. Returns whether it has lost the volume, so that the replica is ahead of any
-    /// file that takes its place.
+    /// Records which file this node has. Returns `true` if the node has lost the volume. The
+    /// replica is then ahead of any file that takes the volume's place.
     pub fn handle_file(&mut self, file: File, now: Duration) -> bool {
         if self.record().source() == self.node {
             self.empty_at = None;
@@ -188,9 +204,12 @@ impl ReplicatedVolume {
         }
 
         let is_missing = file == File::Missing && self.sends_to().is_some();
-        self.missing_since = is_missing.then_some(self.missing_since.unwrap_or(now));
-        self.missing_since
-            .is_some_and(|since| now >= since + REPLACEMENT_TIMEOUT)
+        if !is_missing {
+            self.missing_since = None;
+            return false;
+        }
+        let missing_since = *self.missing_since.get_or_insert(now);
+        now >= missing_since + REPLACEMENT_TIMEOUT
     }
 
     /// Returns whether the replica may be changed by the blocks of `peer`.
@@ -198,7 +217,8 @@ impl ReplicatedVolume {
         self.record().source() == peer && self.is_target() && !files.has_volume
     }
 
-    /// Returns whether a cut of `peer`, which is on the disk, may be acknowledged now. That grants a lease.
+    /// Returns whether a cut of `peer`, which is on the disk, may be acknowledged now. That grants
+    /// a lease.
     pub fn acknowledge(&mut self, peer: &str, files: Files, now: Duration) -> bool {
         let is_accepted = self.accepts(peer, files);
         if is_accepted {
@@ -207,8 +227,9 @@ impl ReplicatedVolume {
         is_accepted
     }
 
-    /// Makes the promise of the primary, or asks for its end. It must be called about once a second. `can_fence` says
-    /// that the cluster has enough servers, and that the kernel can isolate all pods of the volume.
+    /// Makes the primary's promise to fence itself, or asks to be released from it. Call this about
+    /// once a second. `can_fence` means that the cluster has enough servers, and that the kernel
+    /// can isolate all pods of the volume.
     pub fn handle_tick(&mut self, can_fence: bool, now: Duration) {
         self.is_current &= self.lag(now).is_some_and(|lag| lag < MAX_LAG);
 
@@ -251,15 +272,7 @@ impl ReplicatedVolume {
     pub fn next_step(&self, files: Files, now: Duration) -> Option<Step> {
         let record = self.record();
         if record.source() != self.node {
-            let deletion = (!self.is_target() && files.replica != File::Missing)
-                .then_some(Step::DeleteReplica);
-            // Only a restore writes a file on such a node, and it changes the assignment next.
-            let is_restored = self.empty_at.is_some_and(|at| now < at + RESTORE_TIMEOUT);
-            return if files.has_volume {
-                (!is_restored).then_some(Step::KeepVolume)
-            } else {
-                deletion
-            };
+            return self.next_cleanup_step(files, now);
         }
 
         if files.has_volume {
@@ -267,8 +280,10 @@ impl ReplicatedVolume {
                 // A restore has written the volume. The replica may have later writes.
                 File::Replica => Some(Step::KeepReplica),
                 File::Partial => Some(Step::DeleteReplica),
-                _ => (record.takeover == Some(Takeover::Switchover) && files.is_copied)
-                    .then_some(Step::Demote),
+                _ if record.takeover == Some(Takeover::Switchover) && files.is_copied => {
+                    Some(Step::Demote)
+                }
+                _ => None,
             };
         }
 
@@ -277,7 +292,29 @@ impl ReplicatedVolume {
             Some(Takeover::Released | Takeover::Forced) => true,
             Some(Takeover::Failover) => now >= self.acknowledged_at + PROMOTION_DELAY,
         };
-        (is_due && files.replica == File::Replica).then_some(Step::Promote)
+        if is_due && files.replica == File::Replica {
+            return Some(Step::Promote);
+        }
+        None
+    }
+
+    /// Returns the next change of the files on a node that is not the source of the volume.
+    fn next_cleanup_step(&self, files: Files, now: Duration) -> Option<Step> {
+        if files.has_volume {
+            // Only a restore writes a file on such a node, and it changes the assignment next.
+            let is_restored = self
+                .empty_at
+                .is_some_and(|time| now < time + RESTORE_TIMEOUT);
+            if is_restored {
+                return None;
+            }
+            return Some(Step::KeepVolume);
+        }
+
+        if !self.is_target() && files.replica != File::Missing {
+            return Some(Step::DeleteReplica);
+        }
+        None
     }
 
     /// Returns the report for the controller, without `problem` and `promoted_cut`.
@@ -386,7 +423,7 @@ mod tests {
         replica.handle_file(File::Missing, at(10));
         replica.handle_file(File::Volume, at(11));
         assert_eq!(
-            [11, 70].map(|it| replica.next_step(VOLUME, at(it))),
+            [11, 70].map(|seconds| replica.next_step(VOLUME, at(seconds))),
             [None, Some(Step::KeepVolume)]
         );
 
@@ -413,7 +450,7 @@ mod tests {
                 .all(|(file, step)| !primary.handle_file(file, at(step * 9)))
         );
         assert_eq!(
-            [50, 52, 53].map(|it| primary.handle_file(File::Missing, at(it))),
+            [50, 52, 53].map(|seconds| primary.handle_file(File::Missing, at(seconds))),
             [false, false, true]
         );
     }
@@ -462,7 +499,7 @@ mod tests {
         replica.handle_assignment(assignment(2, ["b", "a"], Some(Takeover::Failover)));
         assert!(!replica.acknowledge("a", REPLICA, at(13)));
         assert_eq!(
-            [49, 50].map(|it| replica.next_step(REPLICA, at(it))),
+            [49, 50].map(|seconds| replica.next_step(REPLICA, at(seconds))),
             [None, Some(Step::Promote)]
         );
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Volumes that a driver provides: those of claims, and inline `csi` and `nfs` volumes.
+//! Volumes that a driver provides: the volumes of claims, and inline `csi` and `nfs` volumes.
 
 pub mod auto_expand;
 pub mod expansion;
@@ -6,6 +6,8 @@ pub mod mount_table;
 pub mod policy;
 pub mod spec;
 pub mod usage;
+
+use std::collections::BTreeSet;
 
 use api_typed::app::{APP_LABEL, Location, overlap, written_locations};
 use api_typed::object::Object as _;
@@ -28,38 +30,45 @@ pub fn uses_drivers(pod: &Pod) -> bool {
     pod::spec(pod).volumes.iter().flatten().any(has_driver)
 }
 
-/// Returns whether any container of the pod has the volume in its `volumeMounts` or `volumeDevices`.
+/// Returns whether any container of the pod has the volume in its `volumeMounts` or
+/// `volumeDevices`.
 pub fn is_used(pod: &Pod, name: &str) -> bool {
-    let regular = pod::all_containers(pod).map(|it| (&it.volume_mounts, &it.volume_devices));
+    let regular = pod::all_containers(pod)
+        .map(|container| (&container.volume_mounts, &container.volume_devices));
     let ephemeral = pod::ephemeral_containers(pod)
         .iter()
-        .map(|it| (&it.volume_mounts, &it.volume_devices));
+        .map(|container| (&container.volume_mounts, &container.volume_devices));
+
     regular.chain(ephemeral).any(|(mounts, devices)| {
-        mounts.iter().flatten().any(|it| it.name == name)
-            || devices.iter().flatten().any(|it| it.name == name)
+        mounts.iter().flatten().any(|mount| mount.name == name)
+            || devices.iter().flatten().any(|device| device.name == name)
     })
 }
 
-/// Returns a deleted pod among `others` that may still write to a path of the node that a pod of an App writes to. A
-/// controller replaces such a pod at once, so the replacement must wait, as it does for a claim.
+/// Returns a deleted pod among `others` that may still write to a path of the node that a pod of an
+/// App writes to. A controller replaces such a pod at once, so the replacement must wait, as it
+/// does for a claim.
 pub fn stopping_host_writer<'a>(
     pod: &Pod,
     mut others: impl Iterator<Item = &'a Pod>,
 ) -> Option<&'a Pod> {
-    let host_paths = |pod: &Pod| {
-        let mut locations = written_locations(&json!({"spec": pod.spec}));
-        locations.retain(|location| matches!(location, Location::Host(_)));
-        locations
-    };
+    // Only the pods of Apps wait.
     pod.label(APP_LABEL)?;
-    let own = host_paths(pod);
+    let paths = written_host_paths(pod);
 
-    others.find(|other| {
-        let is_stopping = other.is_terminating() && !is_terminal(other) && other.uid() != pod.uid();
+    others.find(|candidate| {
+        let is_stopping = candidate.is_terminating() && !is_terminal(candidate);
         is_stopping
-            && other.namespace() == pod.namespace()
-            && overlap(&own, &host_paths(other)).is_some()
+            && candidate.uid() != pod.uid()
+            && candidate.namespace() == pod.namespace()
+            && overlap(&paths, &written_host_paths(candidate)).is_some()
     })
+}
+
+fn written_host_paths(pod: &Pod) -> BTreeSet<Location> {
+    let mut locations = written_locations(&json!({"spec": pod.spec}));
+    locations.retain(|location| matches!(location, Location::Host(_)));
+    locations
 }
 
 #[cfg(test)]

@@ -21,34 +21,51 @@ pub struct FileProjection {
     pub owner: Option<u32>,
 }
 
-/// Returns permission bits and owner of a service account token, pod certificate or trust bundle. The owner is `user`,
-/// or else the user of all containers if they have the same. The mode is 0600 if there is an owner or the pod has an
-/// `fsGroup`, and otherwise `default_mode`.
+/// Returns permission bits and owner of a service account token, pod certificate or trust bundle.
+/// The owner is `user`, or else the user of all containers if they have the same. The mode is 0600
+/// if there is an owner or the pod has an `fsGroup`, and otherwise `default_mode`.
 pub fn credential_permissions(
     pod: &Pod,
     default_mode: u32,
     user: Option<i64>,
 ) -> (u32, Option<u32>) {
+    let owner = user
+        .or_else(|| common_user(pod))
+        .and_then(|user| u32::try_from(user).ok());
+    let context = pod::spec(pod).security_context.as_ref();
+    let has_fs_group = context.is_some_and(|context| context.fs_group.is_some());
+
+    let mode = if owner.is_some() || has_fs_group {
+        0o600
+    } else {
+        default_mode
+    };
+    (mode, owner)
+}
+
+/// Returns the `runAsUser` of the pod's containers, if it is the same for all of them.
+fn common_user(pod: &Pod) -> Option<i64> {
     let spec = pod::spec(pod);
     let context = spec.security_context.as_ref();
-    let default_user = context.and_then(|it| it.run_as_user);
+    let default_user = context.and_then(|context| context.run_as_user);
     let containers = spec
         .init_containers
         .iter()
         .flatten()
         .chain(&spec.containers);
-    let mut users = containers.map(|it| {
-        it.security_context
-            .as_ref()
-            .and_then(|it| it.run_as_user)
+    let mut users = containers.map(|container| {
+        let context = container.security_context.as_ref();
+        context
+            .and_then(|context| context.run_as_user)
             .or(default_user)
     });
-    let first = users.next().flatten();
-    let owner = user
-        .or(first.filter(|_| users.all(|user| user == first)))
-        .and_then(|user| u32::try_from(user).ok());
-    let restricted = owner.is_some() || context.is_some_and(|it| it.fs_group.is_some());
-    (if restricted { 0o600 } else { default_mode }, owner)
+
+    let first_user = users.next()?;
+    if users.all(|user| user == first_user) {
+        first_user
+    } else {
+        None
+    }
 }
 
 /// Error while building the files of a volume.
@@ -92,6 +109,7 @@ pub fn config_map(
     let Some(object) = object else {
         return missing_object("configmap", name, optional);
     };
+
     let text = object
         .data
         .iter()
@@ -125,6 +143,7 @@ pub fn secret(
     let Some(object) = object else {
         return missing_object("secret", name, optional);
     };
+
     let data = object
         .data
         .iter()
@@ -148,6 +167,7 @@ fn missing_object(
     }
 }
 
+/// Returns a file for each of the `items`, or for each key of `data` if there are no items.
 fn select_keys(
     kind: &'static str,
     data: &BTreeMap<&str, &[u8]>,
@@ -155,45 +175,38 @@ fn select_keys(
     optional: bool,
     mode: u32,
 ) -> Result<VolumePayload, VolumePayloadError> {
-    let Some(items) = items.filter(|items| !items.is_empty()) else {
-        let all = data.iter().map(|(key, value)| {
-            (
-                (*key).to_owned(),
-                FileProjection {
-                    content: value.to_vec(),
-                    mode,
-                    owner: None,
-                },
-            )
-        });
-        return Ok(all.collect());
-    };
     let mut files = VolumePayload::new();
-    for item in items {
-        match data.get(item.key.as_str()) {
-            Some(value) => {
-                let mode = item
-                    .mode
-                    .and_then(|mode| u32::try_from(mode).ok())
-                    .unwrap_or(mode);
-                let owner = item.user.and_then(|user| u32::try_from(user).ok());
-                files.insert(
-                    validate_path(&item.path)?,
-                    FileProjection {
-                        content: value.to_vec(),
-                        mode,
-                        owner,
-                    },
-                );
-            }
-            None if optional => {}
-            None => {
-                return Err(VolumePayloadError::NoKey {
-                    kind,
-                    key: item.key.clone(),
-                });
-            }
+    let items = items.unwrap_or_default();
+    if items.is_empty() {
+        for (&key, value) in data {
+            let file = FileProjection {
+                content: value.to_vec(),
+                mode,
+                owner: None,
+            };
+            files.insert(key.to_owned(), file);
         }
+        return Ok(files);
+    }
+
+    for item in items {
+        let Some(value) = data.get(item.key.as_str()) else {
+            if optional {
+                continue;
+            }
+            return Err(VolumePayloadError::NoKey {
+                kind,
+                key: item.key.clone(),
+            });
+        };
+
+        let item_mode = item.mode.and_then(|mode| u32::try_from(mode).ok());
+        let file = FileProjection {
+            content: value.to_vec(),
+            mode: item_mode.unwrap_or(mode),
+            owner: item.user.and_then(|user| u32::try_from(user).ok()),
+        };
+        files.insert(validate_path(&item.path)?, file);
     }
     Ok(files)
 }
@@ -214,6 +227,7 @@ pub fn downward_api(
             (None, Some(resource)) => fieldpath::resource_field_value(context, None, resource)?,
             (None, None) => String::new(),
         };
+
         let mode = item
             .mode
             .and_then(|mode| u32::try_from(mode).ok())
@@ -242,7 +256,7 @@ pub fn set_default_owner(files: &mut VolumePayload, default_user: Option<i64>) {
 /// Returns the path if it stays within its volume.
 ///
 /// # Errors
-/// If it does not.
+/// If the path is absolute, starts with `..`, or has a component that is empty, `.` or `..`.
 pub fn validate_path(path: &str) -> Result<String, VolumePayloadError> {
     let invalid = path.is_empty()
         || path.starts_with('/')

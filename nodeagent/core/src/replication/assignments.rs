@@ -40,7 +40,8 @@ pub enum MountRefusal {
     NoLease,
     /// The primary has made a promise that it could not keep for the pod.
     #[error(
-        "a pod with hostNetwork or an interface on the LAN cannot be isolated; waiting until automatic failover is suspended"
+        "a pod with hostNetwork or an interface on the LAN cannot be isolated; \
+         waiting until automatic failover is suspended"
     )]
     HostNetwork,
 }
@@ -48,13 +49,13 @@ pub enum MountRefusal {
 /// Volumes that are cut together.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Group {
-    /// Node that receives them.
+    /// Node that receives the cuts.
     pub peer: String,
-    /// Its first address.
+    /// First address of the peer.
     pub address: Option<IpAddr>,
-    /// Whether it waits for their last writes.
+    /// Whether the peer waits for the last writes in order to become the primary.
     pub is_switchover: bool,
-    /// Their names.
+    /// Names of the volumes.
     pub volumes: BTreeSet<String>,
 }
 
@@ -68,11 +69,15 @@ fn uses<'a>(mounts: &'a MountTable, volume: &'a str) -> impl Iterator<Item = &'a
 impl Assignments {
     /// Returns what must be on the disk. `None` while that is unknown.
     pub fn saved(&self) -> Option<BTreeMap<String, Saved>> {
+        if self.is_unknown {
+            return None;
+        }
+
         let saved = self
             .volumes
             .iter()
             .map(|(name, volume)| (name.clone(), volume.saved().clone()));
-        (!self.is_unknown).then(|| saved.collect())
+        Some(saved.collect())
     }
 
     /// Returns the images that pods would need after a failover to this node.
@@ -89,7 +94,8 @@ impl Assignments {
         let assignments = Assignment::all(node);
         self.is_unknown = false;
 
-        // A Node that was deleted and registered again has no assignments at first. That releases no pod from its fence.
+        // A Node that was deleted and registered again has no assignments at first. Keep the
+        // volumes of fenced pods in that case, so that the pods stay fenced.
         self.volumes.retain(|volume, state| {
             let is_fenced = state.access() != Access::Unlimited
                 && uses(mounts, volume).any(|record| record.phase >= Phase::Published);
@@ -106,8 +112,11 @@ impl Assignments {
         }
     }
 
-    /// Makes and releases promises, and returns why each primary that should make one cannot. `servers` is `None` until a
-    /// server has answered this agent. `obstacle` says why the node cannot isolate pods.
+    /// Makes and releases promises. Returns, by volume name, why a promise that is wanted cannot be
+    /// made.
+    ///
+    /// `servers` is the number of servers, or `None` until a server has answered this agent.
+    /// `obstacle` says why the node cannot isolate pods.
     pub fn handle_tick(
         &mut self,
         mounts: &MountTable,
@@ -115,54 +124,58 @@ impl Assignments {
         obstacle: Option<String>,
         now: Duration,
     ) -> BTreeMap<String, String> {
-        let too_few = servers.filter(|count| *count < MIN_SERVERS);
-        let too_few = too_few.map(|it| {
-            format!("automatic failover needs {MIN_SERVERS} servers, but the cluster has {it}")
-        });
-
         let mut unfenced = BTreeMap::new();
         for (name, state) in &mut self.volumes {
-            let host_pod = uses(mounts, name).find(|record| record.cannot_be_isolated);
-            let why = "a pod of the volume has hostNetwork or an interface on the LAN, and cannot be isolated";
-            let own = host_pod.map(|_| why.to_owned());
-            let cause = too_few.clone().or(own).or(obstacle.clone());
+            let cause = if let Some(count) = servers
+                && count < MIN_SERVERS
+            {
+                Some(format!(
+                    "automatic failover needs {MIN_SERVERS} servers, but the cluster has {count}"
+                ))
+            } else if uses(mounts, name).any(|record| record.cannot_be_isolated) {
+                let message = "a pod of the volume has hostNetwork or an interface on the LAN, \
+                               and cannot be isolated";
+                Some(message.to_owned())
+            } else {
+                obstacle.clone()
+            };
 
-            // A restarted agent keeps a promise while no server answers, but makes none.
-            state.handle_tick(
-                cause.is_none() && (servers.is_some() || state.saved.fence != Fence::Off),
-                now,
-            );
-            unfenced.extend(
-                cause
-                    .filter(|_| state.wants_fence())
-                    .map(|cause| (name.clone(), cause)),
-            );
+            // While no server answers, a restarted agent keeps its promise, but makes no new one.
+            let has_promised = state.saved.fence != Fence::Off;
+            let can_fence = cause.is_none() && (servers.is_some() || has_promised);
+            state.handle_tick(can_fence, now);
+
+            if let Some(cause) = cause
+                && state.wants_fence()
+            {
+                unfenced.insert(name.clone(), cause);
+            }
         }
         unfenced
     }
 
-    /// Returns the groups that the node sends. `has_file` tells whether it has the file of a volume.
+    /// Returns the groups that the node sends. `has_file` tells whether it has the file of a
+    /// volume.
     ///
-    /// Volumes without a cut form a group of their own, so that their first copy does not delay the others. A new primary
-    /// sends nothing until it has all volumes.
+    /// Volumes without a cut form a group of their own, so that their first copy does not delay the
+    /// others. A new primary sends nothing until it has all volumes.
     pub fn groups(&self, has_file: &dyn Fn(&str) -> bool) -> Vec<Group> {
         let mut groups = BTreeMap::new();
-        for (name, state) in self
-            .volumes
-            .iter()
-            .filter(|(name, _)| has_file(name.as_str()))
-        {
+        for (name, state) in &self.volumes {
+            if !has_file(name) {
+                continue;
+            }
+
             let Assignment {
                 record,
                 peer_address,
                 ..
             } = &state.saved.assignment;
             let is_switchover = record.takeover == Some(Takeover::Switchover);
-            if let Some(peer) = state
-                .sends_to()
-                .filter(|_| is_switchover || record.takeover.is_none())
+            if let Some(peer) = state.sends_to()
+                && (is_switchover || record.takeover.is_none())
             {
-                let empty = Group {
+                let empty_group = Group {
                     peer: peer.to_owned(),
                     address: *peer_address,
                     is_switchover,
@@ -170,29 +183,30 @@ impl Assignments {
                 };
                 let group = groups
                     .entry((&record.group, peer, state.cut_at.is_some()))
-                    .or_insert(empty);
+                    .or_insert(empty_group);
                 group.volumes.insert(name.clone());
             }
         }
         groups.into_values().collect()
     }
 
-    /// Processes the acknowledgement of a cut. A volume becomes current only by a cut together with the other volumes of its
-    /// group that have one, because a failover must not promote cuts of different times.
+    /// Processes the acknowledgement of a cut. A failover must not promote cuts of different times,
+    /// so a volume only becomes current if the cut included every volume of its group that was
+    /// already copied.
     pub fn handle_acknowledgement(&mut self, group: &Group, cut_at: Duration, now: Duration) {
-        let left_out = self
-            .volumes
-            .iter()
-            .filter(|(name, it)| !group.volumes.contains(*name) && it.cut_at.is_some());
-        let incomplete: BTreeSet<String> =
-            left_out.map(|(_, it)| it.record().group.clone()).collect();
+        let mut incomplete_groups = BTreeSet::new();
+        for (name, state) in &self.volumes {
+            if !group.volumes.contains(name) && state.cut_at.is_some() {
+                incomplete_groups.insert(state.record().group.clone());
+            }
+        }
 
-        for (_, state) in self
-            .volumes
-            .iter_mut()
-            .filter(|(name, _)| group.volumes.contains(*name))
-        {
-            let may_be_current = state.is_current || !incomplete.contains(&state.record().group);
+        for (name, state) in &mut self.volumes {
+            if !group.volumes.contains(name) {
+                continue;
+            }
+            let may_be_current =
+                state.is_current || !incomplete_groups.contains(&state.record().group);
             state.handle_acknowledgement(&group.peer, cut_at, now);
             state.is_current &= may_be_current;
         }
@@ -215,7 +229,7 @@ impl Assignments {
     /// Checks that a pod may get a local volume.
     ///
     /// # Errors
-    /// Returns what it must wait for.
+    /// If the pod must wait, or belongs on another node.
     pub fn check_mount(&self, mount: &Record, now: Duration) -> Result<(), MountRefusal> {
         let Some(volume) = self.volumes.get(&mount.handle) else {
             return if self.is_unknown {
@@ -273,7 +287,7 @@ mod tests {
         let mut table = MountTable::default();
         [("p", "v"), ("p", "w"), ("q", "w")]
             .into_iter()
-            .for_each(|(pod, it)| table.add(mount(pod, it)));
+            .for_each(|(pod, volume)| table.add(mount(pod, volume)));
         table
     }
 
@@ -387,7 +401,7 @@ mod tests {
             assignments
                 .volumes
                 .values()
-                .filter(|it| it.is_current)
+                .filter(|state| state.is_current)
                 .count()
         });
         assert_eq!(current, [1, 1, 2]);

@@ -16,50 +16,56 @@ use super::usage::{Amount, VolumeUsage};
 /// Interval at which the volumes of such claims are measured.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Decides when the claim of a volume is read ahead of the periodic update: when the volume has become full, and then
-/// with a backoff while it waits for the expansion.
+/// Decides when the claim of a volume is read ahead of the periodic update: when the volume has
+/// become full, and then with a backoff while it waits for the expansion.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FullnessWatch {
+    /// Size of the volume at the last measurement.
     bytes: i64,
     /// Consecutive measurements at which the volume was full with that size.
-    full: u32,
+    full_count: u32,
 }
 
 impl FullnessWatch {
     /// Records the usage of a volume of `bytes`. Returns whether to read its claim now.
     pub fn observe(&mut self, usage: &VolumeUsage, bytes: i64) -> bool {
-        let earlier = if self.bytes == bytes { self.full } else { 0 };
-        *self = Self {
-            bytes,
-            full: if is_full(usage, bytes) {
-                earlier.saturating_add(1)
-            } else {
-                0
-            },
-        };
-        self.full.is_power_of_two()
+        if self.bytes != bytes {
+            self.bytes = bytes;
+            self.full_count = 0;
+        }
+        if !is_full(usage, bytes) {
+            self.full_count = 0;
+            return false;
+        }
+
+        // Back off exponentially: read the claim at the 1st, 2nd, 4th, 8th... measurement.
+        self.full_count = self.full_count.saturating_add(1);
+        self.full_count.is_power_of_two()
     }
 }
 
 /// Whether a volume whose claim has a size of `bytes` needs to grow.
 fn is_full(usage: &VolumeUsage, bytes: i64) -> bool {
-    // A larger claim does not help a directory of a shared file system, nor a file system that has not grown with it.
+    // A larger claim does not help a directory of a shared file system, nor a file system that has
+    // not grown with it.
     let size = bytes.unsigned_abs();
-    let has_that_size = usage
+    let has_claimed_size = usage
         .bytes
-        .is_some_and(|it| it.total > size / 2 && it.total <= size + size / 4);
-    // Not `available`: a thin volume has little of that if the disk is full.
-    let exceeds =
-        |it: Amount| it.total > 0 && it.used.saturating_mul(100) / it.total >= THRESHOLD_PERCENT;
-    has_that_size
-        && [usage.bytes, usage.inodes]
-            .into_iter()
-            .flatten()
-            .any(exceeds)
+        .is_some_and(|space| space.total > size / 2 && space.total <= size + size / 4);
+    if !has_claimed_size {
+        return false;
+    }
+
+    usage.bytes.is_some_and(reaches_threshold) || usage.inodes.is_some_and(reaches_threshold)
 }
 
-/// Returns the merge patch that sets or removes the condition in the status of a claim, if that is needed. `usage` was
-/// measured after the claim was read.
+fn reaches_threshold(amount: Amount) -> bool {
+    // `available` would mislead, because it is also low for an empty thin volume on a full disk.
+    amount.total > 0 && amount.used.saturating_mul(100) / amount.total >= THRESHOLD_PERCENT
+}
+
+/// Returns the merge patch that sets or removes the condition in the status of a claim, if that is
+/// needed. `usage` was measured after the claim was read.
 pub fn status_patch(
     claim: &PersistentVolumeClaim,
     usage: &VolumeUsage,
@@ -67,16 +73,20 @@ pub fn status_patch(
 ) -> Option<Value> {
     let mut conditions = claim.conditions().to_vec();
     if !auto_expand::is_enabled(claim) || !is_full(usage, claim_bytes(claim)) {
+        // No patch is needed if the claim does not have the condition.
         condition::remove(&mut conditions, EXPANSION_NEEDED)?;
     } else if auto_expand::is_needed(claim) || claim_bytes(claim) < storage::requested_bytes(claim)
     {
+        // The expansion was already asked for, or is in progress.
         return None;
     } else {
         condition::set(&mut conditions, auto_expand::condition(claim), now);
     }
-    Some(
-        json!({"metadata": {"resourceVersion": claim.resource_version()}, "status": {"conditions": conditions}}),
-    )
+
+    Some(json!({
+        "metadata": {"resourceVersion": claim.resource_version()},
+        "status": {"conditions": conditions},
+    }))
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ const NOT_REQUIRED: &str = "volume.kubernetes.io/node-expansion-not-required";
 /// Condition of a claim whose volume has grown, but not its file system.
 const FILE_SYSTEM_PENDING: &str = "FileSystemResizePending";
 const NODE_ERROR: &str = "NodeResizeError";
-/// Conditions that end with an expansion.
+/// Conditions that are removed when an expansion finishes.
 const CONDITIONS: [&str; 5] = [
     FILE_SYSTEM_PENDING,
     NODE_ERROR,
@@ -29,9 +29,10 @@ const IN_PROGRESS: &str = "NodeResizeInProgress";
 /// Reason to expand a volume on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expansion {
-    /// The claim waits for it.
+    /// The claim waits for this node to expand the volume.
     Pending,
-    /// Another node has completed the claim's expansion, but each node that shares the volume must follow.
+    /// Another node has completed the claim's expansion, but each node that shares the volume must
+    /// follow.
     Shared,
 }
 
@@ -50,15 +51,12 @@ pub enum Progress<'a> {
 
 /// Returns the size of a claim according to its status.
 pub fn claim_bytes(claim: &PersistentVolumeClaim) -> i64 {
-    storage::storage_bytes(
-        claim
-            .status
-            .as_ref()
-            .and_then(|status| status.capacity.as_ref()),
-    )
+    let status = claim.status.as_ref();
+    storage::storage_bytes(status.and_then(|status| status.capacity.as_ref()))
 }
 
-/// Returns the size that a volume has when a node publishes it. The status of a claim that was just bound has none yet.
+/// Returns the size that a volume has when a node publishes it. The status of a claim that was just
+/// bound has none yet.
 pub fn published_bytes(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> i64 {
     match claim_bytes(claim) {
         0 => storage::capacity_bytes(volume),
@@ -76,66 +74,93 @@ fn resize_status(claim: &PersistentVolumeClaim) -> Option<&str> {
         .map(String::as_str)
 }
 
-/// Returns why the node must expand a volume that it knows with a size of `node_bytes`.
+/// Returns why the node must expand a volume, or `None` if it need not. `node_bytes` is the size to
+/// which this node last expanded the volume.
 pub fn due(
     claim: &PersistentVolumeClaim,
     volume: &PersistentVolume,
     node_bytes: i64,
 ) -> Option<Expansion> {
     if let Some(status) = resize_status(claim) {
-        return matches!(status, "NodeResizePending" | IN_PROGRESS).then_some(Expansion::Pending);
+        return match status {
+            "NodeResizePending" | IN_PROGRESS => Some(Expansion::Pending),
+            _ => None,
+        };
     }
+
     if claim_bytes(claim) < storage::capacity_bytes(volume) {
-        // Older resizers only set the condition, and a claim that was created again only has the annotation.
+        // Older resizers only set the condition, and a claim that was created again only has the
+        // annotation.
         let is_pending = claim.condition(FILE_SYSTEM_PENDING).is_some()
             || volume.annotation(PRE_RESIZE_CAPACITY).is_some();
-        return is_pending.then_some(Expansion::Pending);
+        if is_pending {
+            return Some(Expansion::Pending);
+        }
+        return None;
     }
+
     let is_shared = storage::claim_access_modes(claim)
         .iter()
         .any(|mode| mode == "ReadWriteMany");
-    (is_shared && node_bytes < claim_bytes(claim) && claim.annotation(NOT_REQUIRED).is_none())
-        .then_some(Expansion::Shared)
+    if is_shared && node_bytes < claim_bytes(claim) && claim.annotation(NOT_REQUIRED).is_none() {
+        return Some(Expansion::Shared);
+    }
+    None
 }
 
-/// Returns the merge patch for the status of a claim. It fails if the claim has changed.
+/// Returns the conditions that remain after an expansion, or `None` to remove the empty list.
+fn remaining_conditions(
+    claim: &PersistentVolumeClaim,
+) -> Option<Vec<PersistentVolumeClaimCondition>> {
+    let mut conditions = claim.conditions().to_vec();
+    conditions.retain(|condition| !CONDITIONS.contains(&condition.type_.as_str()));
+    if conditions.is_empty() {
+        None
+    } else {
+        Some(conditions)
+    }
+}
+
+/// Returns the conditions of a claim, with the error of a driver as the last condition.
+fn conditions_with_error(
+    claim: &PersistentVolumeClaim,
+    message: &str,
+    now: Timestamp,
+) -> Vec<PersistentVolumeClaimCondition> {
+    let error = PersistentVolumeClaimCondition {
+        type_: NODE_ERROR.to_owned(),
+        status: "True".to_owned(),
+        message: Some(format!("failed to expand pvc with {message}")),
+        ..PersistentVolumeClaimCondition::default()
+    };
+    let mut conditions = claim.conditions().to_vec();
+    condition::set_last(&mut conditions, error, now);
+    conditions
+}
+
+/// Returns the merge patch for the status of a claim. The API server rejects the patch if the claim
+/// has changed meanwhile.
 pub fn status_patch(
     claim: &PersistentVolumeClaim,
     progress: Progress<'_>,
     now: Timestamp,
 ) -> Value {
-    let without = |types: &[&str]| -> Vec<_> {
-        claim
-            .conditions()
-            .iter()
-            .filter(|it| !types.contains(&it.type_.as_str()))
-            .cloned()
-            .collect()
-    };
-    let with_error = |message: &str| {
-        let error = PersistentVolumeClaimCondition {
-            type_: NODE_ERROR.to_owned(),
-            status: "True".to_owned(),
-            message: Some(format!("failed to expand pvc with {message}")),
-            ..PersistentVolumeClaimCondition::default()
-        };
-        let mut all = claim.conditions().to_vec();
-        condition::set_last(&mut all, error, now);
-        all
-    };
     let status = match progress {
         Progress::Started => json!({"allocatedResourceStatuses": {"storage": IN_PROGRESS}}),
         Progress::Finished(volume) => json!({
             "allocatedResourceStatuses": null,
             "capacity": volume.spec.as_ref().map(|spec| &spec.capacity),
-            "conditions": Some(without(&CONDITIONS)).filter(|rest| !rest.is_empty()),
+            "conditions": remaining_conditions(claim),
         }),
-        Progress::Failed(message) => json!({"conditions": with_error(message)}),
+        Progress::Failed(message) => {
+            json!({"conditions": conditions_with_error(claim, message, now)})
+        }
         Progress::Infeasible(message) => json!({
             "allocatedResourceStatuses": {"storage": "NodeResizeInfeasible"},
-            "conditions": with_error(message),
+            "conditions": conditions_with_error(claim, message, now),
         }),
     };
+
     json!({"metadata": {"resourceVersion": claim.resource_version()}, "status": status})
 }
 

@@ -1,7 +1,9 @@
-//! What a node may have asked its drivers to do, so that it can revert that without the API, also after a crash.
+//! Records what a node may have asked its drivers to do, so that the node can undo it without the
+//! API, even after a crash.
 //!
-//! A phase is recorded before its call to the driver, and taken back after the call that reverts it. So the table never
-//! knows less than what exists.
+//! A [`Phase`] is recorded before the call to the driver that enters it, and reverted after the
+//! call that undoes it. So the table may list a mount that does not exist, but never misses a
+//! mount.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -43,7 +45,7 @@ pub struct Record {
     /// Whether the pod has `hostNetwork` or an interface on the LAN.
     #[serde(default, rename = "isHostNetwork")]
     pub cannot_be_isolated: bool,
-    /// Progress.
+    /// How far the volume may have been set up.
     pub phase: Phase,
 }
 
@@ -52,7 +54,7 @@ pub struct Record {
 pub struct MountTable(BTreeMap<PathBuf, Record>);
 
 impl Record {
-    /// Returns the name that identifies the volume among those of all drivers.
+    /// Returns the name that identifies the volume uniquely across all drivers.
     pub fn unique_name(&self) -> String {
         unique_volume_name(&self.driver, &self.handle)
     }
@@ -71,13 +73,14 @@ impl MountTable {
         self.0.get(target)
     }
 
-    /// Adds a record. If its target has one already, the later phase stays, and so does a staging path of the same
-    /// driver.
+    /// Adds a record, or merges it with the existing record of the same target. A merge keeps the
+    /// later phase, and the existing staging path if the driver is the same and the new record has
+    /// none.
     pub fn add(&mut self, mut record: Record) {
-        if let Some(known) = self.0.remove(&record.paths.target) {
-            record.phase = record.phase.max(known.phase);
-            if record.driver == known.driver {
-                record.paths.staging = record.paths.staging.or(known.paths.staging);
+        if let Some(existing) = self.0.remove(&record.paths.target) {
+            record.phase = record.phase.max(existing.phase);
+            if record.driver == existing.driver {
+                record.paths.staging = record.paths.staging.or(existing.paths.staging);
             }
         }
         self.0.insert(record.paths.target.clone(), record);
@@ -103,7 +106,10 @@ impl MountTable {
         let is_shared = others.any(|other| {
             other.phase >= Phase::Staged && other.paths.staging == record.paths.staging
         });
-        record.paths.staging.as_deref().filter(|_| !is_shared)
+        if is_shared {
+            return None;
+        }
+        record.paths.staging.as_deref()
     }
 
     /// Returns whether the volume of a record may be published for another pod.
@@ -118,28 +124,33 @@ impl MountTable {
             .any(|other| other.phase < Phase::Published)
     }
 
-    /// Returns the uid of a deleted pod that may still write to the volume of a record. A controller replaces such a pod
-    /// at once, so the replacement must wait. `pods` are those of the node in the API.
+    /// Returns the uid of a deleted pod that may still write to the volume of a record. A
+    /// controller replaces such a pod at once, so the replacement must wait. `pods` are the pods
+    /// that the API lists for this node.
     pub fn stopping_writer<'a>(&'a self, record: &'a Record, pods: &[&Pod]) -> Option<&'a str> {
+        // A pod that already has the volume does not wait.
         if self
             .get(&record.paths.target)
-            .is_some_and(|own| own.phase >= Phase::Published)
+            .is_some_and(|existing| existing.phase >= Phase::Published)
         {
             return None;
         }
-        let is_deleted = |uid: &&str| {
-            !pods
+
+        for writer in self.other_uses(record) {
+            if writer.phase < Phase::Published {
+                continue;
+            }
+            let is_live = pods
                 .iter()
-                .any(|pod| pod.uid() == *uid && !pod.is_terminating())
-        };
-        let published = self
-            .other_uses(record)
-            .filter(|other| other.phase >= Phase::Published);
-        published
-            .map(|other| other.pod_uid.as_str())
-            .find(is_deleted)
+                .any(|pod| pod.uid() == writer.pod_uid && !pod.is_terminating());
+            if !is_live {
+                return Some(&writer.pod_uid);
+            }
+        }
+        None
     }
 
+    /// Returns the records of other pods for the same volume.
     fn other_uses<'a>(&'a self, record: &'a Record) -> impl Iterator<Item = &'a Record> {
         self.records().filter(move |other| {
             other.pod_uid != record.pod_uid

@@ -1,4 +1,5 @@
-//! How a node treats the volumes of a driver. <https://kubernetes-csi.github.io/docs/csi-driver-object.html>
+//! How a node treats the volumes of a driver.
+//! <https://kubernetes-csi.github.io/docs/csi-driver-object.html>
 
 use std::collections::BTreeMap;
 
@@ -18,26 +19,27 @@ pub const TOKENS_KEY: &str = "csi.storage.k8s.io/serviceAccount.tokens";
 pub struct DriverPolicy {
     /// Whether a PersistentVolume must be attached to the node before it is used.
     pub attach: bool,
-    /// Whether it serves PersistentVolumes.
+    /// Whether the driver serves PersistentVolumes.
     pub persistent: bool,
-    /// Whether pods can declare its volumes.
+    /// Whether pods can declare inline volumes of the driver.
     pub inline: bool,
     /// Volumes whose files are given to a pod's `fsGroup`.
     pub fs_group: FsGroupPolicy,
-    /// Whether it gets the identity of the pod as attributes.
+    /// Whether the driver receives the identity of the pod as volume attributes.
     pub pod_info: bool,
     /// Whether its volumes are published again periodically.
     pub republish: bool,
-    /// Service account tokens of the pod that it gets.
+    /// Service account tokens of the pod that the driver receives.
     pub tokens: Vec<TokenRequest>,
-    /// Whether it gets the tokens as a secret, and not as an attribute.
+    /// Whether the tokens are passed as a secret instead of a volume attribute.
     pub tokens_in_secrets: bool,
 }
 
 /// Lifecycle mode of a volume that its driver does not serve.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "volume mode {mode:?} not supported by driver {driver}: volumeLifecycleModes of its CSIDriver must list it"
+    "volume mode {mode:?} not supported by driver {driver}: \
+     volumeLifecycleModes of its CSIDriver must list it"
 )]
 pub struct UnsupportedMode {
     /// `Ephemeral` or `Persistent`.
@@ -49,11 +51,11 @@ pub struct UnsupportedMode {
 /// `fsGroupPolicy` of a driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FsGroupPolicy {
-    /// No volume.
+    /// Never changes the ownership of files.
     None,
-    /// All volumes.
+    /// Changes the ownership of files in all volumes.
     File,
-    /// Volumes for one node that name the type of their file system.
+    /// Changes the ownership only in single-node volumes that specify an `fsType`.
     ReadWriteOnceWithFsType,
 }
 
@@ -70,7 +72,7 @@ impl DriverPolicy {
         tokens_in_secrets: false,
     };
 
-    /// Returns the policy of a CSI driver, which need not have an object.
+    /// Returns the policy of a CSI driver. A driver without a CSIDriver object gets the defaults.
     pub fn of(driver: Option<&CSIDriver>) -> Self {
         let spec = driver.map(|driver| driver.spec.clone()).unwrap_or_default();
         let modes = spec.volume_lifecycle_modes.unwrap_or_default();
@@ -126,6 +128,10 @@ impl DriverPolicy {
 
     /// Returns the attributes that describe the pod to the driver.
     pub fn pod_attributes(&self, pod: &Pod, volume: &VolumeSpec) -> BTreeMap<String, String> {
+        if !self.pod_info {
+            return BTreeMap::new();
+        }
+
         let attributes = [
             ("pod.name", pod.name()),
             ("pod.namespace", pod.namespace()),
@@ -139,21 +145,20 @@ impl DriverPolicy {
             ),
             ("ephemeral", if volume.is_inline { "true" } else { "false" }),
         ];
-        let attributes = attributes.into_iter().filter(|_| self.pod_info);
         attributes
+            .into_iter()
             .map(|(key, value)| (format!("csi.storage.k8s.io/{key}"), value.to_owned()))
             .collect()
     }
 }
 
-/// Returns whether a pod only reads a claim. Several volumes of the pod can name it, and share one mount.
+/// Returns whether a pod only reads a claim. Several volumes of the pod can name it, and share one
+/// mount.
 pub fn only_reads(pod: &Pod, claim: &str) -> bool {
-    let mut uses = storage::pod_claims(pod).filter(|it| it.name == claim);
-    uses.all(|it| {
-        it.volume
-            .persistent_volume_claim
-            .as_ref()
-            .is_some_and(|it| it.read_only == Some(true))
+    let mut references = storage::pod_claims(pod).filter(|reference| reference.name == claim);
+    references.all(|reference| {
+        let source = reference.volume.persistent_volume_claim.as_ref();
+        source.is_some_and(|source| source.read_only == Some(true))
     })
 }
 

@@ -1,4 +1,5 @@
-//! Describes a volume in the same way for all drivers, from a PersistentVolume or from the spec of a pod.
+//! Describes a volume in the same way for all drivers, from a PersistentVolume or from the spec of
+//! a pod.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -26,7 +27,7 @@ const BLOCK_DIR: &str = "plugins/kubernetes.io/csi/volumeDevices";
 /// Volume as its driver sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VolumeSpec {
-    /// Name of the PersistentVolume, or that of an inline volume in its pod.
+    /// Name of the PersistentVolume, or the name that a pod gives its inline volume.
     pub name: String,
     /// Name of the driver.
     pub driver: String,
@@ -56,8 +57,8 @@ pub struct VolumeSpec {
     pub expand_secret: Option<ObjectKey>,
 }
 
-/// Paths of a volume, relative to `/var/lib/kubelet`. They are the kubelet's, because drivers and backup tools rely on
-/// them.
+/// Paths of a volume, relative to `/var/lib/kubelet`. They are the kubelet's, because drivers and
+/// backup tools rely on them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumePaths {
     /// Directory in which the volume is staged.
@@ -97,26 +98,43 @@ pub fn bound_volume<'a>(
     if reference.is_ephemeral && !claim.is_controlled_by(pod.uid()) {
         return Err(ClaimError::NotOwned(pod.key(), claim.name().to_owned()));
     }
+
     let name = match storage::claim_phase(claim) {
         "Bound" => storage::volume_name(claim),
-        // The scheduler binds a pod as soon as the binding of its claim is complete. The phase is written later.
+        // The scheduler binds a pod as soon as the binding of its claim is complete. The phase is
+        // written later.
         "Pending" => storage::bound_volume_name(claim),
         _ => None,
     };
     name.ok_or_else(|| ClaimError::NotBound(claim.key()))
 }
 
-/// Returns the parents of one of the [`VolumePaths`] that are named after its pod or volume, innermost first. Other
-/// volumes may need the remaining ones at any time.
+/// Returns the parent directories of a staging or target path that are named after its pod or
+/// volume, innermost first. The directories above are shared with other volumes, and must not be
+/// removed.
 pub fn own_parents(path: &Path) -> impl Iterator<Item = &Path> {
-    let shared_depth = match path {
-        _ if path.starts_with(BLOCK_DIR) => 5,
-        _ if path.starts_with("plugins") => 4,
-        _ => 1,
+    let shared_depth = if path.starts_with(BLOCK_DIR) {
+        // `BLOCK_DIR/staging` or `BLOCK_DIR/publish`
+        5
+    } else if path.starts_with("plugins") {
+        // `plugins/kubernetes.io/csi/DRIVER`
+        4
+    } else {
+        // `pods`
+        1
     };
+
     path.ancestors()
         .skip(1)
         .filter(move |parent| parent.components().count() > shared_depth)
+}
+
+/// Returns the key of a referenced Secret, or `None` if the reference is missing or incomplete.
+fn secret_key(reference: Option<&SecretReference>) -> Option<ObjectKey> {
+    let reference = reference?;
+    let namespace = reference.namespace.as_deref()?;
+    let name = reference.name.as_deref()?;
+    Some(ObjectKey::new(namespace, name))
 }
 
 // === impl VolumeSpec ===
@@ -131,13 +149,11 @@ impl VolumeSpec {
         volume: &PersistentVolume,
     ) -> Result<Self, ClaimError> {
         let name = volume.name().to_owned();
-        let Some(spec) = volume
-            .spec
-            .as_ref()
-            .filter(|_| storage::is_bound_to(volume, claim))
-        else {
-            return Err(ClaimError::ForeignVolume(name, claim.key()));
+        let spec = match &volume.spec {
+            Some(spec) if storage::is_bound_to(volume, claim) => spec,
+            _ => return Err(ClaimError::ForeignVolume(name, claim.key())),
         };
+
         let source = if let Some(csi) = &spec.csi {
             Self::of_csi(csi)
         } else if let Some(nfs) = &spec.nfs {
@@ -158,6 +174,7 @@ impl VolumeSpec {
         } else {
             return Err(ClaimError::UnsupportedSource(name));
         };
+
         Ok(Self {
             name,
             is_block: storage::is_block(volume),
@@ -196,22 +213,15 @@ impl VolumeSpec {
     }
 
     fn of_csi(source: &CSIPersistentVolumeSource) -> Self {
-        let secret = |reference: &Option<SecretReference>| {
-            let reference = reference.as_ref()?;
-            Some(ObjectKey::new(
-                reference.namespace.as_deref()?,
-                reference.name.as_deref()?,
-            ))
-        };
         Self {
             driver: source.driver.clone(),
             handle: source.volume_handle.clone(),
             read_only: source.read_only.unwrap_or(false),
             fs_type: source.fs_type.clone().unwrap_or_default(),
             attributes: source.volume_attributes.clone().unwrap_or_default(),
-            stage_secret: secret(&source.node_stage_secret_ref),
-            publish_secret: secret(&source.node_publish_secret_ref),
-            expand_secret: secret(&source.node_expand_secret_ref),
+            stage_secret: secret_key(source.node_stage_secret_ref.as_ref()),
+            publish_secret: secret_key(source.node_publish_secret_ref.as_ref()),
+            expand_secret: secret_key(source.node_expand_secret_ref.as_ref()),
             ..Self::default()
         }
     }
@@ -245,7 +255,7 @@ impl VolumeSpec {
         self.attributes.get(key).map_or("", String::as_str)
     }
 
-    /// Returns the name that identifies the volume among those of all drivers.
+    /// Returns the name that identifies the volume uniquely across all drivers.
     pub fn unique_name(&self) -> String {
         unique_volume_name(&self.driver, &self.handle)
     }
@@ -264,7 +274,8 @@ impl VolumeSpec {
                 format!("{BLOCK_DIR}/publish/{name}/{pod_uid}"),
             )
         } else {
-            // A pod chooses the names of its inline volumes, which must not collide with those of PersistentVolumes.
+            // A pod chooses the names of its inline volumes, which must not collide with the names
+            // of PersistentVolumes.
             let suffix = if self.is_inline { "~inline" } else { "" };
             let driver = driver.replace('/', "~");
             (
@@ -275,8 +286,14 @@ impl VolumeSpec {
                 format!("pods/{pod_uid}/volumes/kubernetes.io~csi/{name}{suffix}/mount"),
             )
         };
+
+        let staging = if stages && !self.is_inline {
+            Some(staging.into())
+        } else {
+            None
+        };
         VolumePaths {
-            staging: (stages && !self.is_inline).then(|| staging.into()),
+            staging,
             target: target.into(),
         }
     }

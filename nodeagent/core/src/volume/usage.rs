@@ -19,14 +19,15 @@ pub struct Amount {
 /// Usage of a volume, as far as its driver knows it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct VolumeUsage {
-    /// Space.
+    /// Usage of the space, in bytes. `None` if it is unknown.
     pub bytes: Option<Amount>,
-    /// Files.
+    /// Usage of the inodes. `None` if it is unknown.
     pub inodes: Option<Amount>,
 }
 
 impl VolumeUsage {
-    /// Returns the usage as that of the volume `name` of a pod. `None` if its space is unknown.
+    /// Converts the usage to an observation of the pod's volume `name`. Returns `None` if the size
+    /// of the volume is unknown.
     pub fn observed(&self, name: &str) -> Option<observation::VolumeUsage> {
         let Amount {
             total,
@@ -48,27 +49,29 @@ impl VolumeUsage {
 
     /// Returns the message of an event if the volume is nearly full.
     pub fn warning(&self) -> Option<String> {
-        [("space", self.bytes), ("inodes", self.inodes)]
-            .into_iter()
-            .find_map(|(resource, amount)| {
-                let Amount {
-                    total,
-                    used,
-                    available,
-                } = amount?;
-                let percent = used
-                    .saturating_mul(100)
-                    .checked_div(used.saturating_add(available))?;
-                // A thin volume has less available than its size permits if the disk is short of space.
-                let advice = if used.saturating_add(available) < total / 10 * 9 {
-                    "delete files, or free space on the disk of its node"
-                } else {
-                    "delete files, or request more storage"
-                };
-                (percent >= NEARLY_FULL)
-                    .then(|| format!("The volume uses {percent}% of its {resource}; {advice}"))
-            })
+        nearly_full_message("space", self.bytes)
+            .or_else(|| nearly_full_message("inodes", self.inodes))
     }
+}
+
+fn nearly_full_message(resource: &str, amount: Option<Amount>) -> Option<String> {
+    let amount = amount?;
+    let usable = amount.used.saturating_add(amount.available);
+    let percent = amount.used.saturating_mul(100).checked_div(usable)?;
+    if percent < NEARLY_FULL {
+        return None;
+    }
+
+    // A thin volume cannot use its whole size if the disk is short of space.
+    let is_limited_by_disk = usable < amount.total / 10 * 9;
+    let advice = if is_limited_by_disk {
+        "delete files, or free space on the disk of its node"
+    } else {
+        "delete files, or request more storage"
+    };
+    Some(format!(
+        "The volume uses {percent}% of its {resource}; {advice}"
+    ))
 }
 
 #[cfg(test)]
