@@ -1,7 +1,8 @@
 //! Does this node's part in the replication of local volumes: `docs/adr/076-replicated-volumes.md`.
 //!
-//! The volume manager has the assignments, behind a lock that is never held during I/O. One task applies them, and does
-//! the work that takes time on other threads: copies, and changes of the files.
+//! The volume manager has the assignments, behind a lock that is never held during I/O. One task
+//! applies them, and does the work that takes time on other threads: copies, and changes of the
+//! files.
 
 mod images;
 mod receiver;
@@ -38,6 +39,7 @@ pub(crate) struct Replication {
     on_disk: Mutex<Option<BTreeMap<String, Saved>>>,
 }
 
+/// Classifies an error for the report to the controller.
 fn problem(error: &io::Error) -> Problem {
     use io::ErrorKind::{
         BrokenPipe, ConnectionRefused, ConnectionReset, NotConnected, UnexpectedEof,
@@ -58,7 +60,9 @@ fn problem(error: &io::Error) -> Problem {
 
 impl Replication {
     pub(crate) fn new(node: Arc<KubeletContext>) -> Arc<Self> {
-        let on_disk = node.volumes.with_assignments(|all, _, _| all.saved());
+        let on_disk = node
+            .volumes
+            .with_assignments(|assignments, _, _| assignments.saved());
         Arc::new(Self {
             node,
             volumes: Mutex::default(),
@@ -83,14 +87,17 @@ impl Replication {
         let (states, now) = self
             .node
             .volumes
-            .with_assignments(|all, _, now| (all.volumes.clone(), now));
+            .with_assignments(|assignments, _, now| (assignments.volumes.clone(), now));
         let volumes = self.volumes.lock().clone();
-        let copied = states
-            .into_iter()
-            .filter(|(_, it)| it.sends_to().is_some() || it.is_target());
-        let known = copied
-            .filter_map(|(name, it)| Some((name.clone(), volumes.get(&name)?.progress(&it, now))));
-        known.collect()
+
+        let mut progress = BTreeMap::new();
+        for (name, state) in states {
+            let is_copied = state.sends_to().is_some() || state.is_target();
+            if is_copied && let Some(volume) = volumes.get(&name) {
+                progress.insert(name, volume.progress(&state, now));
+            }
+        }
+        progress
     }
 
     /// Returns the lag of the volumes that the node sends, in the Prometheus text format.
@@ -98,7 +105,7 @@ impl Replication {
         let (states, now) = self
             .node
             .volumes
-            .with_assignments(|all, _, now| (all.volumes.clone(), now));
+            .with_assignments(|assignments, _, now| (assignments.volumes.clone(), now));
         let lags = states
             .iter()
             .filter(|(_, state)| state.sends_to().is_some())
@@ -108,6 +115,7 @@ impl Replication {
                     .map_or(f64::INFINITY, |lag| lag.as_secs_f64());
                 (Labels::new([("persistentvolume", name.as_str())]), seconds)
             });
+
         let mut snapshot = Snapshot::default();
         snapshot.add(
             "orlop_volume_replica_lag_seconds",
@@ -117,14 +125,16 @@ impl Replication {
         snapshot.text()
     }
 
-    /// Returns a volume. `None` if neither a file nor the other node has told whether it is a block device.
+    /// Returns a volume, and opens it on first use. That needs its kind of content, which comes
+    /// from an existing file or else from the ID that a peer `offered`. Returns `None` without
+    /// either.
     fn volume(&self, name: &str, offered: Option<&VolumeId>) -> io::Result<Option<Arc<Volume>>> {
         let mut volumes = self.volumes.lock();
         if !volumes.contains_key(name) {
             let dir = &self.node.config.data_dir;
             let files = [loop_volume::list(dir)?, loop_volume::list_replicas(dir)?].concat();
-            let found = files.iter().map(LoopVolume::id).find(|id| id.name == name);
-            let Some(id) = found.or_else(|| offered.cloned()) else {
+            let existing_id = files.iter().map(LoopVolume::id).find(|id| id.name == name);
+            let Some(id) = existing_id.or_else(|| offered.cloned()) else {
                 return Ok(None);
             };
             volumes.insert(name.to_owned(), Arc::new(Volume::open(dir, id)?));
@@ -132,13 +142,14 @@ impl Replication {
         Ok(volumes.get(name).cloned())
     }
 
-    /// Returns whether the roles of a record are on the disk. After a reboot, other roles would undo a change of the files.
+    /// Returns whether the roles in `record` are on the disk. The files must not change before
+    /// that, because after a reboot the outdated roles would undo the change.
     fn is_saved(&self, name: &str, record: &Record) -> bool {
         let on_disk = self.on_disk.lock();
-        let saved = on_disk
-            .as_ref()
-            .and_then(|all| all.get(name))
-            .map(|it| &it.assignment.record);
-        saved.is_some_and(|it| (it.epoch, it.takeover) == (record.epoch, record.takeover))
+        let Some(saved) = on_disk.as_ref().and_then(|volumes| volumes.get(name)) else {
+            return false;
+        };
+        let saved_record = &saved.assignment.record;
+        saved_record.epoch == record.epoch && saved_record.takeover == record.takeover
     }
 }

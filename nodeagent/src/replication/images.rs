@@ -10,12 +10,19 @@ use crate::context::KubeletContext;
 /// Interval at which missing images are tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Pulls the missing ones of `images`, one at a time. Those that need a pull secret are left to their pods.
+/// Pulls the `images` that the node lacks, one at a time. An image that needs a pull secret is only
+/// pulled when its pod starts.
 pub(super) async fn run(node: &KubeletContext, mut images: watch::Receiver<BTreeSet<String>>) {
     loop {
         let wanted = images.borrow_and_update().clone();
         for image in &wanted {
-            let is_missing = matches!(node.runtime.image_status(image).await, Ok(None));
+            let is_missing = match node.runtime.image_status(image).await {
+                Ok(status) => status.is_none(),
+                Err(error) => {
+                    tracing::debug!(image, %error, "cannot look up an image; not pulling it");
+                    continue;
+                }
+            };
             let has_pressure = !node.pressure.borrow().is_empty();
             if is_missing
                 && !has_pressure

@@ -10,7 +10,8 @@ use volume_store::loop_volume::replication::{Receiver, Replica, Stream, VolumeId
 use super::Replication;
 use super::volume::Volume;
 
-/// Connection of another node. The replica itself refuses blocks while this node has the volume, so [`Files`] are not read.
+/// Connection of another node. The replica itself refuses blocks while this node has the volume, so
+/// [`Files`] are not read.
 struct Peer<'a> {
     replication: &'a Replication,
     name: &'a str,
@@ -26,15 +27,17 @@ pub(super) fn run(replication: &Replication, name: &str, stream: &mut dyn Stream
         name,
         written: Mutex::default(),
     };
-    // The other node reports all errors. For a full disk, the controller chooses another node.
-    if let Some(error) = serve(stream, &peer)
-        .err()
-        .filter(|it| it.kind() == ErrorKind::StorageFull)
-    {
-        peer.written
-            .lock()
-            .iter()
-            .for_each(|volume| volume.record_copy(Some(&error)));
+    let Err(error) = serve(stream, &peer) else {
+        return;
+    };
+    tracing::debug!(%error, "cannot receive a cut; closing the connection");
+
+    // The sending node reports all errors. This node also reports a full disk, so that the
+    // controller chooses another node.
+    if error.kind() == ErrorKind::StorageFull {
+        for volume in peer.written.lock().iter() {
+            volume.record_copy(Some(&error));
+        }
     }
 }
 
@@ -46,11 +49,12 @@ impl Receiver for Peer<'_> {
                 id.name, self.name
             ))
         };
+
         let state = self
             .replication
             .node
             .volumes
-            .with_assignments(|all, _, _| all.volumes.get(&id.name).cloned());
+            .with_assignments(|assignments, _, _| assignments.volumes.get(&id.name).cloned());
         let state = state
             .filter(|state| state.accepts(self.name, Files::default()))
             .ok_or_else(refused)?;
@@ -70,34 +74,32 @@ impl Receiver for Peer<'_> {
         let mut written = self.written.lock();
         written.retain(|other| !Arc::ptr_eq(other, &volume));
         written.push(volume.clone());
-        let is_saved = self.replication.is_saved(&id.name, state.record());
-        is_saved.then(|| volume.replica.clone()).ok_or_else(refused)
+
+        if !self.replication.is_saved(&id.name, state.record()) {
+            return Err(refused());
+        }
+        Ok(volume.replica.clone())
     }
 
     fn require_space(&self, bytes: u64) -> io::Result<()> {
-        let required = self
-            .replication
-            .node
-            .volumes
-            .local_disk
-            .require_space(bytes);
-        required.map_err(|error| io::Error::new(ErrorKind::StorageFull, error))
+        let disk = &self.replication.node.volumes.local_disk;
+        disk.require_space(bytes)
+            .map_err(|error| io::Error::new(ErrorKind::StorageFull, error))
     }
 
     fn acknowledge(&self, volumes: &[VolumeId]) -> bool {
-        self.written
-            .lock()
-            .drain(..)
-            .for_each(|volume| volume.record_copy(None));
-        self.replication
-            .node
-            .volumes
-            .with_assignments(|all, _, now| {
-                volumes.iter().all(|id| {
-                    all.volumes
-                        .get_mut(&id.name)
-                        .is_some_and(|it| it.acknowledge(self.name, Files::default(), now))
-                })
+        for volume in self.written.lock().drain(..) {
+            volume.record_copy(None);
+        }
+
+        let manager = &self.replication.node.volumes;
+        manager.with_assignments(|assignments, _, now| {
+            volumes.iter().all(|id| {
+                assignments
+                    .volumes
+                    .get_mut(&id.name)
+                    .is_some_and(|state| state.acknowledge(self.name, Files::default(), now))
             })
+        })
     }
 }

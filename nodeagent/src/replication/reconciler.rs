@@ -1,4 +1,5 @@
-//! Applies the assignments of the Node: saves them, starts the copies and the steps, and produces the reports.
+//! Applies the assignments of the Node: saves them, starts the copies and the steps, and produces
+//! the reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,11 +20,13 @@ use super::transport::{self, Listener};
 use super::{Replication, problem, receiver};
 use crate::volume_manager::replicated;
 
-/// Interval of reconciles while a volume is copied or taken over. The kernel's list of writes must be read that often.
+/// Interval of reconciles while a volume is copied or taken over. The kernel's list of writes must
+/// be read that often.
 const BUSY_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval of reconciles while volumes are only assigned.
 const QUIET_INTERVAL: Duration = Duration::from_secs(5);
-/// Time without a promise after one could not be saved or enforced. Each attempt costs an epoch.
+/// Time for which no promise is made after a failure to save or enforce one. Each attempt costs an
+/// epoch.
 const PROMISE_BACKOFF: Duration = Duration::from_secs(60);
 /// Time for the last cuts of an agent whose pods keep running.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,6 +41,7 @@ pub(super) struct Reconciler {
     memory: Memory,
 }
 
+/// State that one reconcile leaves for the next.
 #[derive(Default)]
 struct Memory {
     senders: BTreeMap<Group, Sender>,
@@ -46,10 +50,24 @@ struct Memory {
     servers: Option<u64>,
     /// Last failure to save or to enforce the assignments.
     failure: Option<(Instant, String)>,
-    /// What the mounts of pods depend on. When it changes, they are tried again.
-    gate: (bool, Vec<(bool, Fence, Option<File>)>),
+    mount_conditions: MountConditions,
     /// Whether the last reconcile has found no volume, and has left nothing behind.
     is_idle: bool,
+}
+
+/// Everything that decides whether pods may mount replicated volumes. When it changes, the pods
+/// that wait for a volume try again.
+#[derive(Default, PartialEq)]
+struct MountConditions {
+    are_assignments_unknown: bool,
+    volumes: Vec<MountCondition>,
+}
+
+#[derive(PartialEq)]
+struct MountCondition {
+    may_mount: bool,
+    fence: Fence,
+    file: Option<File>,
 }
 
 impl Reconciler {
@@ -62,7 +80,8 @@ impl Reconciler {
         }
     }
 
-    /// Reconciles after each change of the Node, of the mounts and of the copies. Blocks between its waits.
+    /// Reconciles after each change of the Node, of the mounts and of the copies. Blocks between
+    /// its waits.
     pub(super) async fn run(mut self, stop: CancellationToken) {
         let node = self.replication.node.clone();
         let mut changes = node.own_node_informer().subscribe();
@@ -76,32 +95,45 @@ impl Reconciler {
             }
         }
 
-        let deadline = Instant::now()
-            + node
-                .stop_reason()
-                .map_or(EXIT_TIMEOUT, |_| SHUTDOWN_TIMEOUT);
+        // Give each sender the time for a last cut.
+        let timeout = if node.stop_reason().is_some() {
+            SHUTDOWN_TIMEOUT
+        } else {
+            EXIT_TIMEOUT
+        };
+        let deadline = Instant::now() + timeout;
         while !self.memory.senders.is_empty() && Instant::now() < deadline {
             self.memory.senders.retain(|_, sender| !sender.finish());
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         self.memory.senders.clear();
+
+        // Save the written blocks, so that the next agent needs no full copy.
         let sources = std::mem::take(&mut *node.volumes.sources.lock());
-        for error in sources.values().filter_map(|source| source.save().err()) {
-            tracing::warn!(%error, "cannot save the changed blocks of a volume; it is compared with its replica");
+        for (volume, source) in &sources {
+            if let Err(error) = source.save() {
+                tracing::warn!(
+                    %error,
+                    volume,
+                    "cannot save the changed blocks of a volume; it is compared with its replica"
+                );
+            }
         }
-        // A volume whose replica has ended may still have a trace instance, which would outlive the process.
+
+        // A volume whose replica has ended may still have a trace instance, which would outlive the
+        // process.
         self.replication.volumes.lock().clear();
     }
 
-    /// Returns the time until the next call.
+    /// Applies the current assignments once, and returns the time until the next call.
     fn reconcile(&mut self) -> Duration {
         let node = self.replication.node.clone();
         let listed = node.own_node();
-        let is_empty = node.volumes.with_assignments(|all, mounts, now| {
-            listed
-                .iter()
-                .for_each(|own| all.handle_node(&node.config.node_name, own, mounts, now));
-            all.volumes.is_empty()
+        let is_empty = node.volumes.with_assignments(|assignments, mounts, now| {
+            if let Some(own_node) = &listed {
+                assignments.handle_node(&node.config.node_name, own_node, mounts, now);
+            }
+            assignments.volumes.is_empty()
         });
         if is_empty && self.memory.is_idle {
             // The Node may have a report that an earlier agent has left.
@@ -109,7 +141,8 @@ impl Reconciler {
             return QUIET_INTERVAL;
         }
 
-        // A promise is enforced and saved before it is reported. If that fails, it is released instead.
+        // A promise is enforced and saved before it is reported. If that fails, it is released
+        // instead.
         let mut unfenced = self.tick();
         let enforced = node.volumes.enforce_access();
         let saved = self.save();
@@ -124,58 +157,74 @@ impl Reconciler {
             unfenced = self.tick();
         }
 
-        let all = node.volumes.with_assignments(|all, _, _| all.clone());
+        let assignments = node
+            .volumes
+            .with_assignments(|assignments, _, _| assignments.clone());
         self.replication
             .volumes
             .lock()
-            .retain(|name, _| all.volumes.contains_key(name));
-        let listening = self.update_listener(&all);
+            .retain(|name, _| assignments.volumes.contains_key(name));
+        let listening = self.update_listener(&assignments);
+
         let mut reports = Reports::new();
-        for (name, state) in &all.volumes {
+        for (name, state) in &assignments.volumes {
             let Some(mut report) = self.advance(name, state) else {
                 continue;
             };
-            let error = saved
-                .as_ref()
-                .err()
-                .or(listening.as_ref().err().filter(|_| state.is_target()));
-            let cause = unfenced.remove(name).map(|message| Problem {
-                reason: Reason::Unfenced,
-                message,
-            });
             let forgotten = self.forget_if_lost(name, report.file);
-            report.problem = report
-                .problem
-                .or(error.or(forgotten.as_ref().err()).map(problem))
-                .or(cause);
+
+            // A report has room for one problem, and a problem of the volume itself comes first.
+            if report.problem.is_none() {
+                report.problem = match (&saved, &listening, &forgotten) {
+                    (Err(error), _, _) => Some(problem(error)),
+                    (_, Err(error), _) if state.is_target() => Some(problem(error)),
+                    (_, _, Err(error)) => Some(problem(error)),
+                    _ => unfenced.remove(name).map(|message| Problem {
+                        reason: Reason::Unfenced,
+                        message,
+                    }),
+                };
+            }
             reports.insert(name.clone(), report);
         }
-        self.update_senders(&all, &reports);
+        self.update_senders(&assignments, &reports);
 
-        let now = node.volumes.started.elapsed();
-        let gate = all.volumes.iter().map(|(name, state)| {
-            (
-                state.may_mount(now),
-                state.saved().fence,
-                reports.get(name).map(|report| report.file),
-            )
-        });
-        if std::mem::replace(&mut self.memory.gate, (all.is_unknown, gate.collect()))
-            != self.memory.gate
-        {
-            node.volumes.became_available.notify_one();
-        }
+        self.wake_waiting_pods(&assignments, &reports);
         self.reports.send_replace(reports);
-        self.images
-            .send_if_modified(|images| std::mem::replace(images, all.images()) != *images);
+        self.images.send_if_modified(|images| {
+            let previous_images = std::mem::replace(images, assignments.images());
+            previous_images != *images
+        });
 
-        self.memory.is_idle = is_empty && saved.is_ok() && !all.is_unknown;
-        let mut records = all.volumes.values().map(ReplicatedVolume::record);
-        let is_busy = records.any(|it| it.replica.is_some() || it.takeover.is_some());
+        self.memory.is_idle = is_empty && saved.is_ok() && !assignments.is_unknown;
+        let mut records = assignments.volumes.values().map(ReplicatedVolume::record);
+        let is_busy = records.any(|record| record.replica.is_some() || record.takeover.is_some());
         if is_busy {
             BUSY_INTERVAL
         } else {
             QUIET_INTERVAL
+        }
+    }
+
+    /// Lets the pods that wait for a volume try again, if the [`MountConditions`] changed.
+    fn wake_waiting_pods(&mut self, assignments: &Assignments, reports: &Reports) {
+        let manager = &self.replication.node.volumes;
+        let now = manager.started.elapsed();
+        let mut conditions = MountConditions {
+            are_assignments_unknown: assignments.is_unknown,
+            volumes: Vec::new(),
+        };
+        for (name, state) in &assignments.volumes {
+            conditions.volumes.push(MountCondition {
+                may_mount: state.may_mount(now),
+                fence: state.saved().fence,
+                file: reports.get(name).map(|report| report.file),
+            });
+        }
+
+        if conditions != self.memory.mount_conditions {
+            self.memory.mount_conditions = conditions;
+            manager.became_available.notify_one();
         }
     }
 
@@ -188,25 +237,29 @@ impl Reconciler {
         *servers = node.acks.borrow().cluster_size().or(*servers);
         failure.take_if(|(since, _)| since.elapsed() >= PROMISE_BACKOFF);
 
-        let is_needed = node
-            .volumes
-            .with_assignments(|all, _, _| all.volumes.values().any(|it| it.wants_fence()));
+        let is_needed = node.volumes.with_assignments(|assignments, _, _| {
+            assignments
+                .volumes
+                .values()
+                .any(|state| state.wants_fence())
+        });
         let obstacle = match (failure, &node.config.pod_fence) {
             (Some((_, message)), _) => Some(message.clone()),
-            (None, Some(fence)) => is_needed
-                .then(|| fence.check().err())
-                .flatten()
-                .map(|it| it.to_string()),
+            (None, Some(fence)) if is_needed => fence.check().err().map(|error| error.to_string()),
+            (None, Some(_)) => None,
             (None, None) => Some("this node cannot isolate pods".to_owned()),
         };
-        node.volumes
-            .with_assignments(|all, mounts, now| all.handle_tick(mounts, *servers, obstacle, now))
+        node.volumes.with_assignments(|assignments, mounts, now| {
+            assignments.handle_tick(mounts, *servers, obstacle, now)
+        })
     }
 
     /// Writes the assignments if they have changed.
     fn save(&self) -> io::Result<()> {
         let Replication { node, on_disk, .. } = self.replication.as_ref();
-        let saved = node.volumes.with_assignments(|all, _, _| all.saved());
+        let saved = node
+            .volumes
+            .with_assignments(|assignments, _, _| assignments.saved());
         if let Some(changed) = saved.filter(|saved| on_disk.lock().as_ref() != Some(saved)) {
             replicated::save(&node.config.data_dir, &changed).map_err(|error| {
                 io::Error::new(
@@ -219,38 +272,43 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Starts the next step of a volume, and returns its report. During a step, the last report stays.
+    /// Starts the next step of a volume, and returns its report. During a step, the last report
+    /// stays.
     fn advance(&self, name: &str, state: &ReplicatedVolume) -> Option<Report> {
         let replication = &self.replication;
-        let advanced = replication
-            .volume(name, None)
-            .and_then(|volume| match volume {
-                Some(it) => it.advance(
-                    &replication.node,
-                    state,
-                    replication.is_saved(name, state.record()),
-                ),
-                None => Ok(Some(state.report(Files::default()))),
-            });
-        // Files that cannot be read are neither usable nor gone.
-        let unknown = state.report(Files {
-            replica: File::Partial,
-            ..Files::default()
-        });
-        let report = advanced.unwrap_or_else(|error| {
-            Some(Report {
-                problem: Some(problem(&error)),
-                ..unknown
-            })
-        });
-        report.or_else(|| self.reports.borrow().get(name).cloned())
+        let advanced = match replication.volume(name, None) {
+            Ok(Some(volume)) => {
+                let may_step = replication.is_saved(name, state.record());
+                volume.advance(&replication.node, state, may_step)
+            }
+            Ok(None) => return Some(state.report(Files::default())),
+            Err(error) => Err(error),
+        };
+
+        match advanced {
+            Ok(Some(report)) => Some(report),
+            Ok(None) => self.reports.borrow().get(name).cloned(),
+            Err(error) => {
+                // Files that cannot be read are neither usable nor gone, so report them as partial.
+                let files = Files {
+                    replica: File::Partial,
+                    ..Files::default()
+                };
+                Some(Report {
+                    problem: Some(problem(&error)),
+                    ..state.report(files)
+                })
+            }
+        }
     }
 
-    /// Forgets the cuts of a volume whose file is lost. A restored backup would otherwise overwrite the replica.
+    /// Forgets the cuts of a volume whose file is lost. A restored backup would otherwise overwrite
+    /// the replica.
     fn forget_if_lost(&self, name: &str, file: File) -> io::Result<()> {
         let node = &self.replication.node;
-        let is_lost = node.volumes.with_assignments(|all, _, now| {
-            all.volumes
+        let is_lost = node.volumes.with_assignments(|assignments, _, now| {
+            assignments
+                .volumes
                 .get_mut(name)
                 .is_some_and(|state| state.handle_file(file, now))
         });
@@ -268,38 +326,47 @@ impl Reconciler {
     }
 
     /// Keeps one thread for each group, and reads the kernel's lists of writes.
-    fn update_senders(&mut self, all: &Assignments, reports: &Reports) {
+    fn update_senders(&mut self, assignments: &Assignments, reports: &Reports) {
         let node = &self.replication.node;
         let mut sent = self.replication.volumes.lock().clone();
         sent.retain(|name, _| {
-            all.volumes
+            assignments
+                .volumes
                 .get(name)
                 .is_some_and(|state| state.sends_to().is_some())
         });
         *node.volumes.sources.lock() = sent
             .iter()
-            .map(|(name, it)| (name.clone(), it.source.clone()))
+            .map(|(name, volume)| (name.clone(), volume.source.clone()))
             .collect();
+
         sent.retain(|name, _| {
             reports
                 .get(name)
                 .is_some_and(|report| report.file == File::Volume)
         });
-        // The next cut deals with an error.
-        sent.values().for_each(|volume| drop(volume.source.drain()));
+        for (name, volume) in &sent {
+            if let Err(error) = volume.source.drain() {
+                tracing::debug!(%error, name, "cannot read write events; left to the next cut");
+            }
+        }
 
+        // The senders that remain in `previous` are dropped, which cancels them.
         let mut previous = std::mem::take(&mut self.memory.senders);
-        for group in all.groups(&|name| sent.contains_key(name)) {
+        for group in assignments.groups(&|name| sent.contains_key(name)) {
             let volumes = group
                 .volumes
                 .iter()
                 .filter_map(|name| sent.get(name).cloned())
                 .collect();
-            match previous
-                .remove(&group)
-                .map_or_else(|| Sender::start(node.clone(), group.clone(), volumes), Ok)
-            {
-                Ok(sender) => drop(self.memory.senders.insert(group, sender)),
+            let sender = match previous.remove(&group) {
+                Some(sender) => Ok(sender),
+                None => Sender::start(node.clone(), group.clone(), volumes),
+            };
+            match sender {
+                Ok(sender) => {
+                    self.memory.senders.insert(group, sender);
+                }
                 Err(error) => {
                     tracing::warn!(%error, "cannot start a thread for replicas, will retry")
                 }
@@ -308,13 +375,17 @@ impl Reconciler {
     }
 
     /// Keeps the port open for as long as the node receives a volume.
-    fn update_listener(&mut self, all: &Assignments) -> io::Result<()> {
-        if !all.volumes.values().any(ReplicatedVolume::is_target) {
+    fn update_listener(&mut self, assignments: &Assignments) -> io::Result<()> {
+        if !assignments
+            .volumes
+            .values()
+            .any(ReplicatedVolume::is_target)
+        {
             self.memory.listener = None;
         } else if self.memory.listener.is_none() {
             let replication = self.replication.clone();
             let handler: transport::Handler =
-                Box::new(move |peer, it| receiver::run(&replication, peer, it));
+                Box::new(move |peer, stream| receiver::run(&replication, peer, stream));
             self.memory.listener = Some(transport::listen(&self.replication.node.config, handler)?);
         }
         Ok(())

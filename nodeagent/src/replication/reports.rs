@@ -14,7 +14,8 @@ use tokio::sync::watch;
 use crate::context::KubeletContext;
 use crate::local_provisioner::patch_node;
 
-/// Timeout of a patch. A primary needs several attempts to release its promise before its lease ends.
+/// Timeout of a patch. A primary needs several attempts to release its promise before its lease
+/// ends.
 const PATCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time after which a patch is repeated if the Node has not changed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -22,15 +23,18 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Reports by the names of their volumes.
 pub(super) type Reports = BTreeMap<String, Report>;
 
-/// Keeps the annotations of the Node equal to `reports`, which is marked as changed when the Node has changed too.
+/// Keeps the annotations of the Node equal to `reports`, which is marked as changed when the Node
+/// has changed too.
 pub(super) async fn run(node: &KubeletContext, mut reports: watch::Receiver<Reports>) {
     loop {
         let body = node
             .own_node()
-            .and_then(|own| patch(&own, &reports.borrow_and_update()));
+            .and_then(|own_node| patch(&own_node, &reports.borrow_and_update()));
         if let Some(body) = body {
-            // Either timeout leads to the next attempt.
-            let _ = tokio::time::timeout(PATCH_TIMEOUT, patch_node(node, body)).await;
+            if let Err(error) = tokio::time::timeout(PATCH_TIMEOUT, patch_node(node, body)).await {
+                tracing::debug!(%error, "cannot report the state of replicas, will retry");
+            }
+            // A timeout is no failure here: it only starts the next attempt.
             let _ = tokio::time::timeout(RETRY_INTERVAL, reports.changed()).await;
         } else if reports.changed().await.is_err() {
             return;
@@ -50,16 +54,20 @@ fn patch(node: &Node, reports: &Reports) -> Option<Value> {
             annotations.insert(format!("{REPORT_PREFIX}{name}"), encode(report));
         }
     }
+
+    // Remove the reports about volumes in which this node no longer has a role.
     for name in Report::all(node).into_keys() {
         if !assignments.contains_key(&name) && !reports.contains_key(&name) {
             annotations.insert(format!("{REPORT_PREFIX}{name}"), Value::Null);
         }
     }
+    if annotations.is_empty() {
+        return None;
+    }
 
     // With the resource version, a delayed patch cannot overwrite a later one.
     let version = node.resource_version();
-    (!annotations.is_empty())
-        .then(|| json!({"metadata": {"resourceVersion": version, "annotations": annotations}}))
+    Some(json!({"metadata": {"resourceVersion": version, "annotations": annotations}}))
 }
 
 #[cfg(test)]

@@ -26,7 +26,8 @@ const DETACH_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum time for a response. The other node may have to write a large cut first.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Thread that sends the cuts of a group. Dropping it cancels the cut in progress, which the next thread goes on with.
+/// Thread that sends the cuts of a group. Dropping it cancels the cut in progress; the next sender
+/// resumes that cut.
 pub(super) struct Sender {
     task: Arc<Task>,
     thread: thread::JoinHandle<()>,
@@ -36,6 +37,7 @@ struct Task {
     node: Arc<KubeletContext>,
     group: Group,
     volumes: Vec<Arc<Volume>>,
+    /// Clone of the connection's socket, with which a cancellation interrupts a blocked read.
     socket: Mutex<Option<TcpStream>>,
     /// Whether the next cut is the last one.
     is_finishing: AtomicBool,
@@ -60,10 +62,11 @@ impl Sender {
             is_finishing,
             is_cancelled,
         });
-        let running = task.clone();
+
+        let thread_task = task.clone();
         let thread = thread::Builder::new()
             .name("replica-send".into())
-            .spawn(move || running.run())?;
+            .spawn(move || thread_task.run())?;
         Ok(Self { task, thread })
     }
 
@@ -79,19 +82,18 @@ impl Drop for Sender {
     fn drop(&mut self) {
         self.task.is_cancelled.store(true, Ordering::Relaxed);
         self.finish();
-        // Fails if the connection has ended.
-        let _ = self
-            .task
-            .socket
-            .lock()
-            .take()
-            .map(|socket| socket.shutdown(Shutdown::Both));
+
+        if let Some(socket) = self.task.socket.lock().take() {
+            // This only fails if the connection has already ended.
+            let _ = socket.shutdown(Shutdown::Both);
+        }
     }
 }
 
 // === impl Task ===
 
 impl Task {
+    /// Sends cuts until the sender is finished or cancelled, with a backoff after failures.
     fn run(&self) {
         let mut connection = None;
         let mut backoff = MIN_BACKOFF;
@@ -137,17 +139,9 @@ impl Task {
         )
     }
 
-    /// Waits until the next cut is due. In a switchover, that is as soon as the last pod has released a volume.
+    /// Waits until the next cut is due. In a switchover, that is as soon as the last pod has
+    /// released a volume.
     fn wait(&self, until: Instant) {
-        let is_released = |it: &Arc<Volume>| {
-            matches!(
-                (
-                    it.file.is_attached(),
-                    it.source.is_copied_to(&self.group.peer)
-                ),
-                (Ok(false), Ok(false))
-            )
-        };
         let interval = if self.group.is_switchover {
             DETACH_INTERVAL
         } else {
@@ -155,8 +149,27 @@ impl Task {
         };
         while !self.is_finishing.load(Ordering::Relaxed) && Instant::now() < until {
             thread::park_timeout(interval.min(until.saturating_duration_since(Instant::now())));
-            if self.group.is_switchover && self.volumes.iter().any(is_released) {
+            if self.group.is_switchover
+                && self
+                    .volumes
+                    .iter()
+                    .any(|volume| self.needs_last_cut(volume))
+            {
                 return;
+            }
+        }
+    }
+
+    /// Returns whether a volume is detached, and has writes that the peer lacks.
+    fn needs_last_cut(&self, volume: &Volume) -> bool {
+        let is_attached = volume.file.is_attached();
+        let is_copied = volume.source.is_copied_to(&self.group.peer);
+        match (is_attached, is_copied) {
+            (Ok(is_attached), Ok(is_copied)) => !is_attached && !is_copied,
+            (Err(error), _) | (_, Err(error)) => {
+                let path = volume.file.path();
+                tracing::debug!(%error, ?path, "cannot check a volume; waiting for the next cut");
+                false
             }
         }
     }
@@ -169,10 +182,14 @@ impl Task {
             is_cancelled,
             ..
         } = self;
-        let mut stream = connection.take().map_or_else(|| self.connect(), Ok)?;
+        let mut stream = match connection.take() {
+            Some(stream) => stream,
+            None => self.connect()?,
+        };
         if is_cancelled.load(Ordering::Relaxed) {
             return Err(ErrorKind::Interrupted.into());
         }
+
         let sources: Vec<&Source> = self
             .volumes
             .iter()
@@ -193,8 +210,9 @@ impl Task {
             };
             let name = volume.file.id().name;
             let message = format!(
-                "Volume {name} differed from its replica near byte {offset}, where nothing was written. The replica now \
-                 has the data of this node; check the disks of both nodes, and the data of the application"
+                "Volume {name} differed from its replica near byte {offset}, where nothing was \
+                 written. The replica now has the data of this node; check the disks of both \
+                 nodes, and the data of the application"
             );
             tracing::warn!("{message}");
             if let Some(own_node) = node.own_node() {
@@ -204,16 +222,20 @@ impl Task {
         }
 
         let cut_at = cut_at.saturating_duration_since(node.volumes.started);
-        node.volumes
-            .with_assignments(|all, _, now| all.handle_acknowledgement(group, cut_at, now));
+        node.volumes.with_assignments(|assignments, _, now| {
+            assignments.handle_acknowledgement(group, cut_at, now)
+        });
         // The reconciler repeats this and reports its error, but may be waiting for the disk.
-        let _ = node.volumes.enforce_access();
+        if let Err(error) = node.volumes.enforce_access() {
+            tracing::debug!(%error, "cannot renew the leases of pods; the reconciler will retry");
+        }
         node.volumes.replication_changed.notify_one();
         Ok(())
     }
 
     fn connect(&self) -> io::Result<Connection> {
-        // Without this, a volume that no pod uses would seem protected.
+        // Check for tracing first. A volume that no pod uses can be copied without it, and would
+        // seem protected until it is mounted.
         changes::probe()?;
         let address = self
             .group

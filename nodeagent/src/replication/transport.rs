@@ -21,6 +21,8 @@ use tls::Credentials;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval of keep-alives, and of the search for expired handshakes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const LISTEN_BACKLOG: i32 = 1024;
+/// Maximum number of connections that have not authenticated yet.
 const MAX_HANDSHAKES: usize = 128;
 /// Maximum number of connections from one node, which needs one for each group of volumes.
 const MAX_PER_NODE: usize = 256;
@@ -28,7 +30,8 @@ const MAX_PER_NODE: usize = 256;
 /// Connection to another node. A read waits for as long as the kernel of that node answers.
 pub(crate) type Connection = StreamOwned<ClientConnection, TcpStream>;
 
-/// Open port of this node. When it is dropped, it shuts down all its connections, but does not wait for their handlers.
+/// Open port of this node. When it is dropped, it shuts down all its connections, but does not wait
+/// for their handlers.
 pub(crate) struct Listener {
     socket: TcpListener,
     thread: Option<JoinHandle<()>>,
@@ -44,6 +47,7 @@ struct Acceptor {
     accepted: Mutex<Vec<Accepted>>,
 }
 
+/// Accepted connection. Dropping this value shuts the connection down.
 struct Accepted {
     socket: Weak<TcpStream>,
     address: IpAddr,
@@ -73,13 +77,15 @@ pub(crate) fn connect(
     connect().map_err(|error| failed(&format!("connect to node {node} at {address}"), &error))
 }
 
-/// Listens on the first address of this node, and runs `handler` on a thread for each connection of a node.
+/// Listens on the first address of this node, and runs `handler` on a thread for each connection of
+/// a node.
 pub(crate) fn listen(config: &KubeletConfig, handler: Handler) -> io::Result<Listener> {
     let address = config
         .addresses
         .first()
         .ok_or_else(|| io::Error::other("the node has no address"))?;
     let address = SocketAddr::new(*address, PORT);
+
     let socket = open_socket(config, address)?;
     socket.set_reuse_address(true)?;
     // The device with the overlay address may not exist yet. The option also applies to IPv6.
@@ -87,7 +93,7 @@ pub(crate) fn listen(config: &KubeletConfig, handler: Handler) -> io::Result<Lis
     socket
         .bind(&address.into())
         .map_err(|error| failed(&format!("listen on {address}"), &error))?;
-    socket.listen(1024)?;
+    socket.listen(LISTEN_BACKLOG)?;
     socket.set_read_timeout(Some(CHECK_INTERVAL))?;
 
     let socket = TcpListener::from(socket);
@@ -130,7 +136,10 @@ impl Drop for Listener {
     fn drop(&mut self) {
         // This ends `accept`. The port is free when the thread has closed its socket.
         let _ = SockRef::from(&self.socket).shutdown(Shutdown::Both);
-        let _ = self.thread.take().map(JoinHandle::join);
+        if let Some(thread) = self.thread.take() {
+            // This only fails after a panic, which the thread has already printed.
+            let _ = thread.join();
+        }
     }
 }
 
@@ -167,11 +176,11 @@ impl Acceptor {
         };
         self.accepted.lock().push(accepted);
 
-        let this = Arc::clone(self);
+        let acceptor = Arc::clone(self);
         thread::Builder::new()
             .name("replica".into())
             .spawn(move || {
-                if let Err(error) = this.serve(&socket) {
+                if let Err(error) = acceptor.serve(&socket) {
                     // Any pod can cause this. A node that is refused reports it itself.
                     tracing::debug!(%address, %error, "refused a connection for replicas");
                 }
@@ -187,16 +196,18 @@ impl Acceptor {
         let (tls, node) = Credentials::read(&self.config)?.accept(&mut socket)?;
 
         let mut accepted = self.accepted.lock();
-        let has_room = accepted
+        let node_connections = accepted
             .iter()
-            .filter(|it| it.node.as_ref() == Some(&node))
-            .count()
-            < MAX_PER_NODE;
-        let own = accepted
+            .filter(|connection| connection.node.as_ref() == Some(&node))
+            .count();
+        // The entry is missing if `limit_handshakes` has ended this connection.
+        let entry = accepted
             .iter_mut()
-            .find(|it| has_room && it.socket.as_ptr() == Arc::as_ptr(shared));
-        own.ok_or_else(|| io::Error::other("too many connections"))?
-            .node = Some(node.clone());
+            .find(|connection| connection.socket.as_ptr() == Arc::as_ptr(shared));
+        match entry {
+            Some(entry) if node_connections < MAX_PER_NODE => entry.node = Some(node.clone()),
+            _ => return Err(io::Error::other("too many connections")),
+        }
         drop(accepted);
 
         (self.handler)(&node, &mut StreamOwned::new(tls, socket));
@@ -204,43 +215,46 @@ impl Acceptor {
     }
 }
 
-/// Ends the handshakes that have expired. If there are still too many, it ends the oldest one of the address that has
-/// most, so that a pod displaces only its own.
+/// Ends the handshakes that have expired. If too many remain, also ends the oldest handshake of the
+/// address with the most handshakes, so that a pod which floods the port only displaces itself.
 fn limit_handshakes(accepted: &mut Vec<Accepted>) {
-    accepted.retain(|it| {
-        it.socket.strong_count() > 0 && (it.node.is_some() || it.since.elapsed() < TIMEOUT)
+    accepted.retain(|connection| {
+        let is_open = connection.socket.strong_count() > 0;
+        is_open && (connection.node.is_some() || connection.since.elapsed() < TIMEOUT)
     });
 
-    let handshakes = Vec::from_iter(
-        accepted
-            .iter()
-            .enumerate()
-            .filter(|(_, it)| it.node.is_none()),
-    );
-    if handshakes.len() > MAX_HANDSHAKES {
-        let count = |address: IpAddr| {
-            handshakes
-                .iter()
-                .filter(|(_, it)| it.address == address)
-                .count()
-        };
-        if let Some(&(index, _)) = handshakes
-            .iter()
-            .rev()
-            .max_by_key(|(_, it)| count(it.address))
-        {
-            accepted.remove(index);
+    let mut handshakes = Vec::new();
+    for (index, connection) in accepted.iter().enumerate() {
+        if connection.node.is_none() {
+            handshakes.push((index, connection.address));
         }
+    }
+    if handshakes.len() <= MAX_HANDSHAKES {
+        return;
+    }
+
+    // `max_by_key` returns the last of equal elements, which in reverse order is the oldest.
+    let count_from = |peer: IpAddr| {
+        handshakes
+            .iter()
+            .filter(|(_, address)| *address == peer)
+            .count()
+    };
+    let displaced = handshakes
+        .iter()
+        .rev()
+        .max_by_key(|(_, address)| count_from(*address));
+    if let Some(&(index, _)) = displaced {
+        accepted.remove(index);
     }
 }
 
 impl Drop for Accepted {
     fn drop(&mut self) {
-        // Fails if the peer has closed the connection.
-        let _ = self
-            .socket
-            .upgrade()
-            .map(|socket| socket.shutdown(Shutdown::Both));
+        if let Some(socket) = self.socket.upgrade() {
+            // This only fails if the peer has already closed the connection.
+            let _ = socket.shutdown(Shutdown::Both);
+        }
     }
 }
 

@@ -1,4 +1,5 @@
-//! Files of one replicated volume: their state, the steps that change them, and the failures of their copy.
+//! Files of one replicated volume: their state, the steps that change them, and the failures of
+//! their copy.
 
 use std::io;
 use std::path::Path;
@@ -19,7 +20,8 @@ use super::problem;
 use crate::context::KubeletContext;
 
 const STEP_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Time without another failure after which a copy works again. A first copy has no other success for a long time.
+/// Time without a further failure after which a copy counts as working again. Waiting for a success
+/// instead would take too long during a first copy.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Replicated volume of which the node has, or gets, a file.
@@ -68,7 +70,8 @@ impl Volume {
         })
     }
 
-    /// Starts the next step, if it may. Returns the report, or `None` while a step changes the files.
+    /// Starts the next step, if it may. Returns the report, or `None` while a step changes the
+    /// files.
     pub(super) fn advance(
         self: &Arc<Self>,
         node: &Arc<KubeletContext>,
@@ -84,25 +87,22 @@ impl Volume {
         let epoch = state.record().epoch;
 
         let mut activity = self.activity.lock();
-        activity.step_failure.take_if(|_| step.is_none());
+        if step.is_none() {
+            activity.step_failure = None;
+        }
         let is_due = activity
             .step_failure
             .as_ref()
-            .is_none_or(|(at, _)| at.elapsed() >= STEP_RETRY_INTERVAL);
-        if let Some(step) = step.filter(|_| may_step && is_due && !waits_for_pods) {
+            .is_none_or(|(failed_at, _)| failed_at.elapsed() >= STEP_RETRY_INTERVAL);
+        if let Some(step) = step
+            && may_step
+            && is_due
+            && !waits_for_pods
+        {
             activity.is_stepping = true;
-            let this = self.clone();
+            let volume = self.clone();
             let node = node.clone();
-            tokio::task::spawn_blocking(move || {
-                let failure = this
-                    .execute(&node, step, epoch)
-                    .err()
-                    .map(|it| (Instant::now(), problem(&it)));
-                let mut activity = this.activity.lock();
-                activity.step_failure = failure;
-                activity.is_stepping = false;
-                node.volumes.replication_changed.notify_one();
-            });
+            tokio::task::spawn_blocking(move || volume.run_step(&node, step, epoch));
         }
 
         activity
@@ -117,7 +117,7 @@ impl Volume {
             problem,
             promoted_cut: activity
                 .promoted
-                .filter(|(at, _)| *at == epoch)
+                .filter(|(promoted_epoch, _)| *promoted_epoch == epoch)
                 .map(|(_, time)| time),
             ..state.report(files)
         }))
@@ -154,18 +154,19 @@ impl Volume {
     /// Returns how far the replica is behind.
     pub(super) fn progress(&self, state: &ReplicatedVolume, now: Duration) -> ReplicaProgress {
         if state.is_target() {
-            // Error ignored: the report has it, and the lag is unknown. So it is if the clock was set back.
+            // Error ignored: the report of the volume includes the error, and the lag is unknown.
             let status = self.replica.status().ok();
-            let lag = status.and_then(|it| {
-                it.cut_at
-                    .map(|at| at.elapsed())
-                    .or_else(|| it.cut_time?.elapsed().ok())
+            let lag = status.and_then(|status| match status.cut_at {
+                Some(cut_at) => Some(cut_at.elapsed()),
+                // The lag is also unknown if the clock was set back.
+                None => status.cut_time?.elapsed().ok(),
             });
             return ReplicaProgress {
                 lag_seconds: lag.map(|lag| lag.as_secs()),
                 ..ReplicaProgress::default()
             };
         }
+
         let failing_for = self
             .activity
             .lock()
@@ -180,18 +181,35 @@ impl Volume {
     }
 
     fn files(&self, state: &ReplicatedVolume) -> io::Result<Files> {
-        let successor = state
-            .sends_to()
-            .filter(|_| state.record().takeover == Some(Takeover::Switchover));
+        let has_volume = self.file.size()?.is_some();
+        let is_switchover = state.record().takeover == Some(Takeover::Switchover);
+        let is_copied = match state.sends_to() {
+            Some(peer) if is_switchover => self.source.is_copied_to(peer)?,
+            _ => false,
+        };
+
         Ok(Files {
-            has_volume: self.file.size()?.is_some(),
-            is_copied: successor.map_or(Ok(false), |peer| self.source.is_copied_to(peer))?,
+            has_volume,
+            is_copied,
             replica: match self.replica.status()?.state {
                 State::Missing => File::Missing,
                 State::Partial => File::Partial,
                 State::Complete => File::Replica,
             },
         })
+    }
+
+    /// Executes a step, records its result for the next report, and wakes the reconciler.
+    fn run_step(&self, node: &KubeletContext, step: Step, epoch: u64) {
+        let result = self.execute(node, step, epoch);
+
+        let mut activity = self.activity.lock();
+        activity.step_failure = match result {
+            Ok(()) => None,
+            Err(error) => Some((Instant::now(), problem(&error))),
+        };
+        activity.is_stepping = false;
+        node.volumes.replication_changed.notify_one();
     }
 
     /// Changes the files. The replica is locked meanwhile, so it receives nothing.

@@ -99,24 +99,28 @@ fn only_nodes_of_this_cluster_are_accepted() {
     cluster.greet(&node, "b").unwrap();
     assert!(cluster.greet(&node, "c").is_err());
 
-    let future = cluster.node("a", |it| it.not_before = rcgen::date_time_ymd(3000, 1, 1));
+    let future = cluster.node("a", |params| {
+        params.not_before = rcgen::date_time_ymd(3000, 1, 1)
+    });
     cluster.greet(&future, "b").unwrap();
 
     let refused = [
-        cluster.node("a", |it| {
-            it.distinguished_name
+        cluster.node("a", |params| {
+            params
+                .distinguished_name
                 .push(DnType::OrganizationName, "developers")
         }),
-        cluster.node("a", |it| {
-            it.distinguished_name
+        cluster.node("a", |params| {
+            params
+                .distinguished_name
                 .push(DnType::OrganizationalUnitName, "restored")
         }),
-        cluster.node("a", |it| {
-            it.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth]
+        cluster.node("a", |params| {
+            params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth]
         }),
-        cluster.node("a", |it| {
-            it.not_before = rcgen::date_time_ymd(1990, 1, 1);
-            it.not_after = rcgen::date_time_ymd(1991, 1, 1);
+        cluster.node("a", |params| {
+            params.not_before = rcgen::date_time_ymd(1990, 1, 1);
+            params.not_after = rcgen::date_time_ymd(1991, 1, 1);
         }),
     ];
     for node in &refused {

@@ -32,7 +32,7 @@ pub(super) struct Credentials {
 #[derive(Debug)]
 struct NodeVerifier {
     inner: Arc<dyn ClientCertVerifier>,
-    own: NodeCertificate,
+    own_certificate: NodeCertificate,
 }
 
 // === impl Credentials ===
@@ -48,7 +48,7 @@ impl Credentials {
             WebPkiClientVerifier::builder_with_provider(roots.into(), default_provider().into());
         let verifier = NodeVerifier {
             inner: inner.build().map_err(io::Error::other)?,
-            own: node_of(&chain)?,
+            own_certificate: node_of(&chain)?,
         };
         Ok(Self {
             verifier: Arc::new(verifier),
@@ -64,19 +64,14 @@ impl Credentials {
         node: &str,
     ) -> io::Result<ClientConnection> {
         let name = ServerName::from(socket.peer_addr()?.ip());
-        let builder = ClientConfig::builder_with_provider(default_provider().into());
-        let tls = builder
+        let config = ClientConfig::builder_with_provider(default_provider().into())
             .with_safe_default_protocol_versions()
-            .and_then(|builder| {
-                let builder = builder
-                    .dangerous()
-                    .with_custom_certificate_verifier(self.verifier);
-                ClientConnection::new(
-                    builder.with_client_auth_cert(self.chain, self.key)?.into(),
-                    name,
-                )
-            });
-        let mut tls = tls.map_err(io::Error::other)?;
+            .map_err(io::Error::other)?
+            .dangerous()
+            .with_custom_certificate_verifier(self.verifier)
+            .with_client_auth_cert(self.chain, self.key)
+            .map_err(io::Error::other)?;
+        let mut tls = ClientConnection::new(config.into(), name).map_err(io::Error::other)?;
 
         tls.complete_io(socket)?;
         let peer = peer_name(&tls)?;
@@ -89,14 +84,13 @@ impl Credentials {
 
     /// Completes the handshake of a server. Returns the name of the other node too.
     pub(super) fn accept(self, socket: &mut TcpStream) -> io::Result<(ServerConnection, String)> {
-        let builder = ServerConfig::builder_with_provider(default_provider().into());
-        let tls = builder
+        let config = ServerConfig::builder_with_provider(default_provider().into())
             .with_safe_default_protocol_versions()
-            .and_then(|builder| {
-                let builder = builder.with_client_cert_verifier(self.verifier);
-                ServerConnection::new(builder.with_single_cert(self.chain, self.key)?.into())
-            });
-        let mut tls = tls.map_err(io::Error::other)?;
+            .map_err(io::Error::other)?
+            .with_client_cert_verifier(self.verifier)
+            .with_single_cert(self.chain, self.key)
+            .map_err(io::Error::other)?;
+        let mut tls = ServerConnection::new(config.into()).map_err(io::Error::other)?;
 
         tls.complete_io(socket)?;
         let peer = peer_name(&tls)?;
@@ -106,8 +100,11 @@ impl Credentials {
 
 fn peer_name(tls: &CommonState) -> io::Result<String> {
     // A certificate counts only when the peer has proved that it has the key.
-    let chain = tls.peer_certificates().filter(|_| !tls.is_handshaking());
-    Ok(node_of(chain.ok_or(io::ErrorKind::TimedOut)?)?.name)
+    if tls.is_handshaking() {
+        return Err(io::ErrorKind::TimedOut.into());
+    }
+    let chain = tls.peer_certificates().ok_or(io::ErrorKind::TimedOut)?;
+    Ok(node_of(chain)?.name)
 }
 
 fn node_of(chain: &[Der<'_>]) -> io::Result<NodeCertificate> {
@@ -126,11 +123,13 @@ impl ClientCertVerifier for NodeVerifier {
         chain: &[Der<'_>],
         _: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let peer = NodeCertificate::parse(leaf).filter(|peer| peer.cluster == self.own.cluster);
+        let peer = NodeCertificate::parse(leaf)
+            .filter(|peer| peer.cluster == self.own_certificate.cluster);
         let peer = peer.ok_or(CertificateError::ApplicationVerificationFailure)?;
 
-        // The clock of this host may be wrong. A certificate has expired if it ended before that of this node began.
-        let time = Duration::from_secs(peer.not_before.max(self.own.not_before));
+        // The clock of this host may be wrong, so it is not used. The peer's certificate counts as
+        // expired if it ended before this node's certificate began.
+        let time = Duration::from_secs(peer.not_before.max(self.own_certificate.not_before));
         self.inner
             .verify_client_cert(leaf, chain, UnixTime::since_unix_epoch(time))
     }
