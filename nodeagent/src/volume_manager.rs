@@ -1,7 +1,12 @@
-//! Volumes that a driver provides: attachment, staging, publishing, expansion and usage (docs/adr/023).
+//! Volumes that a driver provides: attachment, staging, publishing, expansion and usage
+//! (docs/adr/023).
 //!
-//! Their mounts are in the node's `/var/lib/kubelet`, never in the directory of a pod, and nothing there is deleted
-//! recursively. So removing a pod cannot delete the data of a volume.
+//! The terms come from CSI. A volume is *attached* to the node by a controller, *staged* once for
+//! the node, and *published* for each pod at a *target* path. The [`MountTable`] records each step
+//! before it is made, so that a restarted agent can undo it.
+//!
+//! Their mounts are in the node's `/var/lib/kubelet`, never in the directory of a pod, and nothing
+//! there is deleted recursively. So removing a pod cannot delete the data of a volume.
 
 mod attachment;
 mod csi;
@@ -67,7 +72,8 @@ pub(crate) struct VolumeManager {
     recorder: client::event_recorder::EventRecorder,
     dir: Arc<KubeletDir>,
     state: Mutex<State>,
-    /// Locked while the table is saved. `state` is not, so that a stalled disk does not block its readers.
+    /// Locked while the table is saved. `state` is not, so that a stalled disk does not block its
+    /// readers.
     table_file: Mutex<()>,
     /// Serializes the calls to the fence, so that the last one has the latest leases.
     fence_update: Mutex<()>,
@@ -90,12 +96,13 @@ struct State {
     table: MountTable,
     assignments: Assignments,
     built_in: BTreeMap<&'static str, Arc<dyn NodeDriver>>,
-    /// CSI drivers in the order of their registration. During an upgrade, a driver can have two sockets.
+    /// CSI drivers in the order of their registration. During an upgrade, a driver can have two
+    /// sockets.
     plugins: Vec<csi::Plugin>,
     /// Staging paths that this process has staged.
     staged: BTreeSet<PathBuf>,
-    /// Volumes that this process has published, by pod uid and volume name. It trusts no earlier one: the host may have
-    /// restarted.
+    /// Volumes that this process has published, by pod uid and volume name. Volumes of an earlier
+    /// process are published again, because the host may have restarted.
     published: BTreeMap<(String, String), Arc<Published>>,
     /// Locks by unique volume name.
     locks: BTreeMap<String, Weak<tokio::sync::Mutex<()>>>,
@@ -103,7 +110,8 @@ struct State {
 
 /// Volume that containers can mount.
 pub(crate) struct Published {
-    /// Arguments with which it was published, without secrets and without the attributes of the pod.
+    /// Arguments with which it was published, without secrets and without the attributes of the
+    /// pod.
     pub(crate) request: Request,
     policy: DriverPolicy,
     /// State of its claim. `None` for an inline volume.
@@ -131,7 +139,8 @@ pub(crate) enum MountError {
     #[error(transparent)]
     Driver(#[from] DriverError),
     #[error(
-        "driver name {0} not found in the list of registered CSI drivers; check its pod on this node"
+        "driver name {0} not found in the list of registered CSI drivers; \
+         check its pod on this node"
     )]
     NoDriver(String),
     #[error(transparent)]
@@ -197,6 +206,7 @@ impl VolumeManager {
         let local_disk = Arc::new(LocalDisk::new(&config.data_dir));
         let sources = Sources::default();
         let built_in = built_in_drivers(config, local_disk.clone(), sources.clone());
+
         Self {
             local_disk,
             sources,
@@ -276,23 +286,25 @@ impl VolumeManager {
         self.state.lock()
     }
 
+    /// Returns a driver. If it is unknown, first waits for the plugins that are registering.
     async fn driver(&self, name: &str) -> Result<Arc<dyn NodeDriver>, MountError> {
-        let find = || {
-            let state = self.state();
-            let plugin = || {
-                state
-                    .plugins
-                    .iter()
-                    .rfind(|it| it.name == name)
-                    .map(|it| it.driver.clone())
-            };
-            state.built_in.get(name).cloned().or_else(plugin)
-        };
-        if find().is_none() {
-            // A restarted agent may know its pods before their drivers. After the timeout, the driver is missing.
+        if self.find_driver(name).is_none() {
+            // A restarted agent may know its pods before their drivers. A timeout needs no
+            // handling, because the next lookup then reports the missing driver.
             let _ = tokio::time::timeout(REGISTRATION_WAIT, self.registering.wait()).await;
         }
-        find().ok_or_else(|| MountError::NoDriver(name.to_owned()))
+        self.find_driver(name)
+            .ok_or_else(|| MountError::NoDriver(name.to_owned()))
+    }
+
+    /// Returns the built-in driver with this name, or else the plugin that registered last.
+    fn find_driver(&self, name: &str) -> Option<Arc<dyn NodeDriver>> {
+        let state = self.state();
+        if let Some(driver) = state.built_in.get(name) {
+            return Some(driver.clone());
+        }
+        let plugin = state.plugins.iter().rfind(|plugin| plugin.name == name)?;
+        Some(plugin.driver.clone())
     }
 
     /// Changes the table and saves it. The change stays in memory even if it cannot be saved.
@@ -302,6 +314,7 @@ impl VolumeManager {
         change(&mut state.table);
         let content = serde_json::to_vec(&state.table)?;
         drop(state);
+
         // No sync is needed: no mount outlasts a power failure.
         let path = self.config.data_dir.join(TABLE_FILE);
         atomic_file::write(&path, &content, Access::Umask, Durability::Unsynced)
@@ -309,19 +322,20 @@ impl VolumeManager {
 
     /// Waits until no other operation works on a volume.
     async fn lock_volume(&self, unique_name: String) -> Result<OwnedMutexGuard<()>, DriverError> {
-        let volume = {
+        let mutex = {
             let locks = &mut self.state().locks;
             locks.retain(|_, lock| lock.strong_count() > 0);
-            let volume = locks
+            let mutex = locks
                 .get(&unique_name)
                 .and_then(Weak::upgrade)
                 .unwrap_or_default();
-            locks.insert(unique_name, Arc::downgrade(&volume));
-            volume
+            locks.insert(unique_name, Arc::downgrade(&mutex));
+            mutex
         };
+
         let busy =
             |_| DriverError::Uncertain("another operation on the volume is in progress".to_owned());
-        tokio::time::timeout(DRIVER_TIMEOUT, volume.lock_owned())
+        tokio::time::timeout(DRIVER_TIMEOUT, mutex.lock_owned())
             .await
             .map_err(busy)
     }
@@ -345,7 +359,11 @@ fn load_table(state_dir: &Path) -> MountTable {
         Ok(table) => table,
         Err(error) => {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(?path, %error, "cannot read the list of mounted volumes; it is rebuilt from the pods");
+                tracing::warn!(
+                    ?path,
+                    %error,
+                    "cannot read the list of mounted volumes; it is rebuilt from the pods"
+                );
             }
             MountTable::default()
         }

@@ -1,7 +1,8 @@
-//! The node's side of attaching: it reports the volumes that it uses, and uses only those that are attached.
+//! The node's side of attaching: it reports the volumes that it uses, and uses only those that are
+//! attached.
 //!
-//! The attach/detach controller removes a volume from `volumesAttached` only while it is not in `volumesInUse`. So a
-//! volume that is in both lists of one version of the Node stays attached.
+//! The attach/detach controller removes a volume from `volumesAttached` only while it is not in
+//! `volumesInUse`. So a volume that is in both lists of one version of the Node stays attached.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +19,8 @@ use serde_json::json;
 
 use super::{MountError, VolumeManager};
 
-/// Time after which a pod's events tell that it waits for an attachment. It goes on as soon as there is one.
+/// Time after which a pod gets an event that it waits for an attachment. The pod still starts as
+/// soon as the volume is attached.
 const ATTACH_WAIT: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -33,12 +35,17 @@ impl VolumeManager {
         if !attached(&node).contains(&name) {
             let mut changes = self.own_node().subscribe();
             let wait = async {
-                while !self.cached(attached).contains(&name) && changes.next().await.is_some() {}
+                while !self.cached(attached).contains(&name) {
+                    if changes.next().await.is_none() {
+                        break;
+                    }
+                }
             };
-            // The Node itself tells whether the wait has succeeded.
+            // A timeout needs no handling, because the Node is read again in either case.
             let _ = tokio::time::timeout(ATTACH_WAIT, wait).await;
             node = self.report_volumes_in_use().await?;
         }
+
         let attachment = attachment_name(&volume.handle, &volume.driver, &self.config.node_name);
         let not_attached = || {
             MountError::Refused(format!(
@@ -48,25 +55,29 @@ impl VolumeManager {
         if !attached(&node).contains(&name) {
             return Err(not_attached());
         }
+
         let object: VolumeAttachment = self.client.get(None, &attachment).await?;
         let is_detaching = object.is_terminating();
-        let status = object
-            .status
-            .filter(|status| status.attached && !is_detaching)
-            .ok_or_else(not_attached)?;
-        Ok(status.attachment_metadata.unwrap_or_default())
+        match object.status {
+            Some(status) if status.attached && !is_detaching => {
+                Ok(status.attachment_metadata.unwrap_or_default())
+            }
+            _ => Err(not_attached()),
+        }
     }
 
     /// Keeps `volumesInUse` up to date, and announces new attachments.
     pub(super) async fn follow_attachments(&self) {
         let mut changes = self.own_node().subscribe();
-        let mut known = self.cached(attached);
+        let mut attached_volumes = self.cached(attached);
         let mut released = false;
         loop {
-            let before = std::mem::replace(&mut known, self.cached(attached));
-            if !known.is_subset(&before) {
+            let previously_attached =
+                std::mem::replace(&mut attached_volumes, self.cached(attached));
+            if !attached_volumes.is_subset(&previously_attached) {
                 self.became_available.notify_one();
             }
+
             let wanted = self.state().table.volumes_in_use();
             if (released || self.cached(in_use) != wanted)
                 && let Err(error) = self.report_volumes_in_use().await
@@ -76,6 +87,7 @@ impl VolumeManager {
                 while changes.try_next().is_some() {}
                 continue;
             }
+
             released = tokio::select! {
                 () = self.released.notified() => true,
                 Some(_) = changes.next() => false,
@@ -96,7 +108,7 @@ impl VolumeManager {
             .unwrap_or_default()
     }
 
-    /// Returns a version of the Node whose `volumesInUse` is that of the table.
+    /// Updates `volumesInUse` of the Node from the mount table, and returns the resulting Node.
     async fn report_volumes_in_use(&self) -> Result<Node, ClientError> {
         let _update = self.node_update.lock().await;
         let name = &self.config.node_name;
@@ -106,8 +118,14 @@ impl VolumeManager {
             if in_use(&node) == wanted {
                 return Ok(node);
             }
+
+            let volumes_in_use = if wanted.is_empty() {
+                None
+            } else {
+                Some(wanted)
+            };
+            let status = json!({"volumesInUse": volumes_in_use});
             // With the resource version, a delayed request cannot overwrite a later one.
-            let status = json!({"volumesInUse": Some(wanted).filter(|all| !all.is_empty())});
             let body =
                 json!({"metadata": {"resourceVersion": node.resource_version()}, "status": status});
             let patch = Patch::new(PatchType::Merge, body).with_subresource("status");
@@ -119,6 +137,7 @@ impl VolumeManager {
     }
 }
 
+/// Returns the unique names in `status.volumesAttached`.
 fn attached(node: &Node) -> BTreeSet<String> {
     let volumes = node
         .status
@@ -127,6 +146,7 @@ fn attached(node: &Node) -> BTreeSet<String> {
     volumes.map(|volume| volume.name.clone()).collect()
 }
 
+/// Returns the unique names in `status.volumesInUse`.
 fn in_use(node: &Node) -> BTreeSet<String> {
     node.status
         .iter()

@@ -1,4 +1,5 @@
-//! CSI drivers: external programs that register through a socket in `/var/lib/kubelet/plugins_registry`.
+//! CSI drivers: external programs that register through a socket in
+//! `/var/lib/kubelet/plugins_registry`.
 
 mod node_info;
 mod node_service;

@@ -1,5 +1,5 @@
-//! Node side of a storage driver, with the operations of CSI's Node service. Built-in drivers implement it directly,
-//! external ones are reached through gRPC.
+//! Node side of a storage driver, with the operations of CSI's Node service. Built-in drivers
+//! implement it directly, external ones are reached through gRPC.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,34 +17,36 @@ pub(crate) type DriverFuture<'a, T> = BoxFuture<'a, Result<T, DriverError>>;
 
 /// Node side of a storage driver.
 ///
-/// Every operation must be idempotent: it is repeated after errors and after each restart of the agent, whether or not
-/// its mounts still exist. Calls for one volume are made one after the other. A call that takes longer than two minutes
-/// is dropped, so blocking work belongs in [`blocking`].
+/// Every operation must be idempotent: it is repeated after errors and after each restart of the
+/// agent, whether or not its mounts still exist. Calls for one volume are made one after the other.
+/// A call that takes longer than two minutes is dropped, so blocking work belongs in [`blocking`].
 pub(crate) trait NodeDriver: Send + Sync {
     /// Returns the optional operations that the driver has.
     fn capabilities(&self) -> Capabilities {
         Capabilities::default()
     }
 
-    /// Returns how the node treats the driver's volumes. `None`: as its CSIDriver object says.
+    /// Returns how the node treats the driver's volumes, or `None` if its CSIDriver object decides.
     fn policy(&self) -> Option<DriverPolicy> {
         Some(DriverPolicy::BUILT_IN)
     }
 
-    /// Prepares a volume once for all pods of the node, usually by mounting it at [`Request::staging`].
+    /// Prepares a volume once for all pods of the node, usually by mounting it at
+    /// [`Request::staging`].
     fn stage<'a>(&'a self, _request: &'a Request) -> DriverFuture<'a, ()> {
         async { Ok(()) }.boxed()
     }
 
-    /// Reverts [`stage`](Self::stage), also one that has failed.
+    /// Reverts [`stage`](Self::stage), even if staging failed.
     fn unstage<'a>(&'a self, _handle: &'a str, _staging: &'a Path) -> DriverFuture<'a, ()> {
         async { Ok(()) }.boxed()
     }
 
-    /// Makes a volume available to one pod at [`Request::target`], for example with [`super::mount::bind`].
+    /// Makes a volume available to one pod at [`Request::target`], for example with
+    /// [`super::mount::bind`].
     fn publish<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, ()>;
 
-    /// Reverts [`publish`](Self::publish), also one that has failed.
+    /// Reverts [`publish`](Self::publish), even if publishing failed.
     fn unpublish<'a>(&'a self, _handle: &'a str, target: &'a Path) -> DriverFuture<'a, ()> {
         let path = target.to_owned();
         blocking(target, move || Ok(hostfs::mounts::unmount(&path)?))
@@ -60,8 +62,10 @@ pub(crate) trait NodeDriver: Send + Sync {
         if request.volume.is_block {
             return async { Ok(None) }.boxed();
         }
+
         let target = request.target.clone();
-        // With its own key, a file server that does not respond cannot prevent the unmount.
+        // Use another path than `unpublish`, so that a measurement that hangs on a file server does
+        // not prevent the unmount.
         blocking(&request.target.join("usage"), move || {
             Ok(Some(file_system_usage(&target)?))
         })
@@ -71,20 +75,22 @@ pub(crate) trait NodeDriver: Send + Sync {
 /// Optional operations and features of a driver.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Capabilities {
-    /// It needs [`NodeDriver::stage`] and [`NodeDriver::unstage`].
+    /// Whether the driver needs [`NodeDriver::stage`] and [`NodeDriver::unstage`].
     pub(crate) stage: bool,
-    /// It gives the files to [`Request::fs_group`] itself. Otherwise the agent does that.
+    /// Whether the driver gives the files to [`Request::fs_group`]. Otherwise the agent does.
     pub(crate) mount_group: bool,
 }
 
-/// Arguments of a call to a driver. Paths are those of the host.
+/// Arguments of a call to a driver. All paths are paths on the host.
 #[derive(Clone, Default)]
 pub(crate) struct Request {
-    /// The volume. When it is staged, `read_only` is only that of the PersistentVolume, not that of a pod.
+    /// The volume. For staging, `read_only` reflects only the PersistentVolume, and not the pod.
     pub(crate) volume: VolumeSpec,
-    /// Existing directory for the volume on this node. `None` for drivers that do not stage, and for inline volumes.
+    /// Existing directory for the volume on this node. `None` for drivers that do not stage, and
+    /// for inline volumes.
     pub(crate) staging: Option<PathBuf>,
-    /// Path for one pod. Its parent exists; the driver creates a directory there, or a file for a block volume.
+    /// Path for one pod. Its parent exists; the driver creates a directory there, or a file for a
+    /// block volume.
     pub(crate) target: PathBuf,
     /// `fsGroup` of the pod, for drivers with [`Capabilities::mount_group`].
     pub(crate) fs_group: Option<u32>,
@@ -114,8 +120,8 @@ impl From<io::Error> for DriverError {
     }
 }
 
-/// Runs blocking work on a path in a thread. Fails while earlier work on the same path has not returned, so that a file
-/// system that hangs occupies only one thread.
+/// Runs blocking work on a path in a thread. Fails while earlier work on the same path has not
+/// returned, so that a file system that hangs occupies only one thread.
 pub(crate) fn blocking<T: Send + 'static>(
     path: &Path,
     work: impl FnOnce() -> Result<T, DriverError> + Send + 'static,
@@ -158,7 +164,7 @@ impl Drop for BusyPath {
     }
 }
 
-/// Measures the file system with a directory.
+/// Measures the file system that contains `path`.
 pub(crate) fn file_system_usage(path: &Path) -> io::Result<VolumeUsage> {
     let stat = rustix::fs::statvfs(path)?;
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);

@@ -31,6 +31,7 @@ impl NodeDriver for HostPathDriver {
                     "hostPath does not support volumeMode Block; use local".to_owned(),
                 ));
             }
+
             host_path::prepare(volume.attribute("path"), volume.attribute("type"), &path)?;
             match symlink(path, target) {
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error.into()),
@@ -39,7 +40,7 @@ impl NodeDriver for HostPathDriver {
         })
     }
 
-    /// The numbers would be those of the node's disk.
+    /// Reports no usage, because a measurement would describe the whole disk of the node.
     fn usage<'a>(&'a self, _: &'a Request) -> DriverFuture<'a, Option<VolumeUsage>> {
         async { Ok(None) }.boxed()
     }

@@ -1,4 +1,5 @@
-//! Driver of `local` PersistentVolumes: a directory or block device that an administrator has prepared.
+//! Driver of `local` PersistentVolumes: a directory or block device that an administrator has
+//! prepared.
 
 use std::fs;
 use std::io;
@@ -33,10 +34,8 @@ impl NodeDriver for LocalPathDriver {
                 let fs_type = format_if_empty(&volume)?;
                 let device = volume.attribute("path");
                 let options = &volume.mount_options;
-                mount::run(
-                    &mut mount::command(&fs_type, device, &staging, options, false),
-                    0,
-                )?;
+                let mut command = mount::command(&fs_type, device, &staging, options, false);
+                mount::run(&mut command)?;
             }
             Ok(())
         })
@@ -56,15 +55,12 @@ impl NodeDriver for LocalPathDriver {
         } = request.clone();
         blocking(&request.target, move || {
             let is_staged = is_device(&volume)? && !volume.is_block;
-            let source = staging
-                .filter(|_| is_staged)
-                .unwrap_or_else(|| volume.attribute("path").into());
-            Ok(mount::bind(
-                &source,
-                &target,
-                &volume.mount_options,
-                volume.read_only,
-            )?)
+            let source = match staging {
+                Some(staging) if is_staged => staging,
+                _ => volume.attribute("path").into(),
+            };
+            mount::bind(&source, &target, &volume.mount_options, volume.read_only)?;
+            Ok(())
         })
     }
 
@@ -81,13 +77,14 @@ impl NodeDriver for LocalPathDriver {
     }
 }
 
-/// Returns whether the path is a block device, and fails if it does not suit the mode of the volume.
+/// Returns whether the path is a block device, and fails if it does not suit the mode of the
+/// volume.
 fn is_device(volume: &VolumeSpec) -> io::Result<bool> {
     let path = volume.attribute("path");
-    let problem = match fs::metadata(path).map(|found| found.file_type()) {
-        Ok(found) if found.is_block_device() => return Ok(true),
+    let problem = match fs::metadata(path).map(|metadata| metadata.file_type()) {
+        Ok(file_type) if file_type.is_block_device() => return Ok(true),
         Ok(_) if volume.is_block => "is not a block device".to_owned(),
-        Ok(found) if found.is_dir() => return Ok(false),
+        Ok(file_type) if file_type.is_dir() => return Ok(false),
         Ok(_) => "is neither a directory nor a block device".to_owned(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => "does not exist".to_owned(),
         Err(error) => format!("cannot be read: {error}"),
@@ -97,18 +94,16 @@ fn is_device(volume: &VolumeSpec) -> io::Result<bool> {
 
 /// Grows a mounted file system to the size of its device.
 fn grow_file_system(device: &str, mount_point: &Path) -> io::Result<()> {
-    let fs_type = mount::run(
-        Command::new("blkid").args(["-p", "-s", "TYPE", "-o", "value", "--", device]),
-        0,
-    )?;
+    let fs_type =
+        mount::run(Command::new("blkid").args(["-p", "-s", "TYPE", "-o", "value", "--", device]))?;
+
     let output = match fs_type.trim() {
-        "ext3" | "ext4" => mount::run(Command::new("resize2fs").args(["--", device]), 0),
-        "xfs" => mount::run(Command::new("xfs_growfs").arg("-d").arg(mount_point), 0),
+        "ext3" | "ext4" => mount::run(Command::new("resize2fs").args(["--", device])),
+        "xfs" => mount::run(Command::new("xfs_growfs").arg("-d").arg(mount_point)),
         "btrfs" => mount::run(
             Command::new("btrfs")
                 .args(["filesystem", "resize", "max"])
                 .arg(mount_point),
-            0,
         ),
         other => Err(io::Error::other(format!(
             "cannot grow a file system of type {other:?}; use ext4, XFS or Btrfs"
@@ -121,30 +116,30 @@ fn grow_file_system(device: &str, mount_point: &Path) -> io::Result<()> {
 fn format_if_empty(volume: &VolumeSpec) -> io::Result<String> {
     let device = volume.attribute("path");
     let wanted = volume.fs_type.as_str();
-    // blkid also finds nothing on a device that it cannot read.
+
+    // Check that the device is readable, because blkid reports an unreadable device as empty.
     io::Read::read_exact(&mut fs::File::open(device)?, &mut [0; 4096])?;
-    let content = mount::run(
+    let content = mount::run_accepting(
         Command::new("blkid").args(["-p", "-o", "export", "--", device]),
         NOTHING_FOUND,
     )?;
+
     // All other output counts as content: the blkid of BusyBox has another format.
-    if !content
+    let is_empty = content
         .lines()
-        .all(|line| line.starts_with("DEVNAME=") || line.starts_with("PART_ENTRY_"))
-    {
-        return Ok(if wanted.is_empty() { "auto" } else { wanted }.to_owned());
+        .all(|line| line.starts_with("DEVNAME=") || line.starts_with("PART_ENTRY_"));
+    if !is_empty {
+        let fs_type = if wanted.is_empty() { "auto" } else { wanted };
+        return Ok(fs_type.to_owned());
     }
+
     let fs_type = if wanted.is_empty() { "ext4" } else { wanted };
     if !fs_type.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
         return Err(io::Error::other(format!(
             "fsType {fs_type:?} is not the name of a file system"
         )));
     }
-    mount::run(
-        Command::new(format!("mkfs.{fs_type}"))
-            .arg("--")
-            .arg(device),
-        0,
-    )?;
+    let mut mkfs = Command::new(format!("mkfs.{fs_type}"));
+    mount::run(mkfs.arg("--").arg(device))?;
     Ok(fs_type.to_owned())
 }

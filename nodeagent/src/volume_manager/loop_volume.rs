@@ -1,4 +1,5 @@
-//! Driver of the volumes that [`crate::local_provisioner`] creates: attaches their files to loop devices.
+//! Driver of the volumes that [`crate::local_provisioner`] creates: attaches their files to loop
+//! devices.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,7 +17,8 @@ use super::driver::{Capabilities, DriverFuture, NodeDriver, Request, blocking, f
 use super::mount;
 use crate::local_disk::LocalDisk;
 
-/// Sources of replicas, by the names of their volumes. They must see the writes of a mount and of an unmount.
+/// Sources of replicas, by the names of their volumes. They must see the writes of a mount and of
+/// an unmount.
 pub(crate) type Sources = Arc<Mutex<BTreeMap<String, Arc<Source>>>>;
 
 /// Driver `local.orlop.dev`.
@@ -27,24 +29,43 @@ pub(super) struct LoopVolumeDriver {
     pub(super) sources: Sources,
 }
 
-/// Extends a file that is smaller than the capacity of its volume, such as a replica from before an expansion.
+/// Extends a file that is smaller than the capacity of its volume, such as a replica from before an
+/// expansion.
 fn extend_to(
     volume: &LoopVolume,
     bytes: u64,
-    require: &dyn Fn(u64) -> io::Result<()>,
+    require_space: &dyn Fn(u64) -> io::Result<()>,
 ) -> io::Result<()> {
     if volume.size()?.is_none_or(|size| size >= bytes) {
         return Ok(());
     }
 
-    // Files have whole MiB.
+    // The size of a volume's file is always a whole number of MiB.
     let bytes = bytes.next_multiple_of(1 << 20);
-    require(volume.bytes_to_extend(bytes)?)?;
+    require_space(volume.bytes_to_extend(bytes)?)?;
     volume.extend(bytes)
 }
 
+/// Allocates a mounted thin volume as its class demands, and starts to manage its free space.
+fn manage_space(disk: &LocalDisk, volume: &LoopVolume, request: &Request) -> io::Result<()> {
+    let Some(balloon) = volume.balloon()? else {
+        return Ok(());
+    };
+
+    // A restore or a copy can create a thin volume even if its class demands full allocation.
+    let is_full = has_full_allocation(Some(&request.volume.attributes));
+    if is_full && let Err(error) = disk.require_space(balloon.usage()?.unallocated) {
+        return Err(io::Error::other(format!(
+            "cannot allocate the whole volume, as its class demands: {error}"
+        )));
+    }
+    balloon.set_full(is_full)?;
+    disk.manage(volume, balloon)
+}
+
 impl LoopVolumeDriver {
-    /// Runs blocking work on the volume of a request. It also gets the request and its staging directory.
+    /// Runs blocking work on the volume of a request. It also gets the request and its staging
+    /// directory.
     fn with_volume(
         &self,
         request: &Request,
@@ -58,11 +79,13 @@ impl LoopVolumeDriver {
         let volume = LoopVolume::new(&self.node_dir, &request.volume.handle, content);
         let staging = request.staging.clone().unwrap_or_default();
         let request = request.clone();
+
         blocking(&staging.clone(), move || {
             let volume = volume?;
             if volume.size()?.is_none() {
                 let message = format!(
-                    "{} does not exist; wait for `orlop volume move`, or run `orlop backup restore-volumes`",
+                    "{} does not exist; wait for `orlop volume move`, \
+                     or run `orlop backup restore-volumes`",
                     volume.path().display()
                 );
                 return Err(io::Error::other(message).into());
@@ -84,10 +107,14 @@ impl NodeDriver for LoopVolumeDriver {
         let disk = self.disk.clone();
         let source = self.sources.lock().get(&request.volume.handle).cloned();
         self.with_volume(request, move |volume, request, staging| {
-            // The pod can use the smaller file. The next mount tries again.
-            if let Err(error) = extend_to(volume, request.volume.capacity_bytes, &|it| disk.require_space(it))
-            {
-                tracing::warn!(path = ?volume.path(), %error, "cannot extend a local volume to its capacity");
+            // If this fails, the pod can still use the smaller file, and the next mount retries.
+            let require_space = |bytes| disk.require_space(bytes);
+            if let Err(error) = extend_to(volume, request.volume.capacity_bytes, &require_space) {
+                tracing::warn!(
+                    path = ?volume.path(),
+                    %error,
+                    "cannot extend a local volume to its capacity"
+                );
             }
 
             let (flags, options) = mount::parse_options(&request.volume.mount_options);
@@ -107,18 +134,7 @@ impl NodeDriver for LoopVolumeDriver {
                 return Ok(());
             }
 
-            let Some(balloon) = volume.balloon()? else { return Ok(()) };
-            // A restore or a copy has made a thin volume, whatever its class is.
-            let is_full = has_full_allocation(Some(&request.volume.attributes));
-            if is_full {
-                disk.require_space(balloon.usage()?.unallocated).map_err(|error| {
-                    io::Error::other(format!(
-                        "cannot allocate the whole volume, as its class demands: {error}"
-                    ))
-                })?;
-            }
-            balloon.set_full(is_full)?;
-            disk.manage(volume, balloon)
+            manage_space(&disk, volume, request)
         })
     }
 
@@ -129,36 +145,37 @@ impl NodeDriver for LoopVolumeDriver {
         let path = staging.to_owned();
         let disk = self.disk.clone();
         let source = self.sources.lock().get(handle).cloned();
+
         blocking(staging, move || {
-            volumes
-                .iter()
-                .flatten()
-                .for_each(|volume| disk.release(volume));
+            for volume in volumes.iter().flatten() {
+                disk.release(volume);
+            }
+
             let mut release = || {
                 volumes
                     .iter()
                     .flatten()
                     .try_for_each(|volume| volume.release(Some(&path)))
             };
-            Ok(if let Some(source) = source {
-                source.around_release(&mut release)
-            } else {
-                release()
-            }?)
+            match source {
+                Some(source) => source.around_release(&mut release)?,
+                None => release()?,
+            }
+            Ok(())
         })
     }
 
     fn publish<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, ()> {
         self.with_volume(request, |volume, request, staging| {
-            let source = match request.volume.is_block {
-                true => volume.attach_block()?,
-                false if is_mount_point(staging)? => staging.to_owned(),
+            let source = if request.volume.is_block {
+                volume.attach_block()?
+            } else if is_mount_point(staging)? {
+                staging.to_owned()
+            } else {
                 // The pod would write to the disk of the host.
-                false => {
-                    return Err(io::Error::other(
-                        "the volume is not mounted any more; recreate its pods",
-                    ));
-                }
+                return Err(io::Error::other(
+                    "the volume is not mounted any more; recreate its pods",
+                ));
             };
             mount::bind(&source, &request.target, &[], request.volume.read_only)
         })
@@ -169,17 +186,21 @@ impl NodeDriver for LoopVolumeDriver {
         let target = request.target.clone();
         let is_block = request.volume.is_block;
         let disk = self.disk.clone();
+
         blocking(&request.target.join("usage"), move || {
             if is_block {
                 return Ok(None);
             }
+
             let mut usage = file_system_usage(&target)?;
-            // The balloon is no data. Its space is available as far as the disk has it.
-            if let (Some(balloon), Some(bytes)) = (volume?.balloon()?, &mut usage.bytes) {
+            // The balloon does not count as used. Its space is available if the disk has it.
+            if let Some(balloon) = volume?.balloon()?
+                && let Some(bytes) = &mut usage.bytes
+            {
                 let thin = balloon.usage()?;
                 let obtainable = thin.free.max(disk.space()?.available_bytes);
-                (bytes.used, bytes.available) =
-                    (thin.used, obtainable.min(thin.free + thin.unallocated));
+                bytes.used = thin.used;
+                bytes.available = obtainable.min(thin.free + thin.unallocated);
             }
             Ok(Some(usage))
         })
@@ -189,8 +210,8 @@ impl NodeDriver for LoopVolumeDriver {
         self.with_volume(request, |volume, _, staging| {
             volume.expand(staging).map_err(|error| match error.kind() {
                 io::ErrorKind::PermissionDenied => io::Error::other(
-                    "the kernel does not let this agent grow a mounted file system, which needs CAP_SYS_RESOURCE; \
-                     recreate the pod to grow it",
+                    "the kernel does not let this agent grow a mounted file system, \
+                     which needs CAP_SYS_RESOURCE; recreate the pod to grow it",
                 ),
                 _ => error,
             })

@@ -35,8 +35,8 @@ pub(crate) fn parse_options(options: &[String]) -> (MsFlags, String) {
     (flags, data.join(","))
 }
 
-/// Creates `target` and bind-mounts a directory or device there, unless that was done before. Applies the flags among
-/// the `options`.
+/// Creates `target` and bind-mounts a directory or device there, unless that was done before.
+/// Applies the flags among the `options`.
 pub(crate) fn bind(
     source: &Path,
     target: &Path,
@@ -49,6 +49,7 @@ pub(crate) fn bind(
     {
         hostfs::mounts::unmount(target)?;
     }
+
     if !hostfs::mounts::is_mount_point(target)? {
         if fs::metadata(source)?.is_dir() {
             fs::create_dir_all(target)?;
@@ -60,15 +61,17 @@ pub(crate) fn bind(
         }
         hostfs::mounts::bind_mount(source, target)?;
     }
+
     let (mut flags, _) = parse_options(options);
-    flags.set(
-        MsFlags::MS_RDONLY,
-        read_only || flags.contains(MsFlags::MS_RDONLY),
-    );
+    if read_only {
+        flags |= MsFlags::MS_RDONLY;
+    }
     if flags.is_empty() {
         return Ok(());
     }
-    // A remount replaces all flags, so it must repeat the restrictions of the source. They have the same bits.
+
+    // A remount replaces all flags, so it must repeat the restrictions of the source. statvfs(3)
+    // and mount(2) use the same bits for them.
     let restrictions =
         MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     let inherited =
@@ -83,7 +86,8 @@ pub(crate) fn bind(
     )?)
 }
 
-/// Returns the command that mounts a file system with the host's `mount` program, which knows its helpers and options.
+/// Returns the command that mounts a file system with the host's `mount` program, which knows its
+/// helpers and options.
 pub(super) fn command(
     fs_type: &str,
     source: &str,
@@ -91,20 +95,25 @@ pub(super) fn command(
     options: &[String],
     read_only: bool,
 ) -> Command {
-    let options = options
-        .iter()
-        .map(String::as_str)
-        .chain(read_only.then_some("ro"));
     let mut command = Command::new("mount");
-    command
-        .args(["-t", fs_type])
-        .args(options.flat_map(|option| ["-o", option]));
+    command.args(["-t", fs_type]);
+    for option in options {
+        command.arg("-o").arg(option);
+    }
+    if read_only {
+        command.args(["-o", "ro"]);
+    }
     command.arg("--").arg(source).arg(target);
     command
 }
 
-/// Runs a program of the host. Returns its output if its exit code is 0 or `accepted`.
-pub(super) fn run(command: &mut Command, accepted: i32) -> io::Result<String> {
+/// Runs a program of the host, and returns its standard output if it succeeds.
+pub(super) fn run(command: &mut Command) -> io::Result<String> {
+    run_accepting(command, 0)
+}
+
+/// Like [`run`], but the exit code `accepted` also counts as a success.
+pub(super) fn run_accepting(command: &mut Command, accepted: i32) -> io::Result<String> {
     let program = command.get_program().to_string_lossy().into_owned();
     let output = command.stdin(Stdio::null()).output().map_err(|error| {
         io::Error::new(
@@ -112,6 +121,7 @@ pub(super) fn run(command: &mut Command, accepted: i32) -> io::Result<String> {
             format!("cannot run {program}: {error}; install it on the node"),
         )
     })?;
+
     if output.status.success() || output.status.code() == Some(accepted) {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }

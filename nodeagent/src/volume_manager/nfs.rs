@@ -12,9 +12,10 @@ use super::driver::{DriverError, DriverFuture, NodeDriver, Request, blocking};
 use super::mount;
 
 pub(super) struct NfsDriver {
-    /// Network namespace of the node, from which the server is reached. `None`: that of the agent.
+    /// Network namespace from which the server is reached. `None` means the agent's own namespace.
     pub(super) netns: Option<PathBuf>,
-    /// Whether nothing is mounted, because the directory may be in use by the original of a test restore.
+    /// Whether to refuse all mounts. A test restore sets this, because the original cluster may
+    /// still use the same directories.
     pub(super) denies_egress: bool,
 }
 
@@ -33,6 +34,7 @@ impl NodeDriver for NfsDriver {
         let netns = self.netns.clone();
         let is_block = request.volume.is_block;
         let denies_egress = self.denies_egress;
+
         blocking(&request.target, move || {
             if denies_egress {
                 let message =
@@ -47,16 +49,19 @@ impl NodeDriver for NfsDriver {
             if hostfs::mounts::is_mount_point(&target)? {
                 return Ok(());
             }
+
             fs::create_dir_all(&target)?;
             if let Some(netns) = netns.map(File::open).transpose()? {
                 // SAFETY: one system call, with a descriptor that the closure owns.
                 unsafe { command.pre_exec(move || Ok(setns(&netns, CloneFlags::CLONE_NEWNET)?)) };
             }
-            Ok(mount::run(&mut command, 0).map(drop)?)
+            mount::run(&mut command)?;
+            Ok(())
         })
     }
 }
 
+/// Returns the `mount` command for a request.
 fn command(Request { volume, target, .. }: &Request) -> Command {
     let server = volume.attribute("server");
     let path = volume.attribute("path");
@@ -101,7 +106,7 @@ mod tests {
             });
             command
                 .get_args()
-                .map(|it| it.to_string_lossy())
+                .map(|argument| argument.to_string_lossy())
                 .collect::<Vec<_>>()
                 .join(" ")
         };

@@ -13,47 +13,66 @@ use rustix::fs::{
     openat2,
 };
 use rustix::io::Errno;
+use tracing::{debug, warn};
 
-/// Makes all files below `root` readable and writable for a group, and lets new files inherit it. With `trust_root`,
-/// does nothing if `root` itself needs no change (`OnRootMismatch`). Blocks.
+/// Makes all files below `root` readable and writable for a group, and lets new files inherit it.
+/// With `trust_root`, does nothing if `root` itself needs no change (`OnRootMismatch`). Blocks.
 ///
-/// Other pods may change the volume meanwhile, so symlinks are never followed. As in the kubelet, files that cannot be
-/// changed are skipped: file servers often refuse that.
+/// Other pods may change the volume meanwhile, so symlinks are never followed. As in the kubelet,
+/// files that cannot be changed are skipped: file servers often refuse that.
 pub(super) fn give_to_group(root: &Path, group: u32, trust_root: bool) -> io::Result<()> {
     let root = open(root, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
     let stat = fstat(&root)?;
-    if trust_root && is_given(&stat, group) {
+    if trust_root && belongs_to_group(&stat, group) {
         return Ok(());
     }
+
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
     let directory = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let entry_itself = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+
     let mut failure = None;
     // Directories share the path of their parent, which bounds the memory.
     let mut pending = vec![(Rc::<Path>::from(Path::new("")), PathBuf::from("."))];
     while let Some((parent, name)) = pending.pop() {
         let path: Rc<Path> = parent.join(name).into();
-        let Ok(dir) = openat2(&root, &*path, directory, Mode::empty(), resolve) else {
-            continue;
+        let dir = match openat2(&root, &*path, directory, Mode::empty(), resolve) {
+            Ok(dir) => dir,
+            Err(error) => {
+                debug!(%error, ?path, "cannot open a directory for fsGroup; skipping it");
+                continue;
+            }
         };
+
         for entry in Dir::read_from(&dir)?.flatten() {
             let name = OsStr::from_bytes(entry.file_name().to_bytes());
             if name == "." || name == ".." {
                 continue;
             }
-            let Ok(file) = openat2(&dir, name, entry_itself, Mode::empty(), resolve) else {
-                continue;
+            let opened = openat2(&dir, name, entry_itself, Mode::empty(), resolve);
+            let (stat, file) = match opened.and_then(|file| Ok((fstat(&file)?, file))) {
+                Ok(opened) => opened,
+                Err(error) => {
+                    debug!(%error, ?path, ?name, "cannot open a file for fsGroup; skipping it");
+                    continue;
+                }
             };
-            let Ok(stat) = fstat(&file) else { continue };
+
             if FileType::from_raw_mode(stat.st_mode) == FileType::Directory {
                 pending.push((path.clone(), name.into()));
             }
-            failure = give(&file, &stat, group).err().or(failure);
+            if let Err(error) = give_file_to_group(&file, &stat, group) {
+                failure = Some(error);
+            }
         }
     }
-    // Last, so that a root that needs no change proves that the walk was completed.
-    if let Some(error) = give(&root, &stat, group).err().or(failure) {
-        tracing::warn!(group, %error, "cannot give all files of a volume to the fsGroup of its pod");
+
+    // Change the root last, so that a root that needs no change proves that a walk was completed.
+    if let Err(error) = give_file_to_group(&root, &stat, group) {
+        failure = Some(error);
+    }
+    if let Some(error) = failure {
+        warn!(group, %error, "cannot give all files of a volume to the fsGroup of its pod");
     }
     Ok(())
 }
@@ -66,14 +85,15 @@ fn required_bits(stat: &Stat) -> u32 {
     }
 }
 
-fn is_given(stat: &Stat, group: u32) -> bool {
+fn belongs_to_group(stat: &Stat, group: u32) -> bool {
     stat.st_gid == group && stat.st_mode & required_bits(stat) == required_bits(stat)
 }
 
-fn give(file: &OwnedFd, stat: &Stat, group: u32) -> Result<(), Errno> {
-    if is_given(stat, group) {
+fn give_file_to_group(file: &OwnedFd, stat: &Stat, group: u32) -> Result<(), Errno> {
+    if belongs_to_group(stat, group) {
         return Ok(());
     }
+
     chownat(
         file,
         "",
@@ -81,13 +101,14 @@ fn give(file: &OwnedFd, stat: &Stat, group: u32) -> Result<(), Errno> {
         Some(Gid::from_raw(group)),
         AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW,
     )?;
-    match required_bits(stat) {
-        0 => Ok(()),
-        bits => chmod(
-            format!("/proc/self/fd/{}", file.as_raw_fd()),
-            Mode::from_raw_mode(stat.st_mode | bits),
-        ),
+
+    let bits = required_bits(stat);
+    if bits == 0 {
+        return Ok(());
     }
+    // fchmod(2) does not accept a descriptor that was opened with `O_PATH`.
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    chmod(path, Mode::from_raw_mode(stat.st_mode | bits))
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Makes a volume available to a pod: waits for its attachment, stages it, publishes it, and sets its ownership.
+//! Makes a volume available to a pod: waits for its attachment, stages it, publishes it, and sets
+//! its ownership.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -45,19 +46,26 @@ fn still_in_use(pod: &str) -> MountError {
 }
 
 impl VolumeManager {
-    /// Publishes the volume of a claim. Later calls publish it again if its driver needs that, expand it, and measure
-    /// its usage.
-    pub(crate) async fn set_up_claim(&self, at: PodVolume<'_>) -> Result<(), MountError> {
-        let Some(reference) = storage::pod_claims(at.pod).find(|it| it.volume.name == at.name)
+    /// Publishes the volume of a claim. Later calls publish it again if its driver needs that,
+    /// expand it, and measure its usage.
+    pub(crate) async fn set_up_claim(&self, pod_volume: PodVolume<'_>) -> Result<(), MountError> {
+        let Some(reference) =
+            storage::pod_claims(pod_volume.pod).find(|claim| claim.volume.name == pod_volume.name)
         else {
             return Ok(());
         };
-        let saved = &at.objects.saved;
+
+        let saved = &pod_volume.objects.saved;
         let claim: PersistentVolumeClaim = saved
-            .get(at.pod, Some(at.pod.namespace()), &reference.name)
+            .get(
+                pod_volume.pod,
+                Some(pod_volume.pod.namespace()),
+                &reference.name,
+            )
             .await?;
-        let name = spec::bound_volume(at.pod, &reference, &claim)?;
-        let volume: PersistentVolume = saved.get(at.pod, None, name).await?;
+        let name = spec::bound_volume(pod_volume.pod, &reference, &claim)?;
+        let volume: PersistentVolume = saved.get(pod_volume.pod, None, name).await?;
+
         let bytes = expansion::published_bytes(&claim, &volume);
         let state = ClaimState {
             key: claim.key(),
@@ -66,63 +74,75 @@ impl VolumeManager {
             fullness: None,
         };
         let mut source = VolumeSpec::of_claim(&claim, &volume)?;
-        self.select_driver(at.pod, &volume, &mut source);
-        let published = self.set_up(at, source, Some(state)).await?;
+        self.select_driver(pod_volume.pod, &volume, &mut source);
+        let published = self.set_up(pod_volume, source, Some(state)).await?;
 
         // The node of a shared volume expands and measures it.
         if published.request.volume.driver != super::shared::DRIVER {
-            self.refresh(at, &published, claim, &volume).await;
+            self.refresh(pod_volume, &published, claim, &volume).await;
         }
         Ok(())
     }
 
-    /// Publishes a volume that the pod declares. Later calls publish it again if its driver needs that.
+    /// Publishes a volume that the pod declares. Later calls publish it again if its driver needs
+    /// that.
     pub(crate) async fn set_up_inline(
         &self,
-        at: PodVolume<'_>,
+        pod_volume: PodVolume<'_>,
         volume: VolumeSpec,
     ) -> Result<(), MountError> {
-        self.set_up(at, volume, None).await.map(drop)
+        self.set_up(pod_volume, volume, None).await.map(drop)
     }
 
     async fn set_up(
         &self,
-        at: PodVolume<'_>,
+        pod_volume: PodVolume<'_>,
         volume: VolumeSpec,
         claim: Option<ClaimState>,
     ) -> Result<Arc<Published>, MountError> {
-        let uid = at.pod.uid();
-        if let Some(published) = self.published(uid, at.name) {
+        let uid = pod_volume.pod.uid();
+        if let Some(published) = self.published(uid, pod_volume.name) {
             if published.policy.republish {
                 let driver = self.driver(&volume.driver).await?;
-                let request = publish_request(at, &published.request, &published.policy).await?;
+                let request =
+                    publish_request(pod_volume, &published.request, &published.policy).await?;
                 let _lock = self.lock_volume(volume.unique_name()).await?;
                 with_timeout(driver.publish(&request)).await?;
             }
             return Ok(published);
         }
+
         self.dir.prepare()?;
         let driver = self.driver(&volume.driver).await?;
         let policy = match driver.policy() {
             Some(policy) => policy,
-            None => DriverPolicy::of(
-                self.client
+            None => {
+                let object = self
+                    .client
                     .get_opt::<CSIDriver>(None, &volume.driver)
-                    .await?
-                    .as_ref(),
-            ),
+                    .await?;
+                DriverPolicy::of(object.as_ref())
+            }
         };
         policy.check(&volume)?;
+
+        // Record the use first, so that the volume is reported as in use and stays attached.
         let record = Record {
             pod_uid: uid.to_owned(),
             driver: volume.driver.clone(),
             handle: volume.handle.clone(),
             paths: volume.paths(uid, driver.capabilities().stage),
             attach: policy.attach && !volume.is_inline,
-            cannot_be_isolated: api_typed::pod::cannot_be_isolated(at.pod),
+            cannot_be_isolated: api_typed::pod::cannot_be_isolated(pod_volume.pod),
             phase: Phase::InUse,
         };
         self.update_table(|table| table.add(record.clone()))?;
+
+        let fs_group = if driver.capabilities().mount_group {
+            pod::fs_group(pod_volume.pod)
+        } else {
+            None
+        };
         let mut request = Request {
             staging: record
                 .paths
@@ -130,7 +150,7 @@ impl VolumeManager {
                 .as_ref()
                 .map(|path| self.dir.path().join(path)),
             target: self.dir.path().join(&record.paths.target),
-            fs_group: pod::fs_group(at.pod).filter(|_| driver.capabilities().mount_group),
+            fs_group,
             publish_context: if record.attach {
                 self.wait_for_attachment(&volume).await?
             } else {
@@ -139,34 +159,37 @@ impl VolumeManager {
             secrets: BTreeMap::new(),
             volume,
         };
+
+        // Check under the lock that the pod may have the volume, then stage and publish it.
         let _lock = self.lock_volume(record.unique_name()).await?;
         self.check_access_mode(&request.volume, &record)?;
         self.check_local_volume(&request.volume, &record)?;
-        if claim
+        let only_reads = claim
             .as_ref()
-            .is_some_and(|it| !policy::only_reads(at.pod, &it.key.name))
-        {
+            .is_some_and(|claim| policy::only_reads(pod_volume.pod, &claim.key.name));
+        if claim.is_some() && !only_reads {
             self.check_stopping_writers(&request.volume, &record)?;
         }
-        self.stage(at, &*driver, &request, &record).await?;
-        request.volume.read_only |= claim
-            .as_ref()
-            .is_some_and(|it| policy::only_reads(at.pod, &it.key.name));
-        self.publish(at, &*driver, &request, &record, &policy)
+        self.stage(pod_volume, &*driver, &request, &record).await?;
+        // Pods share the staged volume, so only the pod's own mount becomes read-only.
+        request.volume.read_only |= only_reads;
+        self.publish(pod_volume, &*driver, &request, &record, &policy)
             .await?;
+
         let published = Arc::new(Published {
             request,
             policy,
             claim: claim.map(Mutex::new),
         });
-        self.state()
-            .published
-            .insert((uid.to_owned(), at.name.to_owned()), published.clone());
+        self.state().published.insert(
+            (uid.to_owned(), pod_volume.name.to_owned()),
+            published.clone(),
+        );
         Ok(published)
     }
 
-    /// Enforces `ReadWriteOncePod`. The scheduler does that too, but not for pods that name their node, nor while a pod
-    /// that was deleted by force still runs.
+    /// Enforces `ReadWriteOncePod`. The scheduler does that too, but not for pods that name their
+    /// node, nor while a pod that was deleted by force still runs.
     fn check_access_mode(&self, volume: &VolumeSpec, record: &Record) -> Result<(), MountError> {
         if volume
             .access_modes
@@ -181,8 +204,9 @@ impl VolumeManager {
         Ok(())
     }
 
-    /// Refuses a volume that is not meant to be shared while a deleted pod still has it. After an eviction, a preemption
-    /// or the return of a lost node, the replacement arrives during the grace period of that pod.
+    /// Refuses a volume that is not meant to be shared while a deleted pod still has it. After an
+    /// eviction, a preemption or the return of a lost node, the replacement arrives during the
+    /// grace period of that pod.
     fn check_stopping_writers(
         &self,
         volume: &VolumeSpec,
@@ -193,6 +217,7 @@ impl VolumeManager {
         {
             return Ok(());
         }
+
         let store = self.informers.get::<Pod>(self.own_pods()).store();
         let pods: Vec<&Pod> = store.iter().collect();
         let state = self.state();
@@ -212,17 +237,20 @@ impl VolumeManager {
             return Ok(());
         }
         let store = self.informers.get::<Pod>(self.own_pods()).store();
-        stopping_host_writer(pod, store.iter())
-            .map_or(Ok(()), |other| Err(still_in_use(other.name())))
+        match stopping_host_writer(pod, store.iter()) {
+            Some(writer) => Err(still_in_use(writer.name())),
+            None => Ok(()),
+        }
     }
 
     fn own_pods(&self) -> client::ListScope {
         client::ListScope::fields(format!("spec.nodeName={}", self.config.node_name))
     }
 
+    /// Stages a volume, unless it needs no staging or is already staged for another pod.
     async fn stage(
         &self,
-        at: PodVolume<'_>,
+        pod_volume: PodVolume<'_>,
         driver: &dyn NodeDriver,
         request: &Request,
         record: &Record,
@@ -235,60 +263,72 @@ impl VolumeManager {
                 .enter(Phase::Staged, record, Box::pin(async { Ok(()) }))
                 .await;
         }
-        let secrets = secret(at, request.volume.stage_secret.as_ref()).await?;
+
+        let secrets = secret(pod_volume, request.volume.stage_secret.as_ref()).await?;
         let request = Request {
             secrets,
             ..request.clone()
         };
         let dir = staging.clone();
         with_timeout(blocking(staging, move || Ok(create_dirs(&dir)?))).await?;
+
         self.enter(Phase::Staged, record, driver.stage(&request))
             .await?;
         self.state().staged.insert(staging.clone());
         Ok(())
     }
 
+    /// Publishes a volume for a pod, and gives its files to the pod's `fsGroup` if necessary.
     async fn publish(
         &self,
-        at: PodVolume<'_>,
+        pod_volume: PodVolume<'_>,
         driver: &dyn NodeDriver,
         request: &Request,
         record: &Record,
         policy: &DriverPolicy,
     ) -> Result<(), MountError> {
-        let request = publish_request(at, request, policy).await?;
+        let request = publish_request(pod_volume, request, policy).await?;
         let target = request.target.clone();
         let was_mounted = blocking(&request.target, move || {
             create_dirs(target.parent().unwrap_or(Path::new("/")))?;
             Ok(hostfs::mounts::is_mount_point(&target)?)
         });
-        // After a restart of the agent, containers use the files: their modes must stay as they are.
+
+        // After a restart of the agent, containers use the files: their modes must stay as they
+        // are.
         let is_in_use = with_timeout(was_mounted).await? && self.phase(record) == Phase::Ready;
         if !is_in_use && self.phase(record) == Phase::Ready {
             self.update_table(|table| table.set_phase(&record.paths.target, Phase::Published))?;
         }
         self.enter(Phase::Published, record, driver.publish(&request))
             .await?;
-        if let Some(group) = pod::fs_group(at.pod)
+
+        if let Some(group) = pod::fs_group(pod_volume.pod)
             && !is_in_use
             && request.fs_group.is_none()
             && policy.changes_ownership(&request.volume)
         {
-            let context = pod::spec(at.pod).security_context.as_ref();
-            // Over NFS, each file takes round trips.
-            let is_remote = request.volume.driver == super::shared::DRIVER;
-            let change_policy = context.and_then(|it| it.fs_group_change_policy.as_deref());
-            let trust_root = change_policy.map_or(is_remote, |it| it == "OnRootMismatch");
+            let context = pod::spec(pod_volume.pod).security_context.as_ref();
+            let change_policy =
+                context.and_then(|context| context.fs_group_change_policy.as_deref());
+            let trust_root = match change_policy {
+                Some(change_policy) => change_policy == "OnRootMismatch",
+                // Over NFS, each file takes round trips, so avoid the walk by default.
+                None => request.volume.driver == super::shared::DRIVER,
+            };
+
             let root = request.target.clone();
-            // Without a timeout: a volume can have millions of files.
+            // There is no timeout, because a volume can have millions of files.
             blocking(&request.target, move || {
                 Ok(ownership::give_to_group(&root, group, trust_root)?)
             })
             .await?;
         }
+
         Ok(self.update_table(|table| table.set_phase(&record.paths.target, Phase::Ready))?)
     }
 
+    /// Returns the current phase of a record in the table.
     pub(super) fn phase(&self, record: &Record) -> Phase {
         self.state()
             .table
@@ -296,47 +336,53 @@ impl VolumeManager {
             .map_or(Phase::InUse, |record| record.phase)
     }
 
-    /// Records a phase, then makes its call. If that has certainly had no effect, the phase is taken back, so that the
-    /// pod can be deleted without the driver.
+    /// Records a phase, then makes its call. If that has certainly had no effect, the phase is
+    /// taken back, so that the pod can be deleted without the driver.
     async fn enter(
         &self,
         phase: Phase,
         record: &Record,
         call: DriverFuture<'_, ()>,
     ) -> Result<(), MountError> {
-        let before = self.phase(record);
+        let previous_phase = self.phase(record);
         let target = &record.paths.target;
-        self.update_table(|table| table.set_phase(target, phase.max(before)))?;
+        self.update_table(|table| table.set_phase(target, phase.max(previous_phase)))?;
+
         let outcome = with_timeout(call).await;
         if matches!(
             outcome,
             Err(DriverError::Failed(_) | DriverError::Infeasible(_))
         ) {
-            self.update_table(|table| table.set_phase(target, before))?;
+            self.update_table(|table| table.set_phase(target, previous_phase))?;
         }
         Ok(outcome?)
     }
 }
 
-/// Adds what a driver only gets when it publishes: the secret, and the identity and tokens of the pod.
+/// Adds what a driver only gets when it publishes: the secret, and the identity and tokens of the
+/// pod.
 async fn publish_request(
-    at: PodVolume<'_>,
+    pod_volume: PodVolume<'_>,
     request: &Request,
     policy: &DriverPolicy,
 ) -> Result<Request, MountError> {
-    let secrets = secret(at, request.volume.publish_secret.as_ref()).await?;
+    let secrets = secret(pod_volume, request.volume.publish_secret.as_ref()).await?;
     let mut request = Request {
         secrets,
         ..request.clone()
     };
-    let pod_attributes = policy.pod_attributes(at.pod, &request.volume);
+    let pod_attributes = policy.pod_attributes(pod_volume.pod, &request.volume);
     request.volume.attributes.extend(pod_attributes);
+
     let mut tokens = serde_json::Map::new();
-    for wanted in &policy.tokens {
-        let seconds = wanted.expiration_seconds.unwrap_or(TOKEN_SECONDS);
-        let token = at.tokens.get(at.pod, &wanted.audience, seconds).await?;
+    for token_request in &policy.tokens {
+        let seconds = token_request.expiration_seconds.unwrap_or(TOKEN_SECONDS);
+        let token = pod_volume
+            .tokens
+            .get(pod_volume.pod, &token_request.audience, seconds)
+            .await?;
         let status = json!({"token": &*token.value, "expirationTimestamp": token.expires_at});
-        tokens.insert(wanted.audience.clone(), status);
+        tokens.insert(token_request.audience.clone(), status);
     }
     if !tokens.is_empty() {
         let map = if policy.tokens_in_secrets {
@@ -349,21 +395,27 @@ async fn publish_request(
     Ok(request)
 }
 
-/// Returns the current content of a Secret; nothing if the volume names none.
+/// Returns the current content of a Secret, or an empty map if `key` is `None`.
 pub(super) async fn secret(
-    at: PodVolume<'_>,
+    pod_volume: PodVolume<'_>,
     key: Option<&ObjectKey>,
 ) -> Result<BTreeMap<String, String>, MountError> {
     let Some(key) = key else {
         return Ok(BTreeMap::new());
     };
-    let secret = at
+    let secret = pod_volume
         .objects
         .secrets
-        .get(at.pod, &key.namespace, &key.name, Some(Instant::now()))
+        .get(
+            pod_volume.pod,
+            &key.namespace,
+            &key.name,
+            Some(Instant::now()),
+        )
         .await?;
     let secret = secret
         .ok_or_else(|| MountError::Refused(format!("secret {key} of the volume not found")))?;
+
     let data = secret.data.iter().flatten();
     Ok(data
         .map(|(name, value)| (name.clone(), String::from_utf8_lossy(&value.0).into_owned()))

@@ -1,4 +1,5 @@
-//! Periodic work on the published volume of a claim: expansion and usage. Errors never keep the pod from its data.
+//! Periodic work on the published volume of a claim: expansion and usage. Errors never keep the pod
+//! from its data.
 
 use std::time::Duration;
 
@@ -21,9 +22,10 @@ use super::{MountError, Published, VolumeManager, with_timeout};
 const USAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl VolumeManager {
+    /// Expands the volume of a claim if that is due, measures it, and reports if it is nearly full.
     pub(super) async fn refresh(
         &self,
-        at: PodVolume<'_>,
+        pod_volume: PodVolume<'_>,
         published: &Published,
         claim: PersistentVolumeClaim,
         volume: &PersistentVolume,
@@ -31,12 +33,13 @@ impl VolumeManager {
         let Some(state) = &published.claim else {
             return;
         };
+
         let node_bytes = state.lock().bytes;
         let due = expansion::due(&claim, volume, node_bytes);
         if let Some(reason) = due {
             let name = volume.name();
             match self
-                .expand(at, &published.request, &claim, volume, reason)
+                .expand(pod_volume, &published.request, &claim, volume, reason)
                 .await
             {
                 Ok(()) => {
@@ -46,7 +49,7 @@ impl VolumeManager {
                         "MountVolume.NodeExpandVolume succeeded for volume {name:?} {node}"
                     );
                     self.recorder.event(
-                        at.pod,
+                        pod_volume.pod,
                         EventType::Normal,
                         "FileSystemResizeSuccessful",
                         &message,
@@ -58,21 +61,31 @@ impl VolumeManager {
                         message,
                     );
                 }
-                // Another pod of the node, or the resizer, has changed the claim. The next refresh sees that.
+                // Another pod of the node, or the resizer, has changed the claim. The next refresh
+                // sees that.
                 Err(MountError::Api(error)) if error.is_conflict() => {}
                 Err(error) => {
                     let message = format!(
                         "MountVolume.NodeExpandVolume failed for volume {name:?} : {error}"
                     );
-                    self.recorder
-                        .event(at.pod, EventType::Warning, "VolumeResizeFailed", message);
+                    self.recorder.event(
+                        pod_volume.pod,
+                        EventType::Warning,
+                        "VolumeResizeFailed",
+                        message,
+                    );
                 }
             }
         }
+
         let usage = match tokio::time::timeout(USAGE_TIMEOUT, self.measure(published)).await {
             Ok(Ok(usage)) => usage,
             failure => {
-                tracing::debug!(claim = %claim.key(), ?failure, "cannot measure the usage of a volume");
+                tracing::debug!(
+                    claim = %claim.key(),
+                    ?failure,
+                    "cannot measure the usage of a volume"
+                );
                 None
             }
         };
@@ -81,14 +94,18 @@ impl VolumeManager {
             self.recorder
                 .event(&claim, EventType::Warning, "VolumeNearlyFull", message);
         }
+
         if api_typed::auto_expand::is_enabled(&claim) {
             state.lock().fullness.get_or_insert_default();
             self.auto_expand_requested.notify_one();
         } else {
             state.lock().fullness = None;
         }
-        // After an expansion, `claim` is outdated.
-        if let Some(usage) = usage.filter(|_| due.is_none()) {
+
+        // After an expansion, `claim` is outdated, so leave the report to the next refresh.
+        if due.is_none()
+            && let Some(usage) = usage
+        {
             // Some drivers expand a volume without the node.
             state.lock().bytes = node_bytes.max(expansion::claim_bytes(&claim));
             self.report_fullness(&claim, &usage).await;
@@ -110,29 +127,27 @@ impl VolumeManager {
         }
     }
 
-    /// Measures the volumes whose claims are expanded when they fill, and returns the uids of the pods whose volumes need
-    /// a refresh for that. Waits for the next interval, or until there is such a claim.
+    /// Measures the volumes whose claims are expanded when they fill, and returns the uids of the
+    /// pods whose volumes need a refresh for that. Waits for the next interval, or until there is
+    /// such a claim.
     pub(crate) async fn next_filled(&self) -> Vec<String> {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let is_watched = |it: &Published| {
-            it.claim
-                .as_ref()
-                .is_some_and(|claim| claim.lock().fullness.is_some())
-        };
+
         let mut watched = self.state().published.clone();
-        watched.retain(|_, published| is_watched(published));
+        watched.retain(|_, published| {
+            let claim = published.claim.as_ref();
+            claim.is_some_and(|claim| claim.lock().fullness.is_some())
+        });
         if watched.is_empty() {
             self.auto_expand_requested.notified().await;
         }
+
         let checks = watched.into_iter().map(async |((uid, _), published)| {
             let usage = self.current_usage(&published, CHECK_INTERVAL).await?;
             let mut claim = published.claim.as_ref()?.lock();
             let bytes = claim.bytes;
-            claim
-                .fullness
-                .as_mut()?
-                .observe(&usage, bytes)
-                .then_some(uid)
+            let needs_refresh = claim.fullness.as_mut()?.observe(&usage, bytes);
+            if needs_refresh { Some(uid) } else { None }
         });
         futures::future::join_all(checks)
             .await
@@ -141,7 +156,8 @@ impl VolumeManager {
             .collect()
     }
 
-    /// Measures a volume now. Returns the last measurement if that fails, or takes longer than `timeout`.
+    /// Measures a volume now. Returns the last measurement if that fails, or takes longer than
+    /// `timeout`.
     pub(crate) async fn current_usage(
         &self,
         published: &Published,
@@ -149,7 +165,15 @@ impl VolumeManager {
     ) -> Option<VolumeUsage> {
         match tokio::time::timeout(timeout, self.measure(published)).await {
             Ok(Ok(usage)) => usage,
-            _ => published.claim.as_ref()?.lock().usage,
+            failure => {
+                let volume = &published.request.volume.name;
+                tracing::debug!(
+                    volume,
+                    ?failure,
+                    "cannot measure a volume; using the last usage"
+                );
+                published.claim.as_ref()?.lock().usage
+            }
         }
     }
 
@@ -161,9 +185,11 @@ impl VolumeManager {
         Ok(driver.usage(&published.request).await?)
     }
 
+    /// Asks the driver to expand a volume. If the claim waits for that, also records the progress
+    /// in the claim's status.
     async fn expand(
         &self,
-        at: PodVolume<'_>,
+        pod_volume: PodVolume<'_>,
         request: &Request,
         claim: &PersistentVolumeClaim,
         volume: &PersistentVolume,
@@ -171,11 +197,12 @@ impl VolumeManager {
     ) -> Result<(), MountError> {
         let driver = self.driver(&request.volume.driver).await?;
         let request = Request {
-            secrets: secret(at, request.volume.expand_secret.as_ref()).await?,
+            secrets: secret(pod_volume, request.volume.expand_secret.as_ref()).await?,
             ..request.clone()
         };
         let _lock = self.lock_volume(request.volume.unique_name()).await?;
         let bytes = storage::capacity_bytes(volume);
+
         if reason == Expansion::Shared {
             return match with_timeout(driver.expand(&request, bytes)).await {
                 // Drivers of shared file systems often have nothing to do on a node.
@@ -183,6 +210,7 @@ impl VolumeManager {
                 Err(error) => Err(error.into()),
             };
         }
+
         let claim = self.report(claim, Progress::Started).await?;
         let outcome = with_timeout(driver.expand(&request, bytes)).await;
         let progress = match &outcome {

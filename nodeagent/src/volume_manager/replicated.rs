@@ -1,5 +1,5 @@
-//! Keeps the assignments of replicated volumes next to the mount table, and applies them to pods: which pod gets a
-//! volume, and which may use the network.
+//! Keeps the assignments of replicated volumes next to the mount table, and applies them to pods:
+//! which pod gets a volume, and which may use the network.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,32 +20,34 @@ use crate::config::{KubeletConfig, PodAccess};
 /// File in the node's state directory with a [`Saved`] for each replicated volume.
 const ASSIGNMENTS_FILE: &str = "volume-assignments.json";
 
+fn read_saved(path: &Path) -> io::Result<BTreeMap<String, Saved>> {
+    let content = fs::read(path)?;
+    Ok(serde_json::from_slice(&content)?)
+}
+
 /// Reads the assignments that an earlier agent has saved.
 pub(super) fn load(config: &KubeletConfig) -> Assignments {
     let path = config.data_dir.join(ASSIGNMENTS_FILE);
-    let read = || -> io::Result<BTreeMap<String, Saved>> {
-        Ok(serde_json::from_slice(&fs::read(&path)?)?)
-    };
-    let restore = |(name, saved)| {
-        (
-            name,
-            ReplicatedVolume::new(&config.node_name, saved, Duration::ZERO),
-        )
-    };
-    match read() {
-        Ok(saved) => Assignments {
-            volumes: saved.into_iter().map(restore).collect(),
-            is_unknown: false,
-        },
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Assignments::default(),
-        Err(error) => {
-            tracing::warn!(?path, %error, "cannot read which volumes are replicated; pods wait for a server");
-            Assignments {
-                is_unknown: true,
-                ..Assignments::default()
+    let mut assignments = Assignments::default();
+    match read_saved(&path) {
+        Ok(volumes) => {
+            for (name, saved) in volumes {
+                let volume = ReplicatedVolume::new(&config.node_name, saved, Duration::ZERO);
+                assignments.volumes.insert(name, volume);
             }
         }
+        // A node without replicated volumes has no file.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => {
+            tracing::warn!(
+                ?path,
+                %error,
+                "cannot read which volumes are replicated; pods wait for a server"
+            );
+            assignments.is_unknown = true;
+        }
     }
+    assignments
 }
 
 /// Writes the assignments to the state directory of a node.
@@ -56,6 +58,7 @@ pub(crate) fn save(state_dir: &Path, saved: &BTreeMap<String, Saved>) -> io::Res
             fs::remove_file(path).and_then(|()| atomic_file::sync_dir(state_dir)),
         );
     }
+
     atomic_file::write(
         &path,
         &serde_json::to_vec(saved)?,
@@ -65,7 +68,8 @@ pub(crate) fn save(state_dir: &Path, saved: &BTreeMap<String, Saved>) -> io::Res
 }
 
 impl VolumeManager {
-    /// Runs `work` with the assignments, the mounts, and the time since [`VolumeManager::started`]. It must not block.
+    /// Runs `work` with the assignments, the mounts, and the time since [`VolumeManager::started`].
+    /// It must not block.
     pub(crate) fn with_assignments<T>(
         &self,
         work: impl FnOnce(&mut Assignments, &MountTable, Duration) -> T,
@@ -74,29 +78,34 @@ impl VolumeManager {
         work(&mut state.assignments, &state.table, self.started.elapsed())
     }
 
-    /// Gives the fence the access of each pod that has a replicated volume. Blocks, but not on the disk.
+    /// Tells the fence which pods with replicated volumes may use the network. Blocks, but not on
+    /// the disk.
     pub(crate) fn enforce_access(&self) -> io::Result<()> {
         let _serialized = self.fence_update.lock();
-        let pods = self
-            .with_assignments(|all, mounts, _| (!all.is_unknown).then(|| all.pod_access(mounts)));
+        let pods = self.with_assignments(|assignments, mounts, _| {
+            if assignments.is_unknown {
+                return None;
+            }
+            Some(assignments.pod_access(mounts))
+        });
         let (Some(fence), Some(pods)) = (&self.config.pod_fence, pods) else {
             return Ok(());
         };
 
-        let convert = |access| match access {
-            Access::Denied => PodAccess::Denied,
-            Access::Leased(until) => PodAccess::Leased(until.map(|until| self.started + until)),
-            Access::Unlimited => PodAccess::Unlimited,
-        };
-        fence.set(
-            &pods
-                .into_iter()
-                .map(|(uid, access)| (uid, convert(access)))
-                .collect(),
-        )
+        let mut access_by_pod = BTreeMap::new();
+        for (uid, access) in pods {
+            let access = match access {
+                Access::Denied => PodAccess::Denied,
+                Access::Leased(until) => PodAccess::Leased(until.map(|until| self.started + until)),
+                Access::Unlimited => PodAccess::Unlimited,
+            };
+            access_by_pod.insert(uid, access);
+        }
+        fence.set(&access_by_pod)
     }
 
-    /// Checks that a pod may get a local volume, and that the fence knows the pod. The table must have its record.
+    /// Checks that a pod may get a local volume, and that the fence knows the pod. The table must
+    /// have its record.
     pub(super) fn check_local_volume(
         &self,
         volume: &VolumeSpec,
@@ -106,54 +115,60 @@ impl VolumeManager {
             return Ok(());
         }
 
-        // After a restart of the agent, the containers that have the volume do not wait for the first cut.
+        // After a restart of the agent, the containers that have the volume do not wait for the
+        // first cut.
         let target = self.dir.path().join(&record.paths.target);
         let is_in_use =
             self.phase(record) == Phase::Ready && hostfs::mounts::is_mount_point(&target)?;
 
-        let (checked, access) = self.with_assignments(|all, _, now| {
+        let (checked, access) = self.with_assignments(|assignments, _, now| {
             (
-                all.check_mount(record, now),
-                all.volumes
+                assignments.check_mount(record, now),
+                assignments
+                    .volumes
                     .get(&record.handle)
                     .map(ReplicatedVolume::access),
             )
         });
         if !is_in_use {
-            // A node that was lost during a move or a restore still has its file.
-            let other = volume
-                .attributes
-                .get(NODE_ATTRIBUTE)
-                .filter(|node| **node != self.config.node_name);
-            let is_here = other.map_or(Ok(()), |node| Err(MountRefusal::Elsewhere(node.clone())));
-            checked
-                .and(is_here)
-                .map_err(|refusal| MountError::Refused(refusal.to_string()))?;
+            checked.map_err(|refusal| MountError::Refused(refusal.to_string()))?;
+
+            // A node that was lost during a move or a restore still has an outdated file.
+            if let Some(node) = volume.attributes.get(NODE_ATTRIBUTE)
+                && *node != self.config.node_name
+            {
+                let refusal = MountRefusal::Elsewhere(node.clone());
+                return Err(MountError::Refused(refusal.to_string()));
+            }
             self.check_takeover(volume)?;
         }
+
         if access.is_some_and(|access| access != Access::Unlimited) {
             self.enforce_access()?;
         }
         Ok(())
     }
 
-    /// Refuses a volume whose replica this node has not promoted yet. The driver would advise a restore of the missing file.
+    /// Refuses a volume whose replica this node has not promoted yet. The driver would advise a
+    /// restore of the missing file.
     fn check_takeover(&self, volume: &VolumeSpec) -> Result<(), MountError> {
-        let is_taking_over = self.with_assignments(|all, _, _| {
-            all.volumes
+        let is_taking_over = self.with_assignments(|assignments, _, _| {
+            assignments
+                .volumes
                 .get(&volume.handle)
-                .is_some_and(|it| it.saved().assignment.record.takeover.is_some())
+                .is_some_and(|state| state.saved().assignment.record.takeover.is_some())
         });
+        if !is_taking_over {
+            return Ok(());
+        }
+
         let content = if volume.is_block {
             Content::Block
         } else {
             Content::Ext4
         };
-        if is_taking_over
-            && LoopVolume::new(&self.config.data_dir, &volume.handle, content)?
-                .size()?
-                .is_none()
-        {
+        let file = LoopVolume::new(&self.config.data_dir, &volume.handle, content)?;
+        if file.size()?.is_none() {
             return Err(MountError::Refused(
                 "waiting until this node has taken over the volume".to_owned(),
             ));

@@ -1,6 +1,7 @@
 //! Client side of local volumes that another node serves: `docs/adr/077-shared-volumes.md`.
 //!
-//! Each pod has a mount of its own. Nothing but mounting and unmounting touches it, because its server may be away.
+//! Each pod has a mount of its own. Nothing but mounting and unmounting touches it, because its
+//! server may be away.
 
 use std::fs;
 use std::io;
@@ -26,11 +27,12 @@ use crate::config::KubeletConfig;
 
 /// Name of the driver.
 pub(super) const DRIVER: &str = "nfs.local.orlop.dev";
-/// Attribute of a volume: its [`Export`], if that names the pod.
+/// Volume attribute with the [`Export`] as JSON. It is only set once the export admits the pod.
 const EXPORT_ATTRIBUTE: &str = "export";
 /// Time for which a pod that is stopping waits for an answer of a server.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
-/// That time when the node stops. It is shorter than the grace period of a shutdown.
+/// Replaces [`STOP_TIMEOUT`] while the node stops. It is shorter than the grace period of a
+/// shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 const ABORT_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -47,6 +49,7 @@ fn mount_export(config: &KubeletConfig, request: &Request) -> Result<(), DriverE
     if is_mount_point(target)? {
         return Ok(());
     }
+
     let node = volume.attribute("node");
     let Some(export) = volume.attributes.get(EXPORT_ATTRIBUTE) else {
         return Err(DriverError::Failed(format!(
@@ -55,12 +58,12 @@ fn mount_export(config: &KubeletConfig, request: &Request) -> Result<(), DriverE
     };
     let export: Export = serde_json::from_str(export).map_err(io::Error::from)?;
 
-    // The other options are those of ext4.
+    // Use only the generic flags. The other options are meant for ext4 on the volume's own node.
     let (mut flags, _) = mount::parse_options(&volume.mount_options);
-    flags.set(
-        MsFlags::MS_RDONLY,
-        volume.read_only || flags.contains(MsFlags::MS_RDONLY),
-    );
+    if volume.read_only {
+        flags |= MsFlags::MS_RDONLY;
+    }
+
     fs::create_dir_all(target)?;
     let host = Host {
         netns: config.netns.as_deref(),
@@ -93,53 +96,71 @@ impl NodeDriver for SharedVolumeDriver {
         blocking(target, move || Ok(nfs::unmount(&path)?))
     }
 
-    /// The node of the volume measures it.
+    /// Reports no usage, because the node that has the volume measures it.
     fn usage<'a>(&'a self, _request: &'a Request) -> DriverFuture<'a, Option<VolumeUsage>> {
         async { Ok(None) }.boxed()
     }
 }
 
 impl VolumeManager {
-    /// Gives a local volume to this driver if it is on another node. A pod keeps the driver that has mounted it, also
-    /// after a move.
+    /// Gives a local volume to this driver if it is on another node. A pod keeps the driver that
+    /// has mounted it, also after a move.
     pub(super) fn select_driver(
         &self,
         pod: &Pod,
         volume: &PersistentVolume,
         spec: &mut VolumeSpec,
     ) {
-        let Some(node) = node_of(volume).filter(|_| is_shared(volume)) else {
+        let Some(node) = node_of(volume) else {
             return;
         };
+        if !is_shared(volume) {
+            return;
+        }
+
         let state = self.state();
-        let mut records = state
-            .table
-            .records()
-            .filter(|it| it.pod_uid == pod.uid() && it.handle == spec.handle);
-        let mounted = records.find(|it| it.phase >= Phase::Staged);
-        if mounted.map_or(node == self.config.node_name, |it| {
-            it.driver == local_volume::DRIVER
-        }) {
+        let mounted = state.table.records().find(|record| {
+            record.pod_uid == pod.uid()
+                && record.handle == spec.handle
+                && record.phase >= Phase::Staged
+        });
+        let is_local = match mounted {
+            Some(record) => record.driver == local_volume::DRIVER,
+            None => node == self.config.node_name,
+        };
+        if is_local {
             return;
         }
 
         spec.driver = DRIVER.to_owned();
-        let export = Export::of(volume).filter(|it| it.node == node && it.pods.contains(pod.uid()));
-        spec.attributes
-            .extend(export.map(|it| (EXPORT_ATTRIBUTE.to_owned(), json!(it).to_string())));
+        if let Some(export) = Export::of(volume)
+            && export.node == node
+            && export.pods.contains(pod.uid())
+        {
+            spec.attributes
+                .insert(EXPORT_ATTRIBUTE.to_owned(), json!(export).to_string());
+        }
     }
 
     /// Returns the uids of the pods that have mounted a volume of another node, each with the path.
     pub(crate) fn shared_mounts(&self) -> Vec<(String, PathBuf)> {
         let state = self.state();
-        let records = state.table.records().filter(|it| it.driver == DRIVER);
+        let records = state
+            .table
+            .records()
+            .filter(|record| record.driver == DRIVER);
         records
-            .map(|it| (it.pod_uid.clone(), self.dir.path().join(&it.paths.target)))
+            .map(|record| {
+                (
+                    record.pod_uid.clone(),
+                    self.dir.path().join(&record.paths.target),
+                )
+            })
             .collect()
     }
 
-    /// Fails all operations on the mount of a stopping pod if its server does not answer, until it is unmounted. Its
-    /// processes could otherwise not even be killed.
+    /// Fails all operations on the mount of a stopping pod if its server does not answer, until it
+    /// is unmounted. Its processes could otherwise not even be killed.
     pub(crate) async fn abort_if_unanswered(&self, target: PathBuf) {
         // An error of the server is an answer too. `blocking` fails while an earlier probe waits.
         let probe = async {
@@ -154,6 +175,7 @@ impl VolumeManager {
                 tokio::time::sleep(ABORT_INTERVAL).await;
             }
         };
+
         let limit = if self.config.stop.borrow().is_some() {
             SHUTDOWN_TIMEOUT
         } else {

@@ -16,9 +16,10 @@ use crate::config::KubeletConfig;
 use crate::kubelet_dir::KubeletDir;
 
 impl VolumeManager {
-    /// Unpublishes all volumes of a pod whose containers have stopped. Needs only the drivers, not the API.
+    /// Unpublishes all volumes of a pod whose containers have stopped. Needs only the drivers, not
+    /// the API.
     pub(crate) async fn release(&self, pod_uid: &str) -> Result<(), ReleaseVolumesError> {
-        let targets: Vec<_> = {
+        let records: Vec<_> = {
             let mut state = self.state();
             state.published.retain(|(uid, _), _| uid != pod_uid);
             state
@@ -28,7 +29,9 @@ impl VolumeManager {
                 .cloned()
                 .collect()
         };
-        let releases = targets.iter().map(|record| async move {
+
+        // Release all volumes concurrently, so that one failure does not hold up the others.
+        let releases = records.iter().map(|record| async move {
             let outcome = self.release_volume(record).await;
             outcome.map_err(|error| ReleaseVolumesError::Volume {
                 unique_name: record.unique_name(),
@@ -39,10 +42,12 @@ impl VolumeManager {
             .await
             .into_iter()
             .collect();
-        if targets.iter().any(|record| record.attach) {
+
+        // Wake the tasks that wait for these volumes.
+        if records.iter().any(|record| record.attach) {
             self.released.notify_one();
         }
-        if targets
+        if records
             .iter()
             .any(|record| self.state().table.is_awaited_by_another_pod(record))
         {
@@ -52,11 +57,13 @@ impl VolumeManager {
         outcome
     }
 
+    /// Unpublishes one volume of a pod, and unstages it unless another pod needs it.
     async fn release_volume(&self, record: &Record) -> Result<(), MountError> {
         let _lock = self.lock_volume(record.unique_name()).await?;
         let Some(record) = self.state().table.get(&record.paths.target).cloned() else {
             return Ok(());
         };
+
         let root = self.dir.path();
         let target = &record.paths.target;
         if record.phase >= Phase::Published {
@@ -65,6 +72,7 @@ impl VolumeManager {
             self.revert(|table| table.set_phase(target, Phase::Staged));
         }
         self.remove_path(target).await?;
+
         let staging = self.state().table.unshared_staging(&record);
         if let Some(staging) = staging {
             if record.phase >= Phase::Staged {
@@ -76,6 +84,7 @@ impl VolumeManager {
             }
             self.remove_path(staging).await?;
         }
+
         self.revert(|table| table.remove(target));
         Ok(())
     }
@@ -83,13 +92,14 @@ impl VolumeManager {
     async fn remove_path(&self, path: &Path) -> Result<(), MountError> {
         let root = self.dir.path().to_owned();
         let path = path.to_owned();
-        Ok(with_timeout(blocking(&root.join(&path), move || {
+        let removal = blocking(&root.join(&path), move || {
             Ok(remove_mount_point(&root, &path)?)
-        }))
-        .await?)
+        });
+        Ok(with_timeout(removal).await?)
     }
 
-    /// Records a step back. A full disk must not prevent it, and a stale file only repeats idempotent calls.
+    /// Records that a step was undone. A failure to save is only logged: a full disk must not keep
+    /// pods from being deleted, and a stale file only repeats idempotent calls.
     fn revert(&self, change: impl FnOnce(&mut MountTable)) {
         if let Err(error) = self.update_table(change) {
             tracing::warn!(%error, "cannot save the list of mounted volumes");
@@ -97,8 +107,8 @@ impl VolumeManager {
     }
 }
 
-/// Unmounts the volumes that the node with this state directory has on a host of its own, without their drivers.
-/// Forgets which volumes are replicated, but deletes none of their data. Blocks.
+/// Unmounts the volumes that the node with this state directory has on a host of its own, without
+/// their drivers. Forgets which volumes are replicated, but deletes none of their data. Blocks.
 ///
 /// # Errors
 /// If a volume cannot be unmounted.
@@ -109,44 +119,52 @@ pub fn unmount_volumes(state_dir: &Path) -> io::Result<()> {
     if state_dir.join(crate::config::OWN_KUBELET_DIR).exists() {
         return Ok(());
     }
+
     let dir = KubeletDir::new(&KubeletConfig::new("", state_dir, Vec::new()));
     let table = load_table(state_dir);
     let targets = table.records().map(|record| &record.paths.target);
-    for path in targets.chain(
-        table
-            .records()
-            .filter_map(|record| record.paths.staging.as_ref()),
-    ) {
+    let staging_paths = table
+        .records()
+        .filter_map(|record| record.paths.staging.as_ref());
+    for path in targets.chain(staging_paths) {
         match remove_mount_point(dir.path(), path) {
-            Err(error) if error.kind() != io::ErrorKind::DirectoryNotEmpty => return Err(error),
-            _ => {}
+            Ok(()) => {}
+            Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {
+                tracing::debug!(%error, "a mount point contains files; leaving it");
+            }
+            Err(error) => return Err(error),
         }
     }
+
     ignore_not_found(fs::remove_file(state_dir.join(TABLE_FILE)))?;
     dir.remove()
 }
 
-/// Unmounts and removes a path below `root`, and the directories that were made for it. Never deletes content.
+/// Unmounts and removes a path below `root`, and the directories that were made for it. Never
+/// deletes content.
 fn remove_mount_point(root: &Path, path: &Path) -> io::Result<()> {
-    let full = root.join(path);
-    volume_store::nfs::stop(&super::shared::server_dir(&full))?;
+    let full_path = root.join(path);
+    volume_store::nfs::stop(&super::shared::server_dir(&full_path))?;
     // Drivers should have done this, but a mount that stays would keep the disk busy.
-    if hostfs::mounts::is_mount_point(&full)? {
-        hostfs::mounts::unmount(&full)?;
+    if hostfs::mounts::is_mount_point(&full_path)? {
+        hostfs::mounts::unmount(&full_path)?;
     }
-    let removed = match fs::symlink_metadata(&full) {
-        Ok(found) if found.is_dir() => fs::remove_dir(&full),
-        found => found.and_then(|_| fs::remove_file(&full)),
+
+    let removed = match fs::symlink_metadata(&full_path) {
+        Ok(metadata) if metadata.is_dir() => fs::remove_dir(&full_path),
+        Ok(_) => fs::remove_file(&full_path),
+        Err(error) => Err(error),
     };
     ignore_not_found(removed).map_err(|error| {
         let message = format!(
             "cannot remove {}: {error}; move what it contains elsewhere",
-            full.display()
+            full_path.display()
         );
         io::Error::new(error.kind(), message)
     })?;
+
     for parent in spec::own_parents(path) {
-        // Fails while it has other volumes.
+        // This fails while the directory contains other volumes. The last volume removes it.
         let _ = fs::remove_dir(root.join(parent));
     }
     Ok(())

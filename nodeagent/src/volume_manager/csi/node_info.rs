@@ -1,4 +1,5 @@
-//! Publishes the node's CSI drivers: their ids and limits in the CSINode, and their topology as labels of the Node.
+//! Publishes the node's CSI drivers: their ids and limits in the CSINode, and their topology as
+//! labels of the Node.
 
 use std::collections::BTreeMap;
 
@@ -17,6 +18,21 @@ use crate::volume_manager::VolumeManager;
 /// Annotation of a Node: a JSON map from the name of each driver to its id for the node.
 const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
 
+/// Returns the id that each driver has for the node, by the name of the driver.
+fn node_ids(node: &Node) -> BTreeMap<String, String> {
+    let Some(annotation) = node.annotation(NODE_IDS) else {
+        return BTreeMap::new();
+    };
+    match serde_json::from_str(annotation) {
+        Ok(ids) => ids,
+        Err(error) => {
+            // The other drivers add their ids when they register again.
+            tracing::warn!(%error, "cannot decode the annotation {NODE_IDS}; replacing it");
+            BTreeMap::new()
+        }
+    }
+}
+
 impl VolumeManager {
     /// Adds the topology and the node id of a driver to the Node.
     pub(super) async fn label_node(&self, plugin: &Plugin) -> Result<(), RegisterError> {
@@ -27,26 +43,25 @@ impl VolumeManager {
             cause,
         };
         let node: Node = self.client.get(None, name).await.map_err(failed)?;
+
         let labels = plugin.topology();
         for (key, value) in &labels {
-            if let Some(other) = node.label(key).filter(|other| other != value) {
-                let key = key.clone();
-                let value = value.clone();
-                let existing = other.to_owned();
+            if let Some(existing) = node.label(key)
+                && existing != value
+            {
                 return Err(RegisterError::LabelConflict {
-                    key,
-                    value,
-                    existing,
+                    key: key.clone(),
+                    value: value.clone(),
+                    existing: existing.to_owned(),
                 });
             }
         }
-        // Error ignored: an invalid annotation is replaced, and other drivers add their ids when they register again.
-        let ids = node
-            .annotation(NODE_IDS)
-            .and_then(|text| serde_json::from_str(text).ok());
-        let mut ids: BTreeMap<String, String> = ids.unwrap_or_default();
+
+        let mut ids = node_ids(&node);
         ids.insert(plugin.name.clone(), plugin.info.node_id.clone());
-        let body = json!({"metadata": {"labels": labels, "annotations": {NODE_IDS: json!(ids).to_string()}}});
+        let body = json!({
+            "metadata": {"labels": labels, "annotations": {NODE_IDS: json!(ids).to_string()}},
+        });
         self.client
             .patch::<Node>(None, name, &Patch::new(PatchType::Merge, body))
             .await
@@ -54,7 +69,7 @@ impl VolumeManager {
             .map_err(failed)
     }
 
-    /// Makes the CSINode list the registered drivers. It is created with the first one.
+    /// Makes the CSINode list the registered drivers. The CSINode is created for the first driver.
     pub(super) async fn update_csi_node(&self) -> Result<(), ClientError> {
         let _update = self.node_update.lock().await;
         let name = &self.config.node_name;
@@ -62,9 +77,10 @@ impl VolumeManager {
             .state()
             .plugins
             .iter()
-            .map(|it| (it.name.clone(), it.entry()))
+            .map(|plugin| (plugin.name.clone(), plugin.entry()))
             .collect();
         let drivers: Vec<_> = by_name.into_values().collect();
+
         let Some(existing) = self.client.get_opt::<CSINode>(None, name).await? else {
             return if drivers.is_empty() {
                 Ok(())
@@ -72,19 +88,22 @@ impl VolumeManager {
                 self.create_csi_node(drivers).await
             };
         };
+
         // An entry is immutable: a changed one must be removed before it is added again.
         let unchanged: Vec<_> = existing
             .spec
             .drivers
             .iter()
-            .filter(|it| drivers.contains(it))
+            .filter(|driver| drivers.contains(driver))
             .collect();
-        let mut current = existing.spec.drivers.len();
-        for step in [unchanged, drivers.iter().collect()] {
-            if std::mem::replace(&mut current, step.len()) != step.len() {
-                let patch = Patch::new(PatchType::Merge, json!({"spec": {"drivers": step}}));
-                self.client.patch::<CSINode>(None, name, &patch).await?;
-            }
+        let keeps_all_entries = unchanged.len() == existing.spec.drivers.len();
+        if !keeps_all_entries {
+            let patch = Patch::new(PatchType::Merge, json!({"spec": {"drivers": unchanged}}));
+            self.client.patch::<CSINode>(None, name, &patch).await?;
+        }
+        if drivers.len() != unchanged.len() {
+            let patch = Patch::new(PatchType::Merge, json!({"spec": {"drivers": drivers}}));
+            self.client.patch::<CSINode>(None, name, &patch).await?;
         }
         Ok(())
     }
@@ -104,14 +123,14 @@ impl VolumeManager {
             owner_references: Some(vec![owner]),
             ..ObjectMeta::default()
         };
-        self.client
-            .create(&CSINode {
-                metadata,
-                spec: CSINodeSpec { drivers },
-                status: None,
-            })
-            .await
-            .map(drop)
+
+        let csi_node = CSINode {
+            metadata,
+            spec: CSINodeSpec { drivers },
+            status: None,
+        };
+        self.client.create(&csi_node).await?;
+        Ok(())
     }
 }
 
@@ -124,14 +143,21 @@ impl Plugin {
             .segments
     }
 
+    /// Returns the entry of the driver in the CSINode.
     fn entry(&self) -> CSINodeDriver {
         let count = i32::try_from(self.info.max_volumes_per_node).unwrap_or(i32::MAX);
+        let allocatable = if count > 0 {
+            Some(VolumeNodeResources { count: Some(count) })
+        } else {
+            None
+        };
+        let keys: Vec<String> = self.topology().into_keys().collect();
+
         CSINodeDriver {
             name: self.name.clone(),
             node_id: self.info.node_id.clone(),
-            topology_keys: Some(self.topology().into_keys().collect::<Vec<_>>())
-                .filter(|keys| !keys.is_empty()),
-            allocatable: (count > 0).then_some(VolumeNodeResources { count: Some(count) }),
+            topology_keys: if keys.is_empty() { None } else { Some(keys) },
+            allocatable,
         }
     }
 }

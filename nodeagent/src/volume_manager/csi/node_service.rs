@@ -38,6 +38,7 @@ impl NodeService {
             dir,
             capabilities: Vec::new(),
         };
+
         let info = service
             .call(csi::NodeGetInfoRequest {}, |mut node, request| async move {
                 node.node_get_info(request).await
@@ -49,13 +50,18 @@ impl NodeService {
                 |mut node, request| async move { node.node_get_capabilities(request).await },
             )
             .await?;
-        let listed = list.capabilities.into_iter().filter_map(|it| it.r#type);
+
+        let listed = list
+            .capabilities
+            .into_iter()
+            .filter_map(|capability| capability.r#type);
         service.capabilities = listed
             .map(|node_service_capability::Type::Rpc(rpc)| rpc.r#type())
             .collect();
         Ok((service, info))
     }
 
+    /// Calls one gRPC method of the driver, and classifies its error.
     async fn call<Q, R, F>(
         &self,
         message: Q,
@@ -79,6 +85,7 @@ impl NodeService {
         self.dir.node_path(host_path).to_string_lossy().into_owned()
     }
 
+    /// Returns the staging path for the driver, which is empty if the volume is not staged.
     fn staging(&self, request: &Request) -> String {
         request
             .staging
@@ -97,6 +104,7 @@ impl NodeService {
             Some("ReadWriteOncePod") => Mode::SingleNodeSingleWriter,
             _ => Mode::SingleNodeMultiWriter,
         };
+
         let access_type = if volume.is_block {
             AccessType::Block(BlockVolume {})
         } else {
@@ -109,6 +117,7 @@ impl NodeService {
                     .unwrap_or_default(),
             })
         };
+
         Some(csi::VolumeCapability {
             access_type: Some(access_type),
             access_mode: Some(AccessMode { mode: mode.into() }),
@@ -188,13 +197,10 @@ impl NodeDriver for NodeService {
 
     fn expand<'a>(&'a self, request: &'a Request, bytes: i64) -> DriverFuture<'a, ()> {
         if !self.has(Capability::ExpandVolume) {
-            return async {
-                Err(DriverError::Infeasible(
-                    "the driver cannot expand volumes on a node".to_owned(),
-                ))
-            }
-            .boxed();
+            let message = "the driver cannot expand volumes on a node".to_owned();
+            return async { Err(DriverError::Infeasible(message)) }.boxed();
         }
+
         let message = csi::NodeExpandVolumeRequest {
             volume_id: request.volume.handle.clone(),
             volume_path: self.path(&request.target),
@@ -217,6 +223,7 @@ impl NodeDriver for NodeService {
             if !self.has(Capability::GetVolumeStats) {
                 return Ok(None);
             }
+
             let volume_id = request.volume.handle.clone();
             let volume_path = self.path(&request.target);
             let message = csi::NodeGetVolumeStatsRequest {
@@ -229,23 +236,24 @@ impl NodeDriver for NodeService {
                     node.node_get_volume_stats(request).await
                 })
                 .await?;
-            let amount = |unit: Unit| {
-                let usage = stats.usage.iter().find(|usage| usage.unit() == unit)?;
-                let [total, used, available] = [usage.total, usage.used, usage.available]
-                    .map(|it| u64::try_from(it).unwrap_or(0));
-                Some(Amount {
-                    total,
-                    used,
-                    available,
-                })
-            };
+
             Ok(Some(VolumeUsage {
-                bytes: amount(Unit::Bytes),
-                inodes: amount(Unit::Inodes),
+                bytes: amount_in(&stats.usage, Unit::Bytes),
+                inodes: amount_in(&stats.usage, Unit::Inodes),
             }))
         }
         .boxed()
     }
+}
+
+/// Returns the usage that a driver reported in this unit. Negative numbers count as zero.
+fn amount_in(usages: &[csi::VolumeUsage], unit: Unit) -> Option<Amount> {
+    let usage = usages.iter().find(|usage| usage.unit() == unit)?;
+    Some(Amount {
+        total: u64::try_from(usage.total).unwrap_or(0),
+        used: u64::try_from(usage.used).unwrap_or(0),
+        available: u64::try_from(usage.available).unwrap_or(0),
+    })
 }
 
 /// Interprets the status codes as the kubelet does.

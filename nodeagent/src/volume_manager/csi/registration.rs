@@ -36,18 +36,25 @@ impl PluginHandler for VolumeManager {
     }
 
     fn report_removals(&self) -> BoxFuture<'_, bool> {
-        Box::pin(async move { self.update_csi_node().await.is_ok() })
+        Box::pin(async move {
+            if let Err(error) = self.update_csi_node().await {
+                tracing::debug!(%error, "cannot remove drivers from the CSINode, will retry");
+                return false;
+            }
+            true
+        })
     }
 }
 
 impl VolumeManager {
+    /// Validates and queries the driver behind a registration socket, and makes it available.
     async fn add_plugin(&self, socket: &Path, plugin: PluginInfo) -> Result<(), RegisterError> {
         let name = plugin.name;
-        if !plugin
+        let supports_v1 = plugin
             .supported_versions
             .iter()
-            .any(|version| version.trim_start_matches('v').starts_with("1."))
-        {
+            .any(|version| version.trim_start_matches('v').starts_with("1."));
+        if !supports_v1 {
             return Err(RegisterError::UnsupportedVersions {
                 driver: name,
                 versions: plugin.supported_versions,
@@ -56,6 +63,7 @@ impl VolumeManager {
         if self.state().built_in.contains_key(name.as_str()) {
             return Err(RegisterError::ReservedName(name));
         }
+
         let endpoint = plugin_registry::endpoint(&self.config, socket, &plugin.endpoint);
         let connected = NodeService::connect(endpoint, self.dir.clone()).await;
         let (service, info) = connected.map_err(|cause| RegisterError::Query {
@@ -68,6 +76,7 @@ impl VolumeManager {
             socket: socket.to_owned(),
             info,
         };
+
         self.label_node(&plugin).await?;
         {
             let plugins = &mut self.state().plugins;
@@ -80,6 +89,7 @@ impl VolumeManager {
                 driver: name.clone(),
                 cause,
             })?;
+
         tracing::info!(driver = name, "registered a CSI driver");
         self.became_available.notify_one();
         Ok(())
