@@ -12,18 +12,23 @@ use crate::context::KubeletContext;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Keeps [`KubeletContext::disk_failure`] up to date. While the disk stalls, the previous result stays.
+/// Keeps [`KubeletContext::disk_failure`] up to date. While the disk stalls, the previous result
+/// stays.
 pub(crate) async fn run(node: Arc<KubeletContext>) {
     let Some(file) = node.config.disk_check_file.clone() else {
         return;
     };
+
     loop {
         let file = file.clone();
-        // This changes nothing on the disk, but ext4 refuses it after a shutdown or when it is read-only.
+        // Opening a file for writing changes nothing on the disk, but ext4 refuses it once the file
+        // system is shut down or read-only.
         let open = move || OpenOptions::new().write(true).open(file).err();
         let Ok(error) = tokio::task::spawn_blocking(open).await else {
+            // The runtime is shutting down.
             return;
         };
+
         let failure = error.and_then(|error| failure_message(&node.config.data_dir, &error));
         if *node.disk_failure.borrow() != failure {
             if let Some(failure) = &failure {
@@ -33,18 +38,21 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
             }
             node.disk_failure.send_replace(failure);
         }
+
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
-/// Returns the message for the Ready condition, if `error` means that the file system of `dir` has failed.
+/// Returns the message for the Ready condition, if `error` means that the file system of `dir` has
+/// failed.
 fn failure_message(dir: &Path, error: &io::Error) -> Option<String> {
-    matches!(error.raw_os_error(), Some(EIO | EROFS | EUCLEAN)).then(|| {
-        format!(
-            "cannot write to {}: {error}; check the disk and the kernel log",
-            dir.display()
-        )
-    })
+    if !matches!(error.raw_os_error(), Some(EIO | EROFS | EUCLEAN)) {
+        return None;
+    }
+    Some(format!(
+        "cannot write to {}: {error}; check the disk and the kernel log",
+        dir.display()
+    ))
 }
 
 #[cfg(test)]

@@ -16,16 +16,22 @@ pub(crate) fn prepare(name: &str, type_: &str, path: &Path) -> io::Result<()> {
 
 /// Checks that the path has the requested type, and creates it if the type says so.
 pub(crate) fn check_type(name: &str, type_: &str, path: &Path) -> io::Result<()> {
-    let (expected, created) = match type_ {
+    let expected = match type_ {
         "" => return Ok(()),
-        "DirectoryOrCreate" => ("Directory", create_dirs(path)),
-        "FileOrCreate" => ("File", create_file(path)),
-        other => (other, Ok(())),
+        "DirectoryOrCreate" => {
+            create_dirs(path).map_err(|error| creation_error(path, &error))?;
+            "Directory"
+        }
+        "FileOrCreate" => {
+            create_file(path).map_err(|error| creation_error(path, &error))?;
+            "File"
+        }
+        _ => type_,
     };
-    created.map_err(|error| creation_error(path, &error))?;
-    let problem = match fs::metadata(path).map(|found| type_name(found.file_type())) {
-        Ok(found) if found == expected => return Ok(()),
-        Ok(found) => format!("it's a {found}"),
+
+    let problem = match fs::metadata(path).map(|metadata| type_name(metadata.file_type())) {
+        Ok(actual) if actual == expected => return Ok(()),
+        Ok(actual) => format!("it's a {actual}"),
         Err(error) => format!("unable to determine its type: {error}"),
     };
     Err(io::Error::other(format!(
@@ -33,18 +39,21 @@ pub(crate) fn check_type(name: &str, type_: &str, path: &Path) -> io::Result<()>
     )))
 }
 
-fn type_name(found: fs::FileType) -> &'static str {
-    let types = [
-        (found.is_dir(), "Directory"),
-        (found.is_file(), "File"),
-        (found.is_socket(), "Socket"),
-        (found.is_char_device(), "CharDevice"),
-        (found.is_block_device(), "BlockDevice"),
-    ];
-    types
-        .into_iter()
-        .find_map(|(matches, name)| matches.then_some(name))
-        .unwrap_or("FIFO")
+/// Returns the name that `hostPath.type` uses for a type of file.
+fn type_name(file_type: fs::FileType) -> &'static str {
+    if file_type.is_dir() {
+        "Directory"
+    } else if file_type.is_file() {
+        "File"
+    } else if file_type.is_socket() {
+        "Socket"
+    } else if file_type.is_char_device() {
+        "CharDevice"
+    } else if file_type.is_block_device() {
+        "BlockDevice"
+    } else {
+        "FIFO"
+    }
 }
 
 /// Creates a missing directory and its parents with mode 0755, whatever the umask is.

@@ -1,7 +1,12 @@
-//! Shares the node's disk between local volumes: keeps free space allocated for each thin volume that is in use, and
-//! takes it back when the disk runs short.
+//! Shares the node's disk between local volumes: keeps free space allocated for each thin volume
+//! that is in use, and takes it back when the disk runs short.
 //!
-//! Volumes are safe without this module. Their pods then get ENOSPC when the allocated space is used up.
+//! Each thin volume in use has a thread, its [`Balancer`], which follows the decisions of
+//! [`SharedDisk`]. A caller that needs space for something else registers a *demand*. The balancers
+//! treat the demand as a larger reserve, and give space back until it fits.
+//!
+//! Volumes are safe without this module. Their pods then get ENOSPC when the allocated space is
+//! used up.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,6 +22,7 @@ use nodeagent_core::eviction::Observation;
 use nodeagent_core::local_volume::{Adjustment, FillDetector, SharedDisk, ThinVolume};
 use nodeagent_core::replaced_volumes::{Expiry, ReplacedVolumes};
 use parking_lot::Mutex;
+use tracing::{debug, warn};
 use volume_store::loop_volume::balloon::{Balloon, MIN_FREE_BYTES};
 use volume_store::loop_volume::{self, LoopVolume, replaced};
 
@@ -38,10 +44,12 @@ const RECLAIM_HOLD: Duration = Duration::from_secs(2);
 /// Disk with the local volumes of a node. Dropping it ends its threads.
 pub(crate) struct LocalDisk {
     accounts: Arc<Accounts>,
-    /// One thread for each thin volume in use, by the path of its file: a frozen volume must not delay the others.
+    /// One thread for each thin volume in use, by the path of its file: a frozen volume must not
+    /// delay the others.
     threads: Mutex<BTreeMap<PathBuf, BalancerThread>>,
-    /// Volumes that were attached when the agent started. Whoever stages, unstages or resumes one takes it out: a
-    /// thread that began after the unstaging would keep the volume attached for ever.
+    /// Volumes that were attached when the agent started. Staging, unstaging or resuming a volume
+    /// empties its slot. Otherwise a thread could start after the unstaging, and keep the volume
+    /// attached forever.
     inherited: BTreeMap<PathBuf, Mutex<Option<LoopVolume>>>,
     replaced: Mutex<ReplacedVolumes>,
     /// Replaced files that were deleted for lack of space, and have no event yet.
@@ -82,7 +90,7 @@ struct Balancer {
 
 fn attached_volumes(data_dir: &Path) -> Vec<LoopVolume> {
     let mut volumes = loop_volume::list(data_dir).unwrap_or_else(|error| {
-        tracing::warn!(%error, "cannot list the local volumes");
+        warn!(%error, "cannot list the local volumes");
         Vec::new()
     });
     // An error occurs again in `resume`, which logs it.
@@ -116,11 +124,13 @@ impl LocalDisk {
             // Stays locked until the thread is registered.
             let mut slot = slot.lock();
             let Some(volume) = slot.take() else { continue };
-            if let Err(error) = volume
-                .balloon()
-                .and_then(|it| it.map_or(Ok(()), |it| self.start_thread(&volume, it)))
-            {
-                tracing::warn!(path = ?volume.path(), %error, "cannot manage the space of a local volume");
+            let started = match volume.balloon() {
+                Ok(Some(balloon)) => self.start_thread(&volume, balloon),
+                Ok(None) => continue,
+                Err(error) => Err(error),
+            };
+            if let Err(error) = started {
+                warn!(path = ?volume.path(), %error, "cannot manage the space of a local volume");
             }
         }
     }
@@ -132,7 +142,8 @@ impl LocalDisk {
         }
     }
 
-    /// Gives a mounted volume its share of the disk, and keeps adjusting it until [`LocalDisk::release`].
+    /// Gives a mounted volume its share of the disk, and keeps adjusting it until
+    /// [`LocalDisk::release`].
     pub(crate) fn manage(&self, volume: &LoopVolume, balloon: Balloon) -> io::Result<()> {
         self.take_inherited(volume);
         self.start_thread(volume, balloon)
@@ -143,6 +154,7 @@ impl LocalDisk {
         if self.threads.lock().contains_key(&path) || !balloon.is_adjustable()? {
             return Ok(());
         }
+
         let accounts = self.accounts.clone();
         let detector = FillDetector::default();
         let mut balancer = Balancer {
@@ -152,8 +164,11 @@ impl LocalDisk {
             detector,
             started: Instant::now(),
         };
-        // The thread repeats this, and logs the error.
-        let _ = balancer.adjust();
+        // Adjust once before a pod starts. The thread repeats this, and warns if it still fails.
+        if let Err(error) = balancer.adjust() {
+            debug!(?path, %error, "cannot give a volume its initial space, will retry");
+        }
+
         let (sender, receiver) = mpsc::channel();
         let thread = std::thread::Builder::new()
             .name("thin-volume".into())
@@ -228,6 +243,7 @@ impl LocalDisk {
             .state
             .lock()
             .shared(disk, volume_reserve(disk.capacity));
+
         shared
             .check_fit(bytes.saturating_sub(freed))
             .map(drop)
@@ -240,13 +256,17 @@ impl LocalDisk {
         let Some(oldest) = files.first() else {
             return Ok(());
         };
-        let numbers = Vec::from_iter(files.iter().map(|file| file.number));
+
+        let numbers: Vec<u64> = files.iter().map(|file| file.number).collect();
         let space = self.space()?;
         let expiry = self
             .replaced
             .lock()
             .expiry_of_oldest(&numbers, space, self.started.elapsed());
-        expiry.map_or(Ok(()), |expiry| self.delete_replaced(oldest, expiry))
+        match expiry {
+            Some(expiry) => self.delete_replaced(oldest, expiry),
+            None => Ok(()),
+        }
     }
 
     /// Returns the replaced files that were deleted for lack of space since the last call.
@@ -255,7 +275,7 @@ impl LocalDisk {
     }
 
     fn delete_replaced(&self, file: &replaced::ReplacedFile, expiry: Expiry) -> io::Result<()> {
-        tracing::warn!(path = ?file.path, ?expiry, "deleting the replaced file of a local volume");
+        warn!(path = ?file.path, ?expiry, "deleting the replaced file of a local volume");
         file.delete()?;
         if expiry == Expiry::Space {
             self.deleted_early.lock().push(file.path.clone());
@@ -263,7 +283,8 @@ impl LocalDisk {
         Ok(())
     }
 
-    /// Deletes replaced files, the oldest first, for as long as `bytes` fit only without them.
+    /// Deletes replaced files, the oldest first, until `bytes` fit. Deletes nothing if `bytes`
+    /// would not fit even without all of these files.
     fn reclaim_replaced(&self, bytes: u64, reserve_of: fn(u64) -> u64) -> io::Result<()> {
         let files = replaced::list(&self.accounts.data_dir)?;
         for (index, file) in files.iter().enumerate() {
@@ -283,21 +304,22 @@ impl LocalDisk {
         Ok(())
     }
 
-    /// Waits until thin volumes have given back enough of their free space.
+    /// Makes room for `bytes`: deletes replaced files if necessary, and waits until thin volumes
+    /// have given back enough free space. `reserve_of` returns the reserve for a disk's capacity.
     fn reclaim(&self, bytes: u64, reserve_of: fn(u64) -> u64) -> io::Result<()> {
         self.reclaim_replaced(bytes, reserve_of)?;
+
         let started = Instant::now();
         while started.elapsed() < RECLAIM_TIMEOUT {
             let disk = self.disk_without_holes()?;
             let mut state = self.accounts.state.lock();
             let reserve = reserve_of(disk.capacity);
-            if state
-                .shared(disk, reserve)
-                .check_fit(bytes)
-                .map_err(io::Error::other)?
-            {
+            let shared = state.shared(disk, reserve);
+            let fits_now = shared.check_fit(bytes).map_err(io::Error::other)?;
+            if fits_now {
                 return Ok(());
             }
+
             state.demand = Some((reserve + bytes, Instant::now() + RECLAIM_HOLD));
             drop(state);
             std::thread::sleep(RECLAIM_INTERVAL);
@@ -307,13 +329,18 @@ impl LocalDisk {
         ))
     }
 
-    /// Measures the disk. A pod can punch holes into its block volume. They are filled again, so their space is not free.
+    /// Measures the disk. A pod can punch holes into its block volume. They are filled again, so
+    /// their space is not free.
     fn disk_without_holes(&self) -> io::Result<Observation> {
-        let volumes = loop_volume::list(&self.accounts.data_dir)?;
-        let holes = volumes
-            .iter()
-            .filter_map(|volume| volume.hole_bytes().ok())
-            .sum();
+        let mut holes = 0;
+        for volume in loop_volume::list(&self.accounts.data_dir)? {
+            match volume.hole_bytes() {
+                Ok(bytes) => holes += bytes,
+                // The volume may have been deleted since it was listed.
+                Err(error) => debug!(path = ?volume.path(), %error, "cannot count holes; skipping"),
+            }
+        }
+
         let disk = self.accounts.disk()?;
         Ok(Observation {
             available: disk.available.saturating_sub(holes),
@@ -348,10 +375,14 @@ impl State {
 // === impl Balancer ===
 
 impl Balancer {
-    /// Adjusts the volume until it is released, which is the only message, or the agent stops.
+    /// Adjusts the volume until `released` receives a message, or is closed because the agent
+    /// stops.
     fn run(mut self, released: &Receiver<()>) {
-        // Without the permission, the thread only reacts later.
-        let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE);
+        let thread_id = rustix::thread::gettid();
+        if let Err(error) = rustix::process::setpriority_process(Some(thread_id), NICE) {
+            debug!(path = ?self.path, %error, "cannot raise the priority; the volume grows slower");
+        }
+
         let mut interval = Duration::ZERO;
         let mut repair_at = Instant::now();
         let mut failure = None;
@@ -361,23 +392,30 @@ impl Balancer {
                 Err(RecvTimeoutError::Disconnected) => return,
                 Ok(()) => break,
             }
-            interval = self
-                .adjust()
-                .map_err(|error| failure = Some(error))
-                .unwrap_or(RETRY_INTERVAL);
+
+            interval = match self.adjust() {
+                Ok(interval) => interval,
+                Err(error) => {
+                    failure = Some(error);
+                    RETRY_INTERVAL
+                }
+            };
+
             if Instant::now() >= repair_at {
                 repair_at = Instant::now() + REPAIR_INTERVAL;
                 if let Some(error) = self.balloon.fill_holes().err().or(failure.take()) {
-                    tracing::warn!(path = ?self.path, %error, "cannot adjust the space of a local volume");
+                    warn!(path = ?self.path, %error, "cannot adjust the space of a local volume");
                 }
             }
         }
+
+        // No pod uses the volume any more, so give its free space back to the disk.
         let excess = self
             .balloon
             .usage()
             .map(|usage| usage.free.saturating_sub(MIN_FREE_BYTES));
         if let Err(error) = excess.and_then(|bytes| self.balloon.inflate(bytes)) {
-            tracing::warn!(path = ?self.path, %error, "cannot free the unused space of a local volume");
+            warn!(path = ?self.path, %error, "cannot free the unused space of a local volume");
         }
     }
 
@@ -392,13 +430,15 @@ impl Balancer {
             unallocated: usage.unallocated,
             is_filling,
         };
+
         let mut state = self.accounts.state.lock();
         state.volumes.insert(self.path.clone(), volume);
-        let demand = state
-            .demand
-            .filter(|(_, until)| Instant::now() < *until)
-            .map_or(0, |(bytes, _)| bytes);
+        let demand = match state.demand {
+            Some((bytes, until)) if Instant::now() < until => bytes,
+            _ => 0,
+        };
         let mut shared = state.shared(disk, volume_reserve(disk.capacity).max(demand));
+
         match shared.adjustment(volume) {
             None => return Ok(shared.check_interval(volume)),
             Some(Adjustment::Shrink(bytes)) => {

@@ -1,5 +1,6 @@
-//! Creates, enlarges and deletes the files of local volumes and their snapshots, as the controller requests in
-//! annotations of the Node. Reports the free space in another one.
+//! Creates, enlarges and deletes the files of local volumes and their snapshots, as the controller
+//! requests in annotations of the Node. The responses and the free space of the disk are reported
+//! in annotations too.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_typed::local_volume::{
-    NodeFailure, NodeRequests, RESPONSE_PREFIX, Request, Response, SNAPSHOT_PREFIX, SPACE,
-    SnapshotRequest, Space, encode,
+    NodeRequests, RESPONSE_PREFIX, Request, Response, SNAPSHOT_PREFIX, SPACE, SnapshotRequest,
+    Space, encode,
 };
 use api_typed::object::Object;
 use client::core::event_correlator::EventType;
@@ -27,18 +28,22 @@ use volume_store::loop_volume::{self, Content, Freezer, LoopVolume};
 
 use crate::context::KubeletContext;
 
-/// Interval at which failed requests are repeated, holes in the files are filled, and the free space is checked.
+/// Interval at which failed requests are repeated, holes in the files are filled, and the free
+/// space is checked.
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Takes the snapshots of a node. Dropping it thaws the file systems, so that they do not stay frozen after an exit.
+/// Takes the snapshots of a node. Dropping it thaws the file systems, so that they do not stay
+/// frozen after an exit.
 struct Snapshotter {
     freezer: Arc<Freezer>,
-    /// Results by the name of the snapshot. A response that does not reach the API must not cause another freeze.
+    /// Results by the name of the snapshot. A response that does not reach the API must not cause
+    /// another freeze.
     responses: BTreeMap<String, Response>,
 }
 
-/// Executes requests until the task is dropped, one at a time: two must not count on the same free space.
+/// Executes requests until the task is dropped, one at a time: two must not count on the same free
+/// space.
 pub(crate) async fn run(node: Arc<KubeletContext>) {
     let mut changes = node.own_node_informer().subscribe();
     let mut retry_at = Instant::now() + RETRY_INTERVAL;
@@ -46,10 +51,12 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
         freezer: node.freezer.clone(),
         responses: BTreeMap::new(),
     };
+
     let disk = node.volumes.local_disk.clone();
     if let Err(error) = tokio::task::spawn_blocking(move || disk.resume()).await {
         tracing::warn!(%error, "cannot manage the space of the local volumes");
     }
+
     loop {
         let is_retry = Instant::now() >= retry_at;
         if is_retry && let Err(error) = blocking(&node, fill_holes).await {
@@ -61,38 +68,14 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
         {
             tracing::warn!(%error, "cannot delete the replaced files of local volumes");
         }
+
         let stored = node
             .own_node()
             .map(|cached| NodeRequests::of(&cached))
             .unwrap_or_default();
         snapshotter.take_requested(&node, &stored).await;
-        for (name, request) in stored
-            .requests
-            .iter()
-            .filter(|(_, it)| !matches!(it, Request::Snapshot(_)))
-        {
-            if stored
-                .result(name, request)
-                .is_none_or(|result| result.is_err() && is_retry)
-            {
-                let arguments = (name.clone(), request.clone());
-                let result =
-                    blocking(&node, move |node| execute(node, &arguments.0, &arguments.1)).await;
-                let error = result.err().map(|error| error.to_string());
-                respond(
-                    &node,
-                    vec![(
-                        name.clone(),
-                        Response {
-                            request: request.clone(),
-                            error,
-                            time: None,
-                        },
-                    )],
-                )
-                .await;
-            }
-        }
+        execute_pending(&node, &stored, is_retry).await;
+
         report_deleted_files(&node);
         // Without a report, a new node can take no replica and no moved volume.
         if is_retry
@@ -105,6 +88,8 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
         if is_retry {
             retry_at = Instant::now() + RETRY_INTERVAL;
         }
+
+        // Wait until the Node changes, or the next retry is due.
         loop {
             match timeout_at(retry_at, changes.next()).await {
                 Ok(Some(CacheChange::Applied { new, .. }))
@@ -120,6 +105,37 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
     }
 }
 
+/// Executes the requests without a response, except for snapshots. With `is_retry`, also repeats
+/// the requests that failed.
+async fn execute_pending(node: &Arc<KubeletContext>, stored: &NodeRequests, is_retry: bool) {
+    for (name, request) in &stored.requests {
+        if matches!(request, Request::Snapshot(_)) {
+            continue;
+        }
+        let is_due = match stored.result(name, request) {
+            None => true,
+            Some(Err(_)) => is_retry,
+            Some(Ok(())) => false,
+        };
+        if !is_due {
+            continue;
+        }
+
+        let result = {
+            let name = name.clone();
+            let request = request.clone();
+            blocking(node, move |node| execute(node, &name, &request)).await
+        };
+        let response = Response {
+            request: request.clone(),
+            error: result.err().map(|error| error.to_string()),
+            time: None,
+        };
+        respond(node, vec![(name.clone(), response)]).await;
+    }
+}
+
+/// Runs `work` on a thread that may block.
 async fn blocking<T: Send + 'static>(
     node: &Arc<KubeletContext>,
     work: impl FnOnce(&KubeletContext) -> io::Result<T> + Send + 'static,
@@ -136,22 +152,28 @@ async fn respond(node: &KubeletContext, responses: Vec<(String, Response)>) {
     let stored = NodeRequests::of(&cached);
     let mut annotations = Map::new();
     for (name, response) in responses {
-        // The text of an error changes with the free space. Every new text would be sent to all nodes.
-        let is_reported =
-            |result: Result<(), NodeFailure>| result.is_err() == response.error.is_some();
-        if stored.requests.get(&name) == Some(&response.request)
-            && !stored
-                .result(&name, &response.request)
-                .is_some_and(is_reported)
-        {
+        if stored.requests.get(&name) != Some(&response.request) {
+            continue;
+        }
+
+        // Compare only success and failure. The text of an error changes with the free space, and
+        // every new text would be sent to all nodes.
+        let is_reported = stored
+            .result(&name, &response.request)
+            .is_some_and(|result| result.is_err() == response.error.is_some());
+        if !is_reported {
             annotations.insert(format!("{RESPONSE_PREFIX}{name}"), encode(&response));
         }
     }
     if annotations.is_empty() {
         return;
     }
-    // With the resource version, a delayed response cannot be taken for that to a later request.
-    let body = json!({"metadata": {"resourceVersion": cached.resource_version(), "annotations": annotations}});
+
+    // With the resource version, a delayed response cannot be mistaken for the response to a later
+    // request.
+    let body = json!({
+        "metadata": {"resourceVersion": cached.resource_version(), "annotations": annotations},
+    });
     patch_node(node, body).await;
 }
 
@@ -162,7 +184,8 @@ fn report_deleted_files(node: &KubeletContext) {
     };
     for path in node.volumes.local_disk.take_deleted_early() {
         let message = format!(
-            "Deleted {} because the disk is short of space; `orlop volume recover` no longer has this file",
+            "Deleted {} because the disk is short of space; \
+             `orlop volume recover` no longer has this file",
             path.display()
         );
         node.recorder.event(
@@ -176,10 +199,15 @@ fn report_deleted_files(node: &KubeletContext) {
 
 /// Writes the free space to the Node if it has changed much.
 async fn report_space(node: &Arc<KubeletContext>) {
-    // A disk that cannot be measured makes the node not ready.
-    let Ok(space) = blocking(node, |node| node.volumes.local_disk.space()).await else {
-        return;
+    let space = match blocking(node, |node| node.volumes.local_disk.space()).await {
+        Ok(space) => space,
+        Err(error) => {
+            // No warning is needed: a disk that cannot be measured makes the node not ready.
+            tracing::debug!(%error, "cannot measure the space for volumes; not reporting it");
+            return;
+        }
     };
+
     if node
         .own_node()
         .is_some_and(|cached| must_report(Space::of(&cached), space))
@@ -192,7 +220,8 @@ async fn report_space(node: &Arc<KubeletContext>) {
     }
 }
 
-/// Sends a merge patch for the Node. A failure is only logged: callers compare the Node again later.
+/// Sends a merge patch for the Node. A failure is only logged: callers compare the Node again
+/// later.
 pub(crate) async fn patch_node(node: &KubeletContext, body: Value) {
     let patch = Patch::new(PatchType::Merge, body);
     let sent = timeout(
@@ -219,10 +248,14 @@ fn content_of(is_block: bool) -> Content {
 
 fn execute(node: &KubeletContext, name: &str, request: &Request) -> io::Result<()> {
     let config = &node.config;
-    let volume = |name: &str, content| match name.starts_with(SNAPSHOT_PREFIX) {
-        true => snapshot::file(&config.data_dir, name, content),
-        false => LoopVolume::new(&config.data_dir, name, content),
+    let volume = |name: &str, content| {
+        if name.starts_with(SNAPSHOT_PREFIX) {
+            snapshot::file(&config.data_dir, name, content)
+        } else {
+            LoopVolume::new(&config.data_dir, name, content)
+        }
     };
+
     match request {
         Request::Create {
             bytes,
@@ -230,28 +263,28 @@ fn execute(node: &KubeletContext, name: &str, request: &Request) -> io::Result<(
             source,
             full,
         } => {
-            let created = volume(name, content_of(*block))?;
+            let target = volume(name, content_of(*block))?;
             let source = source
                 .as_ref()
                 .map(|source| volume(source, content_of(*block)))
                 .transpose()?;
-            create(node, &created, *bytes, source.as_ref(), *full)?;
+            create(node, &target, *bytes, source.as_ref(), *full)?;
             // The claim may have been changed since an earlier request.
-            extend(node, &created, *bytes)
+            extend(node, &target, *bytes)
         }
         Request::Expand { bytes } => {
             let file_system = volume(name, Content::Ext4)?;
-            let found = if file_system.size()?.is_some() {
+            let target = if file_system.size()?.is_some() {
                 file_system
             } else {
                 volume(name, Content::Block)?
             };
-            extend(node, &found, *bytes)
+            extend(node, &target, *bytes)
         }
         Request::Delete => {
-            Content::ALL
-                .into_iter()
-                .try_for_each(|content| volume(name, content)?.delete())?;
+            for content in Content::ALL {
+                volume(name, content)?.delete()?;
+            }
             // The state of the replication has the same name for either content.
             Source::open(&config.data_dir, volume(name, Content::Ext4)?.id())?.forget()
         }
@@ -270,12 +303,14 @@ fn create(
     if volume.size()?.is_none() {
         // Frees the space of an interrupted attempt.
         volume.delete()?;
-        node.volumes.local_disk.require_space(match source {
+        let needed_bytes = match source {
             _ if is_full => bytes,
             Some(source) => source.bytes_to_copy(bytes)?,
             None => volume.bytes_to_create_thin(bytes)?,
-        })?;
+        };
+        node.volumes.local_disk.require_space(needed_bytes)?;
     }
+
     match source {
         Some(source) => volume.create_copy(bytes, source),
         None if is_full => volume.create(bytes, &new_identity()),
@@ -297,12 +332,13 @@ fn take_group(
             target: snapshot::file(&config.data_dir, name, content_of(*block))?,
         });
     }
+
     let time = match snapshot::taken_at(&snapshots) {
         Some(time) => time,
         None => {
             let needed = snapshots
                 .iter()
-                .map(|it| snapshot::needed_bytes(&it.source))
+                .map(|snapshot| snapshot::needed_bytes(&snapshot.source))
                 .sum::<io::Result<u64>>()?;
             node.volumes.local_disk.require_copy_space(needed)?;
             let seconds = requests
@@ -339,7 +375,11 @@ pub(crate) fn new_identity() -> Identity {
 fn fill_holes(node: &KubeletContext) -> io::Result<()> {
     for volume in loop_volume::list(&node.config.data_dir)? {
         if let Err(error) = volume.fill_holes() {
-            tracing::warn!(path = ?volume.path(), %error, "cannot allocate all blocks of a local volume");
+            tracing::warn!(
+                path = ?volume.path(),
+                %error,
+                "cannot allocate all blocks of a local volume"
+            );
         }
     }
     Ok(())
@@ -348,13 +388,16 @@ fn fill_holes(node: &KubeletContext) -> io::Result<()> {
 // === impl Snapshotter ===
 
 impl Snapshotter {
-    /// Takes the snapshots that have no result yet, group by group, and sends the results that the Node lacks.
+    /// Takes the snapshots that have no result yet, group by group, and sends the results that the
+    /// Node lacks.
     async fn take_requested(&mut self, node: &Arc<KubeletContext>, stored: &NodeRequests) {
         self.responses
             .retain(|name, response| stored.requests.get(name) == Some(&response.request));
+
         let mut groups: BTreeMap<String, Vec<(String, SnapshotRequest)>> = BTreeMap::new();
         for (name, request) in &stored.requests {
-            if let (Request::Snapshot(snapshot), None) = (request, stored.result(name, request))
+            if let Request::Snapshot(snapshot) = request
+                && stored.result(name, request).is_none()
                 && !self.responses.contains_key(name)
             {
                 groups
@@ -363,13 +406,15 @@ impl Snapshotter {
                     .push((name.clone(), snapshot.clone()));
             }
         }
+
         for group in groups.into_values() {
             let requests = group.clone();
             let freezer = self.freezer.clone();
             let taken = blocking(node, move |node| take_group(node, &freezer, &requests)).await;
-            // Error ignored: the next line puts it into the responses.
-            let time = taken.as_ref().ok().copied();
-            let error = taken.err().map(|error| error.to_string());
+            let (time, error) = match taken {
+                Ok(time) => (Some(time), None),
+                Err(error) => (None, Some(error.to_string())),
+            };
             for (name, request) in group {
                 let response = Response {
                     request: Request::Snapshot(request),
@@ -379,6 +424,7 @@ impl Snapshotter {
                 self.responses.insert(name, response);
             }
         }
+
         respond(node, self.responses.clone().into_iter().collect()).await;
     }
 }

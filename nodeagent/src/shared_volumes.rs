@@ -1,8 +1,7 @@
-//! Runs the NFS servers of the local volumes that pods on other nodes use, and keeps the servers of other nodes from
-//! hanging the pods of this one: `docs/adr/077-shared-volumes.md`.
+//! Runs the NFS servers of the local volumes that pods on other nodes use, and keeps the servers of
+//! other nodes from hanging the pods of this one: `docs/adr/077-shared-volumes.md`.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +23,8 @@ use crate::pod_worker::PodHandle;
 use crate::volume_manager::driver::blocking;
 use crate::volume_manager::shared::server_dir;
 
-/// Interval at which servers follow their exports. A node may not watch PersistentVolumes.
+/// Interval at which servers read their exports again. They poll, because a node may not watch
+/// PersistentVolumes.
 const INTERVAL: Duration = Duration::from_secs(3);
 
 /// Cause why a volume is not served.
@@ -38,14 +38,14 @@ enum ServeError {
     Kernel(#[from] crate::volume_manager::driver::DriverError),
 }
 
-/// Runs until the task is dropped. Does nothing periodically without NFS, or until a pod has used a claim.
+/// Runs until the task is dropped. Does nothing periodically without NFS, or until a pod has used a
+/// claim.
 pub(crate) async fn run(pods: Arc<PodManager>) {
     let supported = hostfs::blocking::run(|| {
-        [(CLIENT_LABEL, Role::Client), (SERVER_LABEL, Role::Server)].map(|(label, role)| {
-            let log =
-                |error: &io::Error| tracing::warn!(%error, "cannot find out whether the kernel has NFS");
-            (label, nfs::is_supported(role).inspect_err(log).is_ok_and(|it| it))
-        })
+        [
+            (CLIENT_LABEL, kernel_supports(Role::Client)),
+            (SERVER_LABEL, kernel_supports(Role::Server)),
+        ]
     });
 
     let follow_pods = async {
@@ -62,12 +62,19 @@ pub(crate) async fn run(pods: Arc<PodManager>) {
     tokio::join!(keep_labels(&pods.node, supported), follow_pods);
 }
 
+fn kernel_supports(role: Role) -> bool {
+    nfs::is_supported(role).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot find out whether the kernel has NFS");
+        false
+    })
+}
+
 /// Keeps the Node labeled with what its kernel supports.
 async fn keep_labels(node: &KubeletContext, supported: [(&'static str, bool); 2]) {
     let mut changes = node.own_node_informer().subscribe();
     loop {
         if !label_node(node, supported).await {
-            // Changes end the wait early.
+            // Check again after the next change, or after the interval if the patch was lost.
             let _ = tokio::time::timeout(INTERVAL, changes.next()).await;
         } else if changes.next().await.is_none() {
             return;
@@ -77,16 +84,18 @@ async fn keep_labels(node: &KubeletContext, supported: [(&'static str, bool); 2]
 
 /// Corrects the labels of the Node. Returns whether they were right.
 async fn label_node(node: &KubeletContext, supported: [(&'static str, bool); 2]) -> bool {
-    let Some(own) = node.own_node() else {
+    let Some(own_node) = node.own_node() else {
         return false;
     };
-    let wanted = supported
-        .into_iter()
-        .map(|(label, is_supported)| (label, is_supported.then_some("true")));
-    let wrong = wanted.filter(|(label, value)| own.label(label) != *value);
-    let labels: Map<String, Value> = wrong
-        .map(|(label, value)| (label.to_owned(), json!(value)))
-        .collect();
+
+    let mut labels: Map<String, Value> = Map::new();
+    for (label, is_supported) in supported {
+        // In a merge patch, `null` removes the label.
+        let value = if is_supported { Some("true") } else { None };
+        if own_node.label(label) != value {
+            labels.insert(label.to_owned(), json!(value));
+        }
+    }
 
     if !labels.is_empty() {
         patch_node(node, json!({"metadata": {"labels": labels}})).await;
@@ -94,8 +103,9 @@ async fn label_node(node: &KubeletContext, supported: [(&'static str, bool); 2])
     labels.is_empty()
 }
 
-/// Starts a task for each server, and for each mount of a stopping pod, unless its previous one still runs. So one that
-/// waits delays no other.
+/// Starts a task for each NFS server, and for each mount of a stopping pod, unless the previous
+/// task for it still runs. With separate tasks, a server or mount that hangs does not delay the
+/// others.
 fn start_tasks(pods: &PodManager, tasks: &mut BTreeMap<PathBuf, AbortOnDropHandle<()>>) {
     tasks.retain(|_, task| !task.is_finished());
     let workers: Vec<_> = pods.workers().values().cloned().collect();
@@ -108,12 +118,16 @@ fn start_tasks(pods: &PodManager, tasks: &mut BTreeMap<PathBuf, AbortOnDropHandl
 
     for (uid, target) in pods.node.volumes.shared_mounts() {
         let node = pods.node.clone();
-        // Without a server, a pod that the agent does not know may still be wanted.
-        let worker = workers.iter().find(|handle| handle.pod().uid() == uid);
-        if worker.map_or(node.own_node().is_none(), |handle| is_running(&handle)) {
+        let is_wanted = match workers.iter().find(|handle| handle.pod().uid() == uid) {
+            Some(handle) => is_running(&handle),
+            // Until an API server has answered, an unknown pod may still be wanted.
+            None => node.own_node().is_none(),
+        };
+        if is_wanted {
             tasks.remove(&target);
             continue;
         }
+
         tasks.entry(target.clone()).or_insert_with(|| {
             AbortOnDropHandle::new(tokio::spawn(async move {
                 node.volumes.abort_if_unanswered(target).await
@@ -149,17 +163,21 @@ async fn serve(node: &KubeletContext, pod: &Pod) -> Result<(), ServeError> {
     let Some(published) = node.volumes.published(pod.uid(), &claim.volume.name) else {
         return Ok(());
     };
+
     let name = published.request.volume.name.clone();
     let volume: PersistentVolume = node.objects.saved.get(pod, None, &name).await?;
-    // Any pod can have the label.
-    let export = Export::of(&volume)
-        .filter(|it| it.server_pod == pod.name() && it.node == node.config.node_name);
-    let Some(export) = export else { return Ok(()) };
+    let Some(export) = Export::of(&volume) else {
+        return Ok(());
+    };
+    // Any pod can carry the label of a server, so check that the export names this pod.
+    if export.server_pod != pod.name() || export.node != node.config.node_name {
+        return Ok(());
+    }
 
     let sandboxes = node.runtime.list_sandboxes().await?;
     let Some(sandbox) = sandboxes
         .iter()
-        .find(|it| it.pod_uid == pod.uid() && it.ready && !it.ips.is_empty())
+        .find(|sandbox| sandbox.pod_uid == pod.uid() && sandbox.ready && !sandbox.ips.is_empty())
     else {
         return Ok(());
     };
@@ -167,14 +185,14 @@ async fn serve(node: &KubeletContext, pod: &Pod) -> Result<(), ServeError> {
         return Ok(());
     };
 
-    // The key is the target, so that the volume is not unpublished meanwhile.
+    // Unpublishing works on the same path, so `blocking` keeps it from running meanwhile.
     let target = published.request.target.clone();
     let served = blocking(&published.request.target, move || {
         let host = Host {
             netns: Some(&netns),
             name: &name,
         };
-        // Unpublished since it was looked up. The directory is on the disk of the host.
+        // If the volume was unpublished since the lookup, this would export the disk of the host.
         if hostfs::mounts::is_mount_point(&target)? {
             nfs::serve(
                 host,

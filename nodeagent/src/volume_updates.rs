@@ -1,4 +1,5 @@
-//! Updates volumes as soon as their tokens, ClusterTrustBundles, certificates, drivers or attachments change.
+//! Updates volumes as soon as their tokens, ClusterTrustBundles, certificates, drivers or
+//! attachments change.
 
 use std::sync::Arc;
 
@@ -9,22 +10,19 @@ use nodeagent_core::{pod, volume};
 
 use crate::pod_manager::PodManager;
 
-/// Follows the ClusterTrustBundles, once a pod uses any.
+/// Updates the volumes with ClusterTrustBundles when a bundle changes. The watch starts when the
+/// first pod uses a bundle.
 pub(crate) async fn follow_trust_bundles(pods: Arc<PodManager>) {
     let mut changes = pods.node.trust_bundles.subscribe().await;
     while changes.next().await.is_some() {
+        // One update covers all the changes that are already queued.
         while changes.try_next().is_some() {}
-        for handle in pods
-            .workers()
-            .values()
-            .filter(|handle| uses_trust_bundles(&handle.pod()))
-        {
-            handle.send(PodEvent::VolumesOutdated);
-        }
+        update_volumes_where(&pods, uses_trust_bundles);
     }
 }
 
-/// Follows the node's PodCertificateRequests, once a pod needs any.
+/// Updates the volumes of a pod when its PodCertificateRequest is answered. The watch starts when
+/// the first pod needs a certificate.
 pub(crate) async fn follow_certificate_requests(pods: Arc<PodManager>) {
     let mut changes = pods.node.certificates.requests.subscribe().await;
     while let Some(change) = changes.next().await {
@@ -40,32 +38,27 @@ pub(crate) async fn follow_certificate_requests(pods: Arc<PodManager>) {
     }
 }
 
-/// Replaces all tokens when the clock of a server was set: for that server they have expired, or are not valid yet.
+/// Replaces all tokens when the clock of a server was set: for that server they have expired, or
+/// are not valid yet.
 pub(crate) async fn follow_server_clocks(pods: Arc<PodManager>) {
     let mut steps = pods.node.config.server_clock_steps.clone();
     while steps.changed().await.is_ok() {
         pods.node.tokens.forget_all();
-        pods.workers()
-            .values()
-            .for_each(|handle| handle.send(PodEvent::VolumesOutdated));
+        for handle in pods.workers().values() {
+            handle.send(PodEvent::VolumesOutdated);
+        }
     }
     std::future::pending().await
 }
 
-/// Runs the volume manager, and ends the backoff of pods when a driver, an attachment or a local volume appears.
-/// Updates the volumes of a pod when one of them needs to grow.
+/// Runs the volume manager, and ends the backoff of pods when a driver, an attachment or a local
+/// volume appears. Updates the volumes of a pod when one of them needs to grow.
 pub(crate) async fn follow_drivers(pods: Arc<PodManager>) {
     let volumes = &pods.node.volumes;
     let wake_pods = async {
         loop {
             volumes.became_available.notified().await;
-            for handle in pods
-                .workers()
-                .values()
-                .filter(|handle| volume::uses_drivers(&handle.pod()))
-            {
-                handle.send(PodEvent::VolumesOutdated);
-            }
+            update_volumes_where(&pods, volume::uses_drivers);
         }
     };
     let expand = async {
@@ -77,10 +70,20 @@ pub(crate) async fn follow_drivers(pods: Arc<PodManager>) {
             }
         }
     };
+
     tokio::select! {
         () = expand => {}
         () = volumes.run() => {}
         () = wake_pods => {}
+    }
+}
+
+/// Tells the worker of each affected pod to update its volumes.
+fn update_volumes_where(pods: &PodManager, is_affected: fn(&Pod) -> bool) {
+    for handle in pods.workers().values() {
+        if is_affected(&handle.pod()) {
+            handle.send(PodEvent::VolumesOutdated);
+        }
     }
 }
 

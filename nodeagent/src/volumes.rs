@@ -1,6 +1,8 @@
-//! Volumes of pods: set up before the first container starts, updated while the pod runs, and removed with the pod.
+//! Volumes of pods: set up before the first container starts, updated while the pod runs, and
+//! removed with the pod.
 //!
-//! Each volume type has a file in this folder that implements [`VolumeSource`], and a line in [`TYPES`].
+//! Each volume type has a file in this folder that implements [`VolumeSource`], and a line in
+//! [`TYPES`].
 
 mod atomic_writer;
 mod claim;
@@ -45,7 +47,8 @@ use crate::lazy_informer::NotSynced;
 use crate::userns_manager;
 use crate::volume_manager::{MountError, PodVolume};
 
-/// File in a pod's directory with the `volumes` of its spec, so that they can be torn down without the pod.
+/// File in a pod's directory with the `volumes` of its spec, so that they can be torn down without
+/// the pod.
 const RECORD_FILE: &str = "volumes.json";
 
 /// Directory in a pod's directory with the bind mounts of `subPath`s.
@@ -69,7 +72,8 @@ const TYPES: &[SourceOfType] = &[
     |volume| source_of(&volume.secret),
 ];
 
-/// Volume type. Implemented by the type of its settings in the pod's spec, such as `EmptyDirVolumeSource`.
+/// Volume type. Implemented by the type of its settings in the pod's spec, such as
+/// `EmptyDirVolumeSource`.
 ///
 /// `dir` is the volume's own directory on the node.
 pub(crate) trait VolumeSource: Sync {
@@ -84,12 +88,14 @@ pub(crate) trait VolumeSource: Sync {
         dir.to_owned()
     }
 
-    /// Returns the name of the image that the container runtime mounts instead of a path of the node.
+    /// Returns the name of the image that the container runtime mounts instead of a path of the
+    /// node.
     fn image(&self) -> Option<&str> {
         None
     }
 
-    /// Prepares the result of [`host_path`](Self::host_path), each time that a container is about to mount it.
+    /// Prepares the result of [`host_path`](Self::host_path), each time that a container is about
+    /// to mount it.
     fn prepare_mount(&self, _path: &Path) -> Result<(), VolumeError> {
         Ok(())
     }
@@ -110,10 +116,11 @@ pub(crate) trait VolumeSource: Sync {
         false
     }
 
-    /// Detaches the volume after the last container has stopped. The agent then deletes `dir`. Blocks.
+    /// Detaches the volume after the last container has stopped. The agent then deletes `dir`.
+    /// Blocks.
     ///
-    /// Also called if the pod was deleted while the agent was not running, if `set_up` has failed or has never run, and
-    /// again after an error.
+    /// Also called if the pod was deleted while the agent was not running, if `set_up` has failed
+    /// or has never run, and again after an error.
     fn tear_down(&self, dir: &Path) -> io::Result<()> {
         hostfs::mounts::unmount(dir)
     }
@@ -140,7 +147,7 @@ pub(crate) struct VolumeContext<'a> {
     dir: PathBuf,
     /// User namespace of the pod.
     ids: Option<IdMapping>,
-    /// ConfigMaps and Secrets that were cached earlier are fetched again.
+    /// ConfigMaps and Secrets that were cached before this time are fetched again.
     since: Option<Instant>,
 }
 
@@ -196,7 +203,7 @@ impl VolumeContext<'_> {
             tmpfs::mount_for_files(&self.dir)?;
         }
 
-        let ids = self.ids.filter(|_| in_memory);
+        let ids = if in_memory { self.ids } else { None };
         atomic_writer::write(&self.dir, &files, self.fs_group(), ids)?;
         Ok(())
     }
@@ -214,24 +221,23 @@ pub(crate) fn volume_dir(pod_dir: &Path, volume: &str) -> PathBuf {
     pod_dir.join("volumes").join(volume)
 }
 
-/// Sets up all volumes of a pod, or updates them if they exist. ConfigMaps and Secrets are refetched if they were
-/// cached before `since`.
+/// Sets up all volumes of a pod, or updates them if they exist. ConfigMaps and Secrets are
+/// refetched if they were cached before `since`.
 pub(crate) async fn set_up(
     node: &KubeletContext,
     pod: &Pod,
     since: Option<Instant>,
 ) -> Result<(), MountVolumesError> {
     let dir = node.pod_dir(pod.uid());
-    record_volumes(&dir, pod::spec(pod).volumes.as_deref().unwrap_or_default()).map_err(
-        |error| MountVolumesError {
-            volume: String::new(),
-            cause: Arc::new(error),
-        },
-    )?;
+    let volumes = pod::spec(pod).volumes.as_deref().unwrap_or_default();
+    record_volumes(&dir, volumes).map_err(|error| MountVolumesError {
+        volume: String::new(),
+        cause: Arc::new(error),
+    })?;
 
     // Continue after an error: a deleted ConfigMap must not prevent the renewal of a token.
     let mut outcome = Ok(());
-    for volume in pod::spec(pod).volumes.iter().flatten() {
+    for volume in volumes {
         if is_used(pod, &volume.name) {
             let set_up = set_up_volume(node, pod, volume, &dir, since).await;
             let with_name = |error| MountVolumesError {
@@ -240,9 +246,12 @@ pub(crate) async fn set_up(
             };
             outcome = outcome.and(set_up.map_err(with_name));
         } else if !has_driver(volume) {
-            // No container needs it, so an error must not delay the pod. An ephemeral container may mount it later,
-            // and waits only for the volumes of drivers.
-            let _ = set_up_volume(node, pod, volume, &dir, since).await;
+            // No container needs it, so an error must not delay the pod. An ephemeral container may
+            // mount it later, and waits only for the volumes of drivers.
+            if let Err(error) = set_up_volume(node, pod, volume, &dir, since).await {
+                let volume = &volume.name;
+                tracing::debug!(%error, volume, "cannot set up an unused volume; skipping it");
+            }
         }
     }
     outcome
@@ -259,19 +268,20 @@ async fn set_up_volume(
         source(volume).ok_or_else(|| VolumeError::Unsupported("the volume type".to_owned()))?;
     let dir = volume_dir(pod_dir, &volume.name);
     let ids = userns_manager::id_mapping(pod_dir, pod)?;
-    source
-        .set_up(&VolumeContext {
-            node,
-            pod,
-            name: &volume.name,
-            dir,
-            ids,
-            since,
-        })
-        .await
+
+    let context = VolumeContext {
+        node,
+        pod,
+        name: &volume.name,
+        dir,
+        ids,
+        since,
+    };
+    source.set_up(&context).await
 }
 
-/// Creates the directory of a pod and records its volumes, unless that was done before: they never change.
+/// Creates the directory of a pod and records its volumes, unless that was done before: they never
+/// change.
 fn record_volumes(pod_dir: &Path, volumes: &[Volume]) -> io::Result<()> {
     let path = pod_dir.join(RECORD_FILE);
     // A power failure can leave an empty file.
@@ -293,11 +303,20 @@ fn recorded_volumes(pod_dir: &Path) -> io::Result<Vec<Volume>> {
     let Some(content) = atomic_file::if_exists(fs::read(pod_dir.join(RECORD_FILE)))? else {
         return Ok(Vec::new());
     };
-    // Error ignored: only a power failure damages the file, and no mount outlasts that.
-    Ok(serde_json::from_slice(&content).unwrap_or_default())
+
+    match serde_json::from_slice(&content) {
+        Ok(volumes) => Ok(volumes),
+        // Only a power failure damages the file, and no mount outlasts that. The error is not
+        // logged, because it could quote the attributes of a volume.
+        Err(_) => {
+            tracing::debug!(?pod_dir, "cannot decode the list of volumes; assuming none");
+            Ok(Vec::new())
+        }
+    }
 }
 
-/// Gives the volumes that drivers provide back to them, after the containers of their pod have stopped.
+/// Gives the volumes that drivers provide back to them, after the containers of their pod have
+/// stopped.
 pub(crate) async fn release(
     node: &KubeletContext,
     pod_uid: &str,

@@ -6,36 +6,52 @@ use api_typed::object::ObjectKey;
 use metrics::{Labels, Snapshot};
 use nodeagent_core::volume::usage::VolumeUsage;
 
-/// Name and description of a metric, and the function that returns its value.
-type Metric = (&'static str, &'static str, fn(&VolumeUsage) -> Option<u64>);
+/// Metric with one series for each claim.
+struct Metric {
+    /// Name without the prefix `kubelet_volume_stats_`.
+    name: &'static str,
+    help: &'static str,
+    /// Returns the value, or `None` if the driver does not report it.
+    value: fn(&VolumeUsage) -> Option<u64>,
+}
 
 const METRICS: [Metric; 6] = [
-    (
-        "available_bytes",
-        "Number of available bytes in the volume",
-        |it| Some(it.bytes?.available),
-    ),
-    ("capacity_bytes", "Capacity in bytes of the volume", |it| {
-        Some(it.bytes?.total)
-    }),
-    ("inodes", "Maximum number of inodes in the volume", |it| {
-        Some(it.inodes?.total)
-    }),
-    ("inodes_free", "Number of free inodes in the volume", |it| {
-        Some(it.inodes?.available)
-    }),
-    ("inodes_used", "Number of used inodes in the volume", |it| {
-        Some(it.inodes?.used)
-    }),
-    ("used_bytes", "Number of used bytes in the volume", |it| {
-        Some(it.bytes?.used)
-    }),
+    Metric {
+        name: "available_bytes",
+        help: "Number of available bytes in the volume",
+        value: |usage| Some(usage.bytes?.available),
+    },
+    Metric {
+        name: "capacity_bytes",
+        help: "Capacity in bytes of the volume",
+        value: |usage| Some(usage.bytes?.total),
+    },
+    Metric {
+        name: "inodes",
+        help: "Maximum number of inodes in the volume",
+        value: |usage| Some(usage.inodes?.total),
+    },
+    Metric {
+        name: "inodes_free",
+        help: "Number of free inodes in the volume",
+        value: |usage| Some(usage.inodes?.available),
+    },
+    Metric {
+        name: "inodes_used",
+        help: "Number of used inodes in the volume",
+        value: |usage| Some(usage.inodes?.used),
+    },
+    Metric {
+        name: "used_bytes",
+        help: "Number of used bytes in the volume",
+        value: |usage| Some(usage.bytes?.used),
+    },
 ];
 
 /// Returns the metrics `kubelet_volume_stats_*` of claims in the Prometheus text format.
 pub(crate) fn render(claims: &BTreeMap<ObjectKey, VolumeUsage>) -> String {
     let mut snapshot = Snapshot::default();
-    for (name, help, value) in METRICS {
+    for Metric { name, help, value } in METRICS {
         let series = claims.iter().filter_map(|(claim, usage)| {
             let labels = Labels::new([
                 ("namespace", &claim.namespace),

@@ -1,4 +1,5 @@
-//! Upgrades a connection to the protocol by which backups, restores and moves transfer local volumes.
+//! Upgrades a connection to the protocol by which backups, restores and moves transfer local
+//! volumes.
 
 use std::io;
 use std::sync::Arc;
@@ -15,8 +16,8 @@ use volume_store::loop_volume::transfer::{self, PATH, PROTOCOL};
 use crate::context::KubeletContext;
 use crate::local_provisioner::new_identity;
 
-/// Returns whether a request asks for the protocol. Only POST does, so that the permission to get `nodes/proxy`, which
-/// monitoring tools have, gives no access to volumes.
+/// Returns whether a request asks for the protocol. Only POST does, so that the permission to get
+/// `nodes/proxy`, which monitoring tools have, gives no access to volumes.
 pub(super) fn is_requested<B>(request: &Request<B>) -> bool {
     request.method() == Method::POST
         && request.uri().path() == PATH
@@ -38,23 +39,24 @@ pub(super) fn accept(
             tracing::debug!(%error, "a transfer of volumes was interrupted");
         }
     });
+
     let mut response = Response::new(Full::default());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    response
-        .headers_mut()
-        .insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-    response
-        .headers_mut()
-        .insert(header::UPGRADE, HeaderValue::from_static(PROTOCOL));
+    let headers = response.headers_mut();
+    headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(header::UPGRADE, HeaderValue::from_static(PROTOCOL));
     response
 }
 
+/// Waits for the upgrade, and runs the blocking server of the protocol on the connection.
 async fn serve(upgrade: OnUpgrade, node: Arc<KubeletContext>) -> io::Result<()> {
-    let (input, output) = tokio::io::split(TokioIo::new(upgrade.await.map_err(io::Error::other)?));
+    let connection = upgrade.await.map_err(io::Error::other)?;
+    let (input, output) = tokio::io::split(TokioIo::new(connection));
     let input = SyncIoBridge::new(input);
     let output = SyncIoBridge::new(output);
+
     let serving = tokio::task::spawn_blocking(move || {
-        let served = transfer::Node {
+        let transfer_node = transfer::Node {
             dir: &node.config.data_dir,
             freezer: &node.freezer,
             require_space: &|bytes| node.volumes.local_disk.require_space(bytes),
@@ -63,7 +65,7 @@ async fn serve(upgrade: OnUpgrade, node: Arc<KubeletContext>) -> io::Result<()> 
             new_identity,
             on_new_volume: &|| node.volumes.became_available.notify_one(),
         };
-        transfer::serve(&served, input, output)
+        transfer::serve(&transfer_node, input, output)
     });
     serving.await?
 }

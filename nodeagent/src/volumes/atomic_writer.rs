@@ -1,5 +1,5 @@
-//! Updates all files of a volume atomically, like the kubelet's AtomicWriter: each version has its own directory, and
-//! the symlink `..data` is switched to the new one with a rename.
+//! Updates all files of a volume atomically, like the kubelet's AtomicWriter: each version has its
+//! own directory, and the symlink `..data` is switched to the new one with a rename.
 
 use std::fs;
 use std::io::{self, Write};
@@ -7,7 +7,7 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
 use std::path::Path;
 
 use cri::IdMapping;
-use nodeagent_core::volume_payload::VolumePayload;
+use nodeagent_core::volume_payload::{FileProjection, VolumePayload};
 
 use crate::container_file;
 use crate::userns_manager::give_all_to_pod;
@@ -16,9 +16,11 @@ const DATA_DIR: &str = "..data";
 const NEW_DATA_DIR: &str = "..data_tmp";
 /// Start of the names of the versions' directories.
 const VERSION_PREFIX: &str = "..v";
+/// Permission bit that lets the `fsGroup` read a file.
+const GROUP_READ: u32 = 0o040;
 
-/// Replaces the content of the volume `dir` with `files`. Returns whether anything has changed. With `ids`, the files
-/// belong to the users of that user namespace.
+/// Replaces the content of the volume `dir` with `files`. Returns whether anything has changed.
+/// With `ids`, the files belong to the users of that user namespace.
 pub(crate) fn write(
     dir: &Path,
     files: &VolumePayload,
@@ -35,49 +37,60 @@ pub(crate) fn write(
     {
         return Ok(false);
     }
+
+    // Write the new version. Its directory is deleted again if this fails.
     let new_version = tempfile::Builder::new()
         .prefix(VERSION_PREFIX)
         .tempdir_in(dir)?;
     fs::set_permissions(new_version.path(), fs::Permissions::from_mode(0o755))?;
     for (path, file) in files {
-        let target = new_version.path().join(path);
-        if let Some(parent) = target.parent() {
-            fs::create_dir_all(parent)?;
-        }
-        let mode = if fs_group.is_some() {
-            file.mode | 0o040
-        } else {
-            file.mode
-        };
-        let mut out = fs::OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&target)?;
-        out.write_all(&file.content)?;
-        out.set_permissions(fs::Permissions::from_mode(mode))?;
-        if fs_group.is_some() || file.owner.is_some() {
-            std::os::unix::fs::fchown(&out, file.owner, fs_group)?;
-        }
+        write_file(&new_version.path().join(path), file, fs_group)?;
     }
     if let Some(ids) = ids {
         give_all_to_pod(new_version.path(), ids)?;
     }
+
+    // Switch to the new version with one rename.
     let new_version = new_version.keep();
     let name = new_version.file_name().unwrap_or_default();
-    let next = dir.join(NEW_DATA_DIR);
-    atomic_file::ignore_not_found(fs::remove_file(&next))?;
-    symlink(name, &next)?;
-    fs::rename(&next, dir.join(DATA_DIR))?;
+    let new_link = dir.join(NEW_DATA_DIR);
+    atomic_file::ignore_not_found(fs::remove_file(&new_link))?;
+    symlink(name, &new_link)?;
+    fs::rename(&new_link, dir.join(DATA_DIR))?;
     update_symlinks(dir, files)?;
     if let Some(ids) = ids {
         give_all_to_pod(dir, ids)?;
     }
+
     if let Some(old_version) = old_version {
         // Processes that have the old files open can still read them.
-        let _ = fs::remove_dir_all(dir.join(old_version));
+        if let Err(error) = fs::remove_dir_all(dir.join(old_version)) {
+            tracing::debug!(%error, ?dir, "cannot delete the old files of a volume; leaving them");
+        }
     }
     Ok(true)
+}
+
+fn write_file(path: &Path, projection: &FileProjection, fs_group: Option<u32>) -> io::Result<()> {
+    if let Some(parent) = path.parent() {
+        fs::create_dir_all(parent)?;
+    }
+    let mut file = fs::OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?;
+    file.write_all(&projection.content)?;
+
+    let mut mode = projection.mode;
+    if fs_group.is_some() {
+        mode |= GROUP_READ;
+    }
+    file.set_permissions(fs::Permissions::from_mode(mode))?;
+    if fs_group.is_some() || projection.owner.is_some() {
+        std::os::unix::fs::fchown(&file, projection.owner, fs_group)?;
+    }
+    Ok(())
 }
 
 /// Whether a link leads to the directory of a version, and not to any other path.
@@ -87,12 +100,14 @@ fn is_version(target: &Path) -> bool {
         .is_some_and(|name| name.starts_with(VERSION_PREFIX) && !name.contains('/'))
 }
 
-fn is_unchanged(new_version: &Path, files: &VolumePayload) -> bool {
-    let all_there = files.iter().all(|(path, file)| {
-        container_file::read(&new_version.join(path), file.content.len() as u64 + 1)
+/// Returns whether a version contains exactly these files. A file that cannot be read counts as
+/// changed, so that it is written again.
+fn is_unchanged(version: &Path, files: &VolumePayload) -> bool {
+    let has_same_content = files.iter().all(|(path, file)| {
+        container_file::read(&version.join(path), file.content.len() as u64 + 1)
             .is_ok_and(|content| content == file.content)
     });
-    all_there && count_files(new_version) == files.len()
+    has_same_content && count_files(version) == files.len()
 }
 
 fn count_files(dir: &Path) -> usize {
@@ -108,17 +123,19 @@ fn count_files(dir: &Path) -> usize {
         .sum()
 }
 
+/// Links each top-level name of the volume into `..data`, and removes the links of former files.
 fn update_symlinks(dir: &Path, files: &VolumePayload) -> io::Result<()> {
     let top_names: std::collections::BTreeSet<&str> = files
         .keys()
         .filter_map(|path| path.split('/').next())
         .collect();
-    for top in &top_names {
-        let link = dir.join(top);
+    for name in &top_names {
+        let link = dir.join(name);
         if fs::symlink_metadata(&link).is_err() {
-            symlink(Path::new(DATA_DIR).join(top), link)?;
+            symlink(Path::new(DATA_DIR).join(name), link)?;
         }
     }
+
     for entry in fs::read_dir(dir)?.flatten() {
         let name = entry.file_name();
         let name = name.to_string_lossy();

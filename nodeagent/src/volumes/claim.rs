@@ -1,4 +1,5 @@
-//! `persistentVolumeClaim` and `ephemeral` volumes: the PersistentVolume of a claim, provided by its driver.
+//! `persistentVolumeClaim` and `ephemeral` volumes: the PersistentVolume of a claim, provided by
+//! its driver.
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
@@ -11,12 +12,8 @@ impl VolumeSource for PersistentVolumeClaimVolumeSource {
         &'a self,
         volume: &'a VolumeContext<'a>,
     ) -> BoxFuture<'a, Result<(), VolumeError>> {
-        volume
-            .node
-            .volumes
-            .set_up_claim(volume.pod_volume())
-            .err_into()
-            .boxed()
+        let manager = &volume.node.volumes;
+        manager.set_up_claim(volume.pod_volume()).err_into().boxed()
     }
 
     fn is_read_only(&self) -> bool {
@@ -29,11 +26,7 @@ impl VolumeSource for EphemeralVolumeSource {
         &'a self,
         volume: &'a VolumeContext<'a>,
     ) -> BoxFuture<'a, Result<(), VolumeError>> {
-        volume
-            .node
-            .volumes
-            .set_up_claim(volume.pod_volume())
-            .err_into()
-            .boxed()
+        let manager = &volume.node.volumes;
+        manager.set_up_claim(volume.pod_volume()).err_into().boxed()
     }
 }

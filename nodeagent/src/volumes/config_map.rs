@@ -15,14 +15,8 @@ impl VolumeSource for ConfigMapVolumeSource {
     ) -> BoxFuture<'a, Result<(), VolumeError>> {
         async {
             let mode = file_mode(self.default_mode);
-            let files = files(
-                volume,
-                &self.name,
-                self.items.as_deref(),
-                self.optional,
-                mode,
-            )
-            .await?;
+            let items = self.items.as_deref();
+            let files = files(volume, &self.name, items, self.optional, mode).await?;
             volume.write_files(self, files, self.default_user)
         }
         .boxed()
@@ -41,18 +35,11 @@ pub(super) async fn files(
     optional: Option<bool>,
     mode: u32,
 ) -> Result<VolumePayload, VolumeError> {
-    let object = volume
-        .node
-        .objects
-        .config_maps
-        .get(volume.pod, volume.pod.namespace(), name, volume.since)
-        .await?;
+    let cache = &volume.node.objects.config_maps;
+    let namespace = volume.pod.namespace();
+    let config_map = cache.get(volume.pod, namespace, name, volume.since).await?;
+
     let optional = optional.unwrap_or(false);
-    Ok(volume_payload::config_map(
-        name,
-        object.as_deref(),
-        items,
-        optional,
-        mode,
-    )?)
+    let files = volume_payload::config_map(name, config_map.as_deref(), items, optional, mode)?;
+    Ok(files)
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use api_typed::object::Object as _;
 use cri::{Device, ImageMount, Mount, MountPropagation};
-use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
+use k8s_openapi::api::core::v1::{Container, Pod, Volume, VolumeMount};
 use nodeagent_core::env::MissingVariables;
 use nodeagent_core::volume::has_driver;
 use nodeagent_core::{env, pod};
@@ -18,7 +18,8 @@ use crate::volume_manager::driver::{self, DriverError};
 
 const SUB_PATH_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Reason why a container does not get a mount or a device. Each case names the volume or the variables.
+/// Reason why a container does not get a mount or a device. Each case names the volume or the
+/// variables.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ContainerMountError {
     #[error("volume \"{0}\" not found")]
@@ -37,7 +38,8 @@ pub(crate) enum ContainerMountError {
     SubPath { volume: String, cause: DriverError },
 }
 
-/// Returns the mounts for a container's `volumeMounts`. `environment` has the variables for `subPathExpr`.
+/// Returns the mounts for a container's `volumeMounts`. `environment` has the variables for
+/// `subPathExpr`.
 pub(crate) async fn container_mounts(
     node: &KubeletContext,
     pod: &Pod,
@@ -46,28 +48,17 @@ pub(crate) async fn container_mounts(
 ) -> Result<Vec<Mount>, ContainerMountError> {
     let pod_dir = &node.pod_dir(pod.uid());
     let mut mounts = Vec::new();
-    for (index, volume_mount) in container
-        .volume_mounts
-        .as_deref()
-        .unwrap_or_default()
-        .iter()
-        .enumerate()
-    {
-        let volume = pod::spec(pod)
-            .volumes
-            .iter()
-            .flatten()
-            .find(|volume| volume.name == volume_mount.name);
-        let (volume, source) = volume
-            .and_then(|volume| Some((volume, source(volume)?)))
-            .ok_or_else(|| ContainerMountError::NotFound(volume_mount.name.clone()))?;
-        let (mut host_path, read_only) = match has_driver(volume) {
-            true => published(node, pod, &volume.name, false)?,
-            false => (
-                node.config
-                    .host_path(&source.host_path(&volume_dir(pod_dir, &volume.name))),
-                false,
-            ),
+    let volume_mounts = container.volume_mounts.as_deref().unwrap_or_default();
+    for (index, volume_mount) in volume_mounts.iter().enumerate() {
+        let not_found = || ContainerMountError::NotFound(volume_mount.name.clone());
+        let volume = find_volume(pod, &volume_mount.name).ok_or_else(not_found)?;
+        let source = source(volume).ok_or_else(not_found)?;
+
+        let (mut host_path, read_only) = if has_driver(volume) {
+            published(node, pod, &volume.name, false)?
+        } else {
+            let path = source.host_path(&volume_dir(pod_dir, &volume.name));
+            (node.config.host_path(&path), false)
         };
         source
             .prepare_mount(&host_path)
@@ -75,6 +66,8 @@ pub(crate) async fn container_mounts(
                 volume: volume.name.clone(),
                 cause,
             })?;
+
+        // The runtime resolves the subPath of an image. Any other subPath gets a bind mount.
         let mut path = sub_path(volume_mount, environment)?;
         let image = source.image().map(|name| ImageMount {
             reference: name.to_owned(),
@@ -93,6 +86,7 @@ pub(crate) async fn container_mounts(
                 })?;
             host_path = target;
         }
+
         mounts.push(Mount {
             host_path,
             image,
@@ -117,25 +111,26 @@ pub(crate) fn container_devices(
     pod: &Pod,
     container: &Container,
 ) -> Result<Vec<Device>, ContainerMountError> {
-    let devices = container.volume_devices.iter().flatten().map(|device| {
-        let (host_path, read_only) = published(node, pod, &device.name, true)?;
-        let volume = pod::spec(pod)
-            .volumes
-            .iter()
-            .flatten()
-            .find(|volume| volume.name == device.name);
-        let read_only = read_only
-            || volume
-                .and_then(source)
-                .is_some_and(VolumeSource::is_read_only);
-        let permissions = if read_only { "r" } else { "mrw" }.to_owned();
-        Ok(Device {
+    let mut devices = Vec::new();
+    for device in container.volume_devices.iter().flatten() {
+        let (host_path, is_published_read_only) = published(node, pod, &device.name, true)?;
+        let source = find_volume(pod, &device.name).and_then(source);
+        let read_only = is_published_read_only || source.is_some_and(VolumeSource::is_read_only);
+
+        // The permissions of the device cgroup: mknod, read and write.
+        let permissions = if read_only { "r" } else { "mrw" };
+        devices.push(Device {
             host_path,
             container_path: PathBuf::from(&device.device_path),
-            permissions,
-        })
-    });
-    devices.collect()
+            permissions: permissions.to_owned(),
+        });
+    }
+    Ok(devices)
+}
+
+fn find_volume<'a>(pod: &'a Pod, name: &str) -> Option<&'a Volume> {
+    let mut volumes = pod::spec(pod).volumes.iter().flatten();
+    volumes.find(|volume| volume.name == name)
 }
 
 /// Returns where a driver has published a volume, and whether it is read-only.
@@ -158,15 +153,13 @@ fn published(
 
 /// Returns the `subPath` of a mount, or its `subPathExpr` with the values of the variables.
 ///
-/// A missing or empty variable is an error: otherwise pods would share a directory that is meant for one of them.
+/// A missing or empty variable is an error: otherwise pods would share a directory that is meant
+/// for one of them.
 fn sub_path(
     volume_mount: &VolumeMount,
     environment: &[(String, OsString)],
 ) -> Result<Option<String>, MissingVariables> {
-    let expression = volume_mount
-        .sub_path_expr
-        .as_deref()
-        .filter(|text| !text.is_empty());
+    // The last definition of a variable wins.
     let value = |name: &str| {
         environment
             .iter()
@@ -174,16 +167,19 @@ fn sub_path(
             .find(|(variable, _)| variable == name)
             .map(|(_, value)| value.clone())
     };
-    let path = expression
-        .map(|text| env::expand_required(text, value))
-        .transpose()?;
-    let path = path.map(|path| path.to_string_lossy().into_owned());
-    Ok(path
-        .or_else(|| volume_mount.sub_path.clone())
-        .filter(|path| !path.is_empty()))
+
+    let path = match volume_mount.sub_path_expr.as_deref() {
+        None | Some("") => volume_mount.sub_path.clone(),
+        Some(expression) => {
+            let path = env::expand_required(expression, value)?;
+            Some(path.to_string_lossy().into_owned())
+        }
+    };
+    Ok(path.filter(|path| !path.is_empty()))
 }
 
-/// Works in a thread, because the volume may be on a server that does not respond.
+/// Bind-mounts `path` within `volume` at `target`. It works on another thread and with a timeout,
+/// because the volume may be on a server that does not respond.
 async fn bind_sub_path(
     pod_dir: &Path,
     pod: &Pod,
@@ -199,14 +195,16 @@ async fn bind_sub_path(
     } else {
         None
     };
+
     let bound = driver::blocking(&target.clone(), move || {
         hostfs::mounts::unmount(&target)?;
-        let found = subpath::open(&volume, &path)?;
+        let file = subpath::open(&volume, &path)?;
         if let Some(ids) = ids {
             subpath::give_to_pod(&volume, &path, ids)?;
         }
-        Ok(subpath::bind(&found, &target)?)
+        Ok(subpath::bind(&file, &target)?)
     });
+
     let timed_out = |_| {
         DriverError::Uncertain(format!(
             "the volume did not respond within {SUB_PATH_TIMEOUT:?}"

@@ -12,16 +12,13 @@ impl VolumeSource for CSIVolumeSource {
         &'a self,
         volume: &'a VolumeContext<'a>,
     ) -> BoxFuture<'a, Result<(), VolumeError>> {
-        // Pod security allows `csi` volumes, so they must not reach the drivers of other volume types.
+        // Pod security allows `csi` volumes, so they must not reach the drivers of other volume
+        // types, whose names contain a slash, such as `kubernetes.io/host-path`.
         if self.driver.contains('/') {
-            return async {
-                Err(VolumeError::Unsupported(format!(
-                    "the driver {}",
-                    self.driver
-                )))
-            }
-            .boxed();
+            let error = VolumeError::Unsupported(format!("the driver {}", self.driver));
+            return async { Err(error) }.boxed();
         }
+
         let spec = VolumeSpec::of_inline_csi(volume.pod, volume.name, self);
         volume
             .node

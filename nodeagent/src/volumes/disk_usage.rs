@@ -13,6 +13,9 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
+/// Unit of `st_blocks`, in bytes.
+const STAT_BLOCK_BYTES: i128 = 512;
+
 /// Usage of a directory that cannot be measured.
 const UNLIMITED: DiskUsage = DiskUsage {
     bytes: u64::MAX,
@@ -21,30 +24,33 @@ const UNLIMITED: DiskUsage = DiskUsage {
 
 /// Returns what a file or directory uses of its disk, without other file systems mounted below it.
 ///
-/// Containers change the directory meanwhile, so symlinks are never followed, and missing files are skipped. If the
-/// `deadline` passes first, the result is the largest possible usage.
+/// Containers change the directory meanwhile, so symlinks are never followed, and missing files are
+/// skipped. If the `deadline` passes first, the result is the largest possible usage.
 pub(crate) fn disk_usage(dir: &Path, deadline: Option<Instant>) -> io::Result<DiskUsage> {
     measure(dir, deadline, None)
 }
 
-/// Returns the size of the files in a directory that were modified at or after a Unix time, as far as they are found
-/// by the `deadline`. Hidden files, such as the history of a shell, do not count.
+/// Returns the size of the files in a directory that were modified at or after a Unix time, as far
+/// as they are found by the `deadline`. Hidden files, such as the history of a shell, do not count.
 pub(crate) fn written_bytes(dir: &Path, since: i64, deadline: Instant) -> io::Result<u64> {
     Ok(measure(dir, Some(deadline), Some(since))?.bytes)
 }
 
+/// Walks a directory: for [`written_bytes`] if `since` is set, and otherwise for [`disk_usage`].
 fn measure(dir: &Path, deadline: Option<Instant>, since: Option<i64>) -> io::Result<DiskUsage> {
     let root = openat(CWD, dir, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
+
     let mut bytes = if since.is_some() {
         0
     } else {
-        i128::from(fstat(&root)?.st_blocks) * 512
+        i128::from(fstat(&root)?.st_blocks) * STAT_BLOCK_BYTES
     };
     let mut inodes = 1;
-    // Directories share the path of their parent: with a long one, a million empty directories would otherwise need
-    // gigabytes of memory.
+
+    // Directories share the path of their parent: with a long one, a million empty directories
+    // would otherwise need gigabytes of memory.
     let mut pending = vec![(Rc::<Path>::from(Path::new("")), OsString::from("."))];
     'directories: while let Some((parent, name)) = pending.pop() {
         let path: Rc<Path> = parent.join(name).into();
@@ -52,8 +58,12 @@ fn measure(dir: &Path, deadline: Option<Instant>, since: Option<i64>) -> io::Res
             Ok(current) => current,
             // Such deep directories are only made to hide files.
             Err(Errno::NAMETOOLONG) => return Ok(UNLIMITED),
-            Err(_) => continue,
+            Err(error) => {
+                tracing::debug!(%error, ?dir, ?path, "cannot open a directory; not counting it");
+                continue;
+            }
         };
+
         for entry in Dir::read_from(&current)?.flatten() {
             let name = OsStr::from_bytes(entry.file_name().to_bytes());
             if name == "." || name == ".." {
@@ -65,24 +75,37 @@ fn measure(dir: &Path, deadline: Option<Instant>, since: Option<i64>) -> io::Res
                 }
                 return Ok(UNLIMITED);
             }
+
             let Ok(stat) = statat(&current, name, AtFlags::SYMLINK_NOFOLLOW) else {
+                // A container may have deleted the file since it was listed.
                 continue;
             };
+
             // The types of these fields depend on the architecture.
-            let used = i128::from(stat.st_blocks) * 512;
-            let names = i128::from(stat.st_nlink);
+            let used = i128::from(stat.st_blocks) * STAT_BLOCK_BYTES;
+            let links = i128::from(stat.st_nlink);
+            let modified = i128::from(stat.st_mtime);
             inodes += 1;
+
             if FileType::from_raw_mode(stat.st_mode) == FileType::Directory {
-                bytes += if since.is_some() { 0 } else { used };
+                if since.is_none() {
+                    bytes += used;
+                }
                 pending.push((path.clone(), name.to_owned()));
-            } else if since.is_none_or(|since| {
-                i128::from(stat.st_mtime) >= i128::from(since) && !name.as_bytes().starts_with(b".")
-            }) {
-                // Each name of a file with several names counts for its share.
-                bytes += used / names.max(1);
+                continue;
             }
+
+            let is_hidden = name.as_bytes().starts_with(b".");
+            if let Some(since) = since
+                && (modified < i128::from(since) || is_hidden)
+            {
+                continue;
+            }
+            // Each hard link counts for its share, so that the file counts once in total.
+            bytes += used / links.max(1);
         }
     }
+
     Ok(DiskUsage {
         bytes: u64::try_from(bytes).unwrap_or(0),
         inodes,

@@ -1,4 +1,5 @@
-//! `downwardAPI` volumes: files with fields of the pod, in memory, because annotations may be secret.
+//! `downwardAPI` volumes: files with fields of the pod, in memory, because annotations may be
+//! secret.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -36,9 +37,6 @@ pub(super) fn files(
 ) -> Result<VolumePayload, VolumeError> {
     let ips = volume.node.pod_ips(volume.pod);
     let fields = volume.node.fields(volume.pod, &ips);
-    Ok(volume_payload::downward_api(
-        &fields,
-        items.unwrap_or_default(),
-        mode,
-    )?)
+    let items = items.unwrap_or_default();
+    Ok(volume_payload::downward_api(&fields, items, mode)?)
 }

@@ -12,6 +12,9 @@ use k8s_openapi::api::core::v1::EmptyDirVolumeSource;
 use super::{VolumeContext, VolumeError, VolumeSource, tmpfs};
 use crate::userns_manager::give_to_pod;
 
+/// Mode bits that give the `fsGroup` full access, and make new files inherit the group (setgid).
+const FS_GROUP_BITS: u32 = 0o2070;
+
 impl VolumeSource for EmptyDirVolumeSource {
     fn set_up<'a>(
         &'a self,
@@ -19,10 +22,12 @@ impl VolumeSource for EmptyDirVolumeSource {
     ) -> BoxFuture<'a, Result<(), VolumeError>> {
         async {
             create(self, volume)?;
-            match volume.ids.filter(|_| self.is_in_memory()) {
-                Some(ids) => Ok(give_to_pod(&volume.dir, ids)?),
-                None => Ok(()),
+            if self.is_in_memory()
+                && let Some(ids) = volume.ids
+            {
+                give_to_pod(&volume.dir, ids)?;
             }
+            Ok(())
         }
         .boxed()
     }
@@ -41,6 +46,7 @@ fn create(source: &EmptyDirVolumeSource, volume: &VolumeContext<'_>) -> io::Resu
     let dir = &volume.dir;
     let is_new = !dir.exists();
     fs::create_dir_all(dir)?;
+
     if source.is_in_memory() && !tmpfs::is_mount(dir)? {
         let size = source
             .size_limit
@@ -48,23 +54,23 @@ fn create(source: &EmptyDirVolumeSource, volume: &VolumeContext<'_>) -> io::Resu
             .and_then(|limit| limit.0.parse::<Quantity>().ok());
         tmpfs::mount_with_size(dir, size.map(|size| size.value()))?;
     } else if !is_new {
+        // Containers may have changed the owner or the mode since, so leave both as they are.
         return Ok(());
     }
+
     let fs_group = volume.fs_group();
     if let Some(fs_group) = fs_group {
         std::os::unix::fs::chown(dir, None, Some(fs_group))?;
     }
+
     // The kubelet leaves the sticky bit that a new tmpfs has.
     let default = if source.is_in_memory() { 0o1777 } else { 0o777 };
-    let mode = source
+    let mut mode = source
         .mode
         .and_then(|mode| u32::try_from(mode).ok())
         .unwrap_or(default);
-    // The group of an `fsGroup` can always write.
-    let mode = if fs_group.is_some() {
-        mode | 0o2070
-    } else {
-        mode
-    };
+    if fs_group.is_some() {
+        mode |= FS_GROUP_BITS;
+    }
     fs::set_permissions(dir, fs::Permissions::from_mode(mode))
 }

@@ -28,7 +28,7 @@ pub(crate) fn read_env_files(
     container: &Container,
     sources: &mut EnvSources,
 ) -> Result<(), EnvFileError> {
-    let mut limit = MAX_FILE_BYTES;
+    let mut remaining_bytes = MAX_FILE_BYTES;
     for reference in env::referenced_files(container) {
         let volume = &reference.volume_name;
         let path = &reference.path;
@@ -36,9 +36,12 @@ pub(crate) fn read_env_files(
         if sources.files.contains_key(&name) {
             continue;
         }
+
         let mut volumes = pod::spec(pod).volumes.iter().flatten();
-        let content = if volumes.any(|it| it.name == *volume && it.empty_dir.is_some()) {
-            read(&volume_dir(pod_dir, volume), path, limit)
+        let content = if volumes
+            .any(|candidate| candidate.name == *volume && candidate.empty_dir.is_some())
+        {
+            read(&volume_dir(pod_dir, volume), path, remaining_bytes)
         } else {
             Err(io::Error::other(
                 "the pod has no emptyDir volume with this name",
@@ -49,26 +52,28 @@ pub(crate) fn read_env_files(
             volume: volume.clone(),
             cause,
         })?;
-        limit -= content.as_ref().map_or(0, Vec::len);
+
+        remaining_bytes -= content.as_ref().map_or(0, Vec::len);
         sources.files.insert(name, content);
     }
     Ok(())
 }
 
-/// Returns the content of a file with at most `limit` bytes, or `None` if it does not exist. Symlinks are resolved as if
-/// the volume were the root directory.
+/// Returns the content of a file with at most `limit` bytes, or `None` if it does not exist.
+/// Symlinks are resolved as if the volume were the root directory.
 fn read(volume: &Path, path: &str, limit: usize) -> io::Result<Option<Vec<u8>>> {
-    let found = Located::find(
+    let file = Located::find(
         volume,
         Path::new(path),
         ResolveFlags::IN_ROOT | ResolveFlags::NO_XDEV,
     );
-    let Some(found) = atomic_file::if_exists(found)? else {
+    let Some(file) = atomic_file::if_exists(file)? else {
         return Ok(None);
     };
+
+    // Read one byte more than the limit, to detect a file that is too large.
     let mut content = Vec::new();
-    found
-        .open()?
+    file.open()?
         .take(limit as u64 + 1)
         .read_to_end(&mut content)?;
     if content.len() > limit {

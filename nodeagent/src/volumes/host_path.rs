@@ -21,18 +21,16 @@ impl VolumeSource for HostPathVolumeSource {
             if Path::new(&self.path).starts_with(KUBELET_DIR) {
                 volume.node.kubelet_dir.prepare()?;
             }
-            // The volume's own directory records that it is set up. There is nothing to update after that.
+
+            // The volume's own directory records that it is set up. There is nothing to update
+            // after that.
             if !volume.dir.exists() {
-                volume
-                    .node
-                    .volumes
-                    .check_stopping_host_writers(volume.pod)?;
-                let path = volume.node.config.host_path(Path::new(&self.path));
-                host_path::check_type(
-                    &self.path,
-                    self.type_.as_deref().unwrap_or_default(),
-                    &path,
-                )?;
+                let node = volume.node;
+                node.volumes.check_stopping_host_writers(volume.pod)?;
+
+                let path = node.config.host_path(Path::new(&self.path));
+                let type_ = self.type_.as_deref().unwrap_or_default();
+                host_path::check_type(&self.path, type_, &path)?;
                 fs::create_dir(&volume.dir)?;
             }
             Ok(())
@@ -41,11 +39,8 @@ impl VolumeSource for HostPathVolumeSource {
     }
 
     fn prepare_mount(&self, path: &Path) -> Result<(), VolumeError> {
-        Ok(host_path::prepare(
-            &self.path,
-            self.type_.as_deref().unwrap_or_default(),
-            path,
-        )?)
+        let type_ = self.type_.as_deref().unwrap_or_default();
+        Ok(host_path::prepare(&self.path, type_, path)?)
     }
 
     fn host_path(&self, _: &Path) -> PathBuf {

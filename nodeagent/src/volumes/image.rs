@@ -1,6 +1,7 @@
 //! `image` volumes: the files of a container image, read-only (KEP-4639).
 //!
-//! As in the kubelet, the image is pulled together with that of the container, and the container runtime mounts it.
+//! As in the kubelet, the volume's image is pulled together with the container's image, and the
+//! container runtime mounts it. So there is nothing to set up here.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;

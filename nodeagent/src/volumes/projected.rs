@@ -1,5 +1,5 @@
-//! `projected` volumes: files of several ConfigMaps, Secrets, pod fields, service account tokens, ClusterTrustBundles
-//! and pod certificates in one directory.
+//! `projected` volumes: files of several ConfigMaps, Secrets, pod fields, service account tokens,
+//! ClusterTrustBundles and pod certificates in one directory.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -12,25 +12,29 @@ use super::{
     VolumeContext, VolumeError, VolumeSource, config_map, downward_api, file_mode, secret,
 };
 
+/// Lifetime of a service account token without `expirationSeconds`.
+const DEFAULT_TOKEN_SECONDS: i64 = 3600;
+
 impl VolumeSource for ProjectedVolumeSource {
     fn set_up<'a>(
         &'a self,
         volume: &'a VolumeContext<'a>,
     ) -> BoxFuture<'a, Result<(), VolumeError>> {
         async {
-            let mut all = VolumePayload::new();
+            let mut payload = VolumePayload::new();
             // Continue after an error, so that all certificates are requested at once.
             let mut outcome = Ok(());
-            for (index, part) in self.sources.iter().flatten().enumerate() {
-                let part = async {
-                    all.extend(files(volume, part, file_mode(self.default_mode)).await?);
-                    all.extend(credential_files(volume, self, index, part).await?);
+            for (index, projection) in self.sources.iter().flatten().enumerate() {
+                let add_files = async {
+                    payload.extend(files(volume, projection, file_mode(self.default_mode)).await?);
+                    payload.extend(credential_files(volume, self, index, projection).await?);
                     Ok::<_, VolumeError>(())
                 };
-                outcome = outcome.and(part.await);
+                outcome = outcome.and(add_files.await);
             }
             outcome?;
-            volume.write_files(self, all, self.default_user)
+
+            volume.write_files(self, payload, self.default_user)
         }
         .boxed()
     }
@@ -44,24 +48,41 @@ impl VolumeSource for ProjectedVolumeSource {
     }
 }
 
+/// Returns the files of a ConfigMap, Secret or downward API source.
 async fn files(
     volume: &VolumeContext<'_>,
-    part: &VolumeProjection,
+    projection: &VolumeProjection,
     mode: u32,
 ) -> Result<VolumePayload, VolumeError> {
-    let mut all = VolumePayload::new();
-    if let Some(it) = &part.config_map {
-        all.extend(
-            config_map::files(volume, &it.name, it.items.as_deref(), it.optional, mode).await?,
+    let mut payload = VolumePayload::new();
+    if let Some(source) = &projection.config_map {
+        payload.extend(
+            config_map::files(
+                volume,
+                &source.name,
+                source.items.as_deref(),
+                source.optional,
+                mode,
+            )
+            .await?,
         );
     }
-    if let Some(it) = &part.secret {
-        all.extend(secret::files(volume, &it.name, it.items.as_deref(), it.optional, mode).await?);
+    if let Some(source) = &projection.secret {
+        payload.extend(
+            secret::files(
+                volume,
+                &source.name,
+                source.items.as_deref(),
+                source.optional,
+                mode,
+            )
+            .await?,
+        );
     }
-    if let Some(it) = &part.downward_api {
-        all.extend(downward_api::files(volume, it.items.as_deref(), mode)?);
+    if let Some(source) = &projection.downward_api {
+        payload.extend(downward_api::files(volume, source.items.as_deref(), mode)?);
     }
-    Ok(all)
+    Ok(payload)
 }
 
 /// Returns the files of the sources whose permissions depend on the pod's user.
@@ -69,18 +90,18 @@ async fn credential_files(
     volume: &VolumeContext<'_>,
     settings: &ProjectedVolumeSource,
     index: usize,
-    part: &VolumeProjection,
+    projection: &VolumeProjection,
 ) -> Result<VolumePayload, VolumeError> {
     let node = volume.node;
     let pod = volume.pod;
-    let mut all = VolumePayload::new();
+    let mut payload = VolumePayload::new();
     let mut add = |path: &str, content: &str, user: Option<i64>| {
         let (mode, owner) = volume_payload::credential_permissions(
             pod,
             file_mode(settings.default_mode),
             user.or(settings.default_user),
         );
-        all.insert(
+        payload.insert(
             volume_payload::validate_path(path)?,
             FileProjection {
                 content: content.into(),
@@ -90,32 +111,42 @@ async fn credential_files(
         );
         Ok::<_, VolumeError>(())
     };
-    if let Some(it) = &part.service_account_token {
-        let audience = it.audience.as_deref().unwrap_or_default();
+
+    if let Some(source) = &projection.service_account_token {
+        let audience = source.audience.as_deref().unwrap_or_default();
         let token = node
             .tokens
-            .get(pod, audience, it.expiration_seconds.unwrap_or(3600))
+            .get(
+                pod,
+                audience,
+                source.expiration_seconds.unwrap_or(DEFAULT_TOKEN_SECONDS),
+            )
             .await?;
-        add(&it.path, &token.value, it.user)?;
+        add(&source.path, &token.value, source.user)?;
     }
-    if let Some(it) = &part.cluster_trust_bundle {
+
+    if let Some(source) = &projection.cluster_trust_bundle {
         let bundles = node.trust_bundles.synced().await?.store();
-        let anchors = trust_anchors(it, bundles.iter());
-        add(&it.path, &anchors?, it.user)?;
+        let anchors = trust_anchors(source, bundles.iter());
+        add(&source.path, &anchors?, source.user)?;
     }
-    if let Some(it) = &part.pod_certificate {
-        let Credentials { key, chain } =
-            node.certificates.get(pod, (volume.name, index), it).await?;
+
+    if let Some(source) = &projection.pod_certificate {
+        let Credentials { key, chain } = node
+            .certificates
+            .get(pod, (volume.name, index), source)
+            .await?;
         let bundle = format!("{key}{chain}");
         for (path, content) in [
-            (&it.credential_bundle_path, bundle),
-            (&it.key_path, key),
-            (&it.certificate_chain_path, chain),
+            (&source.credential_bundle_path, bundle),
+            (&source.key_path, key),
+            (&source.certificate_chain_path, chain),
         ] {
             if let Some(path) = path.as_deref().filter(|path| !path.is_empty()) {
-                add(path, &content, it.user)?;
+                add(path, &content, source.user)?;
             }
         }
     }
-    Ok(all)
+
+    Ok(payload)
 }

@@ -1,4 +1,5 @@
-//! `secret` volumes: one file per key of a Secret, in memory, so that they are never written to disk.
+//! `secret` volumes: one file per key of a Secret, in memory, so that they are never written to
+//! disk.
 
 use api_typed::object::Object as _;
 use futures::FutureExt;
@@ -39,18 +40,11 @@ pub(super) async fn files(
     optional: Option<bool>,
     mode: u32,
 ) -> Result<VolumePayload, VolumeError> {
-    let object = volume
-        .node
-        .objects
-        .secrets
-        .get(volume.pod, volume.pod.namespace(), name, volume.since)
-        .await?;
+    let cache = &volume.node.objects.secrets;
+    let namespace = volume.pod.namespace();
+    let secret = cache.get(volume.pod, namespace, name, volume.since).await?;
+
     let optional = optional.unwrap_or(false);
-    Ok(volume_payload::secret(
-        name,
-        object.as_deref(),
-        items,
-        optional,
-        mode,
-    )?)
+    let files = volume_payload::secret(name, secret.as_deref(), items, optional, mode)?;
+    Ok(files)
 }

@@ -1,5 +1,5 @@
-//! Resolves `subPath` of a volume mount so that symlinks cannot lead out of the volume, and pins the result with a
-//! bind mount.
+//! Resolves `subPath` of a volume mount so that symlinks cannot lead out of the volume, and pins
+//! the result with a bind mount.
 
 use std::ffi::OsStr;
 use std::io;
@@ -12,10 +12,12 @@ use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, fchmod, fstat, mkdirat, openat
 
 use crate::userns_manager;
 
-/// Opens `path` below `root`. Creates missing directories with the mode of `root`, as the kubelet does.
+/// Opens `path` below `root`. Creates missing directories with the mode of `root`, as the kubelet
+/// does.
 pub(crate) fn open(root: &Path, path: &str) -> io::Result<OwnedFd> {
     let root = &root.canonicalize()?;
     let base = openat(CWD, root, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+
     let mut current = base.try_clone()?;
     let mut walked = root.clone();
     for part in Path::new(path).components() {
@@ -24,6 +26,7 @@ pub(crate) fn open(root: &Path, path: &str) -> io::Result<OwnedFd> {
             Component::CurDir => continue,
             _ => return Err(outside_of_volume()),
         };
+
         walked.push(name);
         current = match open_below(&base, root, &walked) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -39,20 +42,15 @@ pub(crate) fn open(root: &Path, path: &str) -> io::Result<OwnedFd> {
 /// Opens `path` if it resolves to something below `root`, which is the canonical path of `base`.
 fn open_below(base: &OwnedFd, root: &Path, path: &Path) -> io::Result<OwnedFd> {
     let resolved = path.canonicalize()?;
-    let relative = Path::new(".").join(
-        resolved
-            .strip_prefix(root)
-            .map_err(|_| outside_of_volume())?,
-    );
-    // A container may have replaced a part of the path with a symlink in the meantime.
+    let relative = resolved
+        .strip_prefix(root)
+        .map_err(|_| outside_of_volume())?;
+    let relative = Path::new(".").join(relative);
+
+    // The resolved path had no symlinks, but a container may have added one since, so refuse them.
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-    Ok(openat2(
-        base,
-        &relative,
-        OFlags::PATH | OFlags::CLOEXEC,
-        Mode::empty(),
-        resolve,
-    )?)
+    let flags = OFlags::PATH | OFlags::CLOEXEC;
+    Ok(openat2(base, &relative, flags, Mode::empty(), resolve)?)
 }
 
 fn outside_of_volume() -> io::Error {
@@ -62,13 +60,15 @@ fn outside_of_volume() -> io::Error {
     )
 }
 
-/// Creates a directory with exactly this mode: `mkdir` applies the umask, and ignores the setgid bit.
+/// Creates a directory with exactly this mode: `mkdir` applies the umask, and ignores the setgid
+/// bit.
 fn create_dir(parent: &OwnedFd, name: &OsStr, mode: Mode) -> io::Result<()> {
     match mkdirat(parent, name, mode) {
         // Another container of the pod has the same subPath, and is being created at the same time.
         Err(rustix::io::Errno::EXIST) => return Ok(()),
         outcome => outcome?,
     }
+
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     Ok(fchmod(openat(parent, name, flags, Mode::empty())?, mode)?)
 }
@@ -79,8 +79,8 @@ pub(crate) fn give_to_pod(root: &Path, path: &str, ids: IdMapping) -> io::Result
         .ancestors()
         .filter(|part| !part.as_os_str().is_empty())
     {
-        let found = open(root, &part.to_string_lossy())?;
-        let dir = format!("/proc/self/fd/{}/.", found.as_raw_fd());
+        let file = open(root, &part.to_string_lossy())?;
+        let dir = format!("/proc/self/fd/{}/.", file.as_raw_fd());
         if Path::new(&dir).is_dir() {
             userns_manager::give_to_pod(Path::new(&dir), ids)?;
         }
@@ -88,9 +88,12 @@ pub(crate) fn give_to_pod(root: &Path, path: &str, ids: IdMapping) -> io::Result
     Ok(())
 }
 
-/// Bind-mounts the result of [`open`] at `target`, so that later changes of symlinks have no effect.
-pub(crate) fn bind(found: &OwnedFd, target: &Path) -> io::Result<()> {
-    let source = format!("/proc/self/fd/{}", found.as_raw_fd());
+/// Bind-mounts the result of [`open`] at `target`, so that later changes of symlinks have no
+/// effect.
+pub(crate) fn bind(file: &OwnedFd, target: &Path) -> io::Result<()> {
+    let source = format!("/proc/self/fd/{}", file.as_raw_fd());
+
+    // The mount point must be a directory for a directory, and a file for anything else.
     if Path::new(&source).is_dir() {
         std::fs::create_dir_all(target)?;
     } else {
@@ -102,6 +105,7 @@ pub(crate) fn bind(found: &OwnedFd, target: &Path) -> io::Result<()> {
             .append(true)
             .open(target)?;
     }
+
     mount(
         Some(source.as_str()),
         target,
@@ -172,8 +176,8 @@ mod tests {
         let over = AtomicBool::new(false);
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                // Simulates a container that swaps a directory and a symlink while another container with a subPath
-                // starts.
+                // Simulates a container that swaps a directory and a symlink while another
+                // container with a subPath starts.
                 let inner = root.join("inner");
                 let link = root.join("link");
                 while !over.load(Ordering::Relaxed) {

@@ -20,22 +20,27 @@ fn mount_tmpfs(dir: &Path, options: &str) -> nix::Result<()> {
 
 /// Mounts a tmpfs that containers can write, with at most `size` bytes.
 pub(super) fn mount_with_size(dir: &Path, size: Option<i64>) -> io::Result<()> {
-    let options = match size.filter(|size| *size > 0) {
-        Some(size) => format!("mode=0777,size={size}"),
-        None => "mode=0777".to_owned(),
+    let options = match size {
+        Some(size) if size > 0 => format!("mode=0777,size={size}"),
+        _ => "mode=0777".to_owned(),
     };
     Ok(mount_tmpfs(dir, &options)?)
 }
 
-/// Mounts a tmpfs for secret files, unless there is one. It does not use swap, if the kernel supports that.
+/// Mounts a tmpfs for secret files, unless there is one. It does not use swap, if the kernel
+/// supports that.
 pub(super) fn mount_for_files(dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     if is_mount(dir)? {
         return Ok(());
     }
+
     match mount_tmpfs(dir, "mode=0755,noswap") {
         // Kernels before 6.4 do not support `noswap`.
-        Err(nix::Error::EINVAL) => Ok(mount_tmpfs(dir, "mode=0755")?),
+        Err(error @ nix::Error::EINVAL) => {
+            tracing::debug!(%error, ?dir, "cannot mount a tmpfs with noswap; it may use swap");
+            Ok(mount_tmpfs(dir, "mode=0755")?)
+        }
         outcome => Ok(outcome?),
     }
 }
