@@ -1,4 +1,4 @@
-//! API discovery.
+//! API discovery: asks the API server which resources it serves.
 
 use std::time::Duration;
 
@@ -8,23 +8,28 @@ use http::Method;
 use http::header::{ACCEPT, HeaderValue};
 use tokio_util::sync::CancellationToken;
 
-/// Media type of aggregated discovery, which the API server answers without waiting for other servers.
+/// Media type of aggregated discovery, which the API server answers without waiting for other
+/// servers.
 const AGGREGATED_DISCOVERY: &str =
     "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+/// Delay before the first retry. It doubles with each further failure.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
 /// Runs API discovery, and retries until it succeeds or `stop` is cancelled.
 pub(crate) async fn discover(client: &Client, stop: &CancellationToken) -> ApiResources {
-    let mut delay = Duration::from_millis(50);
+    let mut delay = INITIAL_BACKOFF;
     loop {
         match try_discover(client).await {
             Ok(resources) => return resources,
             Err(error) => tracing::warn!(%error, "API discovery failed, will retry"),
         }
+
         tokio::select! {
             () = stop.cancelled() => return ApiResources::default(),
             () = tokio::time::sleep(delay) => {}
         }
-        delay = (delay * 2).min(Duration::from_secs(10));
+        delay = (delay * 2).min(MAX_BACKOFF);
     }
 }
 

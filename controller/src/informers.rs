@@ -1,4 +1,8 @@
 //! Feeds changes from the informers into the controller cache.
+//!
+//! Each built-in kind that a controller watches has an informer of complete objects. Informers for
+//! all other resources start and stop as API discovery finds and loses them. An informer is
+//! *synced* when its first list is in the cache.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,15 +26,28 @@ use crate::workers::Workers;
 const MAX_BATCH_SIZE: usize = 256;
 /// Interval of API discovery, unless the served APIs change earlier.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(300);
+/// Delay between a change of the served APIs and discovery, so that one run covers several changes.
+const DISCOVERY_DELAY: Duration = Duration::from_millis(200);
 /// Resources whose changes trigger API discovery.
 const API_DEFINITIONS: [&str; 2] = ["apiservices", "customresourcedefinitions"];
-/// How long the controllers wait for the first lists of the metadata informers, as Kubernetes' garbage collector does.
-/// These lists can depend on aggregated APIs and conversion webhooks, whose pods need the controllers.
+/// How long the controllers wait for the first lists of the metadata informers, as Kubernetes'
+/// garbage collector does. These lists can depend on aggregated APIs and conversion webhooks, whose
+/// pods need the controllers.
 const METADATA_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Counts the informers that are not synced yet.
 #[derive(Clone)]
 struct CacheSync(Arc<watch::Sender<usize>>);
+
+impl CacheSync {
+    fn add_pending(&self) {
+        self.0.send_modify(|count| *count += 1);
+    }
+
+    fn remove_pending(&self) {
+        self.0.send_modify(|count| *count = count.saturating_sub(1));
+    }
+}
 
 /// What an informer reports.
 enum Source {
@@ -55,9 +72,12 @@ impl Source {
     fn informer(&self, informers: &InformerFactory) -> AnyInformer {
         match self {
             Self::Objects(kind, selector) => {
-                let scope = selector.map_or(ListScope::all(), |FieldSelector { path, value }| {
-                    ListScope::fields(format!("{path}={value}"))
-                });
+                let scope = match selector {
+                    Some(FieldSelector { path, value }) => {
+                        ListScope::fields(format!("{path}={value}"))
+                    }
+                    None => ListScope::all(),
+                };
                 informers.get_any(kind.object_type(), kind.resource(), scope)
             }
             Self::Metadata(resource) => informers.get_any(
@@ -100,7 +120,7 @@ pub(crate) fn start(
         }
     }
 
-    // Counts itself as pending until it has started its informers.
+    // `MetadataInformers` counts as one pending informer until it has started the real informers.
     let pending_metadata = CacheSync(Arc::new(watch::Sender::new(1)));
     let metadata_informers = MetadataInformers {
         workers: Arc::clone(workers),
@@ -115,15 +135,15 @@ pub(crate) fn start(
     let mut typed = pending.0.subscribe();
     let mut metadata = pending_metadata.0.subscribe();
     tasks.spawn(metadata_informers.run(resources));
+
     async move {
         // An error means that all tasks have exited: nothing to wait for.
         let _ = typed.wait_for(|count| *count == 0).await;
-        if tokio::time::timeout(
-            METADATA_SYNC_TIMEOUT,
-            metadata.wait_for(|count| *count == 0),
-        )
-        .await
-        .is_err()
+
+        let metadata_synced = metadata.wait_for(|count| *count == 0);
+        if tokio::time::timeout(METADATA_SYNC_TIMEOUT, metadata_synced)
+            .await
+            .is_err()
         {
             tracing::warn!(
                 "some resources cannot be listed; starting the controllers without them"
@@ -141,7 +161,8 @@ fn spawn_informer(
     tasks: &mut JoinSet<()>,
 ) {
     let informer = source.informer(informers);
-    pending.0.send_modify(|count| *count += 1);
+    pending.add_pending();
+
     let workers = Arc::clone(workers);
     let pending = pending.clone();
     let stop = stop.clone();
@@ -165,39 +186,32 @@ async fn process_changes(
     while let Some(first) = changes.next().await {
         let mut synced = false;
         workers.update_cache(|cache| {
-            let mut next = Some(first);
-            let mut count = 0;
-            while let Some(change) = next {
+            let ready = std::iter::once(first).chain(std::iter::from_fn(|| changes.try_next()));
+            for change in ready.take(MAX_BATCH_SIZE) {
                 synced |= matches!(change, CacheChange::Synced);
                 source.apply(cache, change);
-                count += 1;
-                next = if count < MAX_BATCH_SIZE {
-                    changes.try_next()
-                } else {
-                    None
-                };
             }
         });
+
         if synced {
             is_pending = false;
-            pending
-                .0
-                .send_modify(|count| *count = count.saturating_sub(1));
+            pending.remove_pending();
         }
+
         // The first list is ready all at once, and would keep the thread from serving requests.
         if is_pending {
             tokio::task::yield_now().await;
         }
     }
+
+    // Nothing must wait for an informer that was stopped before it was synced.
     if is_pending {
-        pending
-            .0
-            .send_modify(|count| *count = count.saturating_sub(1));
+        pending.remove_pending();
     }
 }
 
-/// Runs an informer for each served resource that has none yet. It caches only metadata, unless a controller watches the
-/// kind.
+/// Runs an informer for each served resource that has none yet. It caches only metadata, unless a
+/// controller watches the kind.
 struct MetadataInformers {
     workers: Arc<Workers>,
     informers: InformerFactory,
@@ -215,20 +229,21 @@ struct MetadataInformers {
 impl MetadataInformers {
     async fn run(mut self, mut resources: ApiResources) {
         let mut tasks = JoinSet::new();
-        let mut first = true;
+        let mut is_first_round = true;
         loop {
-            // A task whose resource is no longer served keeps its memory until it is joined. A panic was logged already.
+            // A task whose resource is no longer served keeps its memory until it is joined. A
+            // panic was logged already.
             while tasks.try_join_next().is_some() {}
             self.update_resources(resources, &mut tasks);
-            if std::mem::take(&mut first) {
-                self.pending
-                    .0
-                    .send_modify(|count| *count = count.saturating_sub(1));
+            if is_first_round {
+                is_first_round = false;
+                self.pending.remove_pending();
             }
+
             let stop = self.stop.clone();
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = self.changed.notified() => tokio::time::sleep(Duration::from_millis(200)).await,
+                () = self.changed.notified() => tokio::time::sleep(DISCOVERY_DELAY).await,
                 () = tokio::time::sleep(DISCOVERY_INTERVAL) => {}
             }
             resources = discovery::discover(self.informers.client(), &self.stop).await;
@@ -248,10 +263,12 @@ impl MetadataInformers {
             }
             cache.set_api_resources(resources);
         });
+
         for resource in watchable {
             if self.informed.contains(&resource) {
                 continue;
             }
+
             let source = match self.custom.iter().find(|kind| kind.resource() == resource) {
                 Some(kind) => Source::objects(*kind, None),
                 None => Source::Metadata(resource.clone()),
@@ -268,6 +285,7 @@ impl MetadataInformers {
                     self.changed.clone(),
                 ));
             }
+
             spawn_informer(
                 &self.workers,
                 &self.informers,
@@ -281,8 +299,9 @@ impl MetadataInformers {
         }
     }
 
-    /// Stops informers of resources that are no longer served: they would retry forever. Those of unavailable APIs
-    /// continue, so that they report later which objects were deleted in the meantime.
+    /// Stops informers of resources that are no longer served, because they would retry forever.
+    /// Informers of unavailable APIs continue, to report later which objects were deleted
+    /// meanwhile.
     fn stop_unserved(&mut self, resources: &ApiResources) {
         let is_served = |resource: &RestMapping| {
             resources.watchable.contains(resource)
@@ -299,8 +318,8 @@ impl MetadataInformers {
     }
 }
 
-/// Triggers API discovery when a CRD or an APIService changes. Until discovery has finished, no terminating namespace
-/// may be considered empty.
+/// Triggers API discovery when a CRD or an APIService changes. Until discovery has finished, no
+/// terminating namespace may be considered empty.
 async fn watch_definitions(
     mut changes: ChangeStream<CompactMeta>,
     workers: Arc<Workers>,

@@ -1,8 +1,9 @@
 //! Controller manager: runs the controllers of `controller-core`.
 //!
-//! The informers fill the cache of one `ControllerManager`. Each change adds keys to the work queues of the affected
-//! controllers. Workers send the requests of each [`Attempt`](controller_core::framework::attempt::Attempt) to reconcile a key,
-//! as the controller's ServiceAccount.
+//! The informers fill the cache of one `ControllerManager`. Each change adds keys to the work
+//! queues of the affected controllers. Workers send the requests of each
+//! [`Attempt`](controller_core::framework::attempt::Attempt) to reconcile a key, as the
+//! controller's ServiceAccount.
 
 mod discovery;
 mod heartbeats;
@@ -32,7 +33,8 @@ pub enum Error {
     Exited(#[source] tokio::task::JoinError),
 }
 
-/// Returns the client for a ServiceAccount in `kube-system`, so that each controller has its own identity.
+/// Returns the client for a ServiceAccount in `kube-system`, so that each controller has its own
+/// identity.
 pub type ClientFactory = Box<dyn Fn(&str) -> Client + Send>;
 
 /// Runs the controllers until `shutdown`. Must be called within a runtime.
@@ -61,6 +63,7 @@ async fn run_controllers(
     let manager = controller_core::registry::manager(&settings);
     let workers = Arc::new(Workers::new(manager, clients));
     let mut tasks = JoinSet::new();
+
     // API discovery comes first: without it, objects could be garbage collected by mistake.
     let resources = tokio::select! {
         () = stop.cancelled() => return Ok(()),
@@ -71,6 +74,7 @@ async fn run_controllers(
         () = stop.cancelled() => return Ok(()),
         () = synced => {}
     }
+
     tasks.spawn(heartbeats::poll(
         Arc::clone(&workers),
         informers.client().clone(),
@@ -82,6 +86,7 @@ async fn run_controllers(
     }
     tasks.spawn(Arc::clone(&workers).follow_clock(stop.clone()));
     tracing::info!(controllers = count, "controllers started");
+
     while let Some(result) = tasks.join_next().await {
         if let Err(error) = result
             && error.is_panic()

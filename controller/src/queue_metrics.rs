@@ -37,7 +37,8 @@ struct Families {
     work_duration: Histograms,
 }
 
-/// Metrics of one queue. The counters continue when the process becomes the leader again, and has a new queue.
+/// Metrics of one queue. The counters continue when the process becomes the leader again, and has a
+/// new queue.
 pub(crate) struct QueueMetrics {
     depth: Gauge,
     adds: Counter,
@@ -56,7 +57,8 @@ struct RecordedQueue {
 }
 
 impl QueueMetrics {
-    /// Returns the metrics of a controller. As in Kubernetes, the queue of `job-controller` is named `job`.
+    /// Returns the metrics of a controller. As in Kubernetes, the queue of `job-controller` is
+    /// named `job`.
     pub(crate) fn new(controller: &str) -> QueueMetrics {
         let labels = Labels::new([(
             "name",
@@ -72,15 +74,19 @@ impl QueueMetrics {
         }
     }
 
-    /// Records the keys that were added and popped since the last call. Must be called after each change of the queue.
+    /// Records the keys that were added and popped since the last call. Must be called after each
+    /// change of the queue.
     pub(crate) fn update(&self, stats: impl FnOnce() -> WorkQueueStats, now: Instant) {
         let mut recorded = self.recorded.lock();
         // Read under the lock, so that concurrent calls never see the counters decrease.
         let stats = stats();
         let before = std::mem::replace(&mut recorded.stats, stats);
+
         self.adds.inc_by(stats.adds - before.adds);
         self.retries.inc_by(stats.retries - before.retries);
         self.depth.inc_by(stats.depth as i64 - before.depth as i64);
+
+        // The queue is first in, first out, so the oldest times belong to the popped keys.
         recorded
             .added_at
             .extend((before.adds..stats.adds).map(|_| now));

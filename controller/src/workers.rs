@@ -84,7 +84,7 @@ impl Workers {
 
     /// Wakes all controllers after each step of the wall clock, until `stop`.
     pub(crate) async fn follow_clock(self: Arc<Self>, stop: CancellationToken) {
-        let all: Vec<ControllerIndex> = (0..self.contexts.len()).collect();
+        let controllers: Vec<ControllerIndex> = (0..self.contexts.len()).collect();
         let mut detector = StepDetector::default();
         while let Some(step) = stop
             .run_until_cancelled(clock::next_step(&mut detector))
@@ -95,7 +95,7 @@ impl Workers {
                 "the clock of this host was set"
             );
             self.manager.observe_clock(clock::now());
-            self.wake(&all);
+            self.wake(&controllers);
         }
     }
 
@@ -104,15 +104,29 @@ impl Workers {
         let Some(context) = self.contexts.get(controller) else {
             return;
         };
+
         let permits = Arc::new(Semaphore::new(CONCURRENT_RECONCILES));
         let mut tasks = JoinSet::new();
         loop {
-            while tasks.try_join_next().is_some() {}
+            // Finished tasks keep their memory until they are joined.
+            while let Some(result) = tasks.try_join_next() {
+                if let Err(error) = result {
+                    let panicked = error.is_panic();
+                    tracing::warn!(
+                        controller = context.name,
+                        panicked,
+                        "reconcile did not finish"
+                    );
+                }
+            }
+
             let permit = tokio::select! {
                 () = stop.cancelled() => break,
                 permit = Arc::clone(&permits).acquire_owned() => permit,
             };
+            // The semaphore is never closed.
             let Ok(permit) = permit else { break };
+
             let (key, wake_at) = self.manager.next_key(controller, clock::monotonic_now());
             if let Some(key) = key {
                 context
@@ -128,6 +142,8 @@ impl Workers {
                 });
                 continue;
             }
+
+            // Wait for a new key, or until a delayed key is due.
             drop(permit);
             tokio::select! {
                 () = stop.cancelled() => break,
@@ -138,11 +154,13 @@ impl Workers {
         tasks.shutdown().await;
     }
 
-    /// Reconciles one key and returns it to the queue after its cooldown. During that, `permit` is free for other keys.
+    /// Reconciles one key and returns it to the queue after its cooldown. During that, `permit` is
+    /// free for other keys.
     async fn reconcile(&self, controller: ControllerIndex, key: Key, permit: OwnedSemaphorePermit) {
         let Some(context) = self.contexts.get(controller) else {
             return;
         };
+
         let start = Instant::now();
         let mut attempt = Attempt::new(&self.manager, controller, key);
         let mut responses = FuturesUnordered::new();
@@ -157,16 +175,18 @@ impl Workers {
                 tracing::error!("controller panicked, will retry");
                 break;
             };
+
             responses.extend(requests.into_iter().map(|request| context.send(request)));
-            attempt
-                .take_events()
-                .into_iter()
-                .for_each(|event| context.recorder.record(event.into()));
+            for event in attempt.take_events() {
+                context.recorder.record(event.into());
+            }
+
             let Some((id, response)) = responses.next().await else {
                 break;
             };
             self.wake(&attempt.handle_response(id, response, Timestamp::now()));
         }
+
         context.metrics.record_work(start.elapsed());
         drop(permit);
         if !attempt.cooldown().is_zero() {
@@ -186,7 +206,16 @@ impl ControllerContext {
             tokio::time::sleep(request.delay).await;
         }
         let response = match request.call {
-            ApiCall::Get { path, accept } => self.get(&path, accept).await,
+            ApiCall::Get { path, accept } => {
+                let response = self.get(&path, accept).await;
+                // Many live reads only confirm that an object is gone.
+                if let Err(error) = &response
+                    && !error.is_not_found()
+                {
+                    tracing::debug!(path, %error, "live read failed");
+                }
+                response
+            }
             ApiCall::Write(write) => {
                 let target = write.key();
                 let response = self.client.write(write, &self.recorder).await;
