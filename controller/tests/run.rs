@@ -1,5 +1,5 @@
-//! Runs all controllers against a fake API server that has a namespace without its default objects, and a ReplicaSet
-//! without pods.
+//! Runs all controllers against a fake API server that has a namespace without its default objects,
+//! and a ReplicaSet without pods.
 
 use std::convert::Infallible;
 
@@ -19,7 +19,14 @@ use tokio_util::sync::CancellationToken;
 type WriteSender = mpsc::UnboundedSender<(String, Value)>;
 
 fn list(path: &str) -> Value {
-    let resource = |name: &str, kind: &str| json!({"resource": name, "responseKind": {"kind": kind}, "scope": "Namespaced", "verbs": ["list", "watch", "delete"]});
+    let resource = |name: &str, kind: &str| {
+        json!({
+            "resource": name,
+            "responseKind": {"kind": kind},
+            "scope": "Namespaced",
+            "verbs": ["list", "watch", "delete"],
+        })
+    };
     let items = match path {
         "/api" => {
             let resources = [
@@ -30,14 +37,20 @@ fn list(path: &str) -> Value {
             json!([{"versions": [{"version": "v1", "resources": resources}]}])
         }
         "/apis" => {
-            json!([{"metadata": {"name": "down"}, "versions": [{"version": "v1", "freshness": "Stale"}]}])
+            json!([{"metadata": {
+                "name": "down",
+            }, "versions": [{"version": "v1", "freshness": "Stale"}]}])
         }
         "/api/v1/namespaces" => {
             json!([{"metadata": {"name": "default", "uid": "n", "resourceVersion": "3"}}])
         }
         "/apis/apps/v1/replicasets" => json!([{
             "metadata": {"name": "web", "namespace": "default", "uid": "r", "resourceVersion": "4"},
-            "spec": {"replicas": 3, "selector": {"matchLabels": {"a": "b"}}, "template": {"metadata": {"labels": {"a": "b"}}}},
+            "spec": {
+                "replicas": 3,
+                "selector": {"matchLabels": {"a": "b"}},
+                "template": {"metadata": {"labels": {"a": "b"}}},
+            },
         }]),
         _ => json!([]),
     };
@@ -119,7 +132,8 @@ async fn missing_objects_are_created_once() {
         created,
         ["default", "kube-root-ca.crt", "pod", "pod", "pod"]
     );
-    // The watch never delivers the pods, but they are not created again, and the status counts them.
+    // The watch never delivers the pods, but they are not created again, and the status counts
+    // them.
     loop {
         let (path, object) = received.recv().await.unwrap();
         assert_ne!(path, "/api/v1/namespaces/default/pods");

@@ -1,5 +1,5 @@
-//! In-memory cluster for tests. It executes plans, simulates scheduler and kubelets, and checks that plans are
-//! idempotent and that the role of each controller allows its requests.
+//! In-memory cluster for tests. It executes plans, simulates scheduler and kubelets, and checks
+//! that plans are idempotent and that the role of each controller allows its requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -168,8 +168,8 @@ impl FakeCluster {
         self.put(plural, object);
     }
 
-    /// Deletes an object of the namespace `default` like a client. It stays while it has finalizers, and a running pod
-    /// until [`FakeCluster::run_pods`] stops it.
+    /// Deletes an object of the namespace `default` like a client. It stays while it has
+    /// finalizers, and a running pod until [`FakeCluster::run_pods`] stops it.
     pub fn delete(&mut self, plural: &str, name: &str) {
         let mut object = self.get(plural, name).clone();
         let is_running = object["spec"]["nodeName"].is_string()
@@ -222,12 +222,16 @@ impl FakeCluster {
         }
     }
 
-    /// Updates the cache like the informers: a metadata informer reports objects that have no typed one.
+    /// Updates the cache like the informers: a metadata informer reports objects that have no typed
+    /// one.
     fn notify(&mut self, plural: &str, object: &Value, is_created: bool, is_deleted: bool) {
         let watched = self.manager.watched_kind(plural);
         let served = || {
             Some((
-                self.served.iter().find(|it| it.plural == plural)?.clone(),
+                self.served
+                    .iter()
+                    .find(|resource| resource.plural == plural)?
+                    .clone(),
                 false,
             ))
         };
@@ -498,9 +502,9 @@ impl FakeCluster {
                 let plural = target.resource.plural.to_string();
                 if let Some(current) = self.objects.get(&(plural.clone(), target.key)) {
                     let fields = ["uid", "creationTimestamp", "generation"];
-                    fields
-                        .iter()
-                        .for_each(|it| body["metadata"][it] = current["metadata"][it].clone());
+                    fields.iter().for_each(|field| {
+                        body["metadata"][field] = current["metadata"][field].clone()
+                    });
                     merge(&mut body, &json!({"status": current["status"]}));
                 }
                 self.put(&plural, body);
@@ -586,7 +590,8 @@ impl FakeCluster {
             .collect()
     }
 
-    /// Simulates scheduler and kubelets: each pod makes its next step with a probability of `chance` percent.
+    /// Simulates scheduler and kubelets: each pod makes its next step with a probability of
+    /// `chance` percent.
     pub fn run_pods(&mut self, chance: u32, becomes_ready: impl Fn(&Value) -> bool) {
         let nodes: Vec<String> = self
             .list("nodes")
@@ -613,7 +618,11 @@ impl FakeCluster {
                     "phase": "Running",
                     "podIP": format!("10.0.0.{number}"),
                     "podIPs": [{"ip": format!("10.0.0.{number}")}],
-                    "conditions": [{"type": "Ready", "status": "True", "lastTransitionTime": self.now.to_string()}],
+                    "conditions": [{
+                        "type": "Ready",
+                        "status": "True",
+                        "lastTransitionTime": self.now.to_string(),
+                    }],
                 });
                 self.put("pods", pod);
             }

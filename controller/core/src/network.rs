@@ -1,4 +1,5 @@
-//! Controllers of endpoints, load balancers, Ingresses, Gateways, pod and service CIDRs and the Service of the cluster DNS.
+//! Controllers of endpoints, load balancers, Ingresses, Gateways, pod and service CIDRs and the
+//! Service of the cluster DNS.
 
 pub mod dns_service;
 pub mod endpoint;
@@ -11,6 +12,6 @@ pub mod rules;
 pub mod scale_to_zero;
 pub mod service_cidr;
 
-// What they have in common.
+// Helpers that several of these controllers use.
 mod public_addresses;
 mod service_endpoints;

@@ -1,4 +1,5 @@
-//! List of all controllers. To add one, declare its module in the file of its group and add its line to [`manager`].
+//! List of all controllers. To add one, declare its module in the file of its group and add its
+//! line to [`manager`].
 
 use api::rbac::ComponentRole;
 
@@ -77,9 +78,9 @@ pub fn roles() -> Vec<ComponentRole> {
     manager
         .controllers()
         .iter()
-        .map(|it| ComponentRole {
-            service_account: it.name,
-            rules: it.rules,
+        .map(|controller| ComponentRole {
+            service_account: controller.name,
+            rules: controller.rules,
         })
         .collect()
 }

@@ -14,7 +14,7 @@ pub mod volume_export;
 pub mod volume_replication;
 pub mod volume_snapshot;
 
-// What they have in common.
+// Helpers that several of these controllers use.
 mod binding;
 mod in_use_protection;
 mod snapshot_state;

@@ -40,14 +40,15 @@ pub fn pod_from_template<O: TypedObject>(
 
 /// Returns the nodes that should run a pod of a DaemonSet with this template.
 pub fn daemon_nodes<'a>(spec: &PodSpec, nodes: &'a [Arc<Node>]) -> Vec<&'a Arc<Node>> {
-    let requirements = NodeRequirements::of(spec);
+    let requirements = NodeRequirements::new(spec);
     nodes
         .iter()
         .filter(|node| requirements.eligibility(node).should_run)
         .collect()
 }
 
-/// Returns why an autoscaler cannot compute the utilization of a resource by a pod or one of its containers.
+/// Returns why an autoscaler cannot compute the utilization of a resource by a pod or one of its
+/// containers.
 pub fn missing_request(pod: &Pod, resource: &str, container: Option<&str>) -> Option<String> {
     request_of(pod, resource, container)
         .err()

@@ -14,7 +14,7 @@ pub mod stale_disruption;
 pub mod stateful_set;
 pub mod ttl_after_finished;
 
-// What they have in common.
+// Helpers that several of these controllers use.
 mod blocker;
 mod controller_ref;
 mod controller_revision;

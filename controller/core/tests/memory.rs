@@ -1,5 +1,5 @@
-//! Counts the bytes that the informers and the controllers hold for each pod, and for each application. The allocator
-//! counts for the whole process, so this file has only one test.
+//! Counts the bytes that the informers and the controllers hold for each pod, and for each
+//! application. The allocator counts for the whole process, so this file has only one test.
 
 #![allow(clippy::expect_used)]
 
@@ -36,7 +36,8 @@ const MAX_BYTES_PER_POD: usize = 1400;
 const FIRST_APPLICATIONS: usize = 260;
 /// Number of further applications, whose bytes are counted.
 const COUNTED_APPLICATIONS: usize = 100;
-/// Limit for a Deployment with its ReplicaSet, and a Service with five endpoints. Decoded, they need about 45,000.
+/// Limit for a Deployment with its ReplicaSet, and a Service with five endpoints. Decoded, they
+/// need about 45,000.
 const MAX_BYTES_PER_APPLICATION: usize = 14_500;
 
 #[global_allocator]
@@ -105,7 +106,7 @@ impl Server {
     fn add_applications(&mut self, numbers: std::ops::Range<usize>) -> usize {
         for number in numbers {
             let [deployment, set, service, endpoints, slice] =
-                application(number).map(|it| it.to_string());
+                application(number).map(|object| object.to_string());
             add_packed::<Deployment, PackedObject<_>>(
                 &self.manager,
                 &mut self.deployments,
@@ -147,7 +148,7 @@ impl Server {
             .manager
             .controllers()
             .iter()
-            .position(|it| it.name == "replicaset-controller");
+            .position(|registered| registered.name == "replicaset-controller");
         let index = index.expect("the controller");
         let key = ObjectKey::new("shop", "web");
         let before = ALLOCATED_BYTES.load(Ordering::Relaxed);
@@ -196,7 +197,9 @@ fn add_packed<K: TypedObject, P: Packed<K> + CacheObject + FromJson>(
 
 /// Returns the pod template of `bench scale`, with the defaults of the API server.
 fn template(labels: &Value) -> Value {
-    json!({"metadata": {"labels": labels}, "spec": {
+    json!({"metadata": {
+        "labels": labels,
+    }, "spec": {
         "containers": [{
             "name": "main", "image": "registry.example.com/shop/server:1.4.2", "imagePullPolicy": "IfNotPresent",
             "args": ["--listen=:8080", "--config=/etc/server/payload"],
@@ -206,7 +209,10 @@ fn template(labels: &Value) -> Value {
                 {"name": "POD_NAME", "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.name"}}},
                 {"name": "PASSWORD", "valueFrom": {"secretKeyRef": {"name": "database", "key": "password"}}},
             ],
-            "resources": {"requests": {"cpu": "100m", "memory": "128Mi"}, "limits": {"memory": "256Mi"}},
+            "resources": {
+                "requests": {"cpu": "100m", "memory": "128Mi"},
+                "limits": {"memory": "256Mi"},
+            },
             "terminationMessagePath": "/dev/termination-log", "terminationMessagePolicy": "File",
             "volumeMounts": [{"name": "settings", "mountPath": "/etc/server"}],
         }],
@@ -216,7 +222,8 @@ fn template(labels: &Value) -> Value {
     }})
 }
 
-/// Returns Deployment, ReplicaSet, Service, Endpoints and EndpointSlice of an application with five replicas.
+/// Returns Deployment, ReplicaSet, Service, Endpoints and EndpointSlice of an application with five
+/// replicas.
 fn application(number: usize) -> [Value; 5] {
     let name = format!("app-{number}");
     let time = "2026-01-01T00:00:00Z";
@@ -226,25 +233,54 @@ fn application(number: usize) -> [Value; 5] {
         let owners = owner.map(|(index, version, kind)| {
             json!([{"apiVersion": version, "kind": kind, "name": name, "uid": uid(index), "controller": true}])
         });
-        json!({"name": name, "namespace": "load", "uid": uid(index), "resourceVersion": (number + 2).to_string(),
-            "creationTimestamp": time, "generation": 1, "labels": labels, "ownerReferences": owners})
+        json!({
+            "name": name,
+            "namespace": "load",
+            "uid": uid(index),
+            "resourceVersion": (number + 2).to_string(),
+            "creationTimestamp": time,
+            "generation": 1,
+            "labels": labels,
+            "ownerReferences": owners,
+        })
     };
-    let spec = json!({"replicas": 5, "selector": {"matchLabels": {"app": name}}, "template": template(&labels)});
+    let spec = json!({
+        "replicas": 5,
+        "selector": {"matchLabels": {"app": name}},
+        "template": template(&labels),
+    });
     let status =
         json!({"replicas": 5, "readyReplicas": 5, "availableReplicas": 5, "observedGeneration": 1});
-    let pod = |index: usize| json!({"kind": "Pod", "namespace": "load", "name": format!("{name}-5d78c9869d-{index:05}"), "uid": uid(index)});
-    let addresses =
-        (10..15).map(|it| json!({"ip": "10.128.1.1", "nodeName": "node-1", "targetRef": pod(it)}));
-    let endpoints = (10..15).map(|it| {
-        json!({"addresses": ["10.128.1.1"], "nodeName": "node-1", "targetRef": pod(it),
+    let pod = |index: usize| {
+        json!({
+            "kind": "Pod",
+            "namespace": "load",
+            "name": format!("{name}-5d78c9869d-{index:05}"),
+            "uid": uid(index),
+        })
+    };
+    let addresses = (10..15)
+        .map(|index| json!({"ip": "10.128.1.1", "nodeName": "node-1", "targetRef": pod(index)}));
+    let endpoints = (10..15).map(|index| {
+        json!({"addresses": ["10.128.1.1"], "nodeName": "node-1", "targetRef": pod(index),
             "conditions": {"ready": true, "serving": true, "terminating": false}})
     });
     let ports = json!([{"name": "http", "port": 8080, "protocol": "TCP"}]);
     [
         json!({"metadata": metadata(1, None), "spec": spec, "status": status}),
-        json!({"metadata": metadata(2, Some((1, "apps/v1", "Deployment"))), "spec": spec, "status": status}),
-        json!({"metadata": metadata(3, None), "spec": {"type": "ClusterIP", "selector": {"app": name}, "ports": ports}}),
-        json!({"metadata": metadata(4, None), "subsets": [{"addresses": Vec::from_iter(addresses), "ports": ports}]}),
+        json!({
+            "metadata": metadata(2, Some((1, "apps/v1", "Deployment"))),
+            "spec": spec,
+            "status": status,
+        }),
+        json!({
+            "metadata": metadata(3, None),
+            "spec": {"type": "ClusterIP", "selector": {"app": name}, "ports": ports},
+        }),
+        json!({
+            "metadata": metadata(4, None),
+            "subsets": [{"addresses": Vec::from_iter(addresses), "ports": ports}],
+        }),
         json!({"metadata": metadata(5, Some((3, "v1", "Service"))), "addressType": "IPv4",
             "endpoints": Vec::from_iter(endpoints), "ports": ports}),
     ]
@@ -252,7 +288,8 @@ fn application(number: usize) -> [Value; 5] {
 
 const OWNER: &str = "6f1e0f3a-8a3b-4c59-9f0e-2f9d8f4b7c11";
 
-/// Returns a running pod of a Deployment. Names are not in the order of creation, as with generated ones.
+/// Returns a running pod of a Deployment. Names are not in the order of creation, as with generated
+/// ones.
 fn replica(number: usize) -> String {
     let name = number * 7919 % 100_000;
     let node = number % 50;

@@ -1,5 +1,5 @@
-//! CertificateSigningRequest controller: approves the client certificates of nodes, issues the certificates of the
-//! built-in signers, and deletes old requests.
+//! CertificateSigningRequest controller: approves the client certificates of nodes, issues the
+//! certificates of the built-in signers, and deletes old requests.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::framework::plan::{
     LiveRead, LiveReadResult, Plan, PlannedWrite, delete, merge_patch_at_revision,
 };
 use crate::framework::settings::{CertificateIssuer, ControllerSettings, IssueError};
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::watches::Watches;
 
 #[cfg(test)]
@@ -35,7 +35,7 @@ const HOUR: i64 = 60 * 60;
 const MAX_LIFETIME: i64 = 365 * 24 * HOUR;
 /// Seconds by which the validity starts earlier, to tolerate clock differences.
 const BACKDATE: i64 = 5 * 60;
-/// Lifetime in seconds from which [`BACKDATE`] is part of it.
+/// Minimum lifetime in seconds at which [`BACKDATE`] counts towards the lifetime.
 const LONG_LIFETIME: i64 = 8 * HOUR;
 /// Seconds after which a request that was issued, denied or has failed is deleted.
 const FINISHED_RETENTION: i64 = HOUR;
@@ -90,17 +90,24 @@ impl Controller for CertificateController {
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
-        let request = cache.get::<CertificateSigningRequest>(key).map(|it| &**it);
-        let Some(request) = request.filter(|it| !it.is_terminating()) else {
+        let request = cache
+            .get::<CertificateSigningRequest>(key)
+            .map(AsRef::as_ref);
+        let Some(request) = request.filter(|request| !request.is_terminating()) else {
             return plan;
         };
-        let has = |kind| request.condition(kind).is_some();
+
+        let has_condition = |kind| request.condition(kind).is_some();
         if plan.is_due(deletion_time(request), cx.now) {
             plan.push_sequential(delete::<CertificateSigningRequest>(&request.metadata));
-        } else if certificate(request).is_none() && !has("Denied") && !has("Failed") {
-            match has("Approved") {
-                true => self.sign(request, cx.now, &mut plan),
-                false => approve(request, cx, &mut plan),
+        } else if certificate(request).is_none()
+            && !has_condition("Denied")
+            && !has_condition("Failed")
+        {
+            if has_condition("Approved") {
+                self.sign(request, cx.now, &mut plan);
+            } else {
+                approve(request, cx, &mut plan);
             }
         }
         plan
@@ -117,26 +124,29 @@ impl CertificateController {
         }
     }
 
-    /// Issues the certificate of an approved request for a built-in signer, or marks the request as failed.
+    /// Issues the certificate of an approved request for a built-in signer, or marks the request as
+    /// failed.
     fn sign(&self, request: &CertificateSigningRequest, now: Timestamp, plan: &mut Plan) {
         let spec = &request.spec;
-        let is_built_in = BUILT_IN_SIGNERS.contains(&&*spec.signer_name);
-        let Some(issuer) = self.issuer.as_ref().filter(|_| is_built_in) else {
+        if !BUILT_IN_SIGNERS.contains(&spec.signer_name.as_str()) {
+            return;
+        }
+        let Some(issuer) = &self.issuer else {
             return;
         };
+
         let lifetime = spec
             .expiration_seconds
             .map_or(MAX_LIFETIME, i64::from)
             .min(MAX_LIFETIME);
-        let not_before = after(now, -BACKDATE);
-        let not_after = after(
-            if lifetime < LONG_LIFETIME {
-                now
-            } else {
-                not_before
-            },
-            lifetime,
-        );
+        let not_before = add_seconds(now, -BACKDATE);
+        let lifetime_start = if lifetime < LONG_LIFETIME {
+            now
+        } else {
+            not_before
+        };
+        let not_after = add_seconds(lifetime_start, lifetime);
+
         let issued = checked_contents(request).and_then(|contents| {
             Ok(issuer.issue(&contents, usages(request), not_before..=not_after)?)
         });
@@ -156,23 +166,35 @@ impl CertificateController {
     }
 }
 
-/// Approves a request for the client certificate of a node, if the requestor has the permission for it.
+/// Approves a request for the client certificate of a node, if the requestor has the permission for
+/// it.
 fn approve(request: &CertificateSigningRequest, cx: &Context, plan: &mut Plan) {
     let spec = &request.spec;
-    let is_for_node = spec.signer_name == NODE_CLIENT_SIGNER;
-    let Some(Ok(contents)) = is_for_node.then(|| checked_contents(request)) else {
+    if spec.signer_name != NODE_CLIENT_SIGNER {
+        return;
+    }
+    // An invalid request is left to a human.
+    let Ok(contents) = checked_contents(request) else {
         return;
     };
+
+    // A node that renews its own certificate needs only one of the two permissions.
     let is_for_requestor = spec.username.as_ref() == Some(&contents.common_name);
-    for subresource in is_for_requestor
-        .then_some("selfnodeclient")
-        .into_iter()
-        .chain(["nodeclient"])
-    {
+    let subresources: &[&str] = if is_for_requestor {
+        &["selfnodeclient", "nodeclient"]
+    } else {
+        &["nodeclient"]
+    };
+    for subresource in subresources {
         let attributes = json!({"verb": "create", "group": GROUP, "version": "*",
             "resource": "certificatesigningrequests", "subresource": subresource});
-        let review = json!({"user": spec.username, "uid": spec.uid, "groups": spec.groups, "extra": spec.extra,
-            "resourceAttributes": attributes});
+        let review = json!({
+            "user": spec.username,
+            "uid": spec.uid,
+            "groups": spec.groups,
+            "extra": spec.extra,
+            "resourceAttributes": attributes,
+        });
         let read = LiveRead::AccessReview(review.to_string());
         match cx.live_reads.get(&read) {
             Some(LiveReadResult::Document(review)) if review["status"]["allowed"] == true => {
@@ -186,37 +208,40 @@ fn approve(request: &CertificateSigningRequest, cx: &Context, plan: &mut Plan) {
             _ => plan.live_reads.push(read),
         }
     }
-    // The requestor may still get the permission. Waiting as long as the request is old doubles the interval.
+
+    // The requestor may still get the permission. Waiting as long as the request is old doubles the
+    // interval.
     let age = cx.now.as_second() - request.creation_timestamp().as_second();
-    plan.requeue_at(after(cx.now, age.clamp(1, MAX_REVIEW_INTERVAL)));
+    plan.requeue_at(add_seconds(cx.now, age.clamp(1, MAX_REVIEW_INTERVAL)));
 }
 
 /// Returns the time at which a request is deleted.
 fn deletion_time(request: &CertificateSigningRequest) -> Timestamp {
     let created = request.creation_timestamp();
     let since = |kind| {
-        Some(
-            request
-                .condition(kind)?
-                .last_update_time
-                .as_ref()
-                .map_or(created, |time| time.0),
-        )
+        let updated = request.condition(kind)?.last_update_time.as_ref();
+        Some(updated.map_or(created, |time| time.0))
     };
     let approved = since("Approved");
-    let issued = approved.filter(|_| certificate(request).is_some());
+    let issued = if certificate(request).is_some() {
+        approved
+    } else {
+        None
+    };
+
     let Some(finished) = [issued, since("Denied"), since("Failed")]
         .into_iter()
         .flatten()
         .min()
     else {
-        return after(approved.unwrap_or(created), PENDING_RETENTION);
+        return add_seconds(approved.unwrap_or(created), PENDING_RETENTION);
     };
     let expiry = certificate(request).and_then(api::component::certificate_request::not_after);
-    after(finished, FINISHED_RETENTION).min(expiry.unwrap_or(Timestamp::MAX))
+    add_seconds(finished, FINISHED_RETENTION).min(expiry.unwrap_or(Timestamp::MAX))
 }
 
-/// Returns the contents of a request that follows the rules of its built-in signer, or the reason why it does not.
+/// Returns the contents of a request that follows the rules of its built-in signer, or the reason
+/// why it does not.
 fn checked_contents(request: &CertificateSigningRequest) -> Result<CertificateRequest, SignError> {
     let contents = CertificateRequest::parse_verified(&request.spec.request.0)?;
     contents.check(&request.spec.signer_name, usages(request))?;
@@ -228,7 +253,8 @@ fn usages(request: &CertificateSigningRequest) -> &[String] {
 }
 
 fn certificate(request: &CertificateSigningRequest) -> Option<&[u8]> {
-    Some(&*request.status.as_ref()?.certificate.as_ref()?.0).filter(|pem| !pem.is_empty())
+    let pem = &request.status.as_ref()?.certificate.as_ref()?.0;
+    if pem.is_empty() { None } else { Some(pem) }
 }
 
 /// Returns the patch of the status that adds a condition.
@@ -247,7 +273,10 @@ fn with_condition(
         last_update_time: Some(to_api_time(now)),
         ..CertificateSigningRequestCondition::default()
     };
-    json!({"conditions": ([request.conditions(), &[added.changed_at(now)]].concat())})
+
+    let mut conditions = request.conditions().to_vec();
+    conditions.push(added.changed_at(now));
+    json!({"conditions": conditions})
 }
 
 fn patch_status(

@@ -1,4 +1,5 @@
-//! CRD finalizer: deletes the custom objects of a terminating CustomResourceDefinition, then removes its finalizer.
+//! CRD finalizer: deletes the custom objects of a terminating CustomResourceDefinition, then
+//! removes its finalizer.
 //!
 //! The API server rejects new objects of such a CRD, so an empty list stays empty.
 
@@ -14,7 +15,7 @@ use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::plan::{
     LiveRead, LiveReadResult, LiveReadResults, Plan, delete_listed, merge_patch_any,
 };
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::watches::{ChangeKind, MetadataChange, Watches};
 use crate::framework::write::{ObjectRef, RestMapping};
 
@@ -29,7 +30,8 @@ const PLURAL: &str = "customresourcedefinitions";
 /// CRD finalizer.
 #[derive(Default)]
 pub struct CrdFinalizer {
-    /// CRDs that wait for the deletion of their objects. Their complete documents are too large to cache.
+    /// CRDs that wait for the deletion of their objects. Their complete documents are too large to
+    /// cache.
     waiting: ControllerState<BTreeMap<Key, TerminatingDefinition>>,
 }
 
@@ -59,9 +61,10 @@ impl Controller for CrdFinalizer {
 
     fn reconcile(&self, _: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let definition = self.waiting.lock().get(key).cloned();
-        definition.map_or_else(Plan::default, |definition| {
-            reconcile(&definition, cx.live_reads, cx.now)
-        })
+        match definition {
+            Some(definition) => reconcile(&definition, cx.live_reads, cx.now),
+            None => Plan::default(),
+        }
     }
 }
 
@@ -74,11 +77,12 @@ impl CrdFinalizer {
         if resource.group == GROUP && resource.plural == PLURAL {
             let key = Key::cluster(object.name);
             let is_waiting =
-                object.is_terminating && object.finalizers.iter().any(|each| each == FINALIZER);
+                object.is_terminating && object.finalizers.iter().any(|name| name == FINALIZER);
             if change.kind == ChangeKind::Deleted || !is_waiting {
                 waiting.remove(&key);
                 return Vec::new();
             }
+
             let definition = TerminatingDefinition {
                 key: key.clone(),
                 uid: object.uid.to_string(),
@@ -88,14 +92,16 @@ impl CrdFinalizer {
             waiting.insert(key.clone(), definition);
             return vec![key];
         }
+
         if change.kind != ChangeKind::Deleted || waiting.is_empty() {
             return Vec::new();
         }
         let defined_by = Key::cluster(format!("{}.{}", resource.plural, resource.group));
-        Some(defined_by)
-            .filter(|key| waiting.contains_key(key))
-            .into_iter()
-            .collect()
+        if waiting.contains_key(&defined_by) {
+            vec![defined_by]
+        } else {
+            Vec::new()
+        }
     }
 }
 
@@ -105,7 +111,7 @@ fn reconcile(
     live_read_results: &LiveReadResults,
     now: Timestamp,
 ) -> Plan {
-    let retry_at = after(now, RETRY_SECONDS);
+    let retry_at = add_seconds(now, RETRY_SECONDS);
     let crd_read = LiveRead::GetObject(target(definition));
     let document = match live_read_results.get(&crd_read) {
         None => return Plan::with_live_reads(vec![crd_read]),
@@ -113,10 +119,12 @@ fn reconcile(
         Some(LiveReadResult::Failed(_)) => return Plan::with_requeue(retry_at),
         Some(_) => return Plan::default(),
     };
+
     // A CRD that was never established has no objects.
     let Some(served_resource) = served_resource(document) else {
         return remove_finalizer(definition);
     };
+
     let objects = LiveRead::List(served_resource.clone(), String::new());
     match live_read_results.get(&objects) {
         None => Plan::with_live_reads(vec![objects]),
@@ -145,9 +153,14 @@ fn target(definition: &TerminatingDefinition) -> ObjectRef {
 fn served_resource(definition: &Value) -> Option<RestMapping> {
     let spec = &definition["spec"];
     let status = &definition["status"];
-    let established =
-        |condition: &&Value| condition["type"] == "Established" && condition["status"] == "True";
-    status["conditions"].as_array()?.iter().find(established)?;
+    let is_established = status["conditions"]
+        .as_array()?
+        .iter()
+        .any(|condition| condition["type"] == "Established" && condition["status"] == "True");
+    if !is_established {
+        return None;
+    }
+
     let version = spec["versions"]
         .as_array()?
         .iter()

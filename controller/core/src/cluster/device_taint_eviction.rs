@@ -1,5 +1,5 @@
-//! Device taint eviction controller: deletes pods whose devices have a NoExecute taint, from a ResourceSlice or a
-//! DeviceTaintRule, that their claim does not tolerate, or no longer (KEP-5055).
+//! Device taint eviction controller: deletes pods whose devices have a NoExecute taint, from a
+//! ResourceSlice or a DeviceTaintRule, that their claim does not tolerate, or no longer (KEP-5055).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::merge_patch::to_json;
 use crate::framework::plan::{EventInfo, Plan, delete};
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::watches::Watches;
 
 /// Maximum time until a claim whose toleration will end is reconciled again.
@@ -29,7 +29,8 @@ const MAX_WAIT_SECONDS: i64 = 60;
 
 /// Device taint eviction controller. Its keys are claims.
 ///
-/// As for the taints of nodes, a toleration time starts when the controller first sees the taint, not at `timeAdded`.
+/// As for the taints of nodes, a toleration time starts when the controller first sees the taint,
+/// not at `timeAdded`.
 #[derive(Default)]
 pub struct DeviceTaintEvictionController {
     /// When each taint was first seen, by claim and by the key of the taint.
@@ -51,13 +52,7 @@ impl Controller for DeviceTaintEvictionController {
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<ResourceClaim>()
             .maps::<ResourceSlice>(|_, change| reserved_claims(&change.cache))
-            .when(|change| {
-                change
-                    .old
-                    .into_iter()
-                    .chain(change.new)
-                    .any(|slice| has_no_execute_taint(slice))
-            })
+            .when(|change| change.states().any(|slice| has_no_execute_taint(slice)))
             .maps::<DeviceTaintRule>(|_, change| reserved_claims(&change.cache))
             .maps::<Pod>(|_, change| {
                 let names = pod_claim_names(change.object);
@@ -77,6 +72,8 @@ impl Controller for DeviceTaintEvictionController {
         else {
             return plan;
         };
+
+        // Find out how much longer the claim tolerates each taint of its devices.
         let status = to_json(&claim.status);
         let mut first_seen = BTreeMap::new();
         let mut remaining = Vec::new();
@@ -86,20 +83,21 @@ impl Controller for DeviceTaintEvictionController {
                 let since = previous.get(name).copied().unwrap_or(cx.moment);
                 first_seen.insert(name.to_owned(), since);
                 let elapsed = cx.moment.saturating_sub(since);
-                remaining.extend(
-                    toleration_time(result, &taint).map(|time| time.saturating_sub(elapsed)),
-                );
+                if let Some(time) = toleration_time(result, &taint) {
+                    remaining.push(time.saturating_sub(elapsed));
+                }
             }
         }
         if !first_seen.is_empty() {
             self.first_seen.lock().insert(key.clone(), first_seen);
         }
+
         match remaining.into_iter().min() {
             None => {}
             Some(time) if time.is_zero() => evict(cache, claim, cx, &mut plan),
             Some(time) => {
                 let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
-                plan.requeue_at(after(cx.now, seconds.clamp(1, MAX_WAIT_SECONDS)));
+                plan.requeue_at(add_seconds(cx.now, seconds.clamp(1, MAX_WAIT_SECONDS)));
             }
         }
         plan
@@ -128,25 +126,27 @@ fn has_no_execute_taint(slice: &ResourceSlice) -> bool {
 fn no_execute_taints(cache: &Cache, id: DeviceId<'_>) -> Vec<Value> {
     let pool = cache
         .all::<ResourceSlice>()
-        .filter(|it| it.spec.driver == id.driver && it.spec.pool.name == id.pool);
+        .filter(|slice| slice.spec.driver == id.driver && slice.spec.pool.name == id.pool);
     let pool: Vec<_> = pool.collect();
     let newest = pool.iter().map(|slice| slice.spec.pool.generation).max();
     let slices = pool
         .iter()
         .filter(|slice| Some(slice.spec.pool.generation) == newest);
+
     let devices = slices
         .flat_map(|slice| slice.spec.devices.iter().flatten())
-        .filter(|it| it.name == id.device);
-    let own = devices.flat_map(|device| device.taints.iter().flatten());
-    let mut taints: Vec<Value> = own
+        .filter(|device| device.name == id.device);
+    let device_taints = devices.flat_map(|device| device.taints.iter().flatten());
+    let mut taints: Vec<Value> = device_taints
         .filter(|taint| taint.effect == NO_EXECUTE)
         .map(to_json)
         .collect();
+
     for rule in cache
         .all::<DeviceTaintRule>()
         .filter(|rule| rule.spec.taint.effect == NO_EXECUTE)
     {
-        let rule = to_json(&**rule);
+        let rule = to_json(rule.as_ref());
         if id.is_selected_by(&rule) {
             taints.push(rule["spec"]["taint"].clone());
         }
@@ -160,6 +160,7 @@ fn toleration_time(result: &Value, taint: &Value) -> Option<Duration> {
     if matching.peek().is_none() {
         return Some(Duration::ZERO);
     }
+
     let seconds = matching
         .filter_map(|toleration| toleration["tolerationSeconds"].as_i64())
         .min()?;
@@ -173,7 +174,7 @@ fn evict(cache: &Cache, claim: &ResourceClaim, cx: &Context, plan: &mut Plan) {
     for consumer in consumers(claim).iter().filter(|consumer| is_pod(consumer)) {
         let Some(pod) = cache
             .named::<Pod>(claim.namespace(), &consumer.name)
-            .map(|pod| &**pod)
+            .map(AsRef::as_ref)
         else {
             continue;
         };
@@ -184,6 +185,7 @@ fn evict(cache: &Cache, claim: &ResourceClaim, cx: &Context, plan: &mut Plan) {
         {
             continue;
         }
+
         let message = "Device Taint manager: deleting due to NoExecute taint";
         conditions.push(add_disruption_target(
             pod,
@@ -198,6 +200,7 @@ fn evict(cache: &Cache, claim: &ResourceClaim, cx: &Context, plan: &mut Plan) {
         let event = EventInfo::normal(pod, "DeviceTaintManagerEviction", message);
         deletions.push(delete::<Pod>(&pod.metadata).on_success(event));
     }
+
     plan.push_parallel(conditions);
     plan.push_parallel(deletions);
 }
@@ -217,7 +220,13 @@ mod tests {
             json!({"metadata": {"name": "p", "uid": "u"}, "spec": {"nodeName": "n"}}),
         );
         let tolerations = json!([{"operator": "Exists", "tolerationSeconds": 30}]);
-        let result = json!({"request": "r", "driver": "d", "pool": "n", "device": "a", "tolerations": tolerations});
+        let result = json!({
+            "request": "r",
+            "driver": "d",
+            "pool": "n",
+            "device": "a",
+            "tolerations": tolerations,
+        });
         let consumer = json!({"resource": "pods", "name": "p", "uid": "u"});
         let status =
             json!({"allocation": {"devices": {"results": [result]}}, "reservedFor": [consumer]});
@@ -225,7 +234,10 @@ mod tests {
             "resourceclaims",
             json!({"metadata": {"name": "c"}, "status": status}),
         );
-        let spec = json!({"deviceSelector": {"driver": "d"}, "taint": {"key": "k", "effect": "NoExecute"}});
+        let spec = json!({
+            "deviceSelector": {"driver": "d"},
+            "taint": {"key": "k", "effect": "NoExecute"},
+        });
         cluster.put(
             "devicetaintrules",
             json!({"metadata": {"name": "r"}, "spec": spec}),

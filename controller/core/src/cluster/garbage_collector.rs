@@ -1,4 +1,10 @@
-//! Garbage collector: deletes objects whose owners are gone, and handles foreground deletion and orphaning.
+//! Garbage collector: deletes objects whose owners are gone, and handles foreground deletion and
+//! orphaning.
+//!
+//! An object with an owner reference is a *dependent* of that owner. By default, dependents are
+//! deleted after all their owners. In a *foreground* deletion, a finalizer keeps the owner until
+//! its blocking dependents are gone. *Orphaning* removes the references, so that the dependents
+//! stay.
 
 mod graph;
 #[cfg(test)]
@@ -20,7 +26,7 @@ use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::plan::{
     LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, merge_patch_any,
 };
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::watches::{MetadataChange, Watches};
 use crate::framework::write::{
     ApiWrite, ObjectKey, ObjectRef, Precondition, Propagation, RestMapping,
@@ -73,15 +79,16 @@ impl Controller for GarbageCollector {
 
     /// Reconciles one object of the graph.
     ///
-    /// An owner is absent if its deletion was seen. An owner that the graph does not contain is looked up with a live read;
-    /// it is absent if it is not found or has another uid. The object itself is deleted only at the revision that the graph
-    /// has seen.
+    /// An owner is absent if its deletion was seen. An owner that the graph does not contain is
+    /// looked up with a live read; it is absent if it is not found or has another uid. The object
+    /// itself is deleted only at the revision that the graph has seen.
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let graph = self.graph.lock();
         let uid = &*key.name;
         let Some(node) = graph.node(uid) else {
             return Plan::default();
         };
+
         if node.is_terminating && node.has(ORPHAN) {
             return orphan(&graph, uid, node);
         }
@@ -101,11 +108,12 @@ impl GarbageCollector {
         let removed: Vec<_> = previous
             .watchable
             .iter()
-            .filter(|each| !cache.resources().serves(each))
+            .filter(|resource| !cache.resources().serves(resource))
             .collect();
         if removed.is_empty() {
             return Vec::new();
         }
+
         let graph = self.graph.lock();
         let dependents = graph.owned_by(|_| true).filter_map(|uid| graph.node(uid));
         let owners = dependents
@@ -119,14 +127,16 @@ impl GarbageCollector {
     /// Checks the objects whose owners have a kind that was unknown before.
     fn resources_changed(&self, cache: &Cache, previous: &ApiResources) -> Vec<Key> {
         let kinds = cache.resources().by_kind.keys();
-        let new: BTreeSet<_> = kinds
+        let new_kinds: BTreeSet<_> = kinds
             .filter(|kind| !previous.by_kind.contains_key(*kind))
             .collect();
-        if new.is_empty() {
+        if new_kinds.is_empty() {
             return Vec::new();
         }
-        let is_new =
-            |owner: &OwnerReference| new.contains(&(owner.api_version.clone(), owner.kind.clone()));
+
+        let is_new = |owner: &OwnerReference| {
+            new_kinds.contains(&(owner.api_version.clone(), owner.kind.clone()))
+        };
         self.graph
             .lock()
             .owned_by(is_new)
@@ -144,15 +154,16 @@ fn orphan(graph: &DependencyGraph, uid: &str, node: &GraphNode) -> Plan {
         .filter_map(|dependent| Some((dependent, graph.node(dependent)?)));
     plan.push_parallel(
         dependents
-            .map(|(dependent, each)| remove_owners(each, dependent, &[uid]))
+            .map(|(dependent, node)| remove_owners(node, dependent, &[uid]))
             .collect(),
     );
     plan.push_sequential(remove_finalizer(node, uid, ORPHAN));
     plan
 }
 
-/// Waits until no dependent blocks the deletion of the owner, then removes the owner's finalizer. The dependents are
-/// deleted by their own requests; those of an unavailable API do not block, and are deleted when it returns.
+/// Removes the owner's finalizer when no dependent blocks its deletion any more. Each dependent is
+/// deleted by its own reconcile. Dependents in an unavailable API do not block, and are deleted
+/// when that API returns.
 fn foreground(
     graph: &DependencyGraph,
     uid: &str,
@@ -175,6 +186,8 @@ fn foreground(
     plan
 }
 
+/// Deletes an object that has no solid owner left, or else removes the references to the other
+/// owners.
 fn collect(
     graph: &DependencyGraph,
     uid: &str,
@@ -201,6 +214,7 @@ fn collect(
     if !live_reads.is_empty() {
         return Plan::with_live_reads(live_reads);
     }
+
     let owners_in = |state: OwnerState| {
         let owners = node
             .owners
@@ -213,7 +227,7 @@ fn collect(
     let waiting = owners_in(OwnerState::Waiting);
     let mut plan = Plan::default();
     if owner_states.contains(&OwnerState::LookupFailed) {
-        return Plan::with_requeue(after(now, RETRY_SECONDS));
+        return Plan::with_requeue(add_seconds(now, RETRY_SECONDS));
     }
     if owner_states.contains(&OwnerState::Unknown) || absent.len() + waiting.len() == 0 {
         return plan;
@@ -222,6 +236,7 @@ fn collect(
         let removed: Vec<&str> = absent.into_iter().chain(waiting).collect();
         return Plan::with_write(remove_owners(node, uid, &removed));
     }
+
     let has_dependents = graph.dependents(uid).next().is_some();
     let has_waiting_owner = !waiting.is_empty() && has_dependents;
     // Break cycles of owners that wait for each other.
@@ -233,6 +248,7 @@ fn collect(
     if is_cycle {
         plan.push_sequential(unblock_owner_deletion(node, uid));
     }
+
     let propagation = if has_waiting_owner {
         Propagation::Foreground
     } else if node.has(ORPHAN) {
@@ -242,17 +258,23 @@ fn collect(
     } else {
         Propagation::Background
     };
+
+    // Delete only the resourceVersion that the graph has seen, because an owner may have been added
+    // since. In an ownership cycle, our own patch has just changed the version.
+    let resource_version = if is_cycle {
+        None
+    } else {
+        Some(node.revision.to_string())
+    };
     plan.push_sequential(
         PlannedWrite::from(ApiWrite::Delete {
             target: ObjectRef {
                 resource: RestMapping::clone(&node.resource),
                 key: node.key.clone(),
             },
-            // Delete only the resourceVersion that the graph has seen, because an owner may have been added since.
-            // Skipped for ownership cycles, where our own patch has just changed the version.
             precondition: Precondition {
                 uid: Some(uid.to_owned()),
-                resource_version: Some(node.revision.to_string()).filter(|_| !is_cycle),
+                resource_version,
             },
             grace_period_seconds: None,
             propagation: Some(propagation),
@@ -280,6 +302,7 @@ fn owner_state(
     if graph.is_deleted(&owner.uid) {
         return OwnerState::Dangling;
     }
+
     let Some(resource) = resources.of_kind(&owner.api_version, &owner.kind).cloned() else {
         return OwnerState::Unknown;
     };
@@ -292,6 +315,8 @@ fn owner_state(
         // A cluster-scoped object cannot have a namespaced owner.
         return OwnerState::Unknown;
     }
+
+    // Look for the owner in the graph, and only then at the API server.
     let cached = graph.node(&owner.uid);
     if let Some(cached) =
         cached.filter(|cached| *cached.resource == resource && *cached.key.namespace == *namespace)
@@ -301,6 +326,7 @@ fn owner_state(
     if cached.is_none() && graph.exists(&owner.uid, namespace, &resource) {
         return OwnerState::Solid;
     }
+
     let live_read = LiveRead::Get(ObjectRef {
         resource,
         key: ObjectKey::new(namespace, &*owner.name),

@@ -1,4 +1,5 @@
-//! Namespace controller: deletes the contents of a terminating namespace, then removes its finalizer.
+//! Namespace controller: deletes the contents of a terminating namespace, then removes its
+//! finalizer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ use crate::framework::merge_patch::to_json;
 use crate::framework::plan::{
     LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, delete_listed, target_of,
 };
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::watches::{ChangeKind, MetadataChange, Watches};
 use crate::framework::write::{ApiWrite, RestMapping};
 
@@ -62,10 +63,10 @@ impl Controller for NamespaceController {
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
-        let namespace = cache.get::<Namespace>(key);
-        namespace.map_or_else(Plan::default, |each| {
-            reconcile(each, cache.resources(), cx.live_reads, cx.now)
-        })
+        match cache.get::<Namespace>(key) {
+            Some(namespace) => reconcile(namespace, cache.resources(), cx.live_reads, cx.now),
+            None => Plan::default(),
+        }
     }
 }
 
@@ -76,12 +77,10 @@ impl NamespaceController {
             return Vec::new();
         }
         let key = Key::cluster(change.object.namespace);
-        let namespace = change.cache.get::<Namespace>(&key);
-        namespace
-            .filter(|namespace| namespace.is_terminating())
-            .map(|_| key)
-            .into_iter()
-            .collect()
+        match change.cache.get::<Namespace>(&key) {
+            Some(namespace) if namespace.is_terminating() => vec![key],
+            _ => Vec::new(),
+        }
     }
 
     /// Checks all terminating namespaces again when API discovery succeeds after a failure.
@@ -110,9 +109,10 @@ fn reconcile(
         .as_ref()
         .and_then(|spec| spec.finalizers.as_deref())
         .unwrap_or_default();
-    if !namespace.is_terminating() || !finalizers.iter().any(|each| each == FINALIZER) {
+    if !namespace.is_terminating() || !finalizers.iter().any(|name| name == FINALIZER) {
         return Plan::default();
     }
+
     let live_read =
         |resource: &RestMapping| LiveRead::List(resource.clone(), namespace.name().to_owned());
     let missing: Vec<LiveRead> = discovery
@@ -123,6 +123,7 @@ fn reconcile(
     if !missing.is_empty() {
         return Plan::with_live_reads(missing);
     }
+
     let mut failures: Vec<String> = Vec::new();
     let mut remaining = Vec::new();
     for resource in discovery.namespaced() {
@@ -134,10 +135,12 @@ fn reconcile(
             _ => {}
         }
     }
+
     let mut plan = Plan::default();
     if remaining.is_empty() && failures.is_empty() && discovery.failure.is_none() {
         return Plan::with_write(finalize(namespace, finalizers));
     }
+
     // Delete pods first: they may need other objects while they stop.
     let pods_left = remaining
         .iter()
@@ -147,21 +150,22 @@ fn reconcile(
         .filter(|remaining| !pods_left || remaining.resource.is::<Pod>());
     plan.push_parallel(
         to_delete
-            .flat_map(|it| delete_listed(it.resource, it.objects))
+            .flat_map(|remaining| delete_listed(remaining.resource, remaining.objects))
             .collect(),
     );
+
     let conditions = conditions(namespace, discovery, &failures, &remaining, now);
     let mut status = namespace.status.clone().unwrap_or_default();
     status.conditions = Some(conditions);
     plan.push_status(namespace, &namespace.status, &Some(status));
-    plan.requeue_at(after(now, RETRY_SECONDS));
+    plan.requeue_at(add_seconds(now, RETRY_SECONDS));
     plan
 }
 
 fn finalize(namespace: &Namespace, finalizers: &[String]) -> PlannedWrite {
-    let rest: Vec<&String> = finalizers
+    let other_finalizers: Vec<&String> = finalizers
         .iter()
-        .filter(|each| *each != FINALIZER)
+        .filter(|name| *name != FINALIZER)
         .collect();
     let object = json!({
         "apiVersion": "v1",
@@ -171,7 +175,7 @@ fn finalize(namespace: &Namespace, finalizers: &[String]) -> PlannedWrite {
             "uid": namespace.metadata.uid,
             "resourceVersion": namespace.metadata.resource_version,
         },
-        "spec": {"finalizers": to_json(&rest)},
+        "spec": {"finalizers": to_json(&other_finalizers)},
     });
     let target = target_of::<Namespace>(&namespace.metadata);
     PlannedWrite::from(ApiWrite::ReplaceSubresource {
@@ -182,6 +186,8 @@ fn finalize(namespace: &Namespace, finalizers: &[String]) -> PlannedWrite {
     .ignore_missing_or_existing()
 }
 
+/// Returns the conditions of a namespace, with the current reasons why its deletion is not
+/// finished.
 fn conditions(
     namespace: &Namespace,
     discovery: &ApiResources,
@@ -189,112 +195,101 @@ fn conditions(
     remaining: &[RemainingObjects],
     now: Timestamp,
 ) -> Vec<NamespaceCondition> {
-    let discovery_failure = match &discovery.failure {
-        Some(failure) => (
-            true,
-            "DiscoveryFailed",
-            format!("Discovery failed for some groups, {failure}"),
-        ),
-        None => (
-            false,
-            "ResourcesDiscovered",
-            "All resources successfully discovered".into(),
-        ),
-    };
-    let parsing_failure = (
-        false,
-        "ParsedGroupVersions",
-        "All legacy kube types successfully parsed".into(),
-    );
-    let content_failure = if failures.is_empty() {
-        (
-            false,
-            "ContentDeleted",
-            "All content successfully deleted, may be waiting on finalization".into(),
-        )
-    } else {
-        let message = format!(
-            "Failed to delete all resource types, {} remaining: {}",
-            failures.len(),
-            failures.join(", ")
-        );
-        (true, "ContentDeletionFailed", message)
-    };
-    let content_remaining = if remaining.is_empty() {
-        (
-            false,
-            "ContentRemoved",
-            "All content successfully removed".into(),
-        )
-    } else {
-        let each = remaining.iter().map(|remaining| {
-            format!(
-                "{} has {} resource instances",
-                qualified_name(remaining.resource),
-                remaining.objects.len()
-            )
-        });
-        let list = each
-            .collect::<BTreeSet<_>>()
-            .into_iter()
-            .collect::<Vec<_>>()
-            .join(", ");
-        (
-            true,
-            "SomeResourcesRemain",
-            format!("Some resources are remaining: {list}"),
-        )
-    };
-    let mut finalizers: BTreeMap<&str, usize> = BTreeMap::new();
-    for finalizer in remaining
-        .iter()
-        .flat_map(|remaining| remaining.objects)
-        .flat_map(|meta| meta.finalizers.iter().flatten())
-    {
-        *finalizers.entry(finalizer.as_str()).or_default() += 1;
-    }
-    let finalizers_remaining = if finalizers.is_empty() {
-        (
-            false,
-            "ContentHasNoFinalizers",
-            "All content-preserving finalizers finished".into(),
-        )
-    } else {
-        let each = finalizers
-            .iter()
-            .map(|(finalizer, count)| format!("{finalizer} in {count} resource instances"));
-        let list = each.collect::<Vec<_>>().join(", ");
-        let message = format!("Some content in the namespace has finalizers remaining: {list}");
-        (true, "SomeFinalizersRemain", message)
-    };
-    let current = namespace.conditions();
     let computed = [
-        ("NamespaceDeletionDiscoveryFailure", discovery_failure),
-        (
+        discovery_failure(discovery),
+        new_condition(
             "NamespaceDeletionGroupVersionParsingFailure",
-            parsing_failure,
+            "False",
+            "ParsedGroupVersions",
+            "All legacy kube types successfully parsed",
         ),
-        ("NamespaceDeletionContentFailure", content_failure),
-        ("NamespaceContentRemaining", content_remaining),
-        ("NamespaceFinalizersRemaining", finalizers_remaining),
+        content_failure(failures),
+        content_remaining(remaining),
+        finalizers_remaining(remaining),
     ];
-    let mut next: Vec<NamespaceCondition> = current
-        .iter()
-        .filter(|each| computed.iter().all(|(kind, _)| *kind != each.type_))
-        .cloned()
-        .collect();
-    for (kind, (is_true, reason, message)) in computed {
-        let status = if is_true { "True" } else { "False" };
-        let condition = NamespaceCondition {
-            type_: kind.into(),
-            status: status.into(),
-            reason: Some(reason.into()),
-            message: Some(message),
-            ..NamespaceCondition::default()
-        };
-        next.push(condition.replacing(namespace.condition(kind), now));
+
+    let mut conditions = namespace.conditions().to_vec();
+    conditions.retain(|stored| computed.iter().all(|new| new.type_ != stored.type_));
+    for condition in computed {
+        let previous = namespace.condition(&condition.type_);
+        conditions.push(condition.replacing(previous, now));
     }
-    next
+    conditions
+}
+
+fn discovery_failure(discovery: &ApiResources) -> NamespaceCondition {
+    const KIND: &str = "NamespaceDeletionDiscoveryFailure";
+    let Some(failure) = &discovery.failure else {
+        let message = "All resources successfully discovered";
+        return new_condition(KIND, "False", "ResourcesDiscovered", message);
+    };
+
+    let message = format!("Discovery failed for some groups, {failure}");
+    new_condition(KIND, "True", "DiscoveryFailed", &message)
+}
+
+fn content_failure(failures: &[String]) -> NamespaceCondition {
+    const KIND: &str = "NamespaceDeletionContentFailure";
+    if failures.is_empty() {
+        let message = "All content successfully deleted, may be waiting on finalization";
+        return new_condition(KIND, "False", "ContentDeleted", message);
+    }
+
+    let message = format!(
+        "Failed to delete all resource types, {} remaining: {}",
+        failures.len(),
+        failures.join(", ")
+    );
+    new_condition(KIND, "True", "ContentDeletionFailed", &message)
+}
+
+fn content_remaining(remaining: &[RemainingObjects]) -> NamespaceCondition {
+    const KIND: &str = "NamespaceContentRemaining";
+    if remaining.is_empty() {
+        let message = "All content successfully removed";
+        return new_condition(KIND, "False", "ContentRemoved", message);
+    }
+
+    let mut entries = BTreeSet::new();
+    for RemainingObjects { resource, objects } in remaining {
+        let name = qualified_name(resource);
+        entries.insert(format!("{name} has {} resource instances", objects.len()));
+    }
+    let list = entries.into_iter().collect::<Vec<_>>().join(", ");
+    let message = format!("Some resources are remaining: {list}");
+    new_condition(KIND, "True", "SomeResourcesRemain", &message)
+}
+
+fn finalizers_remaining(remaining: &[RemainingObjects]) -> NamespaceCondition {
+    const KIND: &str = "NamespaceFinalizersRemaining";
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for object in remaining.iter().flat_map(|remaining| remaining.objects) {
+        for finalizer in object.finalizers.iter().flatten() {
+            *counts.entry(finalizer.as_str()).or_default() += 1;
+        }
+    }
+    if counts.is_empty() {
+        let message = "All content-preserving finalizers finished";
+        return new_condition(KIND, "False", "ContentHasNoFinalizers", message);
+    }
+
+    let list = counts
+        .iter()
+        .map(|(finalizer, count)| format!("{finalizer} in {count} resource instances"))
+        .collect::<Vec<_>>()
+        .join(", ");
+    let message = format!("Some content in the namespace has finalizers remaining: {list}");
+    new_condition(KIND, "True", "SomeFinalizersRemain", &message)
+}
+
+fn new_condition(kind: &str, status: &str, reason: &str, message: &str) -> NamespaceCondition {
+    NamespaceCondition {
+        type_: kind.into(),
+        status: status.into(),
+        reason: Some(reason.into()),
+        message: Some(message.into()),
+        ..NamespaceCondition::default()
+    }
 }
 
 fn qualified_name(resource: &RestMapping) -> String {
@@ -378,14 +373,16 @@ mod tests {
             &[("configmaps", &["a"]), ("pods", &["p"])],
             &[
                 "delete p",
-                "status Some resources are remaining: configmaps. has 1 resource instances, pods. has 1 resource instances",
+                "status Some resources are remaining: configmaps. has 1 resource instances, \
+                 pods. has 1 resource instances",
             ],
         );
         check(
             &[("configmaps", &["a", "b!keep"]), ("pods", &[])],
             &[
                 "delete a",
-                "status Some resources are remaining: configmaps. has 2 resource instances; Some content in the namespace has finalizers remaining: keep in 1 resource instances",
+                "status Some resources are remaining: configmaps. has 2 resource instances; Some \
+                 content in the namespace has finalizers remaining: keep in 1 resource instances",
             ],
         );
         check(

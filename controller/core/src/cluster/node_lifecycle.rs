@@ -1,5 +1,5 @@
-//! Node lifecycle controller: marks nodes without heartbeats as `Unknown`, taints unhealthy nodes, and marks their pods
-//! as not ready.
+//! Node lifecycle controller: marks nodes without heartbeats as `Unknown`, taints unhealthy nodes,
+//! and marks their pods as not ready.
 
 mod disruption;
 mod liveness;
@@ -114,9 +114,12 @@ impl NodeLifecycleController {
 fn unready_node_of(change: &Change<Pod>) -> Option<Key> {
     let key = Key::cluster(node_name(change.new?)?);
     let node = change.cache.get::<Node>(&key)?;
-    node.condition("Ready")
-        .filter(|ready| ready.status != "True")
-        .map(|_| key)
+    let ready = node.condition("Ready")?;
+    if ready.status == "True" {
+        None
+    } else {
+        Some(key)
+    }
 }
 
 /// Reconciles a node: its conditions, its taints, and the readiness of its pods.
@@ -155,8 +158,8 @@ fn reconcile(
 
     // Taints first, because their patch requires the unchanged resourceVersion.
     taints::sync(node, &desired, now, &mut plan);
-    if is_unresponsive {
-        plan.push_parallel(set_conditions_unknown(node, now).into_iter().collect());
+    if is_unresponsive && let Some(write) = set_conditions_unknown(node, now) {
+        plan.push_parallel(vec![write]);
     }
     if reported == "False" || responsiveness == Responsiveness::Lost {
         let ready_pods = pods.iter().filter(|pod| is_ready(pod));
@@ -165,10 +168,11 @@ fn reconcile(
     plan
 }
 
-/// Replaces the desired NoExecute taint by the current one, unless the node gets a permit. Returns the denial.
+/// Resets the desired NoExecute taint to the current taint, unless the node is granted an eviction
+/// permit. Returns the reason if the permit was denied.
 ///
-/// Only a failing node asks for one. Another node that is `Unknown` is about to report its status, or has not been
-/// observed for long enough.
+/// Only a failing node requests a permit. Any other node that is `Unknown` is about to report its
+/// status, or has not been observed for long enough.
 fn limit_eviction(
     node: &Node,
     desired: &mut Option<&'static str>,
@@ -176,20 +180,29 @@ fn limit_eviction(
     tracker: &mut NodeHealthTracker,
 ) -> Option<Denial> {
     // As in Kubernetes, evictions are cancelled when no node is left to run the pods.
-    let current = taints::eviction_taint(node).filter(|_| !tracker.is_full_disruption());
+    let mut current = taints::eviction_taint(node);
+    if current.is_some() && tracker.is_full_disruption() {
+        current = None;
+    }
     if desired.is_none() || *desired == current {
         return None;
     }
 
-    let permit = is_failing.then(|| tracker.request_permit(node.name()));
-    if permit != Some(Ok(())) {
+    if !is_failing {
         *desired = current;
+        return None;
     }
-    permit?.err()
+    match tracker.request_permit(node.name()) {
+        Ok(()) => None,
+        Err(denial) => {
+            *desired = current;
+            Some(denial)
+        }
+    }
 }
 
-/// Returns the event that explains a denial. A node that reports that it is not ready is usually starting or stopping,
-/// so that is no warning.
+/// Returns the event that explains a denial. A node that reports that it is not ready is usually
+/// starting or stopping, so that is no warning.
 fn eviction_withheld(node: &Node, denial: Denial, is_unresponsive: bool) -> Option<EventInfo> {
     let why = match denial {
         Denial::ServerOutage => {
@@ -202,11 +215,11 @@ fn eviction_withheld(node: &Node, denial: Denial, is_unresponsive: bool) -> Opti
     };
 
     let message = format!("Pods of node {} are not evicted yet: {why}", node.name());
-    Some(if is_unresponsive {
-        EventInfo::warning(node, "EvictionWithheld", message)
+    if is_unresponsive {
+        Some(EventInfo::warning(node, "EvictionWithheld", message))
     } else {
-        EventInfo::normal(node, "EvictionWithheld", message)
-    })
+        Some(EventInfo::normal(node, "EvictionWithheld", message))
+    }
 }
 
 /// Returns the patch that sets the conditions of an unresponsive node to `Unknown`.

@@ -1,4 +1,5 @@
-//! PodCertificateRequest cleaner: deletes old requests. Each refresh of a pod's certificate creates one.
+//! PodCertificateRequest cleaner: deletes old requests. Each refresh of a pod's certificate creates
+//! one.
 
 use api::rbac::Rule;
 use api_typed::object::Object as _;
@@ -7,10 +8,11 @@ use k8s_openapi::api::certificates::v1::PodCertificateRequest;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{Plan, delete};
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::watches::Watches;
 
-/// Age at which a request is deleted, whether or not its signer has answered it. The same as in Kubernetes.
+/// Age at which a request is deleted, whether or not its signer has answered it. The same as in
+/// Kubernetes.
 const MAX_AGE_SECONDS: i64 = 15 * 60;
 
 /// PodCertificateRequest cleaner.
@@ -30,11 +32,15 @@ impl Controller for PodCertificateCleaner {
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
-        let request = cache.get::<PodCertificateRequest>(key).map(|it| &**it);
-        let Some(request) = request.filter(|it| !it.is_terminating()) else {
+        let request = cache.get::<PodCertificateRequest>(key).map(AsRef::as_ref);
+        let Some(request) = request.filter(|request| !request.is_terminating()) else {
             return plan;
         };
-        if plan.is_due(after(request.creation_timestamp(), MAX_AGE_SECONDS), cx.now) {
+
+        if plan.is_due(
+            add_seconds(request.creation_timestamp(), MAX_AGE_SECONDS),
+            cx.now,
+        ) {
             plan.push_sequential(delete::<PodCertificateRequest>(&request.metadata));
         }
         plan

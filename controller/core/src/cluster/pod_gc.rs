@@ -1,5 +1,5 @@
-//! Pod garbage collector: deletes pods of missing nodes and of nodes that are out of service, terminating pods that
-//! were never scheduled, and the oldest finished pods above a threshold.
+//! Pod garbage collector: deletes pods of missing nodes and of nodes that are out of service,
+//! terminating pods that were never scheduled, and the oldest finished pods above a threshold.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::framework::node::lifecycle_state;
 use crate::framework::plan::{
     LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, delete_with, patch_with_uid,
 };
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::watches::{Change, Watches};
 use crate::framework::write::{ObjectRef, PatchType};
 
@@ -35,8 +35,8 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// Pod garbage collector.
 ///
-/// A key is a node whose pods are checked, a terminating pod that was never scheduled, or empty: then finished pods are
-/// counted.
+/// A key is a node whose pods are checked, a terminating pod that was never scheduled, or empty:
+/// then finished pods are counted.
 #[derive(Default)]
 pub struct PodGarbageCollector {
     /// Finished pods by creation time.
@@ -62,11 +62,13 @@ impl Controller for PodGarbageCollector {
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
-        // A key with a namespace is a pod, the empty key stands for all finished pods, and any other key is a node.
+        // A key with a namespace is a pod, the empty key stands for all finished pods, and any
+        // other key is a node.
         if !key.namespace.is_empty() {
-            return cache
-                .get::<Pod>(key)
-                .map_or_else(Plan::default, |pod| delete_unscheduled(pod));
+            return match cache.get::<Pod>(key) {
+                Some(pod) => delete_unscheduled(pod),
+                None => Plan::default(),
+            };
         }
 
         if key.name.is_empty() {
@@ -107,10 +109,9 @@ impl Controller for PodGarbageCollector {
     }
 
     fn clock_stepped(&self, step: ClockStep) {
-        self.missing_nodes
-            .lock()
-            .values_mut()
-            .for_each(|since| step.shift(since));
+        for since in self.missing_nodes.lock().values_mut() {
+            step.shift(since);
+        }
     }
 }
 
@@ -154,7 +155,9 @@ impl PodGarbageCollector {
             None => change.has_become(|pod| node_name(pod).is_some()),
             Some(node) => change.has_become(Pod::is_terminating) && !is_node_ready(node),
         };
-        keys.extend(Some(node).filter(|_| is_affected));
+        if is_affected {
+            keys.push(node);
+        }
         keys
     }
 }
@@ -175,11 +178,12 @@ fn plan_orphans(
 
     // Wait some time after the node was first missed: it may be about to register.
     if !missing.contains_key(node) {
-        // A node is not reconciled again after its last pod is gone. Removing an entry too early only delays a deletion.
-        missing.retain(|_, since| now < after(*since, MISSING_NODE_RETENTION_SECONDS));
+        // A node is not reconciled again after its last pod is gone. Removing an entry too early
+        // only delays a deletion.
+        missing.retain(|_, since| now < add_seconds(*since, MISSING_NODE_RETENTION_SECONDS));
     }
     let since = *missing.entry(node.to_owned()).or_insert(now);
-    if !plan.is_due(after(since, ORPHAN_QUARANTINE_SECONDS), now) {
+    if !plan.is_due(add_seconds(since, ORPHAN_QUARANTINE_SECONDS), now) {
         return plan;
     }
 
@@ -190,7 +194,7 @@ fn plan_orphans(
         Some(LiveReadResult::Absent) => {
             force_delete(pods.iter(), "PodGC: node no longer exists", now, &mut plan);
         }
-        Some(_) => plan.requeue_at(after(now, ORPHAN_QUARANTINE_SECONDS)),
+        Some(_) => plan.requeue_at(add_seconds(now, ORPHAN_QUARANTINE_SECONDS)),
     }
     plan
 }
@@ -221,7 +225,8 @@ fn delete_finished<'a>(oldest: impl Iterator<Item = &'a Arc<Pod>>) -> Plan {
     plan
 }
 
-/// Marks unfinished pods as failed, then deletes all with grace period 0: no kubelet is left to stop them gracefully.
+/// Marks unfinished pods as failed, then deletes all with grace period 0: no kubelet is left to
+/// stop them gracefully.
 fn force_delete<'a>(
     pods: impl Iterator<Item = &'a Arc<Pod>> + Clone,
     message: &str,
@@ -240,7 +245,8 @@ fn force_delete<'a>(
     );
 }
 
-/// Returns the patch that ends a pod which no kubelet will end, with the condition `DisruptionTarget`.
+/// Returns the patch that ends a pod which no kubelet will end, with the condition
+/// `DisruptionTarget`.
 pub(crate) fn mark_failed(pod: &Pod, message: &str, now: Timestamp) -> PlannedWrite {
     let condition = PodCondition {
         type_: DISRUPTION_TARGET.into(),
@@ -252,8 +258,13 @@ pub(crate) fn mark_failed(pod: &Pod, message: &str, now: Timestamp) -> PlannedWr
     };
     let condition = condition.replacing(pod.condition(DISRUPTION_TARGET), now);
 
-    let body = json!({"status":
-        {"phase": "Failed", "observedGeneration": pod.metadata.generation, "conditions": [condition]}});
+    let body = json!({
+        "status": {
+            "phase": "Failed",
+            "observedGeneration": pod.metadata.generation,
+            "conditions": [condition],
+        },
+    });
     patch_with_uid::<Pod>(&pod.metadata, Some("status"), PatchType::Strategic, body)
         .ignore_missing_or_existing()
 }

@@ -1,5 +1,5 @@
-//! Generates the ResourceClaims of pods from their templates, and reserves allocated claims for pods that were bound
-//! without the scheduler.
+//! Generates the ResourceClaims of pods from their templates, and reserves allocated claims for
+//! pods that were bound without the scheduler.
 
 use api::component::devices::POD_CLAIM_ANNOTATION;
 use api::rbac::{READ, Rule};
@@ -18,7 +18,7 @@ use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{
     EventInfo, LiveRead, LiveReadResult, Plan, PlannedWrite, create, patch_with_uid, status_patch,
 };
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::watches::Watches;
 use crate::framework::write::{ObjectRef, PatchType};
 
@@ -59,23 +59,24 @@ impl Controller for PodResourceClaimsController {
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
-        let pod = cache.get::<Pod>(key).map(|pod| &**pod);
+        let pod = cache.get::<Pod>(key).map(AsRef::as_ref);
         let Some(pod) = pod.filter(|pod| !pod.is_terminating() && !is_terminal(pod)) else {
             return plan;
         };
-        let known = pod
+
+        let stored_statuses = pod
             .status
             .as_ref()
             .and_then(|status| status.resource_claim_statuses.clone())
             .unwrap_or_default();
-        let mut statuses = known.clone();
+        let mut statuses = stored_statuses.clone();
         let mut writes = Vec::new();
         for used in pod_device_claims(pod) {
             let claim = used
                 .claim
                 .and_then(|name| cache.named::<ResourceClaim>(&key.namespace, name));
-            if let Some(claim) =
-                claim.filter(|it| used.template.is_none() || it.is_controlled_by(pod.uid()))
+            if let Some(claim) = claim
+                && (used.template.is_none() || claim.is_controlled_by(pod.uid()))
             {
                 writes.extend(reserve(pod, claim));
                 continue;
@@ -83,8 +84,11 @@ impl Controller for PodResourceClaimsController {
             if used.template.is_none() {
                 continue;
             }
+
             // A claim that the status names may be newer than the cache.
-            if let Some(name) = used.claim.filter(|_| claim.is_none()) {
+            if claim.is_none()
+                && let Some(name) = used.claim
+            {
                 let read = LiveRead::Get(ObjectRef::of::<ResourceClaim>(Key::new(
                     pod.namespace(),
                     name,
@@ -93,15 +97,17 @@ impl Controller for PodResourceClaimsController {
                     None => return Plan::with_live_reads(vec![read]),
                     Some(LiveReadResult::Absent) => {}
                     Some(_) => {
-                        plan.requeue_at(after(cx.now, RETRY_SECONDS));
+                        plan.requeue_at(add_seconds(cx.now, RETRY_SECONDS));
                         continue;
                     }
                 }
             }
+
+            // Record the claim that an earlier reconcile generated, or generate it now.
             let mut owned = cache.owned_by::<ResourceClaim>(pod.uid());
-            let generated = owned.find(|it| {
-                it.namespace() == pod.namespace()
-                    && it.annotation(POD_CLAIM_ANNOTATION) == Some(used.entry)
+            let generated = owned.find(|claim| {
+                claim.namespace() == pod.namespace()
+                    && claim.annotation(POD_CLAIM_ANNOTATION) == Some(used.entry)
             });
             if let Some(generated) = generated {
                 statuses.retain(|status| status.name != used.entry);
@@ -114,7 +120,8 @@ impl Controller for PodResourceClaimsController {
                 writes.extend(generate(cache, pod, used, cx, &mut plan));
             }
         }
-        if statuses != known {
+
+        if statuses != stored_statuses {
             let body = json!({"status": {"resourceClaimStatuses": statuses}});
             writes.push(patch_with_uid::<Pod>(
                 &pod.metadata,
@@ -157,6 +164,7 @@ fn generate(
         )));
         return None;
     };
+
     let template = template.spec.clone().unwrap_or_default();
     let metadata = template.metadata.unwrap_or_default();
     let mut annotations = metadata.annotations.unwrap_or_default();
@@ -181,11 +189,14 @@ fn generate(
 fn reserve(pod: &Pod, claim: &ResourceClaim) -> Option<PlannedWrite> {
     let is_missing =
         node_name(pod).is_some() && is_allocated(claim) && !is_reserved_for(claim, pod.uid());
-    (is_missing && accepts_consumer(claim)).then(|| {
-        let mut all = consumers(claim).to_vec();
-        all.push(pod_consumer(pod.name(), pod.uid()));
-        status_patch::<ResourceClaim>(&claim.metadata, json!({"status": {"reservedFor": all}}))
-    })
+    if !is_missing || !accepts_consumer(claim) {
+        return None;
+    }
+
+    let mut reserved_for = consumers(claim).to_vec();
+    reserved_for.push(pod_consumer(pod.name(), pod.uid()));
+    let body = json!({"status": {"reservedFor": reserved_for}});
+    Some(status_patch::<ResourceClaim>(&claim.metadata, body))
 }
 
 #[cfg(test)]
@@ -197,7 +208,10 @@ mod tests {
     fn generates_one_claim_once_the_template_exists_and_reserves_it_for_a_bound_pod() {
         const CLAIMS: &str = "resourceclaims";
         let mut cluster = FakeCluster::new(1, &[PodResourceClaimsController::NAME]);
-        let spec = json!({"nodeName": "n", "resourceClaims": [{"name": "gpu", "resourceClaimTemplateName": "t"}]});
+        let spec = json!({
+            "nodeName": "n",
+            "resourceClaims": [{"name": "gpu", "resourceClaimTemplateName": "t"}],
+        });
         cluster.put(
             "pods",
             json!({"metadata": {"name": "p", "uid": "u"}, "spec": spec}),

@@ -12,11 +12,12 @@ use k8s_openapi::api::core::v1::Namespace;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::plan::{Plan, delete};
-use crate::framework::time::{ClockSteps, after};
+use crate::framework::time::{ClockSteps, add_seconds};
 use crate::framework::watches::Watches;
 use crate::framework::write::ApiWrite;
 
-/// Time for which a preview is watched before its deletion, so that a clock that was wrong from the start can be set.
+/// Time for which a preview is watched before its deletion, so that a clock that was wrong from the
+/// start can be set.
 const MIN_WATCH_SECONDS: u32 = 3600;
 
 /// Preview controller.
@@ -46,7 +47,7 @@ impl Controller for PreviewController {
         let last = seen.remove(key);
         let Some(namespace) = cache
             .get::<Namespace>(key)
-            .filter(|it| !it.is_terminating())
+            .filter(|namespace| !namespace.is_terminating())
         else {
             return plan;
         };
@@ -55,19 +56,16 @@ impl Controller for PreviewController {
             return plan;
         };
 
-        let since = last
-            .filter(|(time, _)| *time == renewed)
-            .map_or(cx.moment, |(_, since)| since);
+        // Each renewal restarts the minimum time for which the preview is watched.
+        let since = match last {
+            Some((last_renewal, since)) if last_renewal == renewed => since,
+            _ => cx.moment,
+        };
         seen.insert(key.clone(), (renewed, since));
         let watched = u32::try_from(cx.moment.saturating_sub(since).as_secs()).unwrap_or(u32::MAX);
-        let earliest = after(
-            cx.now,
-            seconds
-                .min(MIN_WATCH_SECONDS)
-                .saturating_sub(watched)
-                .into(),
-        );
-        let expiry = after(self.clock_steps.adjust(renewed, cx.now), seconds.into());
+        let remaining = seconds.min(MIN_WATCH_SECONDS).saturating_sub(watched);
+        let earliest = add_seconds(cx.now, remaining.into());
+        let expiry = add_seconds(self.clock_steps.adjust(renewed, cx.now), seconds.into());
 
         if plan.is_due(expiry.max(earliest), cx.now) {
             let mut deletion = delete::<Namespace>(&namespace.metadata);
@@ -99,7 +97,7 @@ mod tests {
     fn wrong_clocks_delete_no_preview_at_once() {
         let mut cluster = FakeCluster::new(1, &[PreviewController::NAME]);
         let now = cluster.now;
-        for (name, renewed) in [("a", now), ("b", after(now, -1_000_000))] {
+        for (name, renewed) in [("a", now), ("b", add_seconds(now, -1_000_000))] {
             let annotations = json!({TTL: "7200", RENEWED: renewed.to_string()});
             cluster.put(
                 "namespaces",

@@ -1,5 +1,6 @@
-//! ResourceClaim controller: ends the reservations of pods that are done, deallocates claims that no pod uses, and
-//! deletes the generated claims of finished pods. The scheduler allocates and reserves.
+//! ResourceClaim controller: ends the reservations of pods that are done, deallocates claims that
+//! no pod uses, and deletes the generated claims of finished pods. The scheduler allocates and
+//! reserves.
 //! <https://kubernetes.io/docs/concepts/scheduling-eviction/dynamic-resource-allocation/>
 
 use api::component::devices::{FINALIZER, POD_CLAIM_ANNOTATION};
@@ -17,7 +18,7 @@ use serde_json::json;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{LiveRead, LiveReadResult, Plan, delete, set_finalizer, status_patch};
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::watches::Watches;
 use crate::framework::write::ObjectRef;
 
@@ -82,7 +83,7 @@ impl Controller for ResourceClaimController {
                         Some(LiveReadResult::Absent) => true,
                         Some(LiveReadResult::Found(live)) if live.uid() != consumer.uid => true,
                         Some(_) => {
-                            plan.requeue_at(after(cx.now, RETRY_SECONDS));
+                            plan.requeue_at(add_seconds(cx.now, RETRY_SECONDS));
                             false
                         }
                         None => {
@@ -92,7 +93,9 @@ impl Controller for ResourceClaimController {
                     }
                 }
             };
-            remaining.extend((!is_released).then_some(consumer));
+            if !is_released {
+                remaining.push(consumer);
+            }
         }
         if !missing.is_empty() {
             return Plan::with_live_reads(missing);
@@ -105,8 +108,10 @@ impl Controller for ResourceClaimController {
             remaining.is_empty() && is_allocated(claim) && claim.has_finalizer(FINALIZER);
         let status = if is_unused && (has_released || claim.is_terminating()) {
             Some(json!({"allocation": null, "devices": null, "reservedFor": null}))
+        } else if has_released {
+            Some(json!({"reservedFor": remaining}))
         } else {
-            has_released.then(|| json!({"reservedFor": remaining}))
+            None
         };
 
         let write = match status {
@@ -115,9 +120,11 @@ impl Controller for ResourceClaimController {
                 json!({"status": status}),
             )),
             None if !remaining.is_empty() => None,
-            // The finalizer stays until the deletion: the scheduler adds it before it writes the allocation.
+            // The finalizer stays until the deletion: the scheduler adds it before it writes the
+            // allocation.
             None if claim.is_terminating() => set_finalizer(claim, FINALIZER, false),
-            None => is_owner_done(cache, claim).then(|| delete::<ResourceClaim>(&claim.metadata)),
+            None if is_owner_done(cache, claim) => Some(delete::<ResourceClaim>(&claim.metadata)),
+            None => None,
         };
 
         if let Some(write) = write {
@@ -137,15 +144,20 @@ fn is_done(pod: &Pod) -> bool {
     is_terminal(pod) || (pod.is_terminating() && node_name(pod).is_none())
 }
 
-/// Whether the claim was generated for a pod that is done. If the pod is gone, the garbage collector deletes it.
+/// Whether the claim was generated for a pod that is done. If the pod is gone, the garbage
+/// collector deletes it.
 fn is_owner_done(cache: &Cache, claim: &ResourceClaim) -> bool {
     let is_generated = claim.annotation(POD_CLAIM_ANNOTATION).is_some() || is_extended_claim(claim);
-    let owner = claim.controller().filter(|_| is_generated);
-    owner.is_some_and(|owner| {
-        cache
-            .named::<Pod>(claim.namespace(), &owner.name)
-            .is_some_and(|pod| pod.uid() == owner.uid && is_done(pod))
-    })
+    if !is_generated {
+        return false;
+    }
+    let Some(owner) = claim.controller() else {
+        return false;
+    };
+
+    cache
+        .named::<Pod>(claim.namespace(), &owner.name)
+        .is_some_and(|pod| pod.uid() == owner.uid && is_done(pod))
 }
 
 #[cfg(test)]
@@ -164,7 +176,10 @@ mod tests {
             json!({"metadata": {"name": "a", "uid": "a"}, "spec": spec}),
         );
         let consumer = |name: &str| json!({"resource": "pods", "name": name, "uid": name});
-        let status = json!({"allocation": {"devices": {}}, "reservedFor": [consumer("a"), consumer("gone")]});
+        let status = json!({
+            "allocation": {"devices": {}},
+            "reservedFor": [consumer("a"), consumer("gone")],
+        });
         cluster.put(
             CLAIMS,
             json!({"metadata": {"name": "c", "finalizers": [FINALIZER]}, "status": status}),
@@ -184,15 +199,25 @@ mod tests {
     #[test]
     fn claim_for_extended_resources_is_deleted_when_its_pod_ends() {
         let mut cluster = FakeCluster::new(1, &[ResourceClaimController::NAME]);
-        let status = json!({"extendedResourceClaimStatus": {"resourceClaimName": "c", "requestMappings": []}});
+        let status = json!({
+            "extendedResourceClaimStatus": {"resourceClaimName": "c", "requestMappings": []},
+        });
         cluster.put(
             "pods",
-            json!({"metadata": {"name": "a", "uid": "a"}, "spec": {"nodeName": "n"}, "status": status}),
+            json!({"metadata": {
+                "name": "a",
+                "uid": "a",
+            }, "spec": {"nodeName": "n"}, "status": status}),
         );
         let owner =
             json!({"apiVersion": "v1", "kind": "Pod", "name": "a", "uid": "a", "controller": true});
         let annotations = json!({api::component::devices::EXTENDED_CLAIM_ANNOTATION: "true"});
-        let metadata = json!({"name": "c", "annotations": annotations, "finalizers": [FINALIZER], "ownerReferences": [owner]});
+        let metadata = json!({
+            "name": "c",
+            "annotations": annotations,
+            "finalizers": [FINALIZER],
+            "ownerReferences": [owner],
+        });
         let consumer = json!({"resource": "pods", "name": "a", "uid": "a"});
         let status = json!({"allocation": {"devices": {}}, "reservedFor": [consumer]});
         cluster.put(

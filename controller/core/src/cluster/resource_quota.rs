@@ -1,9 +1,10 @@
 //! ResourceQuota controller: updates hard limits and usage in the status.
 //!
-//! The API server adds the usage of new objects to the quota in the transaction of each write, but never subtracts
-//! anything. This controller recalculates the usage after objects were deleted, have finished or were resized. A cache
-//! that misses a new object would reduce the usage wrongly. So the usage is reduced only if a live list confirms the
-//! cache, and the patch requires the quota's resourceVersion.
+//! The API server adds the usage of new objects to the quota in the transaction of each write, but
+//! never subtracts anything. This controller recalculates the usage after objects were deleted,
+//! have finished or were resized. A cache that misses a new object would reduce the usage wrongly.
+//! So the usage is reduced only if a live list confirms the cache, and the patch requires the
+//! quota's resourceVersion.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +28,7 @@ use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::{diff, to_json};
 use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults, Plan, status_patch};
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::watches::{Change, ChangeKind, MetadataChange, Watches};
 use crate::framework::write::RestMapping;
 
@@ -49,18 +50,17 @@ impl Controller for ResourceQuotaController {
         rule("*", &["*"], &["list", "watch"]),
         rule("", &["resourcequotas/status"], &["patch", "update"]),
     ];
-    // A reconcile converts and lists the pods of a whole namespace. Admission counts new objects without waiting for it.
+    // A reconcile converts and lists the pods of a whole namespace. Admission counts new objects
+    // without waiting for it.
     const MAX_COOLDOWN: Duration = Duration::from_secs(1);
 
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<ResourceQuota>()
             .when(|change| !change.is_deleted())
             .maps::<Pod>(|_, change| quotas_of(change))
-            .when(|change| {
-                change
-                    .old
-                    .zip(change.new)
-                    .is_some_and(|(old, new)| is_usage_changed(old, new))
+            .when(|change| match (change.old, change.new) {
+                (Some(old), Some(new)) => is_usage_changed(old, new),
+                _ => false,
             })
             .maps::<Service>(|_, change| quotas_of(change))
             .when(|change| !change.is_created() && !change.is_deleted())
@@ -70,7 +70,7 @@ impl Controller for ResourceQuotaController {
                 change
                     .cache
                     .all::<ResourceQuota>()
-                    .map(|it| it.key())
+                    .map(|quota| quota.key())
                     .collect()
             })
             .reads::<ResourceClaim>();
@@ -84,12 +84,12 @@ impl Controller for ResourceQuotaController {
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
-        let quota = cache
-            .get::<ResourceQuota>(key)
-            .filter(|quota| !quota.is_terminating());
-        quota.map_or_else(Plan::default, |quota| {
-            reconcile(cache, quota, cx.live_reads, cx.now)
-        })
+        match cache.get::<ResourceQuota>(key) {
+            Some(quota) if !quota.is_terminating() => {
+                reconcile(cache, quota, cx.live_reads, cx.now)
+            }
+            _ => Plan::default(),
+        }
     }
 }
 
@@ -107,6 +107,7 @@ fn limiting_quotas(cache: &Cache, resource: &RestMapping, namespace: &str) -> Ve
     if namespace.is_empty() {
         return Vec::new();
     }
+
     let limits = |quota: &ResourceQuota| {
         let hard = quota.spec.as_ref().and_then(|spec| spec.hard.as_ref());
         hard.into_iter()
@@ -157,7 +158,7 @@ fn reconcile(
     now: Timestamp,
 ) -> Plan {
     let mut plan = Plan::default();
-    let ns = quota.namespace();
+    let namespace = quota.namespace();
     let document = to_json(quota);
     let hard = quota::amounts(&document["spec"]["hard"]);
     // `stored` is the quota as last written to status; `wanted` uses the current spec.hard.
@@ -166,9 +167,12 @@ fn reconcile(
         hard: hard.clone(),
         ..stored.clone()
     };
+
     let resources = limited_resources(cache, &hard);
-    let caches = CachedUsage::of(cache, ns, &resources);
+    let caches = CachedUsage::new(cache, namespace, &resources);
     let used = caches.used(&wanted, &resources, now);
+
+    // Before any usage is reduced, confirm with a live list that the cache misses no object.
     let is_reduced = |name: &String| {
         stored
             .used
@@ -180,11 +184,11 @@ fn reconcile(
         .iter()
         .filter(|(_, names)| names.iter().any(|name| reduced.contains(name)));
     let live_reads: Vec<LiveRead> = to_verify
-        .map(|(resource, _)| LiveRead::List((*resource).clone(), ns.to_owned()))
+        .map(|(resource, _)| LiveRead::List((*resource).clone(), namespace.to_owned()))
         .collect();
     let missing: Vec<LiveRead> = live_reads
         .iter()
-        .filter(|each| !live_read_results.contains_key(each))
+        .filter(|read| !live_read_results.contains_key(read))
         .cloned()
         .collect();
     if !missing.is_empty() {
@@ -194,8 +198,9 @@ fn reconcile(
         .iter()
         .all(|live_read| caches.is_confirmed(live_read, live_read_results))
     {
-        return Plan::with_requeue(after(now, STALE_CACHE_RETRY_SECONDS));
+        return Plan::with_requeue(add_seconds(now, STALE_CACHE_RETRY_SECONDS));
     }
+
     if let Some(next) = caches.next_expiry(&wanted, now) {
         plan.requeue_at(next);
     }
@@ -216,16 +221,17 @@ fn limited_resources<'a>(
     cache: &Cache<'a>,
     hard: &ResourceList,
 ) -> Vec<(&'a RestMapping, Vec<String>)> {
-    let limits = |resource: &'a RestMapping| {
+    let mut limited: Vec<(&RestMapping, Vec<String>)> = Vec::new();
+    for resource in cache.resources().by_kind.values() {
         let names: Vec<String> = hard
             .keys()
             .filter(|name| quota_resource(resource).counts_as(name))
             .cloned()
             .collect();
-        (resource.namespaced && !names.is_empty()).then_some((resource, names))
-    };
-    let mut limited: Vec<(&RestMapping, Vec<String>)> = Vec::new();
-    for (resource, names) in cache.resources().by_kind.values().filter_map(limits) {
+        if !resource.namespaced || names.is_empty() {
+            continue;
+        }
+
         // A resource that is served in several versions counts once.
         if !limited
             .iter()
@@ -239,7 +245,8 @@ fn limited_resources<'a>(
 
 /// Cached objects of the quota's namespace.
 struct CachedUsage<'a> {
-    /// Objects by group and plural name, and by uid; only of resources whose usage depends on the content.
+    /// Objects by group and plural name, and by uid; only of resources whose usage depends on the
+    /// content.
     objects: BTreeMap<(&'a str, &'a str), BTreeMap<String, CachedObject>>,
     cache: &'a Cache<'a>,
     namespace: &'a str,
@@ -248,7 +255,7 @@ struct CachedUsage<'a> {
 // === impl CachedUsage ===
 
 impl<'a> CachedUsage<'a> {
-    fn of(
+    fn new(
         cache: &'a Cache<'a>,
         namespace: &'a str,
         resources: &[(&'a RestMapping, Vec<String>)],
@@ -277,9 +284,10 @@ impl<'a> CachedUsage<'a> {
     }
 
     fn objects(&self, resource: &RestMapping) -> Option<&BTreeMap<String, CachedObject>> {
-        let mut all = self.objects.iter();
-        all.find(|((group, plural), _)| resource.group == *group && resource.plural == *plural)
-            .map(|(_, it)| it)
+        let mut entries = self.objects.iter();
+        entries
+            .find(|((group, plural), _)| resource.group == *group && resource.plural == *plural)
+            .map(|(_, objects)| objects)
     }
 
     fn pod(&self, name: &str) -> Option<&Value> {
@@ -304,6 +312,7 @@ impl<'a> CachedUsage<'a> {
             for name in names {
                 used.entry(name.clone()).or_default();
             }
+
             let kind = quota_resource(resource);
             let Some(objects) = self.objects(resource) else {
                 if quota.scopes.is_empty() {
@@ -314,9 +323,10 @@ impl<'a> CachedUsage<'a> {
                 }
                 continue;
             };
+
             for object in objects
                 .values()
-                .filter(|each| quota.covers(kind, &each.document))
+                .filter(|object| quota.covers(kind, &object.document))
             {
                 let mut usage = kind.usage(&object.document, now);
                 if (kind.group, kind.plural) == ("resource.k8s.io", "resourceclaims") {
@@ -334,13 +344,15 @@ impl<'a> CachedUsage<'a> {
         used
     }
 
-    /// Returns whether the cache contains every object that the live list has, at the same or a newer revision.
+    /// Returns whether the cache contains every object that the live list has, at the same or a
+    /// newer revision.
     fn is_confirmed(&self, live_read: &LiveRead, live_read_results: &LiveReadResults) -> bool {
         let (LiveRead::List(resource, _), Some(LiveReadResult::Listed(live))) =
             (live_read, live_read_results.get(live_read))
         else {
             return false;
         };
+
         match self.objects(resource) {
             Some(objects) => live.iter().all(|meta| {
                 let cached = objects.get(meta.uid());
@@ -383,7 +395,7 @@ fn cached_objects<K: TypedObject>(
     let to_entry = |object: &Arc<K>| {
         let meta: &ObjectMeta = object.metadata();
         let cached = CachedObject {
-            document: to_json(&**object),
+            document: to_json(object.as_ref()),
             revision: meta.revision().unwrap_or(0),
         };
         (meta.uid().to_owned(), cached)

@@ -16,7 +16,9 @@ use crate::framework::watches::Watches;
 
 /// Name of the ConfigMap.
 const ROOT_CA: &str = "kube-root-ca.crt";
-const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when using internal endpoints such as the internal service IP or kubernetes.default.svc. No other usage is guaranteed across distributions of Kubernetes clusters.";
+const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the kube-apiserver \
+    when using internal endpoints such as the internal service IP or kubernetes.default.svc. No \
+    other usage is guaranteed across distributions of Kubernetes clusters.";
 
 /// Root CA publisher. Its keys are namespaces.
 pub struct RootCaPublisher {
@@ -59,6 +61,7 @@ impl Controller for RootCaPublisher {
         if !is_active || self.certificate.is_empty() {
             return plan;
         }
+
         let data = BTreeMap::from([("ca.crt".to_owned(), self.certificate.clone())]);
         let Some(published) = cache.named::<ConfigMap>(&key.name, ROOT_CA) else {
             let annotations = json!({"kubernetes.io/description": DESCRIPTION});
@@ -68,6 +71,7 @@ impl Controller for RootCaPublisher {
                 create::<ConfigMap>(Some(&key.name), json!({"metadata": metadata, "data": data}));
             return Plan::with_write(write.ignore_missing_or_existing());
         };
+
         if let Some(body) = diff_field("data", &published.data, &Some(data)) {
             plan.push_sequential(merge_patch_at_revision::<ConfigMap>(
                 &published.metadata,

@@ -1,7 +1,8 @@
-//! Token controller: fills the Secrets of the type `kubernetes.io/service-account-token`, and deletes them with their
-//! ServiceAccount.
+//! Token controller: fills the Secrets of the type `kubernetes.io/service-account-token`, and
+//! deletes them with their ServiceAccount.
 //!
-//! Only API servers have the signing key. They add the token when this controller updates a Secret that lacks one.
+//! Only API servers have the signing key. They add the token when this controller updates a Secret
+//! that lacks one.
 
 use api::component::token_secret::{ACCOUNT_NAME, ACCOUNT_UID, CONTROLLER, TOKEN, TYPE};
 use api::rbac::Rule;
@@ -16,7 +17,7 @@ use crate::framework::plan::{
     EventInfo, InvolvedObject, LiveRead, LiveReadResult, Plan, delete, merge_patch_at_revision,
 };
 use crate::framework::settings::ControllerSettings;
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::watches::{FieldSelector, Watches};
 use crate::framework::write::ObjectRef;
 
@@ -49,9 +50,9 @@ impl Controller for TokenController {
                 return Vec::new();
             }
             let secrets = change.cache.in_namespace::<Secret>(change.object.namespace);
-            let of_account = secrets
+            let account_secrets = secrets
                 .filter(|secret| secret.annotation(ACCOUNT_NAME) == Some(change.object.name));
-            of_account.map(|secret| secret.key()).collect()
+            account_secrets.map(|secret| secret.key()).collect()
         });
     }
 
@@ -63,6 +64,7 @@ impl Controller for TokenController {
         else {
             return plan;
         };
+
         let name = secret.annotation(ACCOUNT_NAME).unwrap_or_default();
         let read = LiveRead::Get(ObjectRef::of::<ServiceAccount>(Key::new(
             secret.namespace(),
@@ -72,9 +74,10 @@ impl Controller for TokenController {
             None => return Plan::with_live_reads(vec![read]),
             Some(LiveReadResult::Found(account)) => account.uid.as_deref(),
             Some(LiveReadResult::Absent) => None,
-            Some(_) => return Plan::with_requeue(after(cx.now, RETRY_SECONDS)),
+            Some(_) => return Plan::with_requeue(add_seconds(cx.now, RETRY_SECONDS)),
         };
-        let subject = InvolvedObject::of(&**secret);
+
+        let subject = InvolvedObject::new(secret.as_ref());
         let issued_for = secret.annotation(ACCOUNT_UID).filter(|uid| !uid.is_empty());
         if issued_for.is_some() && issued_for != account_uid {
             let message =
@@ -104,7 +107,8 @@ impl TokenController {
         }
     }
 
-    /// Adds the write that completes a Secret, if it lacks something or has an outdated CA certificate.
+    /// Adds the write that completes a Secret, if it lacks something or has an outdated CA
+    /// certificate.
     fn fill(&self, secret: &Secret, account_uid: &str, plan: &mut Plan) {
         let stored = |key: &str| {
             secret
@@ -113,6 +117,7 @@ impl TokenController {
                 .and_then(|data| data.get(key))
                 .map_or(&[][..], |value| &value.0[..])
         };
+
         let mut data = serde_json::Map::new();
         for (key, value) in [
             ("ca.crt", self.root_ca.as_str()),
@@ -125,6 +130,7 @@ impl TokenController {
         if data.is_empty() && !stored(TOKEN).is_empty() {
             return;
         }
+
         let body = json!({"metadata": {"annotations": {ACCOUNT_UID: account_uid}}, "data": data});
         let failure = EventInfo::warning(secret, "FailedUpdate", "Cannot fill the Secret: ");
         plan.push_sequential(

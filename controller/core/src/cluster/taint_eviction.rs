@@ -1,5 +1,5 @@
-//! Taint eviction controller: deletes pods that do not tolerate the NoExecute taints of their node, immediately or
-//! after their toleration time.
+//! Taint eviction controller: deletes pods that do not tolerate the NoExecute taints of their node,
+//! immediately or after their toleration time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,14 +26,15 @@ use crate::framework::write::PatchType;
 
 /// Interval at which a node is reconciled while one of its pods waits for its eviction.
 const TICK: Duration = Duration::from_secs(5);
-/// Maximum time between two reconciles that counts as toleration time. A longer one means that the server was paused,
-/// or could not write.
+/// Maximum time between two reconciles that counts as toleration time. A longer one means that the
+/// server was paused, or could not write.
 const MAX_STEP: Duration = Duration::from_secs(15);
 
 /// Taint eviction controller. Its keys are nodes.
 ///
-/// As in Kubernetes, a toleration time starts when this controller first sees the pod under the taint. `timeAdded` is
-/// not used: since then, the wall clock may have been set, or no server may have been there to remove the taint.
+/// As in Kubernetes, a toleration time starts when this controller first sees the pod under the
+/// taint. `timeAdded` is not used: since then, the wall clock may have been set, or no server may
+/// have been there to remove the taint.
 #[derive(Default)]
 pub struct TaintEvictionController {
     /// Timers of each node with a NoExecute taint.
@@ -45,7 +46,8 @@ pub struct TaintEvictionController {
 struct NodeTimers {
     /// Time of the last reconcile.
     updated: MonotonicTime,
-    /// Time that each pod has spent under each taint, by the uid of the pod and the key of the taint.
+    /// Time that each pod has spent under each taint, by the uid of the pod and the key of the
+    /// taint.
     elapsed: BTreeMap<(String, String), Duration>,
 }
 
@@ -60,22 +62,16 @@ impl Controller for TaintEvictionController {
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<Node>()
             .when(|change| {
-                change.differs(taints)
-                    && change
-                        .old
-                        .into_iter()
-                        .chain(change.new)
-                        .any(|node| has_no_execute_taint(node))
+                change.differs(taints) && change.states().any(|node| has_no_execute_taint(node))
             })
             .maps::<Pod>(|_, change| {
-                let node = change.new.and_then(|pod| node_name(pod)).map(Key::cluster);
-                let node = node.filter(|key| {
-                    change
-                        .cache
-                        .get::<Node>(key)
-                        .is_some_and(|node| has_no_execute_taint(node))
-                });
-                node.into_iter().collect()
+                if let Some(name) = change.new.and_then(|pod| node_name(pod))
+                    && let Some(node) = change.cache.named::<Node>("", name)
+                    && has_no_execute_taint(node)
+                {
+                    return vec![Key::cluster(name)];
+                }
+                Vec::new()
             })
             .when(|change| {
                 change.has_become(|pod| node_name(pod).is_some()) || change.differs(tolerations)
@@ -87,6 +83,7 @@ impl Controller for TaintEvictionController {
         let Some(node) = cache.get::<Node>(key) else {
             return Plan::default();
         };
+
         let pods: Vec<Arc<Pod>> = cache.on_node(&key.name).cloned().collect();
         let step = cx.moment.saturating_sub(previous.updated).min(MAX_STEP);
         let mut current = NodeTimers {
@@ -102,6 +99,7 @@ impl Controller for TaintEvictionController {
             current.elapsed.insert(id, elapsed);
             elapsed
         });
+
         if !current.elapsed.is_empty() {
             self.timers.lock().insert(key.clone(), current);
         }
@@ -136,6 +134,7 @@ fn reconcile(
     if taints_to_check.is_empty() {
         return plan;
     }
+
     let mut conditions = Vec::new();
     let mut deletions = Vec::new();
     for pod in pods
@@ -159,12 +158,16 @@ fn reconcile(
                     pod.namespace(),
                     pod.name()
                 );
-                let event =
-                    EventInfo::normal(&InvolvedObject::of(&**pod), "TaintManagerEviction", message);
+                let event = EventInfo::normal(
+                    &InvolvedObject::new(pod.as_ref()),
+                    "TaintManagerEviction",
+                    message,
+                );
                 deletions.push(delete::<Pod>(&pod.metadata).on_success(event));
             }
         }
     }
+
     plan.push_parallel(conditions);
     plan.push_parallel(deletions);
     plan
@@ -183,7 +186,8 @@ pub(crate) fn add_disruption_target(
         .ignore_missing_or_existing()
 }
 
-/// Returns how much longer the pod tolerates all taints in `taints_to_check`, or `None` if it does so forever.
+/// Returns how much longer the pod tolerates all taints in `taints_to_check`, or `None` if it does
+/// so forever.
 fn remaining_toleration(
     pod: &Pod,
     taints_to_check: &[&Taint],
@@ -192,17 +196,17 @@ fn remaining_toleration(
     let remaining = taints_to_check.iter().filter_map(|taint| {
         let mut matching = tolerations(pod)
             .iter()
-            .filter(|one| toleration(one).tolerates(&component::taint(taint)))
+            .filter(|entry| toleration(entry).tolerates(&component::taint(taint)))
             .peekable();
         if matching.peek().is_none() {
             return Some(Duration::ZERO);
         }
+
         let seconds = matching
             .filter_map(|toleration| toleration.toleration_seconds)
             .min()?;
-        Some(
-            Duration::from_secs(u64::try_from(seconds).unwrap_or(0)).saturating_sub(elapsed(taint)),
-        )
+        let tolerated = Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
+        Some(tolerated.saturating_sub(elapsed(taint)))
     });
     remaining.min()
 }

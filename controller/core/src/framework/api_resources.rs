@@ -15,7 +15,7 @@ pub struct ApiResources {
     pub by_kind: BTreeMap<(String, String), RestMapping>,
     /// Resources that support list and delete, each in its preferred version.
     pub deletable: Vec<RestMapping>,
-    /// Those of them whose objects can have dependents or finalizers, and must be watched.
+    /// Deletable resources whose objects can have dependents or finalizers, and must be watched.
     pub watchable: Vec<RestMapping>,
     /// First available version of each group.
     pub preferred_versions: BTreeMap<String, String>,
@@ -58,7 +58,8 @@ struct ResourceDiscovery {
 // === impl ApiResources ===
 
 impl ApiResources {
-    /// Adds the resources of all groups. The preferred version of a resource is the first available one that has it.
+    /// Adds the resources of all groups. The preferred version of a resource is the first available
+    /// one that has it.
     pub fn add_groups(&mut self, list: GroupDiscoveryList) {
         for GroupDiscovery { metadata, versions } in list.items {
             let group = metadata.name.unwrap_or_default();
@@ -73,26 +74,32 @@ impl ApiResources {
                     self.unavailable.insert(format!("{group}/{version}"));
                     continue;
                 }
+
                 self.preferred_versions
                     .entry(group.clone())
                     .or_insert_with(|| version.clone());
-                for mut each in resources {
-                    let Some(kind) = each
+                for mut discovered in resources {
+                    let Some(kind) = discovered
                         .response_kind
                         .remove("kind")
                         .filter(|kind| !kind.is_empty())
                     else {
                         continue;
                     };
-                    let is_preferred = seen.insert(each.resource.clone());
+
+                    let is_preferred = seen.insert(discovered.resource.clone());
                     let resource = RestMapping::new(
                         &*group,
                         &*version,
                         kind,
-                        each.resource,
-                        each.scope == "Namespaced",
+                        discovered.resource,
+                        discovered.scope == "Namespaced",
                     );
-                    self.add(resource, &each.verbs.unwrap_or_default(), is_preferred);
+                    self.add(
+                        resource,
+                        &discovered.verbs.unwrap_or_default(),
+                        is_preferred,
+                    );
                 }
             }
         }
@@ -106,17 +113,18 @@ impl ApiResources {
 
     /// Adds a resource with its verbs.
     pub fn add(&mut self, resource: RestMapping, verbs: &[String], is_preferred_version: bool) {
-        let can = |verb: &str| verbs.iter().any(|each| each == verb);
-        if is_preferred_version && can("delete") && can("list") {
+        let supports = |verb: &str| verbs.iter().any(|supported| supported == verb);
+        if is_preferred_version && supports("delete") && supports("list") {
             self.deletable.push(resource.clone());
             // Events expire on their own.
-            if can("watch")
+            if supports("watch")
                 && !resource.is::<core::v1::Event>()
                 && !resource.is::<events::v1::Event>()
             {
                 self.watchable.push(resource.clone());
             }
         }
+
         self.by_kind.insert(
             (resource.api_version(), resource.kind.to_string()),
             resource,
@@ -130,13 +138,14 @@ impl ApiResources {
 
     /// Like [`Self::of_kind`], but uses another version of the group if this one is not served.
     pub fn of_group_kind(&self, api_version: &str, kind: &str) -> Option<&RestMapping> {
+        if let Some(resource) = self.of_kind(api_version, kind) {
+            return Some(resource);
+        }
+
         let group = api_version.split_once('/').map_or("", |(group, _)| group);
-        let any_version = || {
-            self.by_kind
-                .values()
-                .find(|each| &*each.group == group && &*each.kind == kind)
-        };
-        self.of_kind(api_version, kind).or_else(any_version)
+        self.by_kind
+            .values()
+            .find(|resource| &*resource.group == group && &*resource.kind == kind)
     }
 
     /// Returns the namespaced resources that must be empty before a namespace can be removed.

@@ -1,7 +1,7 @@
 //! One attempt to reconcile a key: live reads, the plan, and its writes.
 //!
-//! [`Attempt`] decides which requests to send, in which order, and what their responses mean. The caller only sends
-//! them. So controllers behave the same in production and in the simulator.
+//! [`Attempt`] decides which requests to send, in which order, and what their responses mean. The
+//! caller only sends them. So controllers behave the same in production and in the simulator.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -37,8 +37,9 @@ const PAGE_SIZE: usize = 500;
 
 /// Attempt to reconcile a key.
 ///
-/// Send all requests of [`Attempt::next_request`], and pass each response to [`Attempt::handle_response`]. When there
-/// are no more requests and all have a response, call [`Attempt::finish`].
+/// Send all requests of [`Attempt::next_request`], and pass each response to
+/// [`Attempt::handle_response`]. When there are no more requests and all have a response, call
+/// [`Attempt::finish`].
 pub struct Attempt<'m> {
     manager: &'m ControllerManager,
     controller: ControllerIndex,
@@ -124,7 +125,8 @@ impl<'m> Attempt<'m> {
         }
     }
 
-    /// Returns the next request that can be sent now. `None` if a response must come first, or the attempt is over.
+    /// Returns the next request that can be sent now. `None` if a response must come first, or the
+    /// attempt is over.
     pub fn next_request(&mut self, now: ClockReading, rng: &mut dyn RngCore) -> Option<ApiRequest> {
         loop {
             if self.in_flight < MAX_CONCURRENT_REQUESTS
@@ -160,9 +162,11 @@ impl<'m> Attempt<'m> {
         match operation {
             Operation::LiveRead(read, items) => self.handle_live_read(read, items, response),
             Operation::CheckGuard(write) => {
-                let live = metadata_in(response);
-                let guard = write.guard.as_ref().zip(live.ok());
-                let holds = guard.is_some_and(|(guard, live)| guard.holds(live.as_ref()));
+                // A failed read counts like a violated precondition: the key is retried.
+                let holds = match (&write.guard, metadata_in(response)) {
+                    (Some(guard), Ok(live)) => guard.holds(live.as_ref()),
+                    _ => false,
+                };
                 if holds {
                     self.send_write(write)
                 } else {
@@ -199,8 +203,8 @@ impl<'m> Attempt<'m> {
         std::mem::take(&mut self.events)
     }
 
-    /// Returns how long to wait before [`Attempt::finish`], so that one reconcile handles all changes of that time.
-    /// Simulations need not wait.
+    /// Returns how long to wait before [`Attempt::finish`], so that one reconcile handles all
+    /// changes of that time. Simulations need not wait.
     pub fn cooldown(&self) -> Duration {
         // A failed attempt has its own backoff.
         if matches!(self.result, Some(ReconcileResult::Failed(_))) {
@@ -210,15 +214,18 @@ impl<'m> Attempt<'m> {
         }
     }
 
-    /// Ends the attempt, and returns the key to the controller's queue. All responses to the controller's own writes
-    /// are in the cache by now. An attempt that is not over has failed.
+    /// Ends the attempt, and returns the key to the controller's queue. All responses to the
+    /// controller's own writes are in the cache by now. An attempt that is not over has failed.
     pub fn finish(self, now: ClockReading) {
         let result = self.result.unwrap_or(ReconcileResult::Failed(None));
         let mut clock = self.clock;
         let mut requeue_at = self.requeue_at;
-        if let Some((step, time)) = clock.observe(now).zip(requeue_at.as_mut()) {
+        if let Some(step) = clock.observe(now)
+            && let Some(time) = &mut requeue_at
+        {
             step.shift(time);
         }
+
         self.manager
             .release(self.controller, &self.key, &result, requeue_at, now);
     }
@@ -237,14 +244,16 @@ impl<'m> Attempt<'m> {
 
         // A plan that asks for live reads is discarded, and made again with their results.
         if let Some(live_reads) = self.rounds.next_live_reads(&mut plan) {
-            live_reads
-                .into_iter()
-                .for_each(|read| self.send_live_read(read, Vec::new(), None));
+            for read in live_reads {
+                self.send_live_read(read, Vec::new(), None);
+            }
             return;
         }
+
         self.events.append(&mut plan.events);
         self.cooldown = plan.cooldown;
         if !plan.live_reads.is_empty() {
+            // The controller has used up its rounds of live reads.
             self.result = Some(ReconcileResult::Failed(None));
             return;
         }
@@ -302,6 +311,7 @@ impl<'m> Attempt<'m> {
     ) -> Vec<ControllerIndex> {
         self.events.extend(write.succeeded);
         self.write_ended(ReconcileResult::Done);
+
         let Some(target) = WriteTarget::of(&write.write) else {
             return Vec::new();
         };
@@ -310,20 +320,22 @@ impl<'m> Attempt<'m> {
     }
 
     fn write_failed(&mut self, write: PlannedWrite, error: &ClientError) {
-        let result = match ErrorClass::of(error, write.ignore_missing_or_existing) {
+        let result = match ErrorClass::classify(error, write.ignore_missing_or_existing) {
             ErrorClass::Done => ReconcileResult::Done,
             ErrorClass::GivenUp => ReconcileResult::TerminalError,
             ErrorClass::Stale => ReconcileResult::Failed(None),
-            ErrorClass::Failed => ReconcileResult::Failed(write.failed.map(|mut event| {
-                let message = error.to_string();
-                event.message.push_str(&message);
-                let failure = ReconcileFailure {
-                    reason: event.reason,
-                    message,
-                };
-                self.events.push(event);
-                failure
-            })),
+            ErrorClass::Failed => match write.failed {
+                Some(mut event) => {
+                    let failure = ReconcileFailure {
+                        reason: event.reason,
+                        message: error.to_string(),
+                    };
+                    event.message.push_str(&failure.message);
+                    self.events.push(event);
+                    ReconcileResult::Failed(Some(failure))
+                }
+                None => ReconcileResult::Failed(None),
+            },
         };
         self.write_ended(result);
     }
@@ -349,9 +361,13 @@ impl<'m> Attempt<'m> {
             LiveRead::Path(path) => (path.clone(), JSON),
             LiveRead::AccessReview(spec) => {
                 let resource = RestMapping::of::<SubjectAccessReview>();
-                // Error ignored: the controller has encoded the spec, and the API server refuses a review without one.
+                // Error ignored: the API server refuses a review without a spec.
                 let spec = serde_json::from_str::<Value>(spec).unwrap_or_default();
-                let object = json!({"apiVersion": resource.api_version(), "kind": resource.kind, "spec": spec});
+                let object = json!({
+                    "apiVersion": resource.api_version(),
+                    "kind": resource.kind,
+                    "spec": spec,
+                });
                 let call = ApiCall::Write(ApiWrite::Create {
                     resource,
                     namespace: String::new(),
@@ -360,15 +376,15 @@ impl<'m> Attempt<'m> {
                 return self.request(Duration::ZERO, call, Operation::LiveRead(read, items));
             }
             LiveRead::List(resource, namespace) => {
-                let path = resource.collection_path(Some(namespace));
-                let next = continue_token
-                    .map(|token| format!("&continue={}", url_encoding::encode(token)));
-                (
-                    format!("{path}?limit={PAGE_SIZE}{}", next.unwrap_or_default()),
-                    METADATA_LIST,
-                )
+                let collection = resource.collection_path(Some(namespace));
+                let mut path = format!("{collection}?limit={PAGE_SIZE}");
+                if let Some(token) = continue_token {
+                    path += &format!("&continue={}", url_encoding::encode(token));
+                }
+                (path, METADATA_LIST)
             }
         };
+
         self.request(
             Duration::ZERO,
             ApiCall::Get { path, accept },
@@ -383,28 +399,25 @@ impl<'m> Attempt<'m> {
         response: Result<Bytes, ClientError>,
     ) {
         let result = match &read {
-            LiveRead::Get(_) => metadata_in(response).map(|metadata| {
-                metadata
-                    .map(Box::new)
-                    .map_or(LiveReadResult::Absent, LiveReadResult::Found)
+            LiveRead::Get(_) => metadata_in(response).map(|metadata| match metadata {
+                Some(metadata) => LiveReadResult::Found(Box::new(metadata)),
+                None => LiveReadResult::Absent,
             }),
-            LiveRead::GetObject(_) | LiveRead::GetScale(_) => existing(response)
-                .map(|document| document.map_or(LiveReadResult::Absent, LiveReadResult::Document)),
+            LiveRead::GetObject(_) | LiveRead::GetScale(_) => {
+                existing(response).map(|document| match document {
+                    Some(document) => LiveReadResult::Document(document),
+                    None => LiveReadResult::Absent,
+                })
+            }
             LiveRead::Path(_) | LiveRead::AccessReview(_) => response
                 .and_then(|response| decode(&response))
                 .map(LiveReadResult::Document),
             LiveRead::List(..) => match response.and_then(|response| decode::<Page>(&response)) {
                 Ok(page) => {
-                    items.extend(
-                        page.items
-                            .unwrap_or_default()
-                            .into_iter()
-                            .map(|object| object.metadata),
-                    );
-                    if let Some(token) = page
-                        .metadata
-                        .continue_token
-                        .filter(|token| !token.is_empty())
+                    let objects = page.items.unwrap_or_default();
+                    items.extend(objects.into_iter().map(|object| object.metadata));
+                    if let Some(token) = page.metadata.continue_token
+                        && !token.is_empty()
                     {
                         return self.send_live_read(read, items, Some(&token));
                     }
@@ -440,9 +453,10 @@ fn decode<T: serde::de::DeserializeOwned>(response: &Bytes) -> Result<T, ClientE
 fn existing<T: serde::de::DeserializeOwned>(
     response: Result<Bytes, ClientError>,
 ) -> Result<Option<T>, ClientError> {
-    client_core::error::unless_missing(response)?
-        .map(|response| decode(&response))
-        .transpose()
+    match client_core::error::unless_missing(response)? {
+        Some(body) => Ok(Some(decode(&body)?)),
+        None => Ok(None),
+    }
 }
 
 fn metadata_in(response: Result<Bytes, ClientError>) -> Result<Option<ObjectMeta>, ClientError> {

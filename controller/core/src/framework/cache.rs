@@ -1,10 +1,10 @@
 //! Cache of the objects that the controllers watch.
 //!
-//! [`CacheSnapshot`] never changes: a change creates another version that shares nearly all memory with it. So
-//! controllers reconcile at the same time, each on its own snapshot, without a lock.
+//! [`CacheSnapshot`] never changes: a change creates another version that shares nearly all memory
+//! with it. So controllers reconcile at the same time, each on its own snapshot, without a lock.
 //!
-//! Tables do not know the type of their objects, so that they are compiled once and not for each kind. [`Cache`] restores
-//! the type when a controller reads.
+//! Tables do not know the type of their objects, so that they are compiled once and not for each
+//! kind. [`Cache`] restores the type when a controller reads.
 
 mod entry;
 mod kind;
@@ -56,7 +56,8 @@ pub struct ReadableKinds {
 
 /// Cache as one controller sees it.
 ///
-/// Only kinds of the controller's watches may be read: other tables could be empty. Tests and debug builds check this.
+/// Only kinds of the controller's watches may be read: other tables could be empty. Tests and debug
+/// builds check this.
 #[derive(Clone, Copy)]
 pub struct Cache<'a> {
     snapshot: &'a CacheSnapshot,
@@ -65,7 +66,8 @@ pub struct Cache<'a> {
     listed: Option<&'a Cell<usize>>,
 }
 
-/// Iterator over objects. It is boxed, so that the code that walks a table is not compiled again for each caller.
+/// Iterator over objects. It is boxed, so that the code that walks a table is not compiled again
+/// for each caller.
 type Objects<'a, 'q> = Box<dyn Iterator<Item = &'a dyn SharedObject> + 'q>;
 
 /// Returns the keys of a set that are in a namespace.
@@ -89,7 +91,8 @@ impl CacheSnapshot {
         Arc::make_mut(self.tables.entry(kind).or_default())
     }
 
-    /// Records that the table of a kind has packed objects, so that their unpacked copies are limited.
+    /// Records that the table of a kind has packed objects, so that their unpacked copies are
+    /// limited.
     pub(crate) fn add_packed_kind(&mut self, kind: TypeId) {
         if !self.packed_kinds.contains(&kind) {
             self.packed_kinds.push(kind);
@@ -106,8 +109,9 @@ impl CacheSnapshot {
         )
     }
 
-    /// Lets the objects that were unpacked since `before` stay so for a while. Returns whether there are any:
-    /// [`Self::limit_unpacked`] should follow then.
+    /// Raises the limits, so that the objects unpacked since `before` stay unpacked for a while.
+    /// Returns whether there are such objects; the caller should then call
+    /// [`Self::limit_unpacked`].
     pub(crate) fn make_room_since(&self, before: &UnpackCounts, now: Timestamp) -> bool {
         let mut has_unpacked = false;
         for (kind, before) in self.packed_kinds.iter().zip(&before.0) {
@@ -140,18 +144,21 @@ impl CacheSnapshot {
     pub fn count_change(&mut self, resource: &RestMapping, namespace: &str, is_created: bool) {
         let key = (resource.to_string(), Arc::from(namespace));
         let count = self.counts.get(&key).copied().unwrap_or(0);
-        match if is_created {
+        let count = if is_created {
             count + 1
         } else {
             count.saturating_sub(1)
-        } {
-            0 => self.counts.remove(&key),
-            count => self.counts.insert(key, count),
         };
+
+        if count == 0 {
+            self.counts.remove(&key);
+        } else {
+            self.counts.insert(key, count);
+        }
     }
 
-    /// Stores the resources that the API server serves, and returns the previous ones. Objects of resources that are
-    /// not served any more no longer count.
+    /// Stores the resources that the API server serves, and returns the previous ones. Objects of
+    /// resources that are not served any more no longer count.
     pub fn set_resources(&mut self, resources: ApiResources) -> Arc<ApiResources> {
         if resources.failure.is_none() {
             let served: BTreeSet<String> = resources
@@ -169,6 +176,7 @@ impl CacheSnapshot {
                 self.counts.remove(&key);
             }
         }
+
         std::mem::replace(&mut self.resources, Arc::new(resources))
     }
 
@@ -208,6 +216,7 @@ impl<'a> Cache<'a> {
         let Some(objects) = objects else {
             return Box::new(std::iter::empty());
         };
+
         let listed = self.listed;
         Box::new(objects.into_iter().inspect(move |_| {
             if let Some(listed) = listed {
@@ -227,7 +236,8 @@ impl<'a> Cache<'a> {
         self.snapshot.table(TypeId::of::<K>())
     }
 
-    /// Whether objects of a custom resource are missing, because it is served but has not been listed yet.
+    /// Whether objects of a custom resource are missing, because it is served but has not been
+    /// listed yet.
     pub fn is_listing<K: TypedObject>(&self) -> bool {
         self.table::<K>().is_some_and(Table::is_listing)
     }
@@ -265,7 +275,7 @@ impl<'a> Cache<'a> {
             .map(typed)
     }
 
-    /// Returns the objects that an owner may claim: its own, and those without a controller that it may select.
+    /// Returns the objects that an owner controls, and the orphans that its selector may select.
     pub fn claimable<K: TypedObject>(&self, owner: &impl TypedObject) -> Vec<Arc<K>> {
         let Some(table) = self.table::<K>() else {
             return Vec::new();
@@ -285,7 +295,8 @@ impl<'a> Cache<'a> {
             .map(typed)
     }
 
-    /// Returns the objects that refer to a key: pods to their claims, volumes to their claim and to their unique name.
+    /// Returns the objects that refer to a key: pods to their claims, volumes to their claim and to
+    /// their unique name.
     pub fn referring_to<K: TypedObject>(
         &self,
         target: &Key,
@@ -342,8 +353,8 @@ impl<'a> Cache<'a> {
             .collect()
     }
 
-    /// Returns the Services, workloads or PodDisruptionBudgets whose selector may select an object, ordered by name. The
-    /// caller must check the selectors.
+    /// Returns the Services, workloads or PodDisruptionBudgets whose selector may select an object,
+    /// ordered by name. The caller must check the selectors.
     pub fn selecting<K: TypedObject>(&self, object: &impl TypedObject) -> Vec<&'a Arc<K>> {
         let labels = object.metadata().labels.as_ref();
         let objects = self
@@ -352,8 +363,8 @@ impl<'a> Cache<'a> {
         self.list(objects).map(typed).collect()
     }
 
-    /// Returns the number of objects of a resource in a namespace. Every served resource is counted, in all its
-    /// versions.
+    /// Returns the number of objects of a resource in a namespace. Every served resource is
+    /// counted, in all its versions.
     pub fn count(&self, resource: &RestMapping, namespace: &str) -> usize {
         self.snapshot
             .counts

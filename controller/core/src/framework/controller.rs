@@ -1,4 +1,5 @@
-//! A controller: its name, its permissions, the changes that concern it, and how it reconciles a key.
+//! A controller: its name, its permissions, the changes that concern it, and how it reconciles a
+//! key.
 
 use std::time::Duration;
 
@@ -14,8 +15,8 @@ use crate::framework::watches::Watches;
 
 /// Brings the objects of one kind to their desired state.
 ///
-/// A controller is one type in one file, registered in one line of [`crate::registry`]. It remembers nothing between
-/// two calls, except in fields of type [`ControllerState`].
+/// A controller is one type in one file, registered in one line of [`crate::registry`]. It
+/// remembers nothing between two calls, except in fields of type [`ControllerState`].
 pub trait Controller: Send + Sync + Sized + 'static {
     /// Name of its ServiceAccount in `kube-system`. Its ClusterRole is `system:controller:NAME`.
     const NAME: &'static str;
@@ -23,7 +24,8 @@ pub trait Controller: Send + Sync + Sized + 'static {
     const EVENT_SOURCE: &'static str = Self::NAME;
     /// Rules of its ClusterRole. Events and Leases need no rule.
     const RULES: &'static [Rule];
-    /// Maximum of [`Plan::cooldown`]. The default is well below the time that agents wait for the removal of an endpoint.
+    /// Maximum of [`Plan::cooldown`]. The default is well below the time that agents wait for the
+    /// removal of an endpoint.
     const MAX_COOLDOWN: Duration = Duration::from_millis(500);
 
     /// Declares the kinds that the controller reads, and which changes require a reconcile.
@@ -31,11 +33,12 @@ pub trait Controller: Send + Sync + Sized + 'static {
 
     /// Returns the writes that bring the object with this key closer to its desired state.
     ///
-    /// The object may not exist any more. The function must be idempotent: when its writes are in the cache, it
-    /// returns an empty plan.
+    /// The object may not exist any more. The function must be idempotent: when its writes are in
+    /// the cache, it returns an empty plan.
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan;
 
-    /// Moves the wall-clock times that the controller remembers, before the first reconcile after a step of that clock.
+    /// Moves the wall-clock times that the controller remembers, before the first reconcile after a
+    /// step of that clock.
     fn clock_stepped(&self, _step: ClockStep) {}
 }
 
@@ -53,8 +56,8 @@ pub struct Context<'a> {
     pub failure: Option<&'a ReconcileFailure>,
 }
 
-/// What a controller remembers between two reconciles. It needs a lock, because several keys of a controller are
-/// reconciled at the same time.
+/// What a controller remembers between two reconciles. It needs a lock, because several keys of a
+/// controller are reconciled at the same time.
 pub type ControllerState<T> = Mutex<T>;
 
 /// Returns the rule that allows `verbs` on `resources` of an API group, for [`Controller::RULES`].

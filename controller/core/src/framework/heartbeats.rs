@@ -24,12 +24,16 @@ pub enum HeartbeatPoll {
 impl HeartbeatPoll {
     /// Interprets the body of a response, or the error of the request.
     pub fn from_response(response: Result<&[u8], &ClientError>) -> Self {
-        match response.map(serde_json::from_slice::<SilenceReport>) {
-            Ok(Ok(report)) if report.has_quorum => Self::Report(report),
-            Ok(Ok(_)) => Self::Unavailable,
-            Ok(Err(_)) => Self::Unsupported,
-            Err(error) if matches!(error.code(), Some(403 | 404)) => Self::Unsupported,
-            Err(_) => Self::Unavailable,
+        let body = match response {
+            Ok(body) => body,
+            Err(error) if matches!(error.code(), Some(403 | 404)) => return Self::Unsupported,
+            Err(_) => return Self::Unavailable,
+        };
+
+        match serde_json::from_slice::<SilenceReport>(body) {
+            Ok(report) if report.has_quorum => Self::Report(report),
+            Ok(_) => Self::Unavailable,
+            Err(_) => Self::Unsupported,
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Cache and work queues of all controllers.
 //!
-//! A change first enters the cache. Then each controller that watches the kind says which keys it affects, and they
-//! enter the controller's queue. Workers take the keys and reconcile them, see [`Attempt`](crate::framework::attempt::Attempt).
+//! A change first enters the cache. Then each controller that watches the kind says which keys it
+//! affects, and they enter the controller's queue. Workers take the keys and reconcile them, see
+//! [`Attempt`](crate::framework::attempt::Attempt).
 
 mod cache_update;
 #[cfg(test)]
@@ -27,8 +28,8 @@ use crate::framework::controller::{Context, Controller};
 use crate::framework::plan::{LiveReadResult, Plan, ReconcileFailure};
 use crate::framework::plan_execution::{self, ReconcileResult};
 
-/// Cooldown for each object that a reconcile has read. Without it, the start of n pods would cause n reconciles that each
-/// read n pods (ADR 061).
+/// Cooldown for each object that a reconcile has read. Without it, the start of n pods would cause
+/// n reconciles that each read n pods (ADR 061).
 const COOLDOWN_PER_OBJECT: Duration = Duration::from_millis(1);
 /// Minimum number of objects for a cooldown.
 pub(crate) const MIN_OBJECTS_FOR_COOLDOWN: usize = 20;
@@ -94,7 +95,8 @@ impl ControllerManager {
         &self.controllers
     }
 
-    /// Returns the kinds that the controllers watch. Of all other resources, the caller must watch the metadata.
+    /// Returns the kinds that the controllers watch. Of all other resources, the caller must watch
+    /// the metadata.
     pub fn watched_kinds(&self) -> &[WatchedKind] {
         &self.watches.kinds
     }
@@ -135,8 +137,8 @@ impl ControllerManager {
         ready
     }
 
-    /// Reads the clocks. After a step of the wall clock, informs the controllers and queues all delayed keys, because
-    /// their delays were computed from that clock.
+    /// Reads the clocks. After a step of the wall clock, informs the controllers and queues all
+    /// delayed keys, because their delays were computed from that clock.
     pub fn observe_clock(&self, now: ClockReading) {
         // The lock keeps other reconciles waiting until all times are moved.
         let mut detector = self.clock.lock();
@@ -149,8 +151,8 @@ impl ControllerManager {
         }
     }
 
-    /// Returns the next key of a controller, and when to ask again if there is none. The caller must
-    /// [release](Self::release) the key.
+    /// Returns the next key of a controller, and when to ask again if there is none. The caller
+    /// must [release](Self::release) the key.
     pub fn next_key(
         &self,
         index: ControllerIndex,
@@ -163,15 +165,16 @@ impl ControllerManager {
         (queue.pop(now), queue.poll_timeout())
     }
 
-    /// Forgets all keys of a controller. For simulations, which need not repeat its work on existing objects.
+    /// Forgets all keys of a controller. For simulations, which need not repeat its work on
+    /// existing objects.
     pub fn clear_queue(&self, index: ControllerIndex) {
         if let Some(controller) = self.controllers.get(index) {
             *controller.queue.lock() = WorkQueue::default();
         }
     }
 
-    /// Retries the failed keys of all controllers now, and cancels all other timers. For simulations, which must not
-    /// attribute the expiry of an earlier timer to a change.
+    /// Retries the failed keys of all controllers now, and cancels all other timers. For
+    /// simulations, which must not attribute the expiry of an earlier timer to a change.
     pub fn keep_only_retries(&self) {
         for controller in &self.controllers {
             controller.queue.lock().keep_only_retries();
@@ -186,7 +189,8 @@ impl ControllerManager {
             .unwrap_or_default()
     }
 
-    /// Returns a key to the queue. A failed key is retried with exponential backoff, others at `requeue_at` if set.
+    /// Returns a key to the queue. A failed key is retried with exponential backoff, others at
+    /// `requeue_at` if set.
     pub(crate) fn release(
         &self,
         index: ControllerIndex,
@@ -198,8 +202,11 @@ impl ControllerManager {
         let Some(controller) = self.controllers.get(index) else {
             return;
         };
+
         match result {
-            ReconcileResult::Done => drop(controller.failures.lock().remove(key)),
+            ReconcileResult::Done => {
+                controller.failures.lock().remove(key);
+            }
             ReconcileResult::Failed(Some(failure)) => {
                 controller
                     .failures
@@ -208,6 +215,7 @@ impl ControllerManager {
             }
             ReconcileResult::TerminalError | ReconcileResult::Failed(None) => {}
         }
+
         plan_execution::requeue(&mut controller.queue.lock(), key, result, requeue_at, now);
     }
 

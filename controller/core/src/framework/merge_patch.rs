@@ -7,22 +7,31 @@ use serde_json::{Map, Value};
 ///
 /// Lists are replaced completely, so the patch must require the resourceVersion of `old`.
 pub fn diff(old: &Value, new: &Value) -> Option<Value> {
-    match (old, new) {
-        (old, new) if old == new => None,
-        (Value::Object(old), Value::Object(new)) => {
-            let changed = new.iter().filter_map(|(name, value)| match old.get(name) {
-                Some(old_value) => Some((name.clone(), diff(old_value, value)?)),
-                None => Some((name.clone(), value.clone())),
-            });
-            let removed = old.keys().filter(|name| !new.contains_key(*name));
-            Some(Value::Object(
-                changed
-                    .chain(removed.map(|name| (name.clone(), Value::Null)))
-                    .collect(),
-            ))
-        }
-        (_, new) => Some(new.clone()),
+    if old == new {
+        return None;
     }
+    let (Value::Object(old), Value::Object(new)) = (old, new) else {
+        return Some(new.clone());
+    };
+
+    let mut patch = Map::new();
+    for (name, value) in new {
+        let change = match old.get(name) {
+            Some(old_value) => diff(old_value, value),
+            None => Some(value.clone()),
+        };
+        if let Some(change) = change {
+            patch.insert(name.clone(), change);
+        }
+    }
+
+    // A null removes a field.
+    for name in old.keys() {
+        if !new.contains_key(name) {
+            patch.insert(name.clone(), Value::Null);
+        }
+    }
+    Some(Value::Object(patch))
 }
 
 /// Converts a typed value to JSON. This cannot fail for Kubernetes types.
@@ -41,7 +50,7 @@ pub fn diff_field<T: Serialize + PartialEq>(field: &str, old: &T, new: &T) -> Op
 
 /// Converts zero to `None`, because the API omits zero values.
 pub fn non_zero(number: i32) -> Option<i32> {
-    Some(number).filter(|number| *number != 0)
+    if number == 0 { None } else { Some(number) }
 }
 
 #[cfg(test)]

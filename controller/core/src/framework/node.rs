@@ -3,8 +3,14 @@
 use api_typed::node::taints;
 use k8s_openapi::api::core::v1::{Node, Taint};
 
-/// Condition types with their status, taints, and whether the node is unschedulable.
-type LifecycleState<'a> = (Vec<(&'a str, &'a str)>, &'a [Taint], bool);
+/// The parts of a node that affect its lifecycle. It is only used for comparisons.
+#[derive(PartialEq)]
+pub struct LifecycleState<'a> {
+    /// Type and status of each condition.
+    conditions: Vec<(&'a str, &'a str)>,
+    taints: &'a [Taint],
+    unschedulable: bool,
+}
 
 /// Returns the parts of a node that affect its lifecycle, without heartbeats.
 pub fn lifecycle_state(node: &Node) -> LifecycleState<'_> {
@@ -15,12 +21,17 @@ pub fn lifecycle_state(node: &Node) -> LifecycleState<'_> {
         .unwrap_or_default();
     let conditions = conditions
         .iter()
-        .map(|each| (each.type_.as_str(), each.status.as_str()))
+        .map(|condition| (condition.type_.as_str(), condition.status.as_str()))
         .collect();
+
     let unschedulable = node
         .spec
         .as_ref()
         .and_then(|spec| spec.unschedulable)
         .unwrap_or(false);
-    (conditions, taints(node), unschedulable)
+    LifecycleState {
+        conditions,
+        taints: taints(node),
+        unschedulable,
+    }
 }

@@ -23,15 +23,16 @@ pub struct Plan {
     pub steps: Vec<Step>,
     /// Time of the next reconcile, if time alone can change the result.
     pub requeue_at: Option<Timestamp>,
-    /// Live reads to execute first. Such a plan has no steps; the key is planned again with the results.
+    /// Live reads to execute first. Such a plan has no steps; the key is planned again with the
+    /// results.
     pub live_reads: Vec<LiveRead>,
-    /// Events to record immediately. Those of a write belong to [`PlannedWrite`].
+    /// Events to record immediately. Events that depend on a write belong to its [`PlannedWrite`].
     pub events: Vec<EventInfo>,
-    /// Whether further writes depend on the result of these. They are planned when the watches report the changes.
-    /// Without this, tests require that the next plan only updates the status.
+    /// Whether further writes depend on the result of these. They are planned when the watches
+    /// report the changes. Without this, tests require that the next plan only updates the status.
     pub has_next_stage: bool,
-    /// Time after the writes before which the key is not reconciled again. The manager sets it, by the number of objects
-    /// that the reconcile has read.
+    /// Time after the writes before which the key is not reconciled again. The manager sets it, by
+    /// the number of objects that the reconcile has read.
     pub cooldown: Duration,
 }
 
@@ -46,7 +47,8 @@ pub enum LiveRead {
     GetScale(ObjectRef),
     /// Metadata of all objects of a resource in a namespace, or in all namespaces if it is empty.
     List(RestMapping, String),
-    /// JSON document at a path with a query, such as a subresource or metrics. A missing one is a failure.
+    /// JSON document at a path with a query, such as a subresource or metrics. A missing one is a
+    /// failure.
     Path(String),
     /// SubjectAccessReview with this spec, which is JSON.
     AccessReview(String),
@@ -77,8 +79,8 @@ pub enum Step {
     Sequential(PlannedWrite),
     /// Independent writes, with limited concurrency. All are tried, even if one fails.
     Parallel(Vec<PlannedWrite>),
-    /// Like `Parallel`, but in batches of 1, 2, 4… that stop after a failure. If a quota or admission rejects one pod,
-    /// it would also reject the next 500.
+    /// Like `Parallel`, but in batches of 1, 2, 4… that stop after a failure. If a quota or
+    /// admission rejects one pod, it would also reject the next 500.
     SlowStart(Vec<PlannedWrite>),
     /// A write that is executed even after a failure; used for the status.
     Finally(PlannedWrite),
@@ -163,7 +165,9 @@ impl Plan {
 
     /// Requests the next reconcile at `at`, unless an earlier one is requested already.
     pub fn requeue_at(&mut self, at: Timestamp) {
-        self.requeue_at = Some(self.requeue_at.map_or(at, |earlier| earlier.min(at)));
+        if self.requeue_at.is_none_or(|requested| at < requested) {
+            self.requeue_at = Some(at);
+        }
     }
 
     /// Returns whether a time has come. If not, requests a reconcile for that time.
@@ -199,13 +203,13 @@ impl Plan {
     }
 
     /// Adds a write that later steps depend on.
-    pub fn push_sequential(&mut self, action: PlannedWrite) {
-        self.steps.push(Step::Sequential(action));
+    pub fn push_sequential(&mut self, write: PlannedWrite) {
+        self.steps.push(Step::Sequential(write));
     }
 
     /// Adds a write that is executed even after a failure.
-    pub fn push_finally(&mut self, action: PlannedWrite) {
-        self.steps.push(Step::Finally(action));
+    pub fn push_finally(&mut self, write: PlannedWrite) {
+        self.steps.push(Step::Finally(write));
     }
 
     /// Adds the write of a status that has changed. It is executed even after a failure.
@@ -221,16 +225,16 @@ impl Plan {
     }
 
     /// Adds independent writes, if there are any.
-    pub fn push_parallel(&mut self, actions: Vec<PlannedWrite>) {
-        if !actions.is_empty() {
-            self.steps.push(Step::Parallel(actions));
+    pub fn push_parallel(&mut self, writes: Vec<PlannedWrite>) {
+        if !writes.is_empty() {
+            self.steps.push(Step::Parallel(writes));
         }
     }
 
     /// Adds independent writes with slow start, if there are any.
-    pub fn push_slow_start(&mut self, actions: Vec<PlannedWrite>) {
-        if !actions.is_empty() {
-            self.steps.push(Step::SlowStart(actions));
+    pub fn push_slow_start(&mut self, writes: Vec<PlannedWrite>) {
+        if !writes.is_empty() {
+            self.steps.push(Step::SlowStart(writes));
         }
     }
 }
@@ -281,7 +285,8 @@ impl PlannedWrite {
 // === impl LivePrecondition ===
 
 impl LivePrecondition {
-    /// Returns whether the live metadata satisfies the precondition. `None` means that the object was not found.
+    /// Returns whether the live metadata satisfies the precondition. `None` means that the object
+    /// was not found.
     pub fn holds(&self, live: Option<&ObjectMeta>) -> bool {
         live.is_some_and(|meta| {
             meta.uid.as_deref() == Some(self.uid.as_str()) && !meta.is_terminating()
@@ -325,7 +330,7 @@ impl EventInfo {
 
 impl InvolvedObject {
     /// Returns the reference to a typed object.
-    pub fn of<K: TypedObject>(object: &K) -> Self {
+    pub fn new<K: TypedObject>(object: &K) -> Self {
         let meta = object.metadata();
         InvolvedObject {
             api_version: K::api_version(&()),
@@ -346,7 +351,7 @@ impl EventSubject for InvolvedObject {
 
 impl<K: TypedObject> EventSubject for K {
     fn involved_object(&self) -> InvolvedObject {
-        InvolvedObject::of(self)
+        InvolvedObject::new(self)
     }
 }
 
@@ -363,6 +368,7 @@ pub fn create<K: TypedObject>(namespace: Option<&str>, mut object: Value) -> Pla
         map.insert("apiVersion".into(), K::api_version(&()).into());
         map.insert("kind".into(), K::kind(&()).into());
     }
+
     let namespace = namespace.unwrap_or_default().to_owned();
     ApiWrite::Create {
         resource: RestMapping::of::<K>(),
@@ -385,7 +391,8 @@ pub fn merge_patch_at_revision<K: TypedObject>(
     patch::<K>(meta, subresource, precondition, PatchType::Merge, body)
 }
 
-/// Like [`merge_patch_at_revision`], for an object of any resource. A missing object counts as success.
+/// Like [`merge_patch_at_revision`], for an object of any resource. A missing object counts as
+/// success.
 pub fn merge_patch_any(target: ObjectRef, uid: &str, revision: u64, body: Value) -> PlannedWrite {
     let precondition = Precondition {
         uid: Some(uid.into()),
@@ -406,16 +413,19 @@ pub fn status_patch<K: TypedObject>(meta: &ObjectMeta, body: Value) -> PlannedWr
     merge_patch_at_revision::<K>(meta, Some("status"), body)
 }
 
-/// Returns the write that adds or removes a finalizer at the cached revision. `None` if nothing would change.
+/// Returns the write that adds or removes a finalizer at the cached revision. `None` if nothing
+/// would change.
 pub fn set_finalizer<K: TypedObject>(
     object: &K,
     name: &str,
     is_present: bool,
 ) -> Option<PlannedWrite> {
-    (object.has_finalizer(name) != is_present).then(|| {
-        let body = finalizer::merge_patch(object.finalizers(), name, is_present);
-        merge_patch_at_revision::<K>(object.metadata(), None, body)
-    })
+    if object.has_finalizer(name) == is_present {
+        return None;
+    }
+
+    let body = finalizer::merge_patch(object.finalizers(), name, is_present);
+    Some(merge_patch_at_revision::<K>(object.metadata(), None, body))
 }
 
 /// Returns a patch that only requires the uid of `meta`.
@@ -449,13 +459,14 @@ fn patch<K: TypedObject>(
     .into()
 }
 
-/// Returns a write that deletes the object with this uid, with its own grace period. A missing object counts as
-/// success.
+/// Returns a write that deletes the object with this uid, with its own grace period. A missing
+/// object counts as success.
 pub fn delete<K: TypedObject>(meta: &ObjectMeta) -> PlannedWrite {
     delete_with::<K>(meta, None, None)
 }
 
-/// Returns the writes that delete the objects of a [`LiveRead::List`], except those that are terminating.
+/// Returns the writes that delete the objects of a [`LiveRead::List`], except those that are
+/// terminating.
 pub fn delete_listed(resource: &RestMapping, objects: &[ObjectMeta]) -> Vec<PlannedWrite> {
     let deletions = objects
         .iter()
@@ -506,6 +517,7 @@ impl From<EventInfo> for client_core::event_correlator::EventInfo {
             uid,
             resource_version,
         } = event.regarding;
+
         let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
         client_core::event_correlator::EventInfo {
             regarding: k8s_openapi::api::core::v1::ObjectReference {

@@ -1,4 +1,5 @@
-//! Rules for executing plans: the order of writes, the effect of errors, and when a key is requeued.
+//! Rules for executing plans: the order of writes, the effect of errors, and when a key is
+//! requeued.
 //!
 //! [`Attempt`](crate::framework::attempt::Attempt) combines them.
 
@@ -33,7 +34,8 @@ pub enum ReconcileResult {
     Done,
     /// A write was rejected permanently; retrying immediately would not help.
     TerminalError,
-    /// A write failed and the key will be retried. Contains the failure if it should be shown to users.
+    /// A write failed and the key will be retried. Contains the failure if it should be shown to
+    /// users.
     Failed(Option<ReconcileFailure>),
 }
 
@@ -41,7 +43,7 @@ pub enum ReconcileResult {
 #[derive(Debug)]
 pub struct PlanExecution {
     steps: VecDeque<Step>,
-    /// Remaining actions of a slow-start step, and the size of the next batch.
+    /// Remaining writes of a slow-start step, and the size of the next batch.
     slow: Option<(Vec<PlannedWrite>, usize)>,
     outcome: ReconcileResult,
 }
@@ -50,8 +52,8 @@ pub struct PlanExecution {
 #[derive(Debug)]
 pub struct LiveReadRounds(usize);
 
-/// Retry state of a write. A create with unknown outcome is retried with the same name, so that the object is created
-/// at most once.
+/// Retry state of a write. A create with unknown outcome is retried with the same name, so that the
+/// object is created at most once.
 #[derive(Debug)]
 pub struct WriteRetry {
     /// Object of a create. `None` for other writes, which are not retried.
@@ -113,26 +115,27 @@ impl PlanExecution {
         }
     }
 
-    /// Returns the next batch of independent writes. Report their results with [`PlanExecution::record_result`]. After
-    /// a failure only [`Step::Finally`] steps are returned.
+    /// Returns the next batch of independent writes. Report their results with
+    /// [`PlanExecution::record_result`]. After a failure only [`Step::Finally`] steps are returned.
     pub fn next_actions(&mut self) -> Option<Vec<PlannedWrite>> {
         let succeeded = self.outcome == ReconcileResult::Done;
-        if let Some((mut actions, size)) = self.slow.take()
+        if let Some((mut writes, size)) = self.slow.take()
             && succeeded
-            && !actions.is_empty()
+            && !writes.is_empty()
         {
-            let rest = actions.split_off(size.min(actions.len()));
+            let rest = writes.split_off(size.min(writes.len()));
             self.slow = Some((rest, size * 2));
-            return Some(actions);
+            return Some(writes);
         }
+
         while let Some(step) = self.steps.pop_front() {
             match step {
-                Step::Finally(action) => return Some(vec![action]),
+                Step::Finally(write) => return Some(vec![write]),
                 _ if !succeeded => {}
-                Step::Sequential(action) => return Some(vec![action]),
-                Step::Parallel(actions) => return Some(actions),
-                Step::SlowStart(actions) => {
-                    self.slow = Some((actions, 1));
+                Step::Sequential(write) => return Some(vec![write]),
+                Step::Parallel(writes) => return Some(writes),
+                Step::SlowStart(writes) => {
+                    self.slow = Some((writes, 1));
                     return self.next_actions();
                 }
             }
@@ -161,8 +164,8 @@ impl Default for LiveReadRounds {
 }
 
 impl LiveReadRounds {
-    /// Returns the live reads to execute before the key is planned again. `None` if there are none, or no rounds are
-    /// left.
+    /// Returns the live reads to execute before the key is planned again. `None` if there are none,
+    /// or no rounds are left.
     pub fn next_live_reads(&mut self, plan: &mut Plan) -> Option<Vec<LiveRead>> {
         if plan.live_reads.is_empty() {
             return None;
@@ -201,6 +204,7 @@ impl WriteRetry {
         if !error.is_outcome_unknown() || self.retries == MAX_CREATE_RETRIES {
             return RetryDecision::Fail;
         }
+
         self.retries += 1;
         RetryDecision::Again(INITIAL_BACKOFF * 3_u32.pow(self.retries - 1))
     }
@@ -209,20 +213,23 @@ impl WriteRetry {
 // === impl ErrorClass ===
 
 impl ErrorClass {
-    /// Classifies an error. With `tolerant`, a missing or existing object counts as success.
-    pub fn of(error: &ClientError, tolerant: bool) -> Self {
-        match error {
-            _ if tolerant && (error.is_not_found() || error.is_already_exists()) => Self::Done,
-            _ if error.status().is_some_and(is_namespace_terminating) => Self::GivenUp,
-            _ if error.is_conflict() || error.is_already_exists() || error.is_not_found() => {
-                Self::Stale
-            }
-            _ => Self::Failed,
+    /// Classifies an error. See [`PlannedWrite::ignore_missing_or_existing`] for the flag.
+    pub fn classify(error: &ClientError, ignore_missing_or_existing: bool) -> Self {
+        let is_missing_or_existing = error.is_not_found() || error.is_already_exists();
+        if ignore_missing_or_existing && is_missing_or_existing {
+            Self::Done
+        } else if error.status().is_some_and(is_namespace_terminating) {
+            Self::GivenUp
+        } else if error.is_conflict() || is_missing_or_existing {
+            Self::Stale
+        } else {
+            Self::Failed
         }
     }
 }
 
-/// Returns a key to its queue. A failed key is retried with exponential backoff, others at `requeue_at` if set.
+/// Returns a key to its queue. A failed key is retried with exponential backoff, others at
+/// `requeue_at` if set.
 pub fn requeue(
     queue: &mut WorkQueue<Key>,
     key: &Key,
@@ -233,8 +240,10 @@ pub fn requeue(
     if let ReconcileResult::Failed(_) = outcome {
         let backoff = queue.add_rate_limited(key.clone(), now.moment);
         // The backoff must not delay a deadline, or the next time of a schedule.
-        let wait = requeue_at.and_then(|at| Duration::try_from(at.duration_since(now.wall)).ok());
-        if let Some(wait) = wait.filter(|wait| (MIN_REQUEUE_DELAY..backoff).contains(wait)) {
+        if let Some(at) = requeue_at
+            && let Ok(wait) = Duration::try_from(at.duration_since(now.wall))
+            && (MIN_REQUEUE_DELAY..backoff).contains(&wait)
+        {
             queue.add_after(key.clone(), wait, now.moment);
         }
     } else {
@@ -244,6 +253,7 @@ pub fn requeue(
             queue.add_after(key.clone(), wait.max(MIN_REQUEUE_DELAY), now.moment);
         }
     }
+
     queue.done(key);
 }
 
@@ -357,7 +367,7 @@ mod tests {
 
     #[test]
     fn error_classes() {
-        let class = |code, reason, tolerant| ErrorClass::of(&error(code, reason), tolerant);
+        let class = |code, reason, tolerant| ErrorClass::classify(&error(code, reason), tolerant);
         assert_eq!(
             class(StatusCode::NOT_FOUND, "NotFound", true),
             ErrorClass::Done
@@ -377,7 +387,10 @@ mod tests {
         let details = json!({"causes": [{"reason": "NamespaceTerminating"}]});
         let body = json!({"code": 403, "reason": "Forbidden", "details": details}).to_string();
         let terminating = ClientError::from_response(StatusCode::FORBIDDEN, body.as_bytes());
-        assert_eq!(ErrorClass::of(&terminating, false), ErrorClass::GivenUp);
+        assert_eq!(
+            ErrorClass::classify(&terminating, false),
+            ErrorClass::GivenUp
+        );
     }
 
     #[test]

@@ -18,12 +18,13 @@ pub fn requeue_until_available(
     now: Timestamp,
     plan: &mut Plan,
 ) {
-    let times = pods
-        .iter()
-        .filter_map(|pod| ready_condition(pod).available_at(min_ready_seconds));
-    times
-        .filter(|at| *at > now)
-        .for_each(|at| plan.requeue_at(at));
+    for pod in pods {
+        if let Some(time) = ready_condition(pod).available_at(min_ready_seconds)
+            && time > now
+        {
+            plan.requeue_at(time);
+        }
+    }
 }
 
 /// Returns the highest restart count of the pod's containers.
@@ -48,12 +49,10 @@ pub fn affects_endpoints(old: &Pod, new: &Pod) -> bool {
         || addresses(old) != addresses(new)
         || old.metadata.labels != new.metadata.labels
         || old.metadata.uid != new.metadata.uid
-        || {
-            let names = |pod: &Pod| {
-                pod.spec
-                    .as_ref()
-                    .map(|spec| (spec.hostname.clone(), spec.subdomain.clone()))
-            };
-            names(old) != names(new)
-        }
+        || hostname_and_subdomain(old) != hostname_and_subdomain(new)
+}
+
+fn hostname_and_subdomain(pod: &Pod) -> Option<(Option<&str>, Option<&str>)> {
+    let spec = pod.spec.as_ref()?;
+    Some((spec.hostname.as_deref(), spec.subdomain.as_deref()))
 }

@@ -21,8 +21,8 @@ pub struct ControllerSettings {
     pub node_lifecycle: NodeLifecycleOptions,
     /// Settings of the load balancer controller.
     pub load_balancer: LoadBalancerOptions,
-    /// CIDRs to allocate the nodes' pod CIDRs from: one for each IP family, the primary one first. Empty if another
-    /// component does that.
+    /// CIDRs to allocate the nodes' pod CIDRs from: one for each IP family, the primary one first.
+    /// Empty if another component does that.
     pub cluster_cidrs: Vec<CidrSet>,
     /// CA certificate (PEM) to publish in every namespace. Empty: do not publish.
     pub root_ca: String,
@@ -41,7 +41,8 @@ pub struct LoadBalancerOptions {
 
 /// CA that issues certificates without revealing its key.
 pub trait CertificateIssuer: Debug + Send + Sync {
-    /// Returns the certificate (PEM) for a request, with the `usages` of a CertificateSigningRequest.
+    /// Returns the certificate (PEM) for a request, with the `usages` of a
+    /// CertificateSigningRequest.
     ///
     /// # Errors
     /// The reason why this request cannot get a certificate.
@@ -58,21 +59,22 @@ pub trait CertificateIssuer: Debug + Send + Sync {
 #[error(transparent)]
 pub struct IssueError(pub Box<dyn std::error::Error + Send + Sync>);
 
-/// Options of the node lifecycle controller, named like those of kube-controller-manager.
+/// Options of the node lifecycle controller, named like the flags of kube-controller-manager.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeLifecycleOptions {
-    /// Time without heartbeat after which a node becomes `Unknown`. A node that only renews its Lease gets at least the
-    /// duration of the Lease.
+    /// Time without heartbeat after which a node becomes `Unknown`. A node that only renews its
+    /// Lease gets at least the duration of the Lease.
     pub node_monitor_grace_period: Duration,
-    /// The same for a new node that has never sent a heartbeat.
+    /// Grace period for a new node that has never sent a heartbeat.
     pub node_startup_grace_period: Duration,
     /// Nodes per second and zone whose pods are evicted.
     pub node_eviction_rate: f64,
-    /// The same while the zone or the cluster is unhealthy.
+    /// Eviction rate while the zone or the cluster is unhealthy.
     pub secondary_node_eviction_rate: f64,
     /// Zones and clusters up to this size evict no pods while they are unhealthy.
     pub large_cluster_size_threshold: usize,
-    /// Share of unhealthy nodes from which a zone or the cluster is unhealthy, if they are at least two.
+    /// Share of unhealthy nodes from which a zone or the cluster is unhealthy, if they are at least
+    /// two.
     pub unhealthy_zone_threshold: f64,
 }
 

@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 /// Number of steps that [`ClockSteps`] remembers.
 const MAX_STEPS: usize = 64;
 
-/// Steps of the wall clock since the controllers have started, for deadlines that count from a time in an object.
+/// Steps of the wall clock since the controllers started. A *step* is a jump, for example when the
+/// clock is set. Deadlines that count from a time in an object must be corrected for such steps.
 #[derive(Debug, Default)]
 pub struct ClockSteps(Mutex<VecDeque<ClockStep>>);
 
@@ -25,11 +26,13 @@ impl ClockSteps {
         steps.push_back(step);
     }
 
-    /// Converts a past time from an object to the current clock. The time may be from any setting of the clock that has
-    /// reached it. The result is the latest possibility, so that no deadline comes early.
+    /// Converts a past time from an object to the current clock.
+    ///
+    /// It is unknown whether the time was taken before or after each step. Returns the latest
+    /// possible result, so that no deadline expires early.
     pub fn adjust(&self, time: Timestamp, now: Timestamp) -> Timestamp {
         let mut shifted = time;
-        let mut latest = (time <= now).then_some(time);
+        let mut latest = if time <= now { Some(time) } else { None };
         for step in self.0.lock().iter().rev() {
             step.shift(&mut shifted);
             if time <= step.from {
@@ -40,8 +43,11 @@ impl ClockSteps {
     }
 }
 
+// The App controller imports `add_seconds` under this name.
+pub use self::add_seconds as after;
+
 /// Returns `time` plus `seconds`, saturating at the maximum timestamp.
-pub fn after(time: Timestamp, seconds: i64) -> Timestamp {
+pub fn add_seconds(time: Timestamp, seconds: i64) -> Timestamp {
     time.saturating_add(SignedDuration::from_secs(seconds))
         .unwrap_or(Timestamp::MAX)
 }

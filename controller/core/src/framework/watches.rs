@@ -21,7 +21,7 @@ use crate::framework::write::RestMapping;
 pub struct Change<'a, K> {
     /// Cache after the change.
     pub cache: Cache<'a>,
-    /// Latest state: the new one, or the last one of a deleted object.
+    /// Latest state: the new state, or the last state of a deleted object.
     pub object: &'a Arc<K>,
     /// Previous state; `None` if the object was created.
     pub old: Option<&'a Arc<K>>,
@@ -75,8 +75,9 @@ pub struct ObjectSummary<'a> {
 
 /// Watches of the controller `C`.
 ///
-/// Every function returns the keys to reconcile after a change. It runs for each change in the cluster, so it must be
-/// fast, and it may update the state of the controller. Keys are usually those of the kind that is reconciled.
+/// Every function returns the keys to reconcile after a change. It runs for each change in the
+/// cluster, so it must be fast, and it may update the state of the controller. Keys usually name
+/// objects of the kind that is reconciled.
 pub trait Watches<C>: Sized {
     /// Reconciles the objects of kind `K` whenever they change.
     fn reconciles<K: TypedObject>(&mut self) -> Watch<'_, Self, C, K, K> {
@@ -132,8 +133,8 @@ pub struct FieldSelector {
     pub value: &'static str,
 }
 
-/// Watch of kind `K` that was just declared, by a controller that reconciles objects of kind `O`. Further watches can
-/// follow.
+/// Watch of kind `K` that was just declared, by a controller that reconciles objects of kind `O`.
+/// Further watches can follow.
 pub struct Watch<'w, W, C, O, K> {
     watches: &'w mut W,
     kinds: PhantomData<(C, O, K)>,
@@ -175,7 +176,8 @@ impl<'w, W: Watches<C>, C, O, K: TypedObject> Watch<'w, W, C, O, K> {
         )
     }
 
-    /// Watches only the objects of `K` that the selector selects. `field` returns the value of its field.
+    /// Watches only the objects of `K` that the selector selects. `field` returns the value of its
+    /// field.
     pub fn selected(self, selector: FieldSelector, field: fn(&K) -> &str) -> Self {
         self.watches
             .restrict_last_watch::<K>(Restriction::Field(selector, field));
@@ -202,8 +204,8 @@ impl<'w, W: Watches<C>, C: 'static, O: TypedObject, K: TypedObject> Watch<'w, W,
         self.maps(|_, change: &Change<T>| change.controllers::<O>())
     }
 
-    /// Like [`Watch::owns`]. If the object has no controller, reconciles those that select it by its labels, because
-    /// they will adopt it. `O` must be a kind that [`Cache::selecting`] finds.
+    /// Like [`Watch::owns`]. If the object has no controller, reconciles those that select it by
+    /// its labels, because they will adopt it. `O` must be a kind that [`Cache::selecting`] finds.
     pub fn adopts<T: TypedObject>(
         self,
         selects: fn(&O, Option<&Labels>) -> bool,
@@ -229,6 +231,11 @@ impl<'a, K: TypedObject> Change<'a, K> {
         Key::of_meta(self.object.metadata())
     }
 
+    /// Returns the old state and the new state, as far as they exist.
+    pub fn states(&self) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
+        [self.old, self.new].into_iter().flatten()
+    }
+
     /// Whether the object was created.
     pub fn is_created(&self) -> bool {
         self.old.is_none()
@@ -239,7 +246,8 @@ impl<'a, K: TypedObject> Change<'a, K> {
         self.new.is_none()
     }
 
-    /// Whether a part of the object differs between the old and the new state. A created or deleted object differs.
+    /// Whether a part of the object differs between the old and the new state. A created or deleted
+    /// object differs.
     pub fn differs<T: PartialEq>(&self, part: impl Fn(&'a K) -> T) -> bool {
         self.old.map(|old| part(old)) != self.new.map(|new| part(new))
     }
@@ -249,15 +257,17 @@ impl<'a, K: TypedObject> Change<'a, K> {
         self.new.is_some_and(|new| condition(new)) && !self.old.is_some_and(|old| condition(old))
     }
 
-    /// Returns the objects of kind `O` whose selector may select the object now, or may have before the change.
+    /// Returns the objects of kind `O` whose selector may select the object now, or may have before
+    /// the change.
     pub fn selecting<O: TypedObject>(&self) -> Vec<&'a Arc<O>> {
-        let relabeled = self
-            .old
-            .filter(|old| old.metadata().labels != self.object.metadata().labels);
-        let states = relabeled.into_iter().chain([self.object]);
-        states
-            .flat_map(|state| self.cache.selecting(state.as_ref()))
-            .collect()
+        let mut selecting = Vec::new();
+        if let Some(old) = self.old
+            && old.metadata().labels != self.object.metadata().labels
+        {
+            selecting = self.cache.selecting(old.as_ref());
+        }
+        selecting.extend(self.cache.selecting::<O>(self.object.as_ref()));
+        selecting
     }
 
     /// Updates a set that has the keys of the objects which satisfy a condition.
@@ -273,18 +283,17 @@ impl<'a, K: TypedObject> Change<'a, K> {
     fn controllers<O: TypedObject>(&self) -> Vec<Key> {
         let old = self.old.and_then(|old| old.controller());
         let new = self.new.and_then(|new| new.controller());
+        // A controller that has not changed is only returned once.
         let new = new.filter(|new| old.is_none_or(|old| old.uid != new.uid));
-        let is_of_kind = |owner: &&OwnerReference| {
-            let group = owner
-                .api_version
-                .split_once('/')
-                .map_or("", |(group, _)| group);
-            owner.kind == O::kind(&()) && group == O::group(&())
-        };
-        let owners = old.into_iter().chain(new).filter(is_of_kind);
-        owners
-            .map(|owner| Key::new(self.object.namespace(), owner.name.as_str()))
-            .collect()
+
+        let mut keys = Vec::new();
+        for owner in [old, new].into_iter().flatten() {
+            let (group, _) = owner.api_version.split_once('/').unwrap_or_default();
+            if owner.kind == O::kind(&()) && group == O::group(&()) {
+                keys.push(Key::new(self.object.namespace(), owner.name.as_str()));
+            }
+        }
+        keys
     }
 }
 

@@ -9,7 +9,8 @@ pub use client_core::writes::{ApiWrite, PatchType, Precondition, Propagation};
 pub struct WriteTarget {
     /// Resource of the written object.
     pub resource: RestMapping,
-    /// Whether it was a deletion. If the returned object has no deletion timestamp, it is already gone.
+    /// Whether it was a deletion. If the returned object has no deletion timestamp, it is already
+    /// gone.
     pub is_deletion: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Creates the Service `kube-system/kube-dns`, by whose name programs such as nginx find the cluster DNS.
+//! Creates the Service `kube-system/kube-dns`, by whose name programs such as nginx find the
+//! cluster DNS.
 //!
 //! It has no selector and no endpoints: each node answers on its addresses itself.
 
@@ -35,7 +36,7 @@ impl Controller for DnsServiceController {
             .when(|change| {
                 change.is_created()
                     || change.is_deleted()
-                    || change.differs(|it| cluster_ips(it).count())
+                    || change.differs(|service| cluster_ips(service).count())
             })
             .maps::<ServiceCIDR>(|_, _| vec![Key::cluster(SERVICE)]);
     }
@@ -45,53 +46,61 @@ impl Controller for DnsServiceController {
         let default = cache.get::<ServiceCIDR>(&Key::cluster(DEFAULT_NAME));
         let addresses: Vec<IpAddr> = default
             .into_iter()
-            .flat_map(|it| ranges(it))
+            .flat_map(|cidr| ranges(cidr))
             .filter_map(dns_address)
             .collect();
         let Some(primary) = addresses.first() else {
             return plan;
         };
-        let mut warn = |service: &Service, message: String| {
-            plan.events
-                .push(EventInfo::warning(service, "DNSAddressConflict", message));
+
+        let conflict = |service: &Service, message: String| {
+            EventInfo::warning(service, "DNSAddressConflict", message)
         };
+
+        // The addresses of an existing Service are not changed, so only report a mismatch.
         if let Some(service) = cache.named::<Service>(NAMESPACE, SERVICE) {
-            if let Some(address) = addresses
+            let missing = addresses
                 .iter()
-                .find(|ip| !cluster_ips(service).any(|own| own == **ip))
-            {
-                warn(
-                    service,
-                    format!(
-                        "The cluster DNS has the address {address}; delete this Service to get one with it"
-                    ),
+                .find(|address| !cluster_ips(service).any(|ip| ip == **address));
+            if let Some(address) = missing {
+                let message = format!(
+                    "The cluster DNS has the address {address}; delete this Service to get one \
+                     with it"
                 );
+                plan.events.push(conflict(service, message));
             }
-        } else if let Some((holder, address)) = cache
-            .all::<Service>()
-            .find_map(|it| Some((it, cluster_ips(it).find(|ip| addresses.contains(ip))?)))
-        {
-            let message = format!(
-                "{address} is the address of the cluster DNS; delete this Service, so that {NAMESPACE}/{SERVICE} can be created"
-            );
-            warn(holder, message);
-        } else {
-            let port = |name: &str, protocol: &str| json!({"name": name, "protocol": protocol, "port": 53});
-            let policy = if addresses.len() > 1 {
-                "RequireDualStack"
-            } else {
-                "SingleStack"
-            };
-            let service = json!({
-                "metadata": {"name": SERVICE, "namespace": NAMESPACE, "labels": {"k8s-app": SERVICE}},
-                "spec": {"clusterIP": primary, "clusterIPs": addresses, "ipFamilyPolicy": policy,
-                    "ports": [port("dns", "UDP"), port("dns-tcp", "TCP")]},
-            });
-            plan.push_sequential(
-                create::<Service>(Some(NAMESPACE), service).ignore_missing_or_existing(),
-            );
+            return plan;
         }
-        plan
+
+        for service in cache.all::<Service>() {
+            if let Some(address) = cluster_ips(service).find(|ip| addresses.contains(ip)) {
+                let message = format!(
+                    "{address} is the address of the cluster DNS; delete this Service, so that \
+                     {NAMESPACE}/{SERVICE} can be created"
+                );
+                plan.events.push(conflict(service, message));
+                return plan;
+            }
+        }
+
+        let policy = if addresses.len() > 1 {
+            "RequireDualStack"
+        } else {
+            "SingleStack"
+        };
+        let service = json!({
+            "metadata": {"name": SERVICE, "namespace": NAMESPACE, "labels": {"k8s-app": SERVICE}},
+            "spec": {
+                "clusterIP": primary,
+                "clusterIPs": addresses,
+                "ipFamilyPolicy": policy,
+                "ports": [
+                    {"name": "dns", "protocol": "UDP", "port": 53},
+                    {"name": "dns-tcp", "protocol": "TCP", "port": 53},
+                ],
+            },
+        });
+        Plan::with_write(create::<Service>(Some(NAMESPACE), service).ignore_missing_or_existing())
     }
 }
 

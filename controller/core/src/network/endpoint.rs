@@ -1,4 +1,5 @@
-//! Endpoints controller: publishes the endpoints of a Service with a selector as an Endpoints object.
+//! Endpoints controller: publishes the endpoints of a Service with a selector as an Endpoints
+//! object.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use crate::framework::merge_patch::{diff, to_json};
 use crate::framework::plan::{EventInfo, Plan, create, delete, merge_patch_at_revision};
 use crate::framework::watches::Watches;
 use crate::network::service_endpoints::{
-    TargetPort, address_of_family, affects_endpoints, families, hostname, inherited_labels,
+    TargetPort, address_in_family, affects_endpoints, families, hostname, inherited_labels,
     is_headless, is_published, ports, publishes_not_ready, selected_pods, services_of, target_ref,
 };
 
@@ -53,13 +54,19 @@ impl Controller for EndpointController {
     fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
         let endpoints = cache.get::<Endpoints>(key);
         if let Some(service) = cache.get::<Service>(key) {
-            let pods = selected_pods(cache, service);
-            return pods.map_or_else(Plan::default, |pods| reconcile(service, &pods, endpoints));
+            return match selected_pods(cache, service) {
+                Some(pods) => reconcile(service, &pods, endpoints),
+                None => Plan::default(),
+            };
         }
-        let own = endpoints.filter(|endpoints| endpoints.label(MANAGED_BY) == Some(Self::NAME));
-        own.map_or_else(Plan::default, |endpoints| {
-            Plan::with_write(delete::<Endpoints>(&endpoints.metadata))
-        })
+
+        // The Service is gone. Delete its Endpoints, unless someone else manages them.
+        match endpoints {
+            Some(endpoints) if endpoints.label(MANAGED_BY) == Some(Self::NAME) => {
+                Plan::with_write(delete::<Endpoints>(&endpoints.metadata))
+            }
+            _ => Plan::default(),
+        }
     }
 }
 
@@ -69,11 +76,13 @@ fn reconcile(service: &Service, pods: &[Arc<Pod>], endpoints: Option<&Arc<Endpoi
     if service.is_terminating() {
         return plan;
     }
+
     let (subsets, truncated) = truncate(subsets(service, pods));
     let mut labels = inherited_labels(service);
     labels.insert(MANAGED_BY.into(), EndpointController::NAME.into());
-    let subsets = Some(subsets).filter(|subsets| !subsets.is_empty());
-    let Some(current) = endpoints.map(|endpoints| &**endpoints) else {
+    let subsets = non_empty(subsets);
+
+    let Some(current) = endpoints.map(AsRef::as_ref) else {
         let mut annotations = BTreeMap::new();
         if truncated {
             annotations.insert(OVER_CAPACITY, "truncated");
@@ -97,6 +106,7 @@ fn reconcile(service: &Service, pods: &[Arc<Pod>], endpoints: Option<&Arc<Endpoi
             create::<Endpoints>(Some(service.namespace()), document).on_failure(failed),
         );
     };
+
     let mut next = current.clone();
     next.subsets = subsets;
     next.metadata.labels = Some(labels);
@@ -108,6 +118,7 @@ fn reconcile(service: &Service, pods: &[Arc<Pod>], endpoints: Option<&Arc<Endpoi
     } else if let Some(annotations) = &mut next.metadata.annotations {
         annotations.remove(OVER_CAPACITY);
     }
+
     if next != *current
         && let Some(body) = diff(&to_json(current), &to_json(&next))
     {
@@ -130,18 +141,20 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
         .into_iter()
         .next()
         .unwrap_or_else(|| "IPv4".into());
+
     let mut by_ports: BTreeMap<Vec<TargetPort>, (AddressMap, AddressMap)> = BTreeMap::new();
     for pod in pods
         .iter()
         .filter(|pod| is_published(pod) && (publish_not_ready || !pod.is_terminating()))
     {
-        let Some(ip) = address_of_family(pod, &family) else {
+        let Some(ip) = address_in_family(pod, &family) else {
             continue;
         };
         let target_ports = ports(service, pod);
         if target_ports.is_empty() && !(is_headless(service) && has_no_ports(service)) {
             continue;
         }
+
         let address = EndpointAddress {
             ip: ip.to_owned(),
             hostname: hostname(pod, service),
@@ -156,23 +169,20 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
         };
         group.insert(format!("{ip}/{}", pod.name()), address);
     }
-    let list = |addresses: BTreeMap<String, EndpointAddress>| {
-        Some(addresses.into_values().collect::<Vec<_>>()).filter(|list| !list.is_empty())
-    };
+
     by_ports
         .into_iter()
         .map(|(target_ports, (ready, unready))| EndpointSubset {
-            addresses: list(ready),
-            not_ready_addresses: list(unready),
-            ports: Some(
-                target_ports
-                    .into_iter()
-                    .map(endpoint_port)
-                    .collect::<Vec<_>>(),
-            )
-            .filter(|list| !list.is_empty()),
+            addresses: non_empty(ready.into_values().collect()),
+            not_ready_addresses: non_empty(unready.into_values().collect()),
+            ports: non_empty(target_ports.into_iter().map(endpoint_port).collect()),
         })
         .collect()
+}
+
+/// Converts an empty list to `None`, because the API omits empty lists.
+fn non_empty<T>(list: Vec<T>) -> Option<Vec<T>> {
+    if list.is_empty() { None } else { Some(list) }
 }
 
 fn has_no_ports(service: &Service) -> bool {
@@ -193,6 +203,7 @@ fn endpoint_port(port: TargetPort) -> EndpointPort {
 }
 
 /// Truncates the subsets to the maximum number of addresses. Ready addresses are kept first.
+/// Also returns whether any address was dropped.
 fn truncate(mut subsets: Vec<EndpointSubset>) -> (Vec<EndpointSubset>, bool) {
     let count = |list: &Option<Vec<EndpointAddress>>| list.as_ref().map_or(0, Vec::len);
     let total: usize = subsets
@@ -202,20 +213,21 @@ fn truncate(mut subsets: Vec<EndpointSubset>) -> (Vec<EndpointSubset>, bool) {
     if total <= MAX_ADDRESSES {
         return (subsets, false);
     }
+
     let mut remaining = MAX_ADDRESSES;
     let mut truncate_list = |list: &mut Option<Vec<EndpointAddress>>| {
         if let Some(addresses) = list {
             addresses.truncate(remaining);
             remaining -= addresses.len();
         }
-        *list = list.take().filter(|list| !list.is_empty());
+        *list = list.take().and_then(non_empty);
     };
-    subsets
-        .iter_mut()
-        .for_each(|subset| truncate_list(&mut subset.addresses));
-    subsets
-        .iter_mut()
-        .for_each(|subset| truncate_list(&mut subset.not_ready_addresses));
+    for subset in &mut subsets {
+        truncate_list(&mut subset.addresses);
+    }
+    for subset in &mut subsets {
+        truncate_list(&mut subset.not_ready_addresses);
+    }
     subsets.retain(|subset| subset.addresses.is_some() || subset.not_ready_addresses.is_some());
     (subsets, true)
 }

@@ -1,7 +1,7 @@
 //! EndpointSlice controller: publishes the endpoints of a Service as EndpointSlices.
 //!
-//! It changes as little as possible: endpoints stay in their slice. New endpoints first fill slices that change anyway,
-//! then other slices, then new ones.
+//! It changes as little as possible: endpoints stay in their slice. New endpoints first fill slices
+//! that change anyway, then other slices, then new ones.
 
 mod hints;
 mod mirror;
@@ -33,7 +33,7 @@ use crate::framework::plan::{
 use crate::framework::selector::{Labels, map_matches};
 use crate::framework::watches::{Change, Watches};
 use crate::network::service_endpoints::{
-    TRIGGER_TIME, TargetPort, address_of_family, affects_endpoints, families, hostname,
+    TRIGGER_TIME, TargetPort, address_in_family, affects_endpoints, families, hostname,
     inherited_labels, is_published, managed_selector, ports, publishes_not_ready, selected_pods,
     services_of, target_ref,
 };
@@ -52,7 +52,8 @@ const ZONE: &str = "topology.kubernetes.io/zone";
 /// EndpointSlice controller.
 #[derive(Default)]
 pub struct EndpointSliceController {
-    /// Services with Topology Aware Routing, so that a change of a node need not look at all Services.
+    /// Services with Topology Aware Routing, so that a change of a node need not look at all
+    /// Services.
     topology_aware: ControllerState<BTreeSet<Key>>,
 }
 
@@ -107,23 +108,20 @@ impl Controller for EndpointSliceController {
 
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<Service>()
-            .maps::<EndpointSlice>(|_, change| {
-                let service = change.object.label(SERVICE_NAME);
-                service
-                    .map(|service| Key::new(change.object.namespace(), service))
-                    .into_iter()
-                    .collect()
+            .maps::<EndpointSlice>(|_, change| match change.object.label(SERVICE_NAME) {
+                Some(service) => vec![Key::new(change.object.namespace(), service)],
+                None => Vec::new(),
             })
             .maps::<Pod>(|_, change| services_of(change))
             .when(affects_endpoints)
             .maps::<Deployment>(|_, change| {
-                stopped::services_of_apps(&change.cache, change.object.namespace())
+                stopped::app_services(&change.cache, change.object.namespace())
             })
-            .when(|change| change.differs(|it| it.spec.replicas == Some(0)))
+            .when(|change| change.differs(|deployment| deployment.spec.replicas == Some(0)))
             .maps::<StatefulSet>(|_, change| {
-                stopped::services_of_apps(&change.cache, change.object.namespace())
+                stopped::app_services(&change.cache, change.object.namespace())
             })
-            .when(|change| change.differs(|it| it.spec.replicas == Some(0)))
+            .when(|change| change.differs(|set| set.spec.replicas == Some(0)))
             .maps::<Endpoints>(|_, change| vec![change.key()])
             .when(|change| {
                 // The slices of a Service without a selector mirror its Endpoints.
@@ -176,6 +174,7 @@ impl Controller for EndpointSliceController {
                 &mut plan,
             )
         };
+
         plan_writes(service, &slices, &desired_slices, events, &mut plan, cx.rng);
         plan
     }
@@ -196,7 +195,8 @@ fn services_on_node(change: &Change<Node>) -> Vec<Key> {
     keys
 }
 
-/// Deletes the mirrored slices of a deleted Service. The garbage collector deletes the others with their owner.
+/// Deletes the mirrored slices of a deleted Service. The garbage collector deletes the others with
+/// their owner.
 fn delete_mirrored<'a>(slices: impl Iterator<Item = &'a Arc<EndpointSlice>>) -> Plan {
     let mut plan = Plan::default();
     let mirrored = slices.filter(|slice| mirror::is_mirrored(slice) && !slice.is_terminating());
@@ -208,7 +208,8 @@ fn delete_mirrored<'a>(slices: impl Iterator<Item = &'a Arc<EndpointSlice>>) -> 
     plan
 }
 
-/// Plans the writes that give the slices their desired content. Each event is recorded after one of the writes.
+/// Plans the writes that give the slices their desired content. Each event is recorded after one of
+/// the writes.
 fn plan_writes(
     service: &Service,
     slices: &[Arc<EndpointSlice>],
@@ -220,6 +221,8 @@ fn plan_writes(
     let mut creations = Vec::new();
     let mut changes = Vec::<PlannedWrite>::new();
     let mut deletions = Vec::new();
+
+    // Group the existing slices by address family and ports.
     let mut groups: BTreeMap<(String, Vec<TargetPort>), Vec<PlannedSlice>> = BTreeMap::new();
     for slice in slices.iter().filter(|slice| !slice.is_terminating()) {
         match slice.label(MANAGED_BY) {
@@ -233,16 +236,17 @@ fn plan_writes(
                 groups
                     .entry(group)
                     .or_default()
-                    .push(PlannedSlice::of(slice));
+                    .push(PlannedSlice::new(slice));
             }
-            // Another controller's slice: the Service has gained or lost its selector, or its Endpoints are no longer
-            // mirrored.
+            // Another controller's slice: the Service has gained or lost its selector, or its
+            // Endpoints are no longer mirrored.
             Some(MANAGER | mirror::MANAGER) => {
                 deletions.push(delete::<EndpointSlice>(&slice.metadata))
             }
             _ => {}
         }
     }
+
     for (group, desired) in &desired_slices.desired {
         let slices = groups.remove(group).unwrap_or_default();
         let (slices, rest) = assign_endpoints(slices, desired);
@@ -258,6 +262,7 @@ fn plan_writes(
                 rng,
             ));
         }
+
         // Keep one empty slice as a placeholder if the Service has no endpoints.
         let keep_placeholder = desired.is_empty();
         let mut remaining = 0;
@@ -273,12 +278,15 @@ fn plan_writes(
             creations.push(create_slice(service, group, desired_slices, &[], None, rng));
         }
     }
+
+    // The remaining groups have a family or ports that the Service no longer uses.
     deletions.extend(
         groups
             .into_values()
             .flatten()
             .map(|slice| delete::<EndpointSlice>(&slice.current.metadata)),
     );
+
     for (write, event) in creations
         .iter_mut()
         .chain(&mut changes)
@@ -287,6 +295,7 @@ fn plan_writes(
     {
         write.succeeded = Some(event);
     }
+
     // Add new endpoints before old slices are deleted.
     plan.push_parallel(creations);
     plan.push_parallel(changes);
@@ -297,7 +306,7 @@ fn desired(cache: &Cache, service: &Service, pods: &[Arc<Pod>]) -> DesiredEndpoi
     let mut desired = DesiredEndpoints::new();
     for family in families(service) {
         for pod in pods.iter().filter(|pod| is_published(pod)) {
-            let Some(address) = address_of_family(pod, &family) else {
+            let Some(address) = address_in_family(pod, &family) else {
                 continue;
             };
             let endpoint = endpoint(cache, service, pod, address);
@@ -315,6 +324,8 @@ fn desired(cache: &Cache, service: &Service, pods: &[Arc<Pod>]) -> DesiredEndpoi
                 },
             );
         }
+
+        // A family without endpoints still needs a placeholder slice.
         if desired.keys().all(|(other, _)| *other != family) {
             desired.insert((family, Vec::new()), BTreeMap::new());
         }
@@ -361,6 +372,7 @@ fn assign_endpoints(
         .iter()
         .map(|(key, desired)| (key.as_str(), desired))
         .collect();
+
     for slice in &mut slices {
         let current = std::mem::take(&mut slice.endpoints);
         for endpoint in current {
@@ -371,9 +383,12 @@ fn assign_endpoints(
             }
         }
     }
+
+    // `fill` takes endpoints from the end, so reverse the list while it runs.
     let mut rest: Vec<&DesiredEndpoint> = unassigned.into_values().collect();
     rest.reverse();
-    // First fill slices that are written anyway, then the fullest slice with enough space for the rest.
+    // First fill slices that are written anyway, then the fullest slice with enough space for the
+    // rest.
     for slice in slices
         .iter_mut()
         .filter(|slice| slice.changed && !slice.endpoints.is_empty())
@@ -401,6 +416,7 @@ fn change(slice: PlannedSlice, desired_slices: &DesiredSlices) -> Option<Planned
     if !slice.changed && desired_slices.has_metadata(current) {
         return None;
     }
+
     let mut next = current.clone();
     next.endpoints = Some(slice.endpoints);
     next.metadata.labels = Some(desired_slices.labels.clone());
@@ -414,6 +430,7 @@ fn change(slice: PlannedSlice, desired_slices: &DesiredSlices) -> Option<Planned
             .get_or_insert_default()
             .insert(TRIGGER_TIME.into(), trigger.to_string());
     }
+
     let mut body = diff(&to_json(current), &to_json(&next))?;
     // The API stores a missing list like an empty one.
     if let (Some(map), Some([]) | None) = (body.as_object_mut(), next.endpoints.as_deref()) {
@@ -449,6 +466,7 @@ fn create_slice(
     if let Some(trigger) = trigger {
         annotations.insert(TRIGGER_TIME.into(), trigger.to_string());
     }
+
     let ports: Vec<EndpointPort> = target_ports
         .iter()
         .map(|port| EndpointPort {
@@ -508,7 +526,7 @@ impl DesiredSlices {
 // === impl PlannedSlice ===
 
 impl PlannedSlice {
-    fn of(slice: &Arc<EndpointSlice>) -> Self {
+    fn new(slice: &Arc<EndpointSlice>) -> Self {
         PlannedSlice {
             current: Arc::clone(slice),
             endpoints: slice.endpoints.clone().unwrap_or_default(),
@@ -520,8 +538,10 @@ impl PlannedSlice {
     fn add(&mut self, desired: &DesiredEndpoint) {
         self.endpoints.push(desired.endpoint.clone());
         self.changed = true;
-        if let Some(at) = desired.changed_at {
-            self.trigger = Some(self.trigger.map_or(at, |earlier| earlier.min(at)));
+        if let Some(time) = desired.changed_at
+            && self.trigger.is_none_or(|trigger| time < trigger)
+        {
+            self.trigger = Some(time);
         }
     }
 

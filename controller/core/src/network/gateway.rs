@@ -1,7 +1,8 @@
 //! Controllers of Ingress and Gateway API.
 //!
-//! They translate objects into fragments of the gateway's configuration (`gateway_core::fragment`), and publish these
-//! for the nodes. The status of an object is a result of the same translation, so it says what is really served.
+//! They translate objects into fragments of the gateway's configuration (`gateway_core::fragment`),
+//! and publish these for the nodes. The status of an object is a result of the same translation, so
+//! it says what is really served.
 
 pub mod classes;
 pub mod gateway_api;

@@ -1,4 +1,5 @@
-//! Load balancer controller: gives each Service of type LoadBalancer the addresses of the nodes, or of a pool.
+//! Load balancer controller: gives each Service of type LoadBalancer the addresses of the nodes, or
+//! of a pool.
 //!
 //! It only writes the status. The service proxies bind the ports and announce the addresses.
 
@@ -33,7 +34,7 @@ use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::merge_patch::to_json;
 use crate::framework::plan::{EventInfo, Plan, PlannedWrite, status_patch};
 use crate::framework::settings::{ControllerSettings, LoadBalancerOptions};
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::watches::{Change, Watches};
 use crate::network::endpoint_slice::SERVICE_NAME;
 use crate::network::public_addresses;
@@ -42,7 +43,8 @@ use crate::network::public_addresses;
 const NODES_CLASS: &str = "orlop.dev/nodes";
 /// `loadBalancerClass` for an address of the pool.
 const POOL_CLASS: &str = "orlop.dev/pool";
-/// Time after which a waiting Service tries again. No watch reports the end of a reservation that was never written.
+/// Time after which a waiting Service tries again. No watch reports the end of a reservation that
+/// was never written.
 const RETRY_SECONDS: i64 = 60;
 /// Maximum number of problems in a condition.
 const MAX_PROBLEMS: usize = 5;
@@ -50,7 +52,8 @@ const MAX_PROBLEMS: usize = 5;
 /// Load balancer controller.
 pub struct LoadBalancerController {
     options: LoadBalancerOptions,
-    /// Allocates under its own lock, because two Services must not get the same address from an old snapshot.
+    /// Allocates under its own lock, because two Services must not get the same address from an old
+    /// snapshot.
     allocations: ControllerState<Allocations>,
     /// Services of the type LoadBalancer, so that a change of a node need not look at all Services.
     load_balancers: ControllerState<BTreeSet<Key>>,
@@ -82,18 +85,16 @@ impl Controller for LoadBalancerController {
             .reads::<Ingress>()
             .reads::<IngressClass>()
             .maps::<EndpointSlice>(|_, change| {
-                let name = change.object.label(SERVICE_NAME);
-                let service = name.and_then(|name| {
-                    change
+                if let Some(name) = change.object.label(SERVICE_NAME)
+                    && let Some(service) = change
                         .cache
                         .named::<Service>(change.object.namespace(), name)
-                });
-                let service = service
-                    .filter(|service| is_load_balancer(service) && has_local_policy(service));
-                service
-                    .map(|service| Key::of_meta(&service.metadata))
-                    .into_iter()
-                    .collect()
+                    && is_load_balancer(service)
+                    && has_local_policy(service)
+                {
+                    return vec![service.key()];
+                }
+                Vec::new()
             });
     }
 
@@ -126,7 +127,7 @@ impl Controller for LoadBalancerController {
         let event = if assignment.problems.is_empty() {
             EventInfo::normal(service, "EnsuredLoadBalancer", "Ensured load balancer")
         } else {
-            plan.requeue_at(after(cx.now, RETRY_SECONDS));
+            plan.requeue_at(add_seconds(cx.now, RETRY_SECONDS));
             EventInfo::warning(service, "SyncLoadBalancerFailed", condition.message.clone())
         };
         let desired = desired_ingress(&assignment, source);
@@ -137,23 +138,25 @@ impl Controller for LoadBalancerController {
                 assignment
                     .ports
                     .iter()
-                    .map(|port| condition_of_port(service, port, cx.now)),
+                    .map(|port| port_assigned_condition(service, port, cx.now)),
             );
         }
 
         if has_changed {
-            plan.events.extend(assignment.owners.iter().map(|((protocol, port), owner)| {
+            for ((protocol, port), owner) in &assignment.owners {
                 let message = format!(
-                    "Port {port}/{protocol} is not served for Service {key}, because this object had it first"
+                    "Port {port}/{protocol} is not served for Service {key}, because this object \
+                     had it first"
                 );
-                EventInfo::warning(owner, "PortConflict", message)
-            }));
+                plan.events
+                    .push(EventInfo::warning(owner, "PortConflict", message));
+            }
             plan.push_sequential(set_status(service, &desired, &conditions).on_success(event));
         } else if ingress(service) != desired
             || !service
                 .conditions()
                 .iter()
-                .filter(|it| is_own(it))
+                .filter(|condition| is_own(condition))
                 .eq(&conditions)
         {
             plan.push_sequential(set_status(service, &desired, &conditions));
@@ -172,7 +175,8 @@ impl LoadBalancerController {
         }
     }
 
-    /// Returns the origin of a Service's addresses. `None` if this controller is not responsible for it.
+    /// Returns the origin of a Service's addresses. `None` if this controller is not responsible
+    /// for it.
     fn source(&self, service: &Service) -> Option<AddressSource> {
         let has_foreign_address =
             ready_condition(service).is_none() && !ingress(service).is_empty();
@@ -189,8 +193,8 @@ impl LoadBalancerController {
         }
     }
 
-    /// Updates the allocations. Returns the waiting Services if an address or port has become free, and
-    /// those that may share an address with the changed one.
+    /// Updates the allocations. Returns the waiting Services if an address or port has become free,
+    /// and those that may share an address with the changed one.
     fn service_changed(&self, change: &Change<Service>) -> Vec<Key> {
         change.track(&mut self.load_balancers.lock(), is_load_balancer);
 
@@ -214,9 +218,7 @@ impl LoadBalancerController {
             Vec::new()
         };
         if change
-            .old
-            .into_iter()
-            .chain(change.new)
+            .states()
             .any(|service| sharing::key(service).is_some())
         {
             let shares = |other: &Service| {
@@ -297,8 +299,13 @@ fn condition(service: &Service, assignment: &Assignment, now: Timestamp) -> Cond
         .replacing(ready_condition(service), now)
 }
 
-/// Returns the condition that tells the nodes since when a Service has a port, so that pods keep their older host ports.
-fn condition_of_port(service: &Service, (protocol, port): &Port, now: Timestamp) -> Condition {
+/// Returns the condition that tells the nodes since when a Service has a port, so that pods keep
+/// their older host ports.
+fn port_assigned_condition(
+    service: &Service,
+    (protocol, port): &Port,
+    now: Timestamp,
+) -> Condition {
     let kind = port_condition(protocol, *port);
     let message = "The Service has this port on the nodes".to_owned();
     condition::standard(&kind, "True", "Assigned", message).replacing(service.condition(&kind), now)
@@ -312,12 +319,20 @@ fn is_own(condition: &Condition) -> bool {
 fn set_status(
     service: &Service,
     ingress: &[LoadBalancerIngress],
-    own: &[Condition],
+    own_conditions: &[Condition],
 ) -> PlannedWrite {
     let others = service.conditions().iter().filter(|other| !is_own(other));
-    let conditions: Vec<&Condition> = others.chain(own).collect();
-    let conditions = (!conditions.is_empty()).then(|| to_json(&conditions));
-    let ingress = (!ingress.is_empty()).then(|| to_json(&ingress));
+    let conditions: Vec<&Condition> = others.chain(own_conditions).collect();
+    let conditions = if conditions.is_empty() {
+        None
+    } else {
+        Some(to_json(&conditions))
+    };
+    let ingress = if ingress.is_empty() {
+        None
+    } else {
+        Some(to_json(&ingress))
+    };
 
     let body = json!({"status": {"loadBalancer": {"ingress": ingress}, "conditions": conditions}});
     status_patch::<Service>(&service.metadata, body)

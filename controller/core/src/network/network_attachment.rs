@@ -1,5 +1,5 @@
-//! Updates the annotations that admission has given a pod with interfaces on the LAN, if their definitions change before the
-//! pod has started (`docs/adr/083-lan-interfaces.md`).
+//! Updates the annotations that admission has given a pod with interfaces on the LAN, if their
+//! definitions change before the pod has started (`docs/adr/083-lan-interfaces.md`).
 
 use api::rbac::{READ, Rule};
 use api_typed::network_attachment::{
@@ -50,19 +50,16 @@ impl Controller for NetworkAttachmentController {
         };
 
         let config = |name: &str| {
-            Some(
-                cache
-                    .named::<NetworkAttachmentDefinition>(&key.namespace, name)?
-                    .spec
-                    .config
-                    .clone(),
-            )
+            let definition = cache.named::<NetworkAttachmentDefinition>(&key.namespace, name)?;
+            Some(definition.spec.config.clone())
         };
-        // A definition can be missing because the cache is behind. The addresses must stay reserved then.
-        let Ok(found) = attachments(pod, cluster.uid(), &config) else {
+        // A definition can be missing because the cache is behind. The addresses must stay reserved
+        // then.
+        let Ok(resolved) = attachments(pod, cluster.uid(), &config) else {
             return plan;
         };
-        let wanted = scheduling_annotations(Ok(found));
+
+        let wanted = scheduling_annotations(Ok(resolved));
         if wanted
             .iter()
             .any(|(name, value)| pod.annotation(name) != Some(value.as_str()))

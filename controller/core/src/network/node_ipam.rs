@@ -17,8 +17,8 @@ use crate::framework::watches::{Change, Watches};
 
 /// Node IPAM controller.
 pub struct NodeIpamController {
-    /// Allocates under its own lock, because two nodes must not get the same subnet from an old snapshot. One for
-    /// each IP family; empty if another component allocates the subnets.
+    /// Allocates under its own lock, because two nodes must not get the same subnet from an old
+    /// snapshot. One for each IP family; empty if another component allocates the subnets.
     allocators: ControllerState<Vec<CidrAllocator>>,
 }
 
@@ -42,16 +42,18 @@ impl Controller for NodeIpamController {
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<Node>()
             .when(|change| {
-                change.new.is_some_and(|new| pod_cidrs(new).is_empty())
-                    || change.new.is_some() && change.differs(pod_cidrs)
+                change
+                    .new
+                    .is_some_and(|node| pod_cidrs(node).is_empty() || change.differs(pod_cidrs))
             })
             .maps::<Node>(Self::node_changed);
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
-        cache.get::<Node>(key).map_or_else(Plan::default, |node| {
-            reconcile(node, &mut self.allocators.lock())
-        })
+        match cache.get::<Node>(key) {
+            Some(node) => reconcile(node, &mut self.allocators.lock()),
+            None => Plan::default(),
+        }
     }
 }
 
@@ -99,6 +101,7 @@ impl CidrAllocator {
         if cidrs.is_empty() {
             return;
         }
+
         let indexes = cidrs.iter().find_map(|cidr| self.cidr_set.indexes_of(cidr));
         if self.by_node.get(node.name()) != indexes.as_ref() {
             self.forget(node.name());
@@ -127,6 +130,8 @@ impl CidrAllocator {
         if let Some(indexes) = self.by_node.get(node) {
             return Some(self.cidr_set.subnet(indexes.start));
         }
+
+        // Find the first gap between the used ranges.
         let mut free = 0;
         for (start, end, _) in &self.used {
             if *start > free {
@@ -137,22 +142,24 @@ impl CidrAllocator {
         if free >= self.cidr_set.subnet_count() {
             return None;
         }
+
         self.insert(node, free..free + 1);
         Some(self.cidr_set.subnet(free))
     }
 
     /// Returns why a node cannot use its CIDR.
     fn conflict(&self, node: &Node, cidr: &str) -> Option<String> {
-        let Some(own) = self.cidr_set.indexes_of(cidr) else {
+        let Some(indexes) = self.cidr_set.indexes_of(cidr) else {
             return Some(format!(
                 "it is not within the cluster CIDR {}",
                 self.cidr_set
             ));
         };
+
         self.used
             .iter()
-            .take_while(|(start, _, _)| *start < own.end)
-            .find(|(_, end, other)| *end > own.start && other != node.name())
+            .take_while(|(start, _, _)| *start < indexes.end)
+            .find(|(_, end, other)| *end > indexes.start && other != node.name())
             .map(|(_, _, other)| format!("node {other} uses it too"))
     }
 }
@@ -160,51 +167,54 @@ impl CidrAllocator {
 /// Returns the pod CIDRs of a node.
 fn pod_cidrs(node: &Node) -> &[String] {
     let Some(spec) = &node.spec else { return &[] };
-    let single = spec.pod_cidr.as_ref().filter(|cidr| !cidr.is_empty());
-    spec.pod_cidrs
-        .as_deref()
-        .filter(|cidrs| !cidrs.is_empty())
-        .or(single.map(std::slice::from_ref))
-        .unwrap_or_default()
+    match (&spec.pod_cidrs, &spec.pod_cidr) {
+        (Some(cidrs), _) if !cidrs.is_empty() => cidrs,
+        (_, Some(cidr)) if !cidr.is_empty() => std::slice::from_ref(cidr),
+        _ => &[],
+    }
 }
 
 /// Returns why a node cannot use its pod CIDRs, which must have the order of the cluster CIDRs.
 fn conflict(node: &Node, allocators: &[CidrAllocator]) -> Option<String> {
     let cidrs = pod_cidrs(node);
-    let conflict = allocators
-        .iter()
-        .zip(cidrs)
-        .find_map(|(allocator, cidr)| allocator.conflict(node, cidr));
-    let is_incomplete = cidrs.len() != allocators.len();
-    conflict.or_else(|| {
-        is_incomplete
-            .then(|| "a node needs exactly one for each IP family of the cluster".to_owned())
-    })
+    for (allocator, cidr) in allocators.iter().zip(cidrs) {
+        if let Some(conflict) = allocator.conflict(node, cidr) {
+            return Some(conflict);
+        }
+    }
+
+    if cidrs.len() != allocators.len() {
+        return Some("a node needs exactly one for each IP family of the cluster".to_owned());
+    }
+    None
 }
 
 /// Reconciles a node: allocates pod CIDRs if it has none.
 ///
-/// A CIDR that somebody else has set is never changed, because the API does not allow it. If it is not the node's own,
-/// an event says so.
+/// A CIDR that somebody else has set is never changed, because the API does not allow it. If it is
+/// not the node's own, an event says so.
 fn reconcile(node: &Node, allocators: &mut [CidrAllocator]) -> Plan {
     let mut plan = Plan::default();
     if node.is_terminating() || allocators.is_empty() {
         return plan;
     }
+
     if !pod_cidrs(node).is_empty() {
         if let Some(conflict) = conflict(node, allocators) {
             let cidr = pod_cidrs(node).join(",");
             let message = format!(
-                "Pod CIDR {cidr} cannot be used: {conflict}. Delete the Node object and restart its agent to get another one"
+                "Pod CIDR {cidr} cannot be used: {conflict}. Delete the Node object and restart \
+                 its agent to get another one"
             );
             plan.events
                 .push(EventInfo::warning(node, "CIDRNotAvailable", message));
         }
         return plan;
     }
+
     let subnets: Option<Vec<String>> = allocators
         .iter_mut()
-        .map(|it| it.reserve(node.name()))
+        .map(|allocator| allocator.reserve(node.name()))
         .collect();
     match subnets {
         Some(subnets) => {
@@ -216,15 +226,16 @@ fn reconcile(node: &Node, allocators: &mut [CidrAllocator]) -> Plan {
             );
         }
         None => {
-            let sizes = allocators.iter().map(|it| {
+            let sizes = allocators.iter().map(|allocator| {
                 format!(
                     "{} has room for {} nodes",
-                    it.cidr_set,
-                    it.cidr_set.subnet_count()
+                    allocator.cidr_set,
+                    allocator.cidr_set.subnet_count()
                 )
             });
             let message = format!(
-                "Node {} gets no pod CIDR, and cannot run pods: {}. Delete unused Nodes, or create the cluster with a larger --cluster-cidr",
+                "Node {} gets no pod CIDR, and cannot run pods: {}. Delete unused Nodes, or \
+                 create the cluster with a larger --cluster-cidr",
                 node.name(),
                 sizes.collect::<Vec<_>>().join(", ")
             );

@@ -1,5 +1,12 @@
-//! Scale to zero: stops the pods of a Service that no gateway has used for a while, and starts them for the next request
-//! (docs/adr/058-scale-to-zero.md).
+//! Scale to zero: stops the pods of a Service that no gateway has used for a while, and starts them
+//! for the next request (docs/adr/058-scale-to-zero.md).
+//!
+//! The state is an annotation of the Service. Gateways report their usage for its current *round*,
+//! so an outdated report never counts.
+//!
+//! 1. `Running`: when all gateways report that the Service is idle, a confirmation begins.
+//! 2. `Confirming`: when all gateways hold new requests, the Deployment is scaled to zero.
+//! 3. `Zero`: when any gateway needs a pod, the Deployment is scaled up, and a new round begins.
 
 mod gateways;
 #[cfg(test)]
@@ -29,14 +36,14 @@ use self::target::{Target, is_available, selects};
 use crate::framework::cache::{Cache, Key, keys_in_namespace};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::plan::{EventInfo, Plan, PlannedWrite, merge_patch_at_revision};
-use crate::framework::time::{ClockSteps, after};
+use crate::framework::time::{ClockSteps, add_seconds};
 use crate::framework::watches::{Change, Watches};
 use crate::network::endpoint_slice::SERVICE_NAME;
 
 /// Age of a Service from which it should have a route, in seconds.
 const ROUTE_GRACE_SECONDS: i64 = 60;
 
-/// Controller of the Services with [`IDLE_AFTER`]. Its keys are those of Services.
+/// Controller of the Services with [`IDLE_AFTER`]. Each key names a Service.
 #[derive(Default)]
 pub struct ScaleToZeroController {
     /// Services with [`IDLE_AFTER`] or a state. Changes of other objects concern only these.
@@ -84,18 +91,21 @@ impl Controller for ScaleToZeroController {
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let service = cache.get::<Service>(key);
-        let target = service.map_or(Ok(None), |service| Target::of(cache, service));
-        let kept = target
-            .as_ref()
-            .ok()
-            .and_then(Option::as_ref)
-            .map(|it| it.deployment);
+        let target = match service {
+            Some(service) => Target::find(cache, service),
+            None => Ok(None),
+        };
+        let target_deployment = match &target {
+            Ok(Some(target)) => Some(target.deployment),
+            _ => None,
+        };
         let mut plan = Plan::default();
 
         // Nothing else would scale up a Deployment that the Service no longer stands for.
         for deployment in cache.in_namespace::<Deployment>(&key.namespace) {
-            let is_kept = kept
-                .is_some_and(|it| it.name() == deployment.name() && scaled_to_zero(it).is_some());
+            let is_kept = target_deployment.is_some_and(|target| {
+                target.name() == deployment.name() && scaled_to_zero(target).is_some()
+            });
             if !is_kept && waking_service(deployment).as_ref() == Some(key) {
                 plan.push_sequential(scale_up(
                     deployment,
@@ -132,33 +142,37 @@ impl Controller for ScaleToZeroController {
 
 impl ScaleToZeroController {
     fn service_changed(&self, change: &Change<Service>) -> Vec<Key> {
-        let is_managed = |it: &Service| {
-            it.annotation(IDLE_AFTER)
-                .or(it.annotation(STATE_ANNOTATION))
+        let is_managed = |service: &Service| {
+            service
+                .annotation(IDLE_AFTER)
+                .or(service.annotation(STATE_ANNOTATION))
                 .is_some()
         };
         let key = change.key();
         let mut services = self.services.lock();
-        if change.new.is_some_and(|it| is_managed(it)) {
+        if change.new.is_some_and(|service| is_managed(service)) {
             services.insert(key.clone());
         } else if !services.remove(&key) {
             return Vec::new();
         }
 
         // Two Services can compete for a Deployment.
-        let affects_others = change.differs(|it| (it.annotation(IDLE_AFTER), &it.spec));
-        let others = keys_in_namespace(&services, &key.namespace).filter(|_| affects_others);
-        others.chain([&key]).cloned().collect()
+        let mut keys = Vec::new();
+        if change.differs(|service| (service.annotation(IDLE_AFTER), &service.spec)) {
+            keys.extend(keys_in_namespace(&services, &key.namespace).cloned());
+        }
+        keys.push(key);
+        keys
     }
 
     fn deployment_changed(&self, change: &Change<Deployment>) -> Vec<Key> {
         let services = self.services.lock();
         let selecting = keys_in_namespace(&services, change.object.namespace()).filter(|key| {
-            let mut versions = change.old.into_iter().chain(change.new);
+            let mut versions = change.states();
             change
                 .cache
                 .get::<Service>(key)
-                .is_some_and(|service| versions.any(|it| selects(service, it)))
+                .is_some_and(|service| versions.any(|deployment| selects(service, deployment)))
         });
         selecting
             .cloned()
@@ -174,13 +188,15 @@ impl ScaleToZeroController {
     }
 }
 
-/// Returns the Service that the record of a Deployment names, even if someone has scaled the Deployment up since.
+/// Returns the Service that the record of a Deployment names, even if someone has scaled the
+/// Deployment up since.
 fn waking_service(deployment: &Deployment) -> Option<Key> {
     let record = ScaledToZero::of(Some(0), deployment.annotation(SCALED_TO_ZERO))?;
     Some(Key::new(deployment.namespace(), record.service))
 }
 
-/// Returns the write that removes the record of a Deployment, and gives it the recorded replicas unless it has some.
+/// Returns the write that removes the record of a Deployment, and gives it the recorded replicas
+/// unless it has some.
 fn scale_up(deployment: &Deployment, why: &str) -> PlannedWrite {
     let mut body = json!({"metadata": {"annotations": {SCALED_TO_ZERO: null}}});
     let Some(ScaledToZero { replicas, .. }) = scaled_to_zero(deployment) else {
@@ -208,13 +224,16 @@ impl Reconciler<'_> {
     fn follow(&mut self, target: &Target) {
         let deployment = target.deployment;
         let is_idle =
-            scaled_to_zero(deployment).is_some_and(|it| it.service == self.service.name());
+            scaled_to_zero(deployment).is_some_and(|record| record.service == self.service.name());
         if !is_idle && deployment.spec.replicas == Some(0) {
             return self.write_state(None);
         }
 
         let running = self.next_round(Phase::Running, target.idle_millis);
-        let Some(state) = self.state.filter(|it| is_idle == (it.phase == Phase::Zero)) else {
+        let Some(state) = self
+            .state
+            .filter(|state| is_idle == (state.phase == Phase::Zero))
+        else {
             // The Deployment was scaled by someone else, or only one of two writes was made.
             return if is_idle {
                 self.wake(deployment, running, "its Service is not idle")
@@ -222,6 +241,7 @@ impl Reconciler<'_> {
                 self.write_state(Some(running))
             };
         };
+
         let gateways = Gateways::read(
             self.cache,
             &self.service.key(),
@@ -248,7 +268,8 @@ impl Reconciler<'_> {
                 self.write_state(Some(running));
             }
             Phase::Confirming if gateways.all(Usage::Holding) => self.scale_down(deployment, state),
-            // After a restore or the deletion of a slice, nodes would wait for a revision that does not exist.
+            // After a restore or the deletion of a slice, nodes would wait for a revision that does
+            // not exist.
             Phase::Running if !is_current || running.slice_revision < state.slice_revision => {
                 self.write_state(Some(running));
             }
@@ -260,11 +281,12 @@ impl Reconciler<'_> {
             }
             Phase::Running if gateways.all(Usage::Unrouted) => {
                 if self.plan.is_due(
-                    after(self.service.creation_timestamp(), ROUTE_GRACE_SECONDS),
+                    add_seconds(self.service.creation_timestamp(), ROUTE_GRACE_SECONDS),
                     self.now,
                 ) {
                     self.warn(
-                        "no Ingress or route has the Service as a backend, so no request could scale it up",
+                        "no Ingress or route has the Service as a backend, so no request could \
+                         scale it up",
                     );
                 }
             }
@@ -272,28 +294,31 @@ impl Reconciler<'_> {
         }
     }
 
-    /// Removes the state of a Service that no longer scales a Deployment. Gateways hold requests until it has a pod.
+    /// Removes the state of a Service that no longer scales a Deployment. Gateways hold requests
+    /// until it has a pod.
     fn release(&mut self) {
-        let is_starting = |it: &Deployment| {
-            let available = it
+        let is_starting = |deployment: &Deployment| {
+            let available = deployment
                 .status
                 .as_ref()
                 .and_then(|status| status.available_replicas)
                 .unwrap_or(0);
-            scaled_to_zero(it).is_some() || (it.spec.replicas != Some(0) && available == 0)
+            scaled_to_zero(deployment).is_some()
+                || (deployment.spec.replicas != Some(0) && available == 0)
         };
 
         let mut deployments = self
             .cache
             .in_namespace::<Deployment>(self.service.namespace());
-        match self
-            .state
-            .filter(|_| deployments.any(|it| selects(self.service, it) && is_starting(it)))
+        if let Some(state) = self.state
+            && deployments
+                .any(|deployment| selects(self.service, deployment) && is_starting(deployment))
         {
-            Some(state) if state.phase == Phase::Running => {}
-            state => {
-                self.write_state(state.map(|it| self.next_round(Phase::Running, it.idle_millis)))
+            if state.phase != Phase::Running {
+                self.write_state(Some(self.next_round(Phase::Running, state.idle_millis)));
             }
+        } else {
+            self.write_state(None);
         }
     }
 
@@ -328,7 +353,8 @@ impl Reconciler<'_> {
         );
     }
 
-    /// Scales up, once no EndpointSlice offers a pod that is being stopped: gateways would send the held requests to it.
+    /// Scales up, once no EndpointSlice offers a pod that is being stopped: gateways would send the
+    /// held requests to it.
     fn wake(&mut self, deployment: &Deployment, running: State, why: &str) {
         if self
             .slices()
@@ -336,6 +362,7 @@ impl Reconciler<'_> {
         {
             return;
         }
+
         self.plan.push_sequential(scale_up(deployment, why));
         self.write_state(Some(running));
     }
@@ -349,7 +376,8 @@ impl Reconciler<'_> {
         slices.map(AsRef::as_ref)
     }
 
-    /// Returns the state of a round that begins. No earlier round had its number, because each write changes the Service.
+    /// Returns the state of a round that begins. No earlier round had its number, because each
+    /// write changes the Service.
     fn next_round(&self, phase: Phase, idle_millis: u64) -> State {
         let slice_revision = self
             .slices()

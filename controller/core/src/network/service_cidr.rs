@@ -1,5 +1,5 @@
-//! ServiceCIDR controller: accepts additional ranges for cluster IPs, and keeps a deleted range as long as Services
-//! need it (KEP-1880).
+//! ServiceCIDR controller: accepts additional ranges for cluster IPs, and keeps a deleted range as
+//! long as Services need it (KEP-1880).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -20,14 +20,15 @@ use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{Plan, set_finalizer, status_patch};
 use crate::framework::settings::{CidrSet, ControllerSettings};
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::watches::Watches;
 
 /// Time after a deletion in which the last Services of the range reach the cache, in seconds.
 const DELETION_GRACE: i64 = 10;
 /// Name of the Endpoints in the namespace `default` that list the API servers.
 const API_SERVERS: &str = "kubernetes";
-/// Addresses with a special meaning on every host: unspecified, loopback, link-local, multicast and broadcast.
+/// Addresses with a special meaning on every host: unspecified, loopback, link-local, multicast and
+/// broadcast.
 const RESERVED: [IpNet; 8] = [
     IpNet::new_assert(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8),
     IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 0)), 8),
@@ -71,6 +72,7 @@ impl Controller for ServiceCidrController {
         let Some(cidr) = cache.get::<ServiceCIDR>(key).map(|cidr| cidr.as_ref()) else {
             return plan;
         };
+
         match &cidr.metadata.deletion_timestamp {
             Some(deleted) => release(cache, cidr, deleted.0, cx.now, &mut plan),
             None if !cidr.has_finalizer(FINALIZER) => write_finalizer(cidr, true, &mut plan),
@@ -90,9 +92,9 @@ impl ServiceCidrController {
         }
     }
 
-    /// Returns the condition of a range that is not ready yet. Nodes refuse connections to unused addresses of a ready
-    /// range, so it must contain nothing else that they use. A node that cannot reach the servers would not even learn
-    /// that the range was deleted.
+    /// Returns the condition of a range that is not ready yet. Nodes refuse connections to unused
+    /// addresses of a ready range, so it must contain nothing else that they use. A node that
+    /// cannot reach the servers would not even learn that the range was deleted.
     fn readiness(&self, cache: &Cache, cidr: &ServiceCIDR) -> Condition {
         let refused =
             |reason: &str, message: String| condition::standard(READY, "False", reason, message);
@@ -107,6 +109,7 @@ impl ServiceCidrController {
                 format!("Services only have {family} addresses; use an {family} range"),
             );
         }
+
         match used
             .into_iter()
             .find_map(|range| self.conflict(cache, range))
@@ -130,6 +133,7 @@ impl ServiceCidrController {
         {
             return Some(format!("{range} contains the API server {server}"));
         }
+
         let node = cache
             .all::<Node>()
             .find(|node| addresses(node).any(|address| range.contains(&address)))?;
@@ -147,6 +151,7 @@ fn release(cache: &Cache, cidr: &ServiceCIDR, deleted: Timestamp, now: Timestamp
     if served.is_empty() || cidr.name() == DEFAULT_NAME {
         return write_finalizer(cidr, false, plan);
     }
+
     if ready_condition(cidr).is_some_and(|ready| ready.is_true()) {
         plan.has_next_stage = true;
         let message =
@@ -158,9 +163,11 @@ fn release(cache: &Cache, cidr: &ServiceCIDR, deleted: Timestamp, now: Timestamp
             plan,
         );
     }
-    if !plan.is_due(after(deleted, DELETION_GRACE), now) {
+
+    if !plan.is_due(add_seconds(deleted, DELETION_GRACE), now) {
         return;
     }
+
     let remaining = cache
         .all::<ServiceCIDR>()
         .filter(|other| !other.is_terminating());
@@ -171,7 +178,7 @@ fn release(cache: &Cache, cidr: &ServiceCIDR, deleted: Timestamp, now: Timestamp
         .any(|ip| needs_range(ip, &served, &remaining))
     {
         // Another range can take over its Services, which no watch reports for this key.
-        plan.requeue_at(after(now, DELETION_GRACE));
+        plan.requeue_at(add_seconds(now, DELETION_GRACE));
     } else {
         write_finalizer(cidr, false, plan);
     }
@@ -201,7 +208,7 @@ fn write_condition(cidr: &ServiceCIDR, ready: Condition, now: Timestamp, plan: &
 fn waiting(cache: &Cache) -> Vec<Key> {
     let waiting = cache
         .all::<ServiceCIDR>()
-        .filter(|cidr| ready_condition(cidr).is_some_and(|it| !it.is_true()));
+        .filter(|cidr| ready_condition(cidr).is_some_and(|ready| !ready.is_true()));
     waiting.map(|cidr| Key::of_meta(&cidr.metadata)).collect()
 }
 
@@ -210,20 +217,22 @@ fn api_servers(cache: &Cache) -> Vec<IpAddr> {
     let Some(endpoints) = cache.named::<Endpoints>("default", API_SERVERS) else {
         return Vec::new();
     };
-    let all = endpoints
+    let entries = endpoints
         .subsets
         .iter()
         .flatten()
         .flat_map(|subset| subset.addresses.iter().flatten());
-    all.filter_map(|address| address.ip.parse().ok()).collect()
+    entries
+        .filter_map(|address| address.ip.parse().ok())
+        .collect()
 }
 
 fn addresses(node: &Node) -> impl Iterator<Item = IpAddr> {
-    let all = node
+    let entries = node
         .status
         .iter()
         .flat_map(|status| status.addresses.iter().flatten());
-    all.filter_map(|entry| entry.address.parse().ok())
+    entries.filter_map(|entry| entry.address.parse().ok())
 }
 
 #[cfg(test)]

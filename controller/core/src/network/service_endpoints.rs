@@ -1,4 +1,5 @@
-//! What Endpoints and EndpointSlices have in common: the pods of a Service, with their addresses and ports.
+//! What Endpoints and EndpointSlices have in common: the pods of a Service, with their addresses
+//! and ports.
 
 #[cfg(test)]
 mod tests;
@@ -45,13 +46,8 @@ pub fn managed_selector(service: &Service) -> Option<&Labels> {
 
 /// Returns the pods of a Service. `None` if it has no selector.
 pub fn selected_pods(cache: &Cache, service: &Service) -> Option<Vec<Arc<Pod>>> {
-    Some(
-        cache
-            .with_labels(service.namespace(), managed_selector(service)?)
-            .into_iter()
-            .cloned()
-            .collect(),
-    )
+    let pods = cache.with_labels(service.namespace(), managed_selector(service)?);
+    Some(pods.into_iter().cloned().collect())
 }
 
 /// Returns the Services that select a pod now, or did so before it changed.
@@ -69,10 +65,10 @@ pub fn services_of(change: &Change<Pod>) -> Vec<Key> {
 
 /// Returns whether a change of a pod can affect endpoints.
 pub fn affects_endpoints(change: &Change<Pod>) -> bool {
-    change
-        .old
-        .zip(change.new)
-        .is_none_or(|(old, new)| crate::framework::pod::affects_endpoints(old, new))
+    match (change.old, change.new) {
+        (Some(old), Some(new)) => crate::framework::pod::affects_endpoints(old, new),
+        _ => true,
+    }
 }
 
 /// Returns whether the Service is headless.
@@ -112,7 +108,7 @@ pub fn family_of(address: &str) -> Option<&'static str> {
 }
 
 /// Returns the pod's IP of an address family.
-pub fn address_of_family<'a>(pod: &'a Pod, family: &str) -> Option<&'a str> {
+pub fn address_in_family<'a>(pod: &'a Pod, family: &str) -> Option<&'a str> {
     addresses(pod)
         .into_iter()
         .find(|address| family_of(address) == Some(family))
@@ -127,14 +123,16 @@ pub fn families(service: &Service) -> Vec<String> {
     if !listed.is_empty() {
         return listed;
     }
+
     let address = spec
         .and_then(|spec| spec.cluster_ip.as_deref())
         .unwrap_or_default();
-    vec![if address.contains(':') {
-        "IPv6".into()
+    let family = if address.contains(':') {
+        "IPv6"
     } else {
-        "IPv4".into()
-    }]
+        "IPv4"
+    };
+    vec![family.to_owned()]
 }
 
 /// Returns whether the pod can be an endpoint: it has an IP and is not finished.
@@ -142,7 +140,8 @@ pub fn is_published(pod: &Pod) -> bool {
     !is_terminal(pod) && !addresses(pod).is_empty()
 }
 
-/// Returns the Service's ports, resolved for this pod and sorted. Named ports that the pod does not have are omitted.
+/// Returns the Service's ports, resolved for this pod and sorted. Named ports that the pod does not
+/// have are omitted.
 pub fn ports(service: &Service, pod: &Pod) -> Vec<TargetPort> {
     let declared = service
         .spec
@@ -166,7 +165,8 @@ fn protocol(port: &ServicePort) -> &str {
     port.protocol.as_deref().unwrap_or("TCP")
 }
 
-/// Returns the port of a pod to which a port of a Service leads. `None` if the pod has no port with that name.
+/// Returns the port of a pod to which a port of a Service leads. `None` if the pod has no port with
+/// that name.
 pub fn target_port(port: &ServicePort, pod: &Pod) -> Option<i32> {
     match port.target_port.as_ref() {
         None | Some(IntOrString::Int(0)) => Some(port.port),
@@ -181,11 +181,11 @@ pub fn target_port(port: &ServicePort, pod: &Pod) -> Option<i32> {
             let containers = spec.containers.iter().chain(sidecars);
             containers
                 .flat_map(|container| container.ports.iter().flatten())
-                .find(|each| {
-                    each.name.as_deref() == Some(name)
-                        && each.protocol.as_deref().unwrap_or("TCP") == protocol(port)
+                .find(|candidate| {
+                    candidate.name.as_deref() == Some(name)
+                        && candidate.protocol.as_deref().unwrap_or("TCP") == protocol(port)
                 })
-                .map(|each| each.container_port)
+                .map(|candidate| candidate.container_port)
         }
     }
 }
@@ -210,5 +210,9 @@ pub fn hostname(pod: &Pod, service: &Service) -> Option<String> {
         .filter(|hostname| !hostname.is_empty())?;
     let is_in_service =
         spec.subdomain.as_deref() == Some(service.name()) && pod.namespace() == service.namespace();
-    is_in_service.then(|| hostname.to_owned())
+    if is_in_service {
+        Some(hostname.to_owned())
+    } else {
+        None
+    }
 }

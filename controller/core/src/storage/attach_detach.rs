@@ -1,10 +1,13 @@
-//! Attach/detach controller: requests with VolumeAttachments that CSI volumes are attached to the nodes of their pods.
-//! The attacher of the driver does the work, and keeps a deleted attachment until the volume is detached.
+//! Attach/detach controller: creates the VolumeAttachments that attach CSI volumes to the nodes of
+//! their pods. The driver's attacher does the work, and keeps a deleted attachment until the volume
+//! is detached.
 //!
 //! There are two sorts of keys, so that decisions which must not be concurrent have the same key:
 //!
-//! - A volume key creates the attachments of one volume, and keeps it off a second node ([`attach`]).
-//! - A node key lists the attached volumes in the status of one node, and deletes its attachments ([`detach`]).
+//! - A volume key creates the attachments of one volume, and keeps it off a second node
+//!   ([`attach`]).
+//! - A node key lists the attached volumes in the status of one node, and deletes its attachments
+//!   ([`detach`]).
 
 mod attach;
 mod detach;
@@ -29,7 +32,7 @@ use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::plan::Plan;
 use crate::framework::watches::{Change, Watches};
 
-/// Namespace of the keys of nodes. The key of a volume has none, and its name is the unique name of the volume.
+/// Namespace of node keys. A volume key has no namespace, and holds the volume's unique name.
 const NODE_KEYS: &str = "node";
 
 /// Controller of VolumeAttachments.
@@ -40,7 +43,7 @@ pub struct AttachDetachController {
 }
 
 /// Volume that must be attached to a node, because a pod there uses it.
-struct Need<'a> {
+struct RequiredVolume<'a> {
     pod: &'a Pod,
     node: &'a str,
     volume: &'a PersistentVolume,
@@ -73,48 +76,44 @@ impl Controller for AttachDetachController {
     fn watches(w: &mut impl Watches<Self>) {
         w.maps::<Pod>(|_, change| {
             change
-                .old
-                .into_iter()
-                .chain(change.new)
-                .flat_map(|pod| keys_of_pod(&change.cache, pod))
+                .states()
+                .flat_map(|pod| keys_for_pod(&change.cache, pod))
                 .collect()
         })
         .when(|change| change.differs(|pod| (pod.uid(), node_name(pod), is_terminal(pod))))
-        .maps::<PersistentVolumeClaim>(|_, change| keys_of_claim(&change.cache, &change.key()))
+        .maps::<PersistentVolumeClaim>(|_, change| keys_for_claim(&change.cache, &change.key()))
         .when(|change| change.differs(|claim| (claim.uid(), bound_volume_name(claim))))
         .maps::<PersistentVolume>(|_, change| {
-            let claims = change
-                .old
-                .into_iter()
-                .chain(change.new)
-                .filter_map(|volume| claim_key(volume));
+            let claims = change.states().filter_map(|volume| claim_key(volume));
             claims
-                .flat_map(|claim| keys_of_claim(&change.cache, &claim))
+                .flat_map(|claim| keys_for_claim(&change.cache, &claim))
                 .collect()
         })
         .maps::<CSIDriver>(|_, change| {
             let claims = change.cache.all::<PersistentVolumeClaim>();
             claims
-                .flat_map(|claim| keys_of_claim(&change.cache, &claim.key()))
+                .flat_map(|claim| keys_for_claim(&change.cache, &claim.key()))
                 .collect()
         })
         .when(|change| change.differs(Object::uid))
-        .maps::<VolumeAttachment>(|_, change| keys_of_attachment(change))
+        .maps::<VolumeAttachment>(|_, change| keys_for_attachment(change))
         .maps::<Node>(|_, change| {
             let node = change.object.name();
-            let pods = change
-                .cache
-                .on_node::<Pod>(node)
-                .filter(|_| change.is_created());
-            pods.flat_map(|pod| keys_of_pod(&change.cache, pod))
-                .chain([Key::new(NODE_KEYS, node)])
-                .collect()
+            let mut keys = Vec::new();
+            if change.is_created() {
+                for pod in change.cache.on_node::<Pod>(node) {
+                    keys.extend(keys_for_pod(&change.cache, pod));
+                }
+            }
+            keys.push(Key::new(NODE_KEYS, node));
+            keys
         })
-        .when(|change| change.differs(detach::NodeVolumes::of));
+        .when(|change| change.differs(detach::NodeVolumes::from_node));
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
-        // A key without a namespace is a volume to attach. Any other is a node, from which volumes may be detached.
+        // A key without a namespace is a volume to attach. Any other is a node, from which volumes
+        // may be detached.
         if key.namespace.is_empty() {
             return attach::reconcile(cache, key, cx);
         }
@@ -129,18 +128,21 @@ impl Controller for AttachDetachController {
 
     fn clock_stepped(&self, step: ClockStep) {
         let mut detaches = self.detaches.lock();
-        detaches
-            .values_mut()
-            .flat_map(BTreeMap::values_mut)
-            .for_each(|it| step.shift(&mut it.since));
+        for detach in detaches.values_mut().flat_map(BTreeMap::values_mut) {
+            step.shift(&mut detach.since);
+        }
     }
 }
 
 /// Returns the keys of the node and the volumes of a pod, if it has both a node and claims.
-fn keys_of_pod(cache: &Cache, pod: &Pod) -> Vec<Key> {
-    let Some(node) = node_name(pod).filter(|_| pod_claims(pod).next().is_some()) else {
+fn keys_for_pod(cache: &Cache, pod: &Pod) -> Vec<Key> {
+    let Some(node) = node_name(pod) else {
         return Vec::new();
     };
+    if pod_claims(pod).next().is_none() {
+        return Vec::new();
+    }
+
     let volumes =
         pod_claim_keys(pod).flat_map(|claim| cache.referring_to::<PersistentVolume>(&claim));
     volumes
@@ -150,27 +152,28 @@ fn keys_of_pod(cache: &Cache, pod: &Pod) -> Vec<Key> {
         .collect()
 }
 
-fn keys_of_claim(cache: &Cache, claim: &Key) -> Vec<Key> {
+fn keys_for_claim(cache: &Cache, claim: &Key) -> Vec<Key> {
     cache
         .referring_to::<Pod>(claim)
-        .flat_map(|pod| keys_of_pod(cache, pod))
+        .flat_map(|pod| keys_for_pod(cache, pod))
         .collect()
 }
 
-fn keys_of_attachment(change: &Change<VolumeAttachment>) -> Vec<Key> {
+fn keys_for_attachment(change: &Change<VolumeAttachment>) -> Vec<Key> {
     let spec = &change.object.spec;
-    let name = spec.source.persistent_volume_name.as_deref();
-    let volume = name.and_then(|name| change.cache.named::<PersistentVolume>("", name));
-    let volume = volume
-        .and_then(|volume| unique_name(volume))
-        .map(Key::cluster);
-    volume
-        .into_iter()
-        .chain([Key::new(NODE_KEYS, &*spec.node_name)])
-        .collect()
+    let mut keys = Vec::new();
+    if let Some(name) = &spec.source.persistent_volume_name
+        && let Some(volume) = change.cache.named::<PersistentVolume>("", name)
+        && let Some(unique_name) = unique_name(volume)
+    {
+        keys.push(Key::cluster(unique_name));
+    }
+    keys.push(Key::new(NODE_KEYS, spec.node_name.as_str()));
+    keys
 }
 
-/// Returns whether the volumes of a driver must be attached. This is the default without a CSIDriver.
+/// Returns whether the volumes of a driver must be attached. This is the default without a
+/// CSIDriver.
 fn requires_attach(cache: &Cache, driver: &str) -> bool {
     cache
         .named::<CSIDriver>("", driver)
@@ -178,29 +181,38 @@ fn requires_attach(cache: &Cache, driver: &str) -> bool {
 }
 
 /// Returns the volumes that must be attached for a pod.
-fn needs_of<'a>(cache: Cache<'a>, pod: &'a Pod) -> impl Iterator<Item = Need<'a>> {
+fn required_volumes<'a>(
+    cache: Cache<'a>,
+    pod: &'a Pod,
+) -> impl Iterator<Item = RequiredVolume<'a>> {
     pod_claims(pod).filter_map(move |used| {
-        let node = node_name(pod).filter(|_| !is_terminal(pod))?;
+        if is_terminal(pod) {
+            return None;
+        }
+        let node = node_name(pod)?;
         let claim = cache.named::<PersistentVolumeClaim>(pod.namespace(), &used.name)?;
         let volume = cache.named::<PersistentVolume>("", bound_volume_name(claim)?)?;
         let source = csi_source(volume)?;
 
         let may_use =
             is_bound_to(volume, claim) && (!used.is_ephemeral || claim.is_controlled_by(pod.uid()));
-        let need = Need {
+        if !may_use || !requires_attach(&cache, &source.driver) {
+            return None;
+        }
+
+        Some(RequiredVolume {
             pod,
             node,
             volume,
             driver: &source.driver,
             handle: &source.volume_handle,
-        };
-        (may_use && requires_attach(&cache, need.driver)).then_some(need)
+        })
     })
 }
 
-// === impl Need ===
+// === impl RequiredVolume ===
 
-impl Need<'_> {
+impl RequiredVolume<'_> {
     /// Returns the name that the attachment of the volume has on a node.
     fn attachment_on(&self, node: &str) -> String {
         attachment_name(self.handle, self.driver, node)

@@ -1,4 +1,5 @@
-//! Doubles the request of a claim whose volume fills, if the claim asks for that. See [`api_typed::auto_expand`].
+//! Doubles the request of a claim whose volume fills, if the claim asks for that. See
+//! [`api_typed::auto_expand`].
 
 use api::quantity::{Quantity, QuantityFormat};
 use api::rbac::Rule;
@@ -31,10 +32,7 @@ impl Controller for AutoExpandController {
 
     fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
         let mut plan = Plan::default();
-        let Some(claim) = cache
-            .get::<PersistentVolumeClaim>(key)
-            .map(|claim| &**claim)
-        else {
+        let Some(claim) = cache.get::<PersistentVolumeClaim>(key).map(AsRef::as_ref) else {
             return plan;
         };
         if !auto_expand::is_enabled(claim)
@@ -43,23 +41,34 @@ impl Controller for AutoExpandController {
         {
             return plan;
         }
-        // A volume can be larger than its claim has requested.
-        let capacity =
-            storage::storage_bytes(claim.status.as_ref().and_then(|it| it.capacity.as_ref()));
+
+        // A volume can be larger than the request, so double whichever is larger.
+        let capacity = storage::storage_bytes(
+            claim
+                .status
+                .as_ref()
+                .and_then(|status| status.capacity.as_ref()),
+        );
         let bytes = storage::requested_bytes(claim)
             .max(capacity)
             .saturating_mul(2);
         let size = Quantity::from_value(bytes, QuantityFormat::BinarySi).to_string();
-        let done =
+
+        let success_message =
             format!("Requested {size}, because the volume is at least {THRESHOLD_PERCENT}% full");
-        let failed = format!(
-            "The volume is at least {THRESHOLD_PERCENT}% full, but its request cannot grow to {size}: "
+        let failure_message = format!(
+            "The volume is at least {THRESHOLD_PERCENT}% full, but its request cannot grow to \
+             {size}: "
         );
         let body = json!({"spec": {"resources": {"requests": {"storage": size}}}});
         plan.push_sequential(
             merge_patch_at_revision::<PersistentVolumeClaim>(&claim.metadata, None, body)
-                .on_success(EventInfo::normal(claim, "AutoExpand", done))
-                .on_failure(EventInfo::warning(claim, "AutoExpandFailed", failed)),
+                .on_success(EventInfo::normal(claim, "AutoExpand", success_message))
+                .on_failure(EventInfo::warning(
+                    claim,
+                    "AutoExpandFailed",
+                    failure_message,
+                )),
         );
         plan
     }

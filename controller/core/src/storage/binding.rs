@@ -11,7 +11,10 @@ pub fn volume_of<'a>(
     claim: &PersistentVolumeClaim,
 ) -> Option<&'a PersistentVolume> {
     let volume = cache.named::<PersistentVolume>("", storage::volume_name(claim)?)?;
-    storage::is_bound_to(volume, claim).then_some(volume.as_ref())
+    if !storage::is_bound_to(volume, claim) {
+        return None;
+    }
+    Some(volume)
 }
 
 /// Returns the claim that a volume is bound to.
@@ -20,5 +23,8 @@ pub fn claim_of<'a>(
     volume: &PersistentVolume,
 ) -> Option<&'a PersistentVolumeClaim> {
     let claim = cache.get::<PersistentVolumeClaim>(&storage::claim_key(volume)?)?;
-    storage::is_bound_to(volume, claim).then_some(claim.as_ref())
+    if !storage::is_bound_to(volume, claim) {
+        return None;
+    }
+    Some(claim)
 }

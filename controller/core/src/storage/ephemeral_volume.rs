@@ -1,4 +1,5 @@
-//! Generic ephemeral volumes: each gets a claim that its pod owns, so the garbage collector deletes it with the pod.
+//! Creates a claim for each generic ephemeral volume. The pod owns the claim, so the garbage
+//! collector deletes the claim with the pod.
 //! <https://kubernetes.io/docs/concepts/storage/ephemeral-volumes/#generic-ephemeral-volumes>
 
 use api::rbac::{READ, Rule};
@@ -48,11 +49,12 @@ impl Controller for EphemeralVolumeController {
         let mut plan = Plan::default();
         let Some(pod) = cache
             .get::<Pod>(key)
-            .map(|pod| &**pod)
+            .map(AsRef::as_ref)
             .filter(|pod| !pod.is_terminating())
         else {
             return plan;
         };
+
         let mut creations = Vec::new();
         for claim in pod_claims(pod) {
             let source = claim.volume.ephemeral.as_ref();
@@ -60,6 +62,7 @@ impl Controller for EphemeralVolumeController {
             else {
                 continue;
             };
+
             let failure = |why: &str| {
                 let message = format!("ephemeral volume {}: {why}", claim.volume.name);
                 EventInfo::warning(pod, "FailedBinding", message)
@@ -87,6 +90,7 @@ impl Controller for EphemeralVolumeController {
                 }
             }
         }
+
         plan.push_parallel(creations);
         plan
     }
@@ -110,7 +114,8 @@ mod tests {
             json!({"metadata": {"name": "db", "uid": "u"}, "spec": {"volumes": volumes}}),
         );
         cluster.settle();
-        let expected = "FailedBinding: ephemeral volume scratch: PVC default/db-scratch was not created for pod default/db (pod is not owner)";
+        let expected = "FailedBinding: ephemeral volume scratch: PVC default/db-scratch was not \
+            created for pod default/db (pod is not owner)";
         assert_eq!(cluster.events, [expected]);
         cluster.delete(CLAIMS, "db-scratch");
         cluster.settle();

@@ -5,20 +5,26 @@ use api_typed::object::TypedObject;
 
 use crate::framework::plan::{LiveRead, Plan, set_finalizer};
 
-/// Adds a missing finalizer, and removes it from a deleted object that is not in use. `is_in_use` may fail with the
-/// live reads that its answer requires.
+/// Adds a missing finalizer, and removes it from a deleted object that is not in use. `is_in_use`
+/// may fail with the live reads that its answer requires.
 pub fn protect<K: TypedObject>(
     object: &K,
     finalizer: &str,
     is_in_use: impl FnOnce() -> Result<bool, Vec<LiveRead>>,
 ) -> Plan {
-    let is_present = match (object.is_terminating(), object.has_finalizer(finalizer)) {
-        (false, _) => true,
-        (true, false) => false,
-        (true, true) => match is_in_use() {
+    let needs_finalizer = if !object.is_terminating() {
+        true
+    } else if !object.has_finalizer(finalizer) {
+        false
+    } else {
+        match is_in_use() {
             Ok(is_in_use) => is_in_use,
             Err(reads) => return Plan::with_live_reads(reads),
-        },
+        }
     };
-    set_finalizer(object, finalizer, is_present).map_or_else(Plan::default, Plan::with_write)
+
+    match set_finalizer(object, finalizer, needs_finalizer) {
+        Some(write) => Plan::with_write(write),
+        None => Plan::default(),
+    }
 }

@@ -1,8 +1,10 @@
-//! Provisions, expands and deletes the volumes of `local.orlop.dev` and their snapshots, like the sidecars of a CSI
-//! driver do. The work on the disk is requested from the node: see [`api_typed::local_volume`].
+//! Provisions, expands and deletes the volumes of `local.orlop.dev` and their snapshots, like the
+//! sidecars of a CSI driver do. The work on the disk is requested from the node: see
+//! [`api_typed::local_volume`].
 //!
-//! A request to create a volume stays on the Node until a PersistentVolume records the file, or until the node has
-//! deleted the file again. So there is no moment at which a crash could make the cluster forget a file.
+//! A request to create a volume stays on the Node until a PersistentVolume records the file, or
+//! until the node has deleted the file again. So there is no moment at which a crash could make the
+//! cluster forget a file.
 
 mod delete;
 mod expand;
@@ -32,8 +34,8 @@ use crate::framework::watches::Watches;
 use crate::storage::binding::claim_of;
 use crate::storage::snapshot_state::bound_content;
 
-/// Controller of local volumes. A key without a namespace is a node, whose requests are all decided together. A key
-/// with a namespace is a claim.
+/// Controller of local volumes. A key without a namespace is a node, whose requests are all decided
+/// together. A key with a namespace is a claim.
 pub struct LocalVolumeController;
 
 impl Controller for LocalVolumeController {
@@ -75,14 +77,19 @@ impl Controller for LocalVolumeController {
             .when(|change| change.differs(NodeRequests::of))
             .maps::<PersistentVolumeClaim>(|_, change| {
                 let states = change.old.into_iter().chain([change.object]);
+                let mut keys: Vec<Key> = states
+                    .flat_map(|claim| keys_for_claim(&change.cache, claim))
+                    .collect();
+
                 // A snapshot that is being deleted may have waited for this claim.
-                let snapshot = source_snapshot(change.object)
-                    .and_then(|key| change.cache.get::<VolumeSnapshot>(&key));
-                let handle =
-                    snapshot.and_then(|snapshot| bound_content(snapshot, &change.cache)?.handle());
-                let keys = states.flat_map(|claim| keys_of(&change.cache, claim));
-                keys.chain(handle.map(|handle| Key::cluster(handle.node)))
-                    .collect()
+                if let Some(key) = source_snapshot(change.object)
+                    && let Some(snapshot) = change.cache.get::<VolumeSnapshot>(&key)
+                    && let Some(content) = bound_content(snapshot, &change.cache)
+                    && let Some(handle) = content.handle()
+                {
+                    keys.push(Key::cluster(handle.node));
+                }
+                keys
             })
             .maps::<PersistentVolume>(|_, change| {
                 // A node that the volume has left may still have a request for it.
@@ -98,11 +105,11 @@ impl Controller for LocalVolumeController {
                     .all::<PersistentVolumeClaim>()
                     .filter(|claim| provision::is_waiting(claim));
                 claims
-                    .flat_map(|claim| keys_of(&change.cache, claim))
+                    .flat_map(|claim| keys_for_claim(&change.cache, claim))
                     .collect()
             })
             .maps::<VolumeSnapshotContent>(|_, change| {
-                keys_of_snapshot(
+                keys_for_snapshot(
                     &change.cache,
                     &change.object.snapshot_key(),
                     Some(change.object),
@@ -112,7 +119,7 @@ impl Controller for LocalVolumeController {
                 let content = change
                     .cache
                     .get::<VolumeSnapshotContent>(&change.object.content_key());
-                keys_of_snapshot(&change.cache, &change.key(), content.map(AsRef::as_ref))
+                keys_for_snapshot(&change.cache, &change.key(), content.map(AsRef::as_ref))
             })
             .reads::<VolumeSnapshotClass>()
             .reads::<Pod>();
@@ -120,9 +127,10 @@ impl Controller for LocalVolumeController {
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         if !key.namespace.is_empty() {
-            return cache
-                .get::<PersistentVolumeClaim>(key)
-                .map_or_else(Plan::default, |claim| reconcile_claim(cache, claim, cx));
+            return match cache.get::<PersistentVolumeClaim>(key) {
+                Some(claim) => reconcile_claim(cache, claim, cx),
+                None => Plan::default(),
+            };
         }
 
         // The key is a node. Provision the claims that wait for it.
@@ -152,34 +160,42 @@ impl Controller for LocalVolumeController {
 }
 
 /// Returns the keys that depend on a claim.
-fn keys_of(cache: &Cache, claim: &PersistentVolumeClaim) -> Vec<Key> {
+fn keys_for_claim(cache: &Cache, claim: &PersistentVolumeClaim) -> Vec<Key> {
     let volume = storage::volume_name(claim)
         .and_then(|name| cache.get::<PersistentVolume>(&Key::cluster(name)));
-    let selected = storage::selected_node(claim).filter(|_| provision::is_waiting(claim));
-    let node = volume.and_then(|volume| node_of(volume)).or(selected);
+    let is_waiting = provision::is_waiting(claim);
 
-    let is_relevant = provision::is_waiting(claim) || claim.annotation(PLACEMENT).is_some();
-    node.map(Key::cluster)
-        .into_iter()
-        .chain(is_relevant.then(|| claim.key()))
-        .collect()
+    let mut keys = Vec::new();
+    if let Some(node) = volume.and_then(|volume| node_of(volume)) {
+        keys.push(Key::cluster(node));
+    } else if is_waiting && let Some(node) = storage::selected_node(claim) {
+        keys.push(Key::cluster(node));
+    }
+    if is_waiting || claim.annotation(PLACEMENT).is_some() {
+        keys.push(claim.key());
+    }
+    keys
 }
 
-/// Returns the keys that depend on a snapshot: the node of its content, and the keys of the claims that wait for it.
-fn keys_of_snapshot(
+/// Returns the keys that depend on a snapshot: the node of its content, and the keys of the claims
+/// that wait for it.
+fn keys_for_snapshot(
     cache: &Cache,
     snapshot: &Key,
     content: Option<&VolumeSnapshotContent>,
 ) -> Vec<Key> {
     let claims = cache.in_namespace::<PersistentVolumeClaim>(&snapshot.namespace);
     let restored = claims.filter(|claim| source_snapshot(claim).as_ref() == Some(snapshot));
-    let node = content
-        .and_then(|content| snapshot::node_of_content(cache, content))
-        .map(Key::cluster);
-    restored
-        .flat_map(|claim| keys_of(cache, claim))
-        .chain(node)
-        .collect()
+    let mut keys: Vec<Key> = restored
+        .flat_map(|claim| keys_for_claim(cache, claim))
+        .collect();
+
+    if let Some(content) = content
+        && let Some(node) = snapshot::content_node(cache, content)
+    {
+        keys.push(Key::cluster(node));
+    }
+    keys
 }
 
 /// Whether the binder has reserved a volume for a claim, but has not updated the claim yet.
@@ -190,13 +206,16 @@ fn is_being_bound(cache: &Cache, volume: &PersistentVolume) -> bool {
     })
 }
 
-/// Explains why a claim that has no node cannot be provisioned, and removes its [`Placement`] when that has expired.
+/// Explains why a claim that has no node cannot be provisioned, and removes its [`Placement`] when
+/// that has expired.
 fn reconcile_claim(cache: &Cache, claim: &PersistentVolumeClaim, cx: &Context) -> Plan {
     let mut plan = Plan::default();
-    if provision::is_waiting(claim) && storage::selected_node(claim).is_none() {
-        let error = provision::check(cache, claim).err();
+    if provision::is_waiting(claim)
+        && storage::selected_node(claim).is_none()
+        && let Err(error) = provision::check(cache, claim)
+    {
         plan.events
-            .extend(error.map(|why| provision::failure(claim, why)));
+            .push(provision::failure(claim, error.to_string()));
     }
 
     let Some(placement) = Placement::of(claim) else {

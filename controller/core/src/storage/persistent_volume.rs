@@ -1,10 +1,14 @@
-//! PersistentVolume binder: binds claims to volumes, passes other claims to their provisioner, and releases the volumes
-//! of deleted claims. <https://kubernetes.io/docs/concepts/storage/persistent-volumes/#lifecycle-of-a-volume-and-claim>
+//! PersistentVolume binder: binds claims to volumes, passes other claims to their provisioner, and
+//! releases the volumes of deleted claims.
+//! <https://kubernetes.io/docs/concepts/storage/persistent-volumes/#lifecycle-of-a-volume-and-claim>
 //!
-//! A binding has four writes, each with a resourceVersion. After a restart, the objects tell which one is next:
+//! A binding has four writes, each with a resourceVersion. After a restart, the objects tell which
+//! one is next:
 //!
-//! 1. `claimRef` of the volume, which reserves it for one claim. Schedulers and provisioners write it too.
-//! 2. `volumeName` of the claim, which cannot change afterwards. Other reservations for the claim are then undone.
+//! 1. `claimRef` of the volume, which reserves it for one claim. Schedulers and provisioners write
+//!    it too.
+//! 2. `volumeName` of the claim, which cannot change afterwards. Other reservations for the claim
+//!    are then undone.
 //! 3. The phase of the volume.
 //! 4. The status of the claim.
 
@@ -26,7 +30,7 @@ use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::Plan;
 use crate::framework::watches::{Change, Watches};
 
-/// Controller of claims and volumes. Keys with a namespace are those of claims.
+/// Controller of claims and volumes. A key with a namespace names a claim.
 pub struct PersistentVolumeBinder;
 
 impl Controller for PersistentVolumeBinder {
@@ -55,7 +59,7 @@ impl Controller for PersistentVolumeBinder {
                 .chain([change.key()])
                 .collect()
         })
-        .maps::<PersistentVolume>(|_, change| keys_of_volume(change))
+        .maps::<PersistentVolume>(|_, change| keys_for_volume(change))
         .maps::<StorageClass>(|_, change| {
             claims_where(&change.cache, |claim| bound_volume_name(claim).is_none())
         })
@@ -80,21 +84,20 @@ impl Controller for PersistentVolumeBinder {
     }
 }
 
-/// Returns the key of a changed volume, and those of the claims that have it or may get it.
-fn keys_of_volume(change: &Change<PersistentVolume>) -> Vec<Key> {
+/// Returns the keys of a changed volume and of the claims that are or may become bound to it.
+fn keys_for_volume(change: &Change<PersistentVolume>) -> Vec<Key> {
     let mut keys = vec![change.key()];
-    keys.extend(
-        change
-            .old
-            .into_iter()
-            .chain(change.new)
-            .filter_map(|volume| claim_key(volume)),
-    );
+    for volume in change.states() {
+        keys.extend(claim_key(volume));
+    }
 
     let is_free = change.new.is_some_and(|volume| is_available(volume));
     if is_free || change.differs(claim_ref) {
         keys.extend(claims_where(&change.cache, |claim| {
-            volume_name(claim).map_or(is_free, |it| it == change.object.name())
+            match volume_name(claim) {
+                Some(name) => name == change.object.name(),
+                None => is_free,
+            }
         }));
     }
     keys

@@ -30,7 +30,7 @@ impl Controller for PvProtection {
         let Some(volume) = cache.get::<PersistentVolume>(key) else {
             return Plan::default();
         };
-        protect(&**volume, PV_PROTECTION, || {
+        protect(volume.as_ref(), PV_PROTECTION, || {
             Ok(volume_phase(volume) == "Bound")
         })
     }

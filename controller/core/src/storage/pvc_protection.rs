@@ -36,9 +36,7 @@ impl Controller for PvcProtection {
         w.reconciles::<PersistentVolumeClaim>()
             .maps::<Pod>(|_, change| {
                 change
-                    .old
-                    .into_iter()
-                    .chain(change.new)
+                    .states()
                     .flat_map(|pod| pod_claim_keys(pod))
                     .collect()
             })
@@ -46,12 +44,10 @@ impl Controller for PvcProtection {
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
-        let Some(claim) = cache
-            .get::<PersistentVolumeClaim>(key)
-            .map(|claim| &**claim)
-        else {
+        let Some(claim) = cache.get::<PersistentVolumeClaim>(key).map(AsRef::as_ref) else {
             return Plan::default();
         };
+
         if !claim.is_terminating() && claim.has_finalizer(PVC_PROTECTION) {
             return set_unused_condition(cache, claim, cx);
         }
@@ -59,7 +55,8 @@ impl Controller for PvcProtection {
     }
 }
 
-/// Returns whether a pod blocks the deletion of a claim, or the live reads that the answer requires.
+/// Returns whether a pod blocks the deletion of a claim, or the live reads that the answer
+/// requires.
 fn is_needed(
     cache: &Cache,
     claim: &PersistentVolumeClaim,
@@ -71,11 +68,14 @@ fn is_needed(
     {
         return Ok(true);
     }
-    // The cache may lack a pod that was just created or scheduled. A list has only metadata, so these pods are read.
+
+    // The cache may lack a pod that was just created or scheduled. A list has only metadata, so
+    // these pods are read.
     let list = LiveRead::List(RestMapping::of::<Pod>(), claim.namespace().to_owned());
     let Some(LiveReadResult::Listed(pods)) = cx.live_reads.get(&list) else {
         return Err(vec![list]);
     };
+
     let mut missing = Vec::new();
     for meta in pods {
         if cache
@@ -84,6 +84,7 @@ fn is_needed(
         {
             continue;
         }
+
         let read = LiveRead::GetObject(target_of::<Pod>(meta));
         match cx.live_reads.get(&read) {
             Some(LiveReadResult::Document(pod)) if may_block(&pod.to_string(), claim) => {
@@ -93,6 +94,7 @@ fn is_needed(
             _ => missing.push(read),
         }
     }
+
     if missing.is_empty() {
         Ok(false)
     } else {
@@ -100,7 +102,8 @@ fn is_needed(
     }
 }
 
-/// Whether a pod, as JSON, blocks the deletion of a claim. One that cannot be decoded does if it contains the name.
+/// Returns whether a pod, given as JSON, blocks the deletion of a claim. To be safe, a pod that
+/// cannot be decoded blocks the deletion if it mentions the name of the claim.
 fn may_block(json: &str, claim: &PersistentVolumeClaim) -> bool {
     match Pod::from_json(json) {
         Ok(pod) => blocks_deletion(&pod, claim),
@@ -114,6 +117,7 @@ fn set_unused_condition(cache: &Cache, claim: &PersistentVolumeClaim, cx: &Conte
     if api_typed::storage::claim_phase(claim) != "Bound" {
         return plan;
     }
+
     let key = claim.key();
     let mut pods = cache.referring_to::<Pod>(&key);
     let (status, reason, message) = if pods.any(|pod| !is_terminal(pod) && uses_claim(pod, claim)) {
@@ -129,6 +133,7 @@ fn set_unused_condition(cache: &Cache, claim: &PersistentVolumeClaim, cx: &Conte
             "No pods are currently referencing this PVC",
         )
     };
+
     if claim
         .condition("Unused")
         .is_none_or(|stored| stored.status != status)
@@ -200,7 +205,10 @@ mod tests {
         }
         cluster.settle();
 
-        let spec = json!({"priority": "high", "volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]});
+        let spec = json!({
+            "priority": "high",
+            "volumes": [{"persistentVolumeClaim": {"claimName": "data"}}],
+        });
         let pod = json!({"metadata": {"namespace": "default", "name": "db"}, "spec": spec});
         cluster
             .objects

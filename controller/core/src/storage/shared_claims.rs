@@ -1,5 +1,5 @@
-//! Records an event at each Deployment and DaemonSet that runs several pods on one ReadWriteOnce claim. Unlike the
-//! warning of the API server, it also reaches those whose objects a tool applies or scales.
+//! Records an event for each Deployment and DaemonSet that runs several pods on one ReadWriteOnce
+//! claim. Unlike the API server's warning, the event also reaches users who deploy through a tool.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,8 @@ use crate::framework::merge_patch::to_json;
 use crate::framework::plan::{EventInfo, Plan};
 use crate::framework::watches::Watches;
 
-/// Controller that warns of several writers. A key stands for the Deployment and the DaemonSet with this name.
+/// Controller that warns of several writers. A key stands for the Deployment and the DaemonSet with
+/// this name.
 #[derive(Default)]
 pub struct SharedClaimController {
     /// Deployments that have claims. The others are not decoded when a claim is created.
@@ -35,47 +36,50 @@ impl Controller for SharedClaimController {
 
     fn watches(w: &mut impl Watches<Self>) {
         w.maps::<Deployment>(|this, change| {
-            change.track(&mut this.with_claims.lock(), |it| {
-                claims(&it.spec.template).next().is_some()
+            change.track(&mut this.with_claims.lock(), |deployment| {
+                claims(&deployment.spec.template).next().is_some()
             });
             Vec::new()
         });
         w.maps::<Deployment>(|_, change| vec![change.key()])
             .when(|change| {
-                change.differs(|it| it.metadata.generation)
+                change.differs(|deployment| deployment.metadata.generation)
                     && claims(&change.object.spec.template).next().is_some()
             })
             .maps::<DaemonSet>(|_, change| vec![change.key()])
             .when(|change| {
-                change.differs(|it| it.metadata.generation)
+                change.differs(|set| set.metadata.generation)
                     && claims(&change.object.spec.template).next().is_some()
             })
             .maps::<PersistentVolumeClaim>(|this, change| {
                 let cache = &change.cache;
                 let namespace = change.object.namespace();
-                let with_claims = this.with_claims.lock();
-                let deployments = keys_in_namespace(&with_claims, namespace)
-                    .filter_map(|key| cache.get::<Deployment>(key))
-                    .map(|it| (&it.metadata, &it.spec.template));
-                let sets = cache
-                    .in_namespace::<DaemonSet>(namespace)
-                    .map(|it| (&it.metadata, &it.spec.template));
-                let users = deployments
-                    .chain(sets)
-                    .filter(|(_, pod)| claims(pod).any(|it| it == change.object.name()));
-                users.map(|(meta, _)| Key::of_meta(meta)).collect()
+                let uses_claim =
+                    |template| claims(template).any(|name| name == change.object.name());
+
+                let mut keys = Vec::new();
+                for key in keys_in_namespace(&this.with_claims.lock(), namespace) {
+                    if let Some(deployment) = cache.get::<Deployment>(key)
+                        && uses_claim(&deployment.spec.template)
+                    {
+                        keys.push(deployment.key());
+                    }
+                }
+                for set in cache.in_namespace::<DaemonSet>(namespace) {
+                    if uses_claim(&set.spec.template) {
+                        keys.push(set.key());
+                    }
+                }
+                keys
             })
             .when(|change| change.is_created());
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
-        let events = event::<Deployment>(cache, key)
-            .into_iter()
-            .chain(event::<DaemonSet>(cache, key));
-        Plan {
-            events: events.collect(),
-            ..Plan::default()
-        }
+        let mut plan = Plan::default();
+        plan.events.extend(event::<Deployment>(cache, key));
+        plan.events.extend(event::<DaemonSet>(cache, key));
+        plan
     }
 }
 
@@ -116,23 +120,27 @@ mod tests {
             "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "db"}}],
         });
         let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "25%"}});
-        let deployment = json!({"metadata": {"name": "db"}, "spec": {"strategy": strategy, "template": {"spec": pod}}});
+        let deployment = json!({
+            "metadata": {"name": "db"},
+            "spec": {"strategy": strategy, "template": {"spec": pod}},
+        });
         assert_eq!(
-            events_after(&|it| it.put("deployments", deployment.clone())),
+            events_after(&|cluster| cluster.put("deployments", deployment.clone())),
             ""
         );
         let claim = json!({"metadata": {"name": "db"}, "spec": {"accessModes": ["ReadWriteOnce"]}});
         assert!(
-            events_after(&|it| it.put("persistentvolumeclaims", claim.clone()))
+            events_after(&|cluster| cluster.put("persistentvolumeclaims", claim.clone()))
                 .contains("strategy: Recreate")
         );
         let recreate = json!({"spec": {"strategy": {"type": "Recreate"}}});
         assert_eq!(
-            events_after(&|it| it.patch("deployments", "db", recreate.clone())),
+            events_after(&|cluster| cluster.patch("deployments", "db", recreate.clone())),
             ""
         );
-        let scaled =
-            events_after(&|it| it.patch("deployments", "db", json!({"spec": {"replicas": 2}})));
+        let scaled = events_after(&|cluster| {
+            cluster.patch("deployments", "db", json!({"spec": {"replicas": 2}}))
+        });
         assert!(
             scaled.starts_with("MultipleWriters: its replicas"),
             "{scaled}"

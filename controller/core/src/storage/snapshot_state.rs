@@ -1,4 +1,5 @@
-//! What the controllers of snapshots and of local volumes both read from the cache about snapshots, and write to them.
+//! Queries and writes of snapshots that the snapshot controller and the local volume controller
+//! share.
 
 use api_typed::object::Object as _;
 use api_typed::snapshot::{
@@ -13,7 +14,8 @@ use serde_json::{Value, json};
 use crate::framework::cache::Cache;
 use crate::framework::plan::{PlannedWrite, status_patch};
 
-/// Returns whether objects of these kinds may be missing in the cache.
+/// Returns whether the cache is still listing a kind of the snapshot API, so objects may be
+/// missing.
 pub fn is_listing(cache: &Cache) -> bool {
     cache.is_listing::<VolumeSnapshot>()
         || cache.is_listing::<VolumeSnapshotContent>()
@@ -25,36 +27,50 @@ pub fn status_error(message: &str, now: Timestamp) -> Value {
     json!({"message": message, "time": to_api_time(now)})
 }
 
-/// Returns a claim that has not got its volume from a snapshot yet.
+/// Returns a claim that is still waiting to be restored from a snapshot.
 pub fn restoring_claim<'a>(
     snapshot: &VolumeSnapshot,
     cache: &Cache<'a>,
 ) -> Option<&'a PersistentVolumeClaim> {
     let mut claims = cache
         .in_namespace::<PersistentVolumeClaim>(snapshot.namespace())
-        .map(|claim| &**claim);
+        .map(AsRef::as_ref);
     claims.find(|claim| {
         source_snapshot(claim) == Some(snapshot.key()) && storage::volume_name(claim).is_none()
     })
 }
 
-/// Returns the content of a snapshot, if it belongs to a local volume and is bound to this snapshot.
+/// Returns the content of a snapshot, if it belongs to a local volume and is bound to this
+/// snapshot.
 pub fn bound_content<'a>(
     snapshot: &VolumeSnapshot,
     cache: &Cache<'a>,
 ) -> Option<&'a VolumeSnapshotContent> {
     let content = cache.get::<VolumeSnapshotContent>(&snapshot.content_key())?;
-    (content.is_local() && content.is_bound_to(snapshot)).then_some(content)
+    if content.is_local() && content.is_bound_to(snapshot) {
+        Some(content)
+    } else {
+        None
+    }
 }
 
 /// Returns whether a content is being deleted, and no snapshot needs it.
 pub fn is_released(content: &VolumeSnapshotContent, cache: &Cache) -> bool {
-    let snapshot = cache.get::<VolumeSnapshot>(&content.snapshot_key());
-    let needs_it = |snapshot: &VolumeSnapshot| {
-        !snapshot.is_terminating()
-            || content.handle().is_some() && restoring_claim(snapshot, cache).is_some()
+    if !content.is_terminating() {
+        return false;
+    }
+    let Some(snapshot) = cache.get::<VolumeSnapshot>(&content.snapshot_key()) else {
+        return true;
     };
-    content.is_terminating() && !snapshot.is_some_and(|it| content.is_bound_to(it) && needs_it(it))
+    if !content.is_bound_to(snapshot) {
+        return true;
+    }
+    if !snapshot.is_terminating() {
+        return false;
+    }
+
+    // A deleted snapshot still needs its data while a claim is restored from it.
+    content.handle().is_none() || restoring_claim(snapshot, cache).is_none()
 }
 
 /// Returns the write that changes the status of a content.

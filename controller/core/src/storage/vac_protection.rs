@@ -1,4 +1,5 @@
-//! Protection of VolumeAttributesClasses: a finalizer keeps a deleted class as long as a claim or volume names it.
+//! Protection of VolumeAttributesClasses: a finalizer keeps a deleted class as long as a claim or
+//! volume names it.
 
 use api::component::storage::VAC_PROTECTION;
 use api::rbac::{READ, Rule};
@@ -28,20 +29,16 @@ impl Controller for VacProtection {
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<VolumeAttributesClass>()
             .maps::<PersistentVolume>(|_, change| {
-                change
-                    .old
-                    .and_then(|old| class_of_volume(old))
-                    .map(Key::cluster)
-                    .into_iter()
-                    .collect()
+                match change.old.and_then(|old| volume_class(old)) {
+                    Some(class) => vec![Key::cluster(class)],
+                    None => Vec::new(),
+                }
             })
             .maps::<PersistentVolumeClaim>(|_, change| {
-                change
-                    .old
-                    .into_iter()
-                    .flat_map(|old| classes_of_claim(old))
-                    .map(Key::cluster)
-                    .collect()
+                let Some(claim) = change.old else {
+                    return Vec::new();
+                };
+                claim_classes(claim).map(Key::cluster).collect()
             });
     }
 
@@ -49,19 +46,22 @@ impl Controller for VacProtection {
         let Some(class) = cache.get::<VolumeAttributesClass>(key) else {
             return Plan::default();
         };
-        protect(&**class, VAC_PROTECTION, || {
-            let of_volumes = cache
+
+        protect(class.as_ref(), VAC_PROTECTION, || {
+            let volume_references = cache
                 .all::<PersistentVolume>()
-                .filter_map(|volume| class_of_volume(volume));
-            let of_claims = cache
+                .filter_map(|volume| volume_class(volume));
+            let claim_references = cache
                 .all::<PersistentVolumeClaim>()
-                .flat_map(|claim| classes_of_claim(claim));
-            Ok(of_volumes.chain(of_claims).any(|name| *name == *key.name))
+                .flat_map(|claim| claim_classes(claim));
+            Ok(volume_references
+                .chain(claim_references)
+                .any(|name| *name == *key.name))
         })
     }
 }
 
-fn class_of_volume(volume: &PersistentVolume) -> Option<&str> {
+fn volume_class(volume: &PersistentVolume) -> Option<&str> {
     volume
         .spec
         .as_ref()?
@@ -70,24 +70,18 @@ fn class_of_volume(volume: &PersistentVolume) -> Option<&str> {
 }
 
 /// Returns the requested class of a claim, the current one, and the target of a modification.
-fn classes_of_claim(claim: &PersistentVolumeClaim) -> impl Iterator<Item = &str> {
+fn claim_classes(claim: &PersistentVolumeClaim) -> impl Iterator<Item = &str> {
     let status = claim.status.as_ref();
-    [
-        claim
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.volume_attributes_class_name.as_deref()),
-        status.and_then(|status| status.current_volume_attributes_class_name.as_deref()),
-        status.and_then(|status| {
-            status
-                .modify_volume_status
-                .as_ref()?
-                .target_volume_attributes_class_name
-                .as_deref()
-        }),
-    ]
-    .into_iter()
-    .flatten()
+    let requested = claim
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.volume_attributes_class_name.as_deref());
+    let current = status.and_then(|status| status.current_volume_attributes_class_name.as_deref());
+    let target = status
+        .and_then(|status| status.modify_volume_status.as_ref())
+        .and_then(|modification| modification.target_volume_attributes_class_name.as_deref());
+
+    [requested, current, target].into_iter().flatten()
 }
 
 #[cfg(test)]

@@ -1,6 +1,9 @@
-//! Lets pods on other nodes use a ReadWriteMany or ReadOnlyMany local volume: `docs/adr/077-shared-volumes.md`.
+//! Lets pods on other nodes use a ReadWriteMany or ReadOnlyMany local volume:
+//! `docs/adr/077-shared-volumes.md`.
 //!
-//! While there are such pods, the volume has a server pod, a Service, a NetworkPolicy and an [`Export`].
+//! Such pods are the *clients*. While a volume has clients, it also has a *server pod* on its own
+//! node, a Service that gives the server a stable address, a NetworkPolicy that admits only the
+//! nodes of the clients, and an [`Export`] annotation that describes all this to the nodes.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -30,7 +33,8 @@ use crate::framework::plan::{
 use crate::framework::watches::{Change, Watches};
 use crate::storage::binding::claim_of;
 
-/// Namespace of the Services, where the users of a claim can neither change them nor lack quota for them.
+/// Namespace of the Services, where the users of a claim can neither change them nor lack quota for
+/// them.
 const SERVICE_NAMESPACE: &str = "kube-system";
 /// Start of the names of the objects. The name of the volume follows.
 const PREFIX: &str = "nfs-";
@@ -120,19 +124,17 @@ impl Controller for VolumeExportController {
 fn shared_volumes_of(cache: &Cache, claim: &Key) -> Vec<Key> {
     cache
         .referring_to::<PersistentVolume>(claim)
-        .filter(|it| is_shared(it))
-        .map(|it| it.key())
+        .filter(|volume| is_shared(volume))
+        .map(|volume| volume.key())
         .collect()
 }
 
+/// Returns the key of the volume that an object such as `nfs-pvc-123` belongs to.
 fn volume_in_name<K: TypedObject>(change: &Change<K>) -> Vec<Key> {
-    change
-        .object
-        .name()
-        .strip_prefix(PREFIX)
-        .map(Key::cluster)
-        .into_iter()
-        .collect()
+    match change.object.name().strip_prefix(PREFIX) {
+        Some(volume) => vec![Key::cluster(volume)],
+        None => Vec::new(),
+    }
 }
 
 fn metadata<K: TypedObject>(namespace: &str, name: &str, owner: &K) -> Value {
@@ -147,7 +149,7 @@ impl<'a> Reconciler<'a> {
     fn new(cache: Cache<'a>, key: &Key) -> Option<Self> {
         let volume: &PersistentVolume = cache
             .get::<PersistentVolume>(key)
-            .filter(|it| is_shared(it))?;
+            .filter(|volume| is_shared(volume))?;
         let claim = claim_of(&cache, volume)?;
         let node = node_of(volume)?;
         let name = format!("{PREFIX}{}", volume.name());
@@ -161,7 +163,8 @@ impl<'a> Reconciler<'a> {
         })
     }
 
-    /// Admits other nodes again after a move, and follows the kernel of the node. Returns whether that needs a write.
+    /// Updates the node affinity, which changes after a move or when the node gains or loses the
+    /// ability to serve volumes. Returns whether a write was planned.
     fn update_affinity(&mut self) -> bool {
         let Some(node) = self.cache.named::<Node>("", self.node) else {
             return false;
@@ -170,17 +173,18 @@ impl<'a> Reconciler<'a> {
         let mut wanted = current.clone();
         set_node(&mut wanted, node);
 
-        if wanted != current {
-            self.patch_volume(json!({"spec": {"nodeAffinity": wanted["nodeAffinity"]}}));
+        if wanted == current {
+            return false;
         }
-        wanted != current
+        self.patch_volume(json!({"spec": {"nodeAffinity": wanted["nodeAffinity"]}}));
+        true
     }
 
     fn update_export(&mut self, cx: &mut Context) {
         let pods = self
             .cache
             .referring_to::<Pod>(&self.claim.key())
-            .map(|pod| -> &Pod { pod });
+            .map(AsRef::as_ref);
         let (servers, mut users): (Vec<&Pod>, Vec<&Pod>) = pods
             .filter(|pod| storage::uses_claim(pod, self.claim))
             .partition(|pod| pod.name() == self.name);
@@ -188,16 +192,20 @@ impl<'a> Reconciler<'a> {
         let was_client = |pod: &Pod| {
             previous
                 .as_ref()
-                .is_some_and(|it| it.pods.contains(pod.uid()))
+                .is_some_and(|export| export.pods.contains(pod.uid()))
         };
         users.retain(|pod| !is_terminal(pod));
 
-        // After a move, the clients are replaced: their caches may be ahead of the volume. In a planned one, the previous
-        // node serves them until they have stopped, so that it gets all their writes.
+        // After a move, the clients are replaced, because their caches may be ahead of the volume.
+        // In a planned move, the previous node serves them until they have stopped, so no write is
+        // lost.
         let is_switching = Record::of(self.volume)
             .is_some_and(|record| record.source() != self.node)
             || self.volume.annotation(MOVING_FROM).is_some();
-        if previous.as_ref().is_some_and(|it| it.node != self.node) {
+        if previous
+            .as_ref()
+            .is_some_and(|export| export.node != self.node)
+        {
             users.retain(|pod| was_client(pod));
             for pod in users.iter().filter(|pod| !pod.is_terminating()) {
                 self.plan.push_sequential(delete::<Pod>(&pod.metadata));
@@ -214,7 +222,7 @@ impl<'a> Reconciler<'a> {
             return self.remove_export(&servers);
         }
 
-        let Some((service, address)) = self.service() else {
+        let Some((service, address)) = self.ensure_service() else {
             return;
         };
         let family = if address.is_ipv4() {
@@ -229,9 +237,10 @@ impl<'a> Reconciler<'a> {
             node: self.node.to_owned(),
             server_pod: self.name.clone(),
             address,
-            key: previous
-                .as_ref()
-                .map_or_else(|| cx.rng.random(), |it| it.key),
+            key: match &previous {
+                Some(export) => export.key,
+                None => cx.rng.random(),
+            },
             pods: users.iter().map(|pod| pod.uid().to_owned()).collect(),
             clients: nodes
                 .filter_map(|node| node_address(node, family))
@@ -241,9 +250,10 @@ impl<'a> Reconciler<'a> {
         if previous.as_ref() != Some(&export) {
             self.patch_volume(json!({"metadata": {"annotations": {EXPORT: encode(&export)}}}));
         }
-        self.admit(&export.clients);
-        let server = self.server(users.iter().any(|pod| pod.is_terminating()));
-        self.route(service, family, server);
+        self.ensure_network_policy(&export.clients);
+        let are_clients_stopping = users.iter().any(|pod| pod.is_terminating());
+        let server = self.ensure_server(are_clients_stopping);
+        self.ensure_endpoint(service, family, server);
     }
 
     fn patch_volume(&mut self, body: Value) {
@@ -267,7 +277,9 @@ impl<'a> Reconciler<'a> {
         if self.volume.annotation(EXPORT).is_some() {
             self.patch_volume(json!({"metadata": {"annotations": {EXPORT: null}}}));
         }
-        servers.iter().for_each(|pod| self.stop_server(pod));
+        for pod in servers {
+            self.stop_server(pod);
+        }
         self.remove::<Service>(SERVICE_NAMESPACE);
         self.remove::<NetworkPolicy>(self.claim.namespace());
     }
@@ -276,7 +288,7 @@ impl<'a> Reconciler<'a> {
         if let Some(object) = self
             .cache
             .named::<K>(namespace, &self.name)
-            .filter(|it| !it.is_terminating())
+            .filter(|object| !object.is_terminating())
         {
             self.plan.push_sequential(delete::<K>(object.metadata()));
         }
@@ -294,8 +306,9 @@ impl<'a> Reconciler<'a> {
         self.plan.push_sequential(write);
     }
 
-    /// Returns the Service and its address, by which mounts outlast the server pod. Creates it if it is missing.
-    fn service(&mut self) -> Option<(&'a Service, IpAddr)> {
+    /// Returns the Service and its address, which lets mounts survive a new server pod. If the
+    /// Service is missing, creates it and returns `None`.
+    fn ensure_service(&mut self) -> Option<(&'a Service, IpAddr)> {
         let Some(service) = self.cache.named::<Service>(SERVICE_NAMESPACE, &self.name) else {
             let metadata = metadata(SERVICE_NAMESPACE, &self.name, self.volume);
             let service = json!({"metadata": metadata, "spec": {"ports": [{"port": PORT}]}});
@@ -307,15 +320,16 @@ impl<'a> Reconciler<'a> {
     }
 
     /// Lets only the nodes of the clients connect, whatever other policies the namespace has.
-    fn admit(&mut self, clients: &BTreeSet<IpAddr>) {
+    fn ensure_network_policy(&mut self, clients: &BTreeSet<IpAddr>) {
         let peers: Vec<_> = clients
             .iter()
-            .map(|it| json!({"ipBlock": {"cidr": IpNet::from(*it).to_string()}}))
+            .map(|client| json!({"ipBlock": {"cidr": IpNet::from(*client).to_string()}}))
             .collect();
         // A rule without peers would admit all.
         if peers.is_empty() {
             return;
         }
+
         let spec = json!({
             "podSelector": {"matchLabels": {SERVER_POD_LABEL: self.claim.uid()}},
             "policyTypes": ["Ingress"],
@@ -326,9 +340,9 @@ impl<'a> Reconciler<'a> {
         self.ensure::<NetworkPolicy>(namespace, policy, "spec");
     }
 
-    /// Returns the server pod. Replaces it if it is missing, has ended, is on another node, or lacks its label. One that
-    /// was deleted first serves the clients that are stopping.
-    fn server(&mut self, are_clients_stopping: bool) -> Option<&'a Pod> {
+    /// Returns the server pod. Replaces the pod if it is missing, has ended, is on another node, or
+    /// lacks its label. A deleted server pod keeps serving while clients are stopping.
+    fn ensure_server(&mut self, are_clients_stopping: bool) -> Option<&'a Pod> {
         let namespace = self.claim.namespace();
         let Some(pod) = self.cache.named::<Pod>(namespace, &self.name) else {
             let message = "Cannot create the pod that serves the volume to other nodes: ";
@@ -338,6 +352,7 @@ impl<'a> Reconciler<'a> {
             );
             return None;
         };
+
         if is_terminal(pod)
             || node_name(pod) != Some(self.node)
             || pod.label(SERVER_POD_LABEL) != Some(self.claim.uid())
@@ -349,21 +364,35 @@ impl<'a> Reconciler<'a> {
         Some(pod.as_ref())
     }
 
-    /// Returns a pod that only waits. It fits each Pod Security Standard, and quotas that demand requests and limits.
+    /// Returns a pod that only waits. It fits each Pod Security Standard, and quotas that demand
+    /// requests and limits.
     fn server_document(&self) -> Value {
         let container = json!({
             "name": "nfs",
             "image": "orlop.dev/pause:1",
-            "resources": {"requests": {"cpu": "0", "memory": "0"}, "limits": {"cpu": "100m", "memory": "32Mi"}},
+            "resources": {
+                "requests": {"cpu": "0", "memory": "0"},
+                "limits": {"cpu": "100m", "memory": "32Mi"},
+            },
             "lifecycle": {"preStop": {"sleep": {"seconds": STOP_DELAY_SECONDS}}},
-            "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
+            "securityContext": {
+                "allowPrivilegeEscalation": false,
+                "capabilities": {"drop": ["ALL"]},
+            },
             "volumeMounts": [{"name": "volume", "mountPath": "/volume"}],
         });
         let spec = json!({
             "nodeName": self.node,
             "containers": [container],
-            "volumes": [{"name": "volume", "persistentVolumeClaim": {"claimName": self.claim.name()}}],
-            "securityContext": {"runAsNonRoot": true, "runAsUser": 65534, "seccompProfile": {"type": "RuntimeDefault"}},
+            "volumes": [{
+                "name": "volume",
+                "persistentVolumeClaim": {"claimName": self.claim.name()},
+            }],
+            "securityContext": {
+                "runAsNonRoot": true,
+                "runAsUser": 65534,
+                "seccompProfile": {"type": "RuntimeDefault"},
+            },
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
             "priorityClassName": "system-node-critical",
@@ -377,7 +406,7 @@ impl<'a> Reconciler<'a> {
     }
 
     /// Makes the server pod the endpoint of the Service.
-    fn route(&mut self, service: &Service, family: IpFamily, server: Option<&Pod>) {
+    fn ensure_endpoint(&mut self, service: &Service, family: IpFamily, server: Option<&Pod>) {
         let mut ips = server.into_iter().flat_map(addresses);
         let ip = ips.find(|ip| ip.parse::<IpAddr>().is_ok_and(|ip| family.has(ip)));
         let Some(ip) = ip else {
@@ -390,7 +419,11 @@ impl<'a> Reconciler<'a> {
             "metadata": metadata,
             "addressType": family.name(),
             "ports": [{"name": "", "port": PORT, "protocol": "TCP"}],
-            "endpoints": [{"addresses": [ip], "conditions": {"ready": true}, "nodeName": self.node}],
+            "endpoints": [{
+                "addresses": [ip],
+                "conditions": {"ready": true},
+                "nodeName": self.node,
+            }],
         });
         self.ensure::<EndpointSlice>(SERVICE_NAMESPACE, slice, "endpoints");
     }

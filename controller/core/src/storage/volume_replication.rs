@@ -1,7 +1,21 @@
-//! Places the replicas of local volumes, and decides which node is the primary: `docs/adr/076-replicated-volumes.md`.
+//! Places the replicas of local volumes, and decides which node is the primary:
+//! `docs/adr/076-replicated-volumes.md`.
 //!
-//! A reconcile first changes the records. The next one finds them in the cache, and copies them to the Nodes. So no node
-//! acts on a record that is not stored.
+//! A reconcile first changes the records. The next one finds them in the cache, and copies them to
+//! the Nodes. So no node acts on a record that is not stored.
+//!
+//! # Terms
+//!
+//! - The *primary* is the node on which pods use a volume. Another node holds the *replica*.
+//! - The *record*, an annotation of the PersistentVolume, names these nodes, and the *former* nodes
+//!   that must still clean up. Its *epoch* increases when the roles change.
+//! - An *assignment* is a copy of the record on a Node. The node answers with a *report*, which
+//!   only counts for the epoch that it names.
+//! - A *group* is a set of volumes that move together, because a pod uses several of them.
+//! - A *takeover* changes the primary. A *switchover* first copies all writes. A *failover* or a
+//!   *forced* takeover can lose the last writes.
+//! - A *standby* is a replica that may take over automatically, because the primary has promised
+//!   to fence itself.
 
 mod assignments;
 mod group;
@@ -34,14 +48,15 @@ use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::heartbeats::HeartbeatPoll;
 use crate::framework::node::lifecycle_state;
 use crate::framework::plan::{Plan, delete_with};
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::watches::{Change, Watches};
 use crate::storage::binding::volume_of;
 
 /// Message of the condition of a pod that must follow its volume.
 const POD_MESSAGE: &str = "Its volume moves to another node";
 
-/// Controller of replicated volumes. It has one key, because all volumes share the Nodes and their space.
+/// Controller of replicated volumes. It has one key, because all volumes share the Nodes and their
+/// space.
 #[derive(Default)]
 pub struct VolumeReplicationController {
     tracked: ControllerState<Tracked>,
@@ -82,22 +97,18 @@ impl Controller for VolumeReplicationController {
                 change.track(&mut tracked.volumes, |volume| {
                     is_relevant(&change.cache, volume)
                 });
-                keys(was_tracked || tracked.volumes.contains(&change.key()))
+                keys_if(was_tracked || tracked.volumes.contains(&change.key()))
             })
             .maps::<PersistentVolumeClaim>(|this, change| {
-                keys(
-                    volume_of(&change.cache, change.object)
-                        .is_some_and(|it| this.track(&change.cache, it)),
-                )
+                let volume = volume_of(&change.cache, change.object);
+                keys_if(volume.is_some_and(|volume| this.track(&change.cache, volume)))
             })
             .maps::<StorageClass>(|this, change| {
-                let volumes = change.cache.all::<PersistentVolume>();
-                keys(
-                    volumes
-                        .filter(|volume| this.track(&change.cache, volume))
-                        .count()
-                        > 0,
-                )
+                let mut is_any_tracked = false;
+                for volume in change.cache.all::<PersistentVolume>() {
+                    is_any_tracked |= this.track(&change.cache, volume);
+                }
+                keys_if(is_any_tracked)
             })
             .maps::<Pod>(Self::pod_changed);
     }
@@ -118,19 +129,18 @@ impl Controller for VolumeReplicationController {
             .iter()
             .filter_map(|key| cache.get::<PersistentVolume>(key));
         let (mut volumes, replicated): (Vec<Volume>, Vec<Volume>) = objects
-            .filter_map(|it| Volume::read(it, &nodes))
-            .partition(|it| it.is_ending(&nodes));
-        volumes
-            .iter_mut()
-            .for_each(|volume| volume.end_replication(&nodes));
-        let records = volumes
-            .iter()
-            .chain(&replicated)
-            .map(|it| &it.record)
-            .filter(|it| it.is_assigned());
-        records
-            .flat_map(|record| record.nodes())
-            .for_each(|node| nodes.assign(node));
+            .filter_map(|volume| Volume::read(volume, &nodes))
+            .partition(|volume| volume.is_ending(&nodes));
+        for volume in &mut volumes {
+            volume.end_replication(&nodes);
+        }
+        for volume in volumes.iter().chain(&replicated) {
+            if volume.record.is_assigned() {
+                for node in volume.record.nodes() {
+                    nodes.assign(node);
+                }
+            }
+        }
         for mut group in group::groups(replicated) {
             group.advance(&mut nodes);
             volumes.append(&mut group.volumes);
@@ -143,14 +153,18 @@ impl Controller for VolumeReplicationController {
                 Err(live_reads) => return Plan::with_live_reads(live_reads),
             };
         writes.extend(volumes.iter().filter_map(|volume| volume.write(&nodes)));
+
+        // Delete the pods that must follow their volumes, each pod only once.
         let deletions: BTreeMap<_, _> = volumes
             .iter()
-            .flat_map(|it| it.pod_deletions(&nodes))
+            .flat_map(|volume| volume.pod_deletions(&nodes))
+            .map(|deletion| (deletion.pod.key(), deletion))
             .collect();
         let mut deletes = Vec::new();
-        for (pod, grace) in deletions.into_values() {
-            // A Job replaces a pod only when that has ended, and its policy can ignore a disruption.
-            if grace.is_none() {
+        for volume::PodDeletion { pod, grace_seconds } in deletions.into_values() {
+            // Update the status first: a Job only replaces a pod that has ended, and its failure
+            // policy can ignore a pod that is marked as disrupted.
+            if grace_seconds.is_none() {
                 writes.push(add_disruption_target(
                     pod,
                     "DeletionByVolumeMove",
@@ -160,15 +174,16 @@ impl Controller for VolumeReplicationController {
             } else if !is_terminal(pod) {
                 writes.push(mark_failed(pod, POD_MESSAGE, cx.now));
             }
-            deletes.push(delete_with::<Pod>(&pod.metadata, grace, None));
+            deletes.push(delete_with::<Pod>(&pod.metadata, grace_seconds, None));
         }
 
-        let requeue_at = nodes.is_waiting.then(|| after(cx.now, 1));
         let mut plan = Plan {
             has_next_stage: !writes.is_empty(),
-            requeue_at,
             ..Plan::default()
         };
+        if nodes.is_waiting {
+            plan.requeue_at(add_seconds(cx.now, 1));
+        }
         plan.push_parallel(writes);
         plan.push_parallel(deletes);
         plan
@@ -191,13 +206,14 @@ impl VolumeReplicationController {
             assignments::annotations(node).next().is_some()
         });
 
-        let is_used = !tracked.volumes.is_empty() || !tracked.nodes.is_empty();
-        keys(
-            is_used
-                && (change.differs(|node| Vec::from_iter(assignments::annotations(node)))
-                    || change.differs(|node| (lifecycle_state(node), &node.metadata.labels))
-                    || change.differs(|node| (Space::of(node), internal_ips(node).next()))),
-        )
+        if tracked.volumes.is_empty() && tracked.nodes.is_empty() {
+            return Vec::new();
+        }
+
+        let is_relevant = change.differs(|node| assignments::annotations(node).collect::<Vec<_>>())
+            || change.differs(|node| (lifecycle_state(node), &node.metadata.labels))
+            || change.differs(|node| (Space::of(node), internal_ips(node).next()));
+        keys_if(is_relevant)
     }
 
     fn pod_changed(&self, change: &Change<Pod>) -> Vec<Key> {
@@ -208,13 +224,14 @@ impl VolumeReplicationController {
                 change.cache.get::<PersistentVolumeClaim>(&key)?,
             )
         });
-        keys(
+        keys_if(
             !tracked.volumes.is_empty()
                 && volumes.any(|volume| tracked.volumes.contains(&volume.key())),
         )
     }
 
-    /// Records the silence of the tracked nodes. Each server measures it, so a new leader does not begin again.
+    /// Records for how long each tracked node has sent no heartbeat. Every server measures this, so
+    /// the time does not start again with a new leader.
     fn observe_heartbeats(&self, poll: &HeartbeatPoll) -> Vec<Key> {
         let tracked = &mut *self.tracked.lock();
         tracked.silence.clear();
@@ -234,9 +251,10 @@ impl VolumeReplicationController {
 }
 
 /// Returns the only key if a reconcile is needed.
-fn keys(is_needed: bool) -> Vec<Key> {
-    is_needed
-        .then(|| Key::cluster("replicas"))
-        .into_iter()
-        .collect()
+fn keys_if(is_needed: bool) -> Vec<Key> {
+    if is_needed {
+        vec![Key::cluster("replicas")]
+    } else {
+        Vec::new()
+    }
 }

@@ -1,5 +1,6 @@
-//! Binds the VolumeSnapshots of local volumes to VolumeSnapshotContents, as Kubernetes' snapshot controller does for CSI
-//! drivers. [`crate::storage::local_volume`] takes and deletes the snapshots of the contents.
+//! Binds the VolumeSnapshots of local volumes to VolumeSnapshotContents, as Kubernetes' snapshot
+//! controller does for CSI drivers. [`crate::storage::local_volume`] takes and deletes the
+//! snapshots of the contents.
 //!
 //! Both controllers use the same name for a content, so Kubernetes' controller may run as well.
 
@@ -8,8 +9,8 @@ use api::rbac::{READ, Rule};
 use api_typed::local_volume::{DRIVER, node_of};
 use api_typed::object::{Object as _, Resource as _};
 use api_typed::snapshot::{
-    CONTENT_FINALIZER, GROUP, Handle, VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent,
-    source_snapshot,
+    CONTENT_FINALIZER, ClassError, GROUP, Handle, VolumeSnapshot, VolumeSnapshotClass,
+    VolumeSnapshotContent, source_snapshot,
 };
 use api_typed::storage;
 use api_typed::time::to_api_time;
@@ -24,7 +25,7 @@ use crate::framework::plan::{
     EventInfo, Plan, PlannedWrite, create, delete, merge_patch_at_revision, set_finalizer,
     status_patch,
 };
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::watches::Watches;
 use crate::framework::write::RestMapping;
 use crate::storage::binding::volume_of;
@@ -33,14 +34,34 @@ use crate::storage::snapshot_state::{
     status_error,
 };
 
-/// Finalizer that keeps a snapshot while claims are restored from it, and until its content is deleted.
+/// Finalizer that keeps a snapshot while claims are restored from it, and until its content is
+/// deleted.
 const FINALIZER: &str = "local.orlop.dev/snapshot-deletion";
 const IS_DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
 /// Name of the class that is created if the driver has none.
 const CLASS: &str = "local";
 
-/// Controller of snapshots. A key with a namespace is a snapshot, and one without is a content. The key
-/// `VolumeSnapshotClass` creates the default class.
+/// Reason why a snapshot cannot be taken now. The message appears in its status and in an event.
+#[derive(Debug, thiserror::Error)]
+enum SnapshotError {
+    #[error("VolumeSnapshotContent {0} was deleted")]
+    ContentDeleted(String),
+    #[error("volumeSnapshotRef of VolumeSnapshotContent {0} names another snapshot")]
+    ContentInUse(String),
+    #[error("claim {0:?} does not exist, or is not bound to a local volume")]
+    NoLocalVolume(String),
+    #[error("there is no VolumeSnapshotClass {0:?} with the driver {DRIVER}")]
+    NoClass(String),
+    #[error(
+        "{DRIVER} needs exactly one default VolumeSnapshotClass; or set volumeSnapshotClassName"
+    )]
+    NoDefaultClass,
+    #[error(transparent)]
+    InvalidClass(#[from] ClassError),
+}
+
+/// Controller of snapshots. A key with a namespace names a snapshot, and a key without a namespace
+/// names a content. The key `VolumeSnapshotClass` creates the default class.
 pub struct VolumeSnapshotController;
 
 impl Controller for VolumeSnapshotController {
@@ -90,33 +111,34 @@ impl Controller for VolumeSnapshotController {
                 let snapshots = change
                     .cache
                     .in_namespace::<VolumeSnapshot>(claim.namespace());
-                let of_claim = snapshots.filter(|it| {
-                    it.spec.source.persistent_volume_claim_name.as_deref() == Some(claim.name())
+                let claim_snapshots = snapshots.filter(|snapshot| {
+                    snapshot.spec.source.persistent_volume_claim_name.as_deref()
+                        == Some(claim.name())
                 });
-                of_claim
+                claim_snapshots
                     .map(|snapshot| snapshot.key())
                     .chain(source_snapshot(claim))
                     .collect()
             })
             .maps::<PersistentVolume>(|_, change| {
                 let contents = change.cache.all::<VolumeSnapshotContent>();
-                let pending =
-                    contents.filter(|it| it.pending_volume() == Some(change.object.name()));
-                let claim = storage::claim_key(change.object);
-                let snapshots = claim
-                    .iter()
-                    .flat_map(|it| change.cache.in_namespace::<VolumeSnapshot>(&it.namespace));
-                pending
-                    .map(|it| it.key())
-                    .chain(snapshots.map(|it| it.key()))
-                    .collect()
+                let pending = contents
+                    .filter(|content| content.pending_volume() == Some(change.object.name()));
+                let mut keys: Vec<Key> = pending.map(|content| content.key()).collect();
+                if let Some(claim) = storage::claim_key(change.object) {
+                    let snapshots = change
+                        .cache
+                        .in_namespace::<VolumeSnapshot>(&claim.namespace);
+                    keys.extend(snapshots.map(|snapshot| snapshot.key()));
+                }
+                keys
             });
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
         if is_listing(cache) {
-            return Plan::with_requeue(after(cx.now, 1));
+            return Plan::with_requeue(add_seconds(cx.now, 1));
         }
 
         // The key is a snapshot, a content, or stands for the default class.
@@ -124,11 +146,14 @@ impl Controller for VolumeSnapshotController {
             if snapshot.is_terminating() {
                 finalize(cache, snapshot, &mut plan)
             } else {
-                bind(cache, snapshot, cx.now).unwrap_or_else(|why| fail(snapshot, &why, cx.now))
+                match bind(cache, snapshot, cx.now) {
+                    Ok(write) => write,
+                    Err(error) => fail(snapshot, &error.to_string(), cx.now),
+                }
             }
         } else if let Some(content) = cache
             .get::<VolumeSnapshotContent>(key)
-            .filter(|it| it.is_local())
+            .filter(|content| content.is_local())
         {
             reconcile_content(cache, content, cx.now)
         } else if *key == Key::cluster(VolumeSnapshotClass::kind(&())) {
@@ -137,18 +162,21 @@ impl Controller for VolumeSnapshotController {
             None
         };
 
-        plan.has_next_stage = write.is_some();
-        plan.push_parallel(write.into_iter().collect());
+        if let Some(write) = write {
+            plan.has_next_stage = true;
+            plan.push_parallel(vec![write]);
+        }
         plan
     }
 }
 
-/// Returns the next write for a snapshot, or why it cannot be taken now. Ignores the snapshots of other drivers.
+/// Returns the next write for a snapshot, or why it cannot be taken now. Ignores the snapshots of
+/// other drivers.
 fn bind(
     cache: &Cache,
     snapshot: &VolumeSnapshot,
     now: Timestamp,
-) -> Result<Option<PlannedWrite>, String> {
+) -> Result<Option<PlannedWrite>, SnapshotError> {
     let key = snapshot.content_key();
     let Some(content) = cache.get::<VolumeSnapshotContent>(&key) else {
         return match &snapshot.spec.source.persistent_volume_claim_name {
@@ -156,7 +184,7 @@ fn bind(
                 create_content(cache, snapshot, claim)
             }
             _ if snapshot.has_finalizer(FINALIZER) => {
-                Err(format!("VolumeSnapshotContent {} was deleted", key.name))
+                Err(SnapshotError::ContentDeleted(key.name.to_string()))
             }
             _ => Ok(None),
         };
@@ -173,55 +201,55 @@ fn bind(
         .is_none_or(str::is_empty);
     let is_reserved = is_unbound && content.snapshot_key() == snapshot.key();
     if !is_reserved && !content.is_bound_to(snapshot) {
-        return Err(format!(
-            "volumeSnapshotRef of VolumeSnapshotContent {} names another snapshot",
-            key.name
-        ));
+        return Err(SnapshotError::ContentInUse(key.name.to_string()));
     }
 
     // One write per reconcile: the finalizer, then the binding, and from then on the status.
-    Ok(set_finalizer(snapshot, FINALIZER, true).or_else(|| {
-        if !is_unbound {
-            return copy_status(snapshot, content, now);
-        }
+    if let Some(write) = set_finalizer(snapshot, FINALIZER, true) {
+        return Ok(Some(write));
+    }
+    if is_unbound {
         let body = json!({"spec": {"volumeSnapshotRef": {"uid": snapshot.uid()}}});
-        Some(merge_patch_at_revision::<VolumeSnapshotContent>(
-            &content.metadata,
-            None,
-            body,
-        ))
-    }))
+        let write = merge_patch_at_revision::<VolumeSnapshotContent>(&content.metadata, None, body);
+        return Ok(Some(write));
+    }
+    Ok(copy_status(snapshot, content, now))
 }
 
 fn create_content(
     cache: &Cache,
     snapshot: &VolumeSnapshot,
     claim: &str,
-) -> Result<Option<PlannedWrite>, String> {
-    let named = snapshot.spec.volume_snapshot_class_name.as_deref();
-    let class = named.and_then(|name| cache.named::<VolumeSnapshotClass>("", name));
+) -> Result<Option<PlannedWrite>, SnapshotError> {
+    let class_name = snapshot.spec.volume_snapshot_class_name.as_deref();
+    let class = class_name.and_then(|name| cache.named::<VolumeSnapshotClass>("", name));
     let bound = cache
         .named::<PersistentVolumeClaim>(snapshot.namespace(), claim)
         .and_then(|claim| volume_of(cache, claim));
     let Some(volume) = bound.filter(|volume| node_of(volume).is_some()) else {
-        let is_local = |class: &&std::sync::Arc<VolumeSnapshotClass>| class.spec.driver == DRIVER;
         let may_be_local = match class {
-            Some(class) => is_local(&class),
+            Some(class) => class.spec.driver == DRIVER,
             // Without a class, only the volume tells the driver.
             None => {
                 bound.is_none()
                     && cache
                         .all::<VolumeSnapshotClass>()
-                        .all(|class| is_local(&class))
+                        .all(|class| class.spec.driver == DRIVER)
             }
         };
 
-        let why = format!("claim {claim:?} does not exist, or is not bound to a local volume");
-        return if may_be_local { Err(why) } else { Ok(None) };
+        if may_be_local {
+            return Err(SnapshotError::NoLocalVolume(claim.to_owned()));
+        }
+        return Ok(None);
     };
 
-    let class = find_class(cache, named)?;
-    class.freeze_timeout().map_err(|error| error.to_string())?;
+    let class = find_class(cache, class_name)?;
+    class.freeze_timeout()?;
+    if let Some(write) = set_finalizer(snapshot, FINALIZER, true) {
+        return Ok(Some(write));
+    }
+
     let mode = volume
         .spec
         .as_ref()
@@ -244,31 +272,25 @@ fn create_content(
         },
     });
 
-    Ok(set_finalizer(snapshot, FINALIZER, true)
-        .or_else(|| Some(create::<VolumeSnapshotContent>(None, content))))
+    Ok(Some(create::<VolumeSnapshotContent>(None, content)))
 }
 
 /// Returns the class with this name, or else the default class of the driver.
 fn find_class<'a>(
     cache: &Cache<'a>,
     name: Option<&str>,
-) -> Result<&'a VolumeSnapshotClass, String> {
+) -> Result<&'a VolumeSnapshotClass, SnapshotError> {
     let mut classes = cache
         .all::<VolumeSnapshotClass>()
         .filter(|class| class.spec.driver == DRIVER)
-        .filter(|class| {
-            name.map_or(class.annotation(IS_DEFAULT_CLASS) == Some("true"), |name| {
-                class.name() == name
-            })
+        .filter(|class| match name {
+            Some(name) => class.name() == name,
+            None => class.annotation(IS_DEFAULT_CLASS) == Some("true"),
         });
     match (classes.next(), classes.next(), name) {
         (Some(class), None, _) => Ok(class),
-        (_, _, Some(name)) => Err(format!(
-            "there is no VolumeSnapshotClass {name:?} with the driver {DRIVER}"
-        )),
-        _ => Err(format!(
-            "{DRIVER} needs exactly one default VolumeSnapshotClass; or set volumeSnapshotClassName"
-        )),
+        (_, _, Some(name)) => Err(SnapshotError::NoClass(name.to_owned())),
+        _ => Err(SnapshotError::NoDefaultClass),
     }
 }
 
@@ -309,20 +331,20 @@ fn copy_status(
     })
 }
 
-/// Returns the write that reports why a snapshot cannot be taken now. It keeps an error of Kubernetes' controller, which
-/// would write it again.
+/// Returns the write that reports why a snapshot cannot be taken now. It keeps an error of
+/// Kubernetes' controller, which would write it again.
 fn fail(snapshot: &VolumeSnapshot, why: &str, now: Timestamp) -> Option<PlannedWrite> {
     let message = format!("{DRIVER}: {why}");
     let stored = snapshot.status()["error"]["message"].as_str();
-    stored
-        .is_none_or(|stored| stored.starts_with(DRIVER) && stored != message)
-        .then(|| {
-            patch_status(
-                snapshot,
-                json!({"readyToUse": false, "error": status_error(&message, now)}),
-            )
-            .on_success(EventInfo::warning(snapshot, "SnapshotCreationFailed", why))
-        })
+    if let Some(stored) = stored
+        && (!stored.starts_with(DRIVER) || stored == message)
+    {
+        return None;
+    }
+
+    let status = json!({"readyToUse": false, "error": status_error(&message, now)});
+    let event = EventInfo::warning(snapshot, "SnapshotCreationFailed", why);
+    Some(patch_status(snapshot, status).on_success(event))
 }
 
 fn patch_status(snapshot: &VolumeSnapshot, status: Value) -> PlannedWrite {
@@ -332,7 +354,8 @@ fn patch_status(snapshot: &VolumeSnapshot, status: Value) -> PlannedWrite {
 /// Returns the next write for a snapshot that is being deleted.
 fn finalize(cache: &Cache, snapshot: &VolumeSnapshot, plan: &mut Plan) -> Option<PlannedWrite> {
     if let Some(content) = bound_content(snapshot, cache) {
-        if let Some(claim) = restoring_claim(snapshot, cache).filter(|_| content.handle().is_some())
+        if content.handle().is_some()
+            && let Some(claim) = restoring_claim(snapshot, cache)
         {
             let message = format!(
                 "waiting until claim {:?} is restored from the snapshot, or deleted",
@@ -347,8 +370,10 @@ fn finalize(cache: &Cache, snapshot: &VolumeSnapshot, plan: &mut Plan) -> Option
         }
 
         if content.deletes_data() {
-            return (!content.is_terminating())
-                .then(|| delete::<VolumeSnapshotContent>(&content.metadata));
+            if content.is_terminating() {
+                return None;
+            }
+            return Some(delete::<VolumeSnapshotContent>(&content.metadata));
         }
     }
 
@@ -363,8 +388,10 @@ fn reconcile_content(
 ) -> Option<PlannedWrite> {
     if content.is_terminating() {
         let must_delete_file = content.handle().is_some() && content.deletes_data();
-        return set_finalizer(content, CONTENT_FINALIZER, false)
-            .filter(|_| is_released(content, cache) && !must_delete_file);
+        if must_delete_file || !is_released(content, cache) {
+            return None;
+        }
+        return set_finalizer(content, CONTENT_FINALIZER, false);
     }
 
     if let Some(write) = set_finalizer(content, CONTENT_FINALIZER, true) {
@@ -375,34 +402,26 @@ fn reconcile_content(
         let exists = cache
             .named::<PersistentVolume>("", name)
             .is_some_and(|volume| node_of(volume).is_some());
-        return (!exists).then(|| {
-            fail_content(
-                content,
-                &format!("the local volume {name} does not exist"),
-                now,
-            )
-        });
+        if exists {
+            return None;
+        }
+        let message = format!("the local volume {name} does not exist");
+        return Some(fail_content(content, &message, now));
     }
 
     // A content that a user has created for an existing snapshot is ready if its handle is valid.
     let is_new = content.status().snapshot_handle.is_none() && content.status().error.is_none();
-    let handle = content
-        .spec
-        .source
-        .snapshot_handle
-        .as_deref()
-        .filter(|_| is_new)?;
-    Some(match Handle::parse(handle) {
-        Some(_) => patch_content_status(
-            content,
-            json!({"readyToUse": true, "snapshotHandle": handle}),
-        ),
-        None => fail_content(
-            content,
-            "snapshotHandle must have the form NODE/snapshot-UID",
-            now,
-        ),
-    })
+    if !is_new {
+        return None;
+    }
+    let handle = content.spec.source.snapshot_handle.as_deref()?;
+    if Handle::parse(handle).is_none() {
+        let message = "snapshotHandle must have the form NODE/snapshot-UID";
+        return Some(fail_content(content, message, now));
+    }
+
+    let status = json!({"readyToUse": true, "snapshotHandle": handle});
+    Some(patch_content_status(content, status))
 }
 
 /// Returns the write that creates the default class, if the driver has no class.
@@ -413,8 +432,11 @@ fn default_class(cache: &Cache) -> Option<PlannedWrite> {
         && cache
             .all::<VolumeSnapshotClass>()
             .all(|class| class.spec.driver != DRIVER && class.name() != CLASS);
+    if !is_missing {
+        return None;
+    }
 
     let metadata = json!({"name": CLASS, "annotations": {IS_DEFAULT_CLASS: "true"}});
     let class = json!({"metadata": metadata, "driver": DRIVER, "deletionPolicy": "Delete"});
-    is_missing.then(|| create::<VolumeSnapshotClass>(None, class).ignore_missing_or_existing())
+    Some(create::<VolumeSnapshotClass>(None, class).ignore_missing_or_existing())
 }

@@ -1,8 +1,8 @@
-//! Observes the rollouts of Deployments with [`AUTO_ROLLBACK`], and gives a failed one the template of its last good
-//! ReplicaSet (docs/adr/057-automatic-rollback.md).
+//! Observes the rollouts of Deployments with the annotation [`AUTO_ROLLBACK`]. If a rollout fails,
+//! restores the template of the last good ReplicaSet (docs/adr/057-automatic-rollback.md).
 //!
-//! The state of a rollout is a [`Record`] on its ReplicaSet. A failure is recorded before the template changes, so the
-//! next leader finishes the rollback, and does not take it for a release.
+//! The state of a rollout is a [`Record`] on its ReplicaSet. A failure is recorded before the
+//! template changes, so the next leader finishes the rollback, and does not take it for a release.
 
 mod rollout;
 mod routes;
@@ -50,8 +50,12 @@ pub struct AutoRollbackController {
     clock_steps: ClockSteps,
 }
 
-/// Status, reason and message of [`CONDITION`].
-type Report = (&'static str, String, String);
+/// Content of the condition [`CONDITION`].
+struct Report {
+    status: &'static str,
+    reason: String,
+    message: String,
+}
 
 impl Controller for AutoRollbackController {
     const NAME: &'static str = "auto-rollback-controller";
@@ -83,7 +87,7 @@ impl Controller for AutoRollbackController {
                 let pod = change.object;
                 let set = pod
                     .controller()
-                    .and_then(|it| cache.named::<ReplicaSet>(pod.namespace(), &it.name));
+                    .and_then(|owner| cache.named::<ReplicaSet>(pod.namespace(), &owner.name));
                 set.and_then(|set| enabled_owner(cache, set))
                     .into_iter()
                     .collect()
@@ -100,50 +104,61 @@ impl Controller for AutoRollbackController {
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let Some(deployment) = cache
             .get::<Deployment>(key)
-            .filter(|it| !it.is_terminating())
+            .filter(|deployment| !deployment.is_terminating())
         else {
             return Plan::default();
         };
+
         let mut sets: Vec<&ReplicaSet> = cache
             .owned_by::<ReplicaSet>(deployment.uid())
             .map(AsRef::as_ref)
             .collect();
         sets.sort_by_key(|set| revision(set));
+
         let mut plan = Plan::default();
         if !is_enabled(deployment) {
-            let recorded = sets.iter().filter(|set| set.annotation(RECORD).is_some());
-            recorded.for_each(|set| plan.push_sequential(write_record(set, None)));
+            for set in &sets {
+                if set.annotation(RECORD).is_some() {
+                    plan.push_sequential(write_record(set, None));
+                }
+            }
             write_condition(deployment, None, cx.now, &mut plan);
-        } else if deployment
+            return plan;
+        }
+
+        if deployment
             .controller()
             .is_some_and(|owner| owner.kind == "App")
         {
-            let message = "the App that owns this Deployment decides about rollbacks".to_owned();
-            write_condition(
-                deployment,
-                Some(("Unknown", "OwnedByApp".into(), message)),
-                cx.now,
-                &mut plan,
-            );
-        } else if let Some((set, earlier)) = sets.split_last()
-            && deployment
-                .status
-                .as_ref()
-                .is_some_and(|it| it.observed_generation >= deployment.metadata.generation)
-            && same_template(set, &deployment.spec.template)
-        {
-            return plan_rollout(
-                &Rollout {
-                    controller: self,
-                    cache,
-                    deployment,
-                    set,
-                    earlier,
-                },
-                cx,
-            );
+            let report = Report {
+                status: "Unknown",
+                reason: "OwnedByApp".into(),
+                message: "the App that owns this Deployment decides about rollbacks".into(),
+            };
+            write_condition(deployment, Some(report), cx.now, &mut plan);
+            return plan;
         }
-        plan
+
+        // Wait until the Deployment controller has made the current template the newest revision.
+        let Some((set, earlier)) = sets.split_last() else {
+            return plan;
+        };
+        let is_observed = deployment
+            .status
+            .as_ref()
+            .is_some_and(|status| status.observed_generation >= deployment.metadata.generation);
+        if !is_observed || !same_template(set, &deployment.spec.template) {
+            return plan;
+        }
+
+        let rollout = Rollout {
+            controller: self,
+            cache,
+            deployment,
+            set,
+            earlier,
+        };
+        plan_rollout(&rollout, cx)
     }
 
     fn clock_stepped(&self, step: ClockStep) {
@@ -163,6 +178,7 @@ fn revision(set: &ReplicaSet) -> i64 {
         .map_or(0, annotations::revision)
 }
 
+/// Returns the key of the Deployment that owns a ReplicaSet, if it has automatic rollbacks enabled.
 fn enabled_owner(cache: &Cache, set: &ReplicaSet) -> Option<Key> {
     let key = Key::new(set.namespace(), set.controller()?.name.as_str());
     cache
@@ -180,6 +196,8 @@ fn plan_rollout(rollout: &Rollout, cx: &Context) -> Plan {
     if !plan.live_reads.is_empty() {
         return plan;
     }
+
+    // Store the record first, so that the next leader can finish an interrupted rollback.
     let target = match &record.state {
         State::Failed(failure) => rollout
             .earlier
@@ -188,7 +206,7 @@ fn plan_rollout(rollout: &Rollout, cx: &Context) -> Plan {
         _ => None,
     };
     let report = rollout.report(&record, target.is_some());
-    let event = |reason| EventInfo::warning(deployment, reason, report.2.clone());
+    let event = |reason| EventInfo::warning(deployment, reason, report.message.clone());
     if stored.as_ref() != Some(&record) {
         let write = write_record(rollout.set, Some(&record));
         plan.push_sequential(match &record.state {
@@ -197,6 +215,7 @@ fn plan_rollout(rollout: &Rollout, cx: &Context) -> Plan {
             _ => write,
         });
     }
+
     match target {
         Some(target) => {
             plan.push_sequential(
@@ -218,8 +237,8 @@ fn write_record(set: &ReplicaSet, record: Option<&Record>) -> PlannedWrite {
     )
 }
 
-/// Returns the write that gives a Deployment the template of a ReplicaSet. It fails if the Deployment has changed, so
-/// that a newer release is never overwritten.
+/// Returns the write that gives a Deployment the template of a ReplicaSet. It fails if the
+/// Deployment has changed, so that a newer release is never overwritten.
 fn restore_template(deployment: &Deployment, set: &ReplicaSet) -> PlannedWrite {
     let mut template = set.spec.template.clone().unwrap_or_default();
     if let Some(labels) = template
@@ -229,13 +248,14 @@ fn restore_template(deployment: &Deployment, set: &ReplicaSet) -> PlannedWrite {
     {
         labels.remove(POD_TEMPLATE_HASH);
     }
+
     // The Deployment controller would copy the cause of the failed change to the good ReplicaSet.
     let mut annotations = deployment.metadata.annotations.clone().unwrap_or_default();
     annotations.remove(CHANGE_CAUSE);
-    annotations.extend(
-        set.annotation(CHANGE_CAUSE)
-            .map(|cause| (CHANGE_CAUSE.to_owned(), cause.to_owned())),
-    );
+    if let Some(cause) = set.annotation(CHANGE_CAUSE) {
+        annotations.insert(CHANGE_CAUSE.to_owned(), cause.to_owned());
+    }
+
     let operations = json!([
         {"op": "replace", "path": "/spec/template", "value": template},
         {"op": "replace", "path": "/metadata/annotations", "value": annotations},
@@ -257,18 +277,26 @@ fn write_condition(
     let generation = report
         .as_ref()
         .map(|_| deployment.metadata.generation.unwrap_or(0).to_string());
-    let known = deployment
-        .condition(CONDITION)
-        .map(|it| [&it.status, &it.reason, &it.message].map(Option::as_deref));
-    let wanted = report
-        .as_ref()
-        .map(|it| [Some(it.0), Some(it.1.as_str()), Some(it.2.as_str())]);
-    if known == wanted && deployment.annotation(OBSERVED_GENERATION) == generation.as_deref() {
+    let is_unchanged = match (deployment.condition(CONDITION), &report) {
+        (Some(stored), Some(report)) => {
+            stored.status.as_deref() == Some(report.status)
+                && stored.reason.as_ref() == Some(&report.reason)
+                && stored.message.as_ref() == Some(&report.message)
+        }
+        (None, None) => true,
+        _ => false,
+    };
+    if is_unchanged && deployment.annotation(OBSERVED_GENERATION) == generation.as_deref() {
         return;
     }
+
     let mut conditions = deployment.conditions().to_vec();
     match report {
-        Some((status, reason, message)) => {
+        Some(Report {
+            status,
+            reason,
+            message,
+        }) => {
             let condition = DeploymentCondition {
                 type_: Some(CONDITION.into()),
                 status: Some(status.into()),
@@ -279,8 +307,9 @@ fn write_condition(
             };
             condition::set(&mut conditions, condition, now);
         }
-        None => conditions.retain(|it| it.type_.as_deref() != Some(CONDITION)),
+        None => conditions.retain(|condition| condition.type_.as_deref() != Some(CONDITION)),
     }
+
     // Through the status, a change of annotations does not increment the generation.
     let metadata: Value = json!({"annotations": {OBSERVED_GENERATION: generation}});
     let body = json!({"metadata": metadata, "status": {"conditions": conditions}});

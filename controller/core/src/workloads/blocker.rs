@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::Pod;
 use crate::framework::cache::Key;
 use crate::framework::controller::ControllerState;
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan};
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 
 /// Time in which a pod is expected to become ready, or to be gone after its grace period.
 const EXPECTED_SECONDS: i64 = 30;
@@ -28,7 +28,8 @@ pub struct Blocker {
     pub is_warning: bool,
 }
 
-/// Latest blocker of each workload. An event is only recorded when it changes, because events are rate limited.
+/// Latest blocker of each workload. An event is only recorded when it changes, because events are
+/// rate limited.
 #[derive(Default)]
 pub struct ReportedBlockers(ControllerState<BTreeMap<Key, Blocker>>);
 
@@ -53,34 +54,31 @@ impl Blocker {
         }
     }
 
-    /// Returns why a pod does not start, or does not terminate. Requeues the plan if it is too early to tell.
+    /// Returns why a pod does not start, or does not terminate. Requeues the plan if it is too
+    /// early to tell.
     pub fn of_pod(pod: &Pod, now: Timestamp, plan: &mut Plan) -> Option<Self> {
         let pod_name = pod.name();
         if let Some(deletion) = &pod.metadata.deletion_timestamp {
-            let cause = match pod
-                .metadata
-                .finalizers
-                .iter()
-                .flatten()
-                .next()
-                .filter(|_| is_terminal(pod))
-            {
-                Some(finalizer) => format!("it has the finalizer {finalizer}"),
-                None => format!(
+            let cause = match pod.finalizers().first() {
+                Some(finalizer) if is_terminal(pod) => format!("it has the finalizer {finalizer}"),
+                _ => format!(
                     "node {} has not confirmed that it has stopped",
                     node_name(pod)?
                 ),
             };
+            if !is_overdue(deletion.0, now, plan) {
+                return None;
+            }
             let message = format!("Pod {pod_name} is still terminating: {cause}");
-            return is_overdue(deletion.0, now, plan)
-                .then(|| Self::warning("PodTerminating", message));
+            return Some(Self::warning("PodTerminating", message));
         }
         if is_terminal(pod) {
             return None;
         }
+
         if let Some(scheduled) = pod
             .condition("PodScheduled")
-            .filter(|each| each.status == "False")
+            .filter(|condition| condition.status == "False")
         {
             let cause = scheduled.message.as_deref().unwrap_or("no node fits");
             return Some(Self::warning(
@@ -88,6 +86,7 @@ impl Blocker {
                 format!("Pod {pod_name} is not scheduled: {cause}"),
             ));
         }
+
         container_statuses(pod).find_map(|container| {
             let problem = match pod_failure::of_container(pod, container, now)? {
                 ContainerFailure::CannotStart { reason, .. } => format!("does not start: {reason}"),
@@ -103,28 +102,31 @@ impl Blocker {
 
     /// Like [`Blocker::of_pod`], for a pod that also has to become ready.
     pub fn of_unready_pod(pod: &Pod, now: Timestamp, plan: &mut Plan) -> Option<Self> {
-        Self::of_pod(pod, now, plan).or_else(|| {
-            let ready = pod.condition("Ready");
-            let since = ready
-                .and_then(|ready| ready.transition_time())
-                .unwrap_or(pod.creation_timestamp());
-            let cause = ready
-                .and_then(|ready| ready.message.as_deref())
-                .unwrap_or("see its events");
-            (api_typed::pod::is_active(pod) && !is_ready(pod) && is_overdue(since, now, plan)).then(
-                || {
-                    Self::warning(
-                        "PodNotReady",
-                        format!("Pod {} is not ready: {cause}", pod.name()),
-                    )
-                },
-            )
-        })
+        if let Some(blocker) = Self::of_pod(pod, now, plan) {
+            return Some(blocker);
+        }
+        if !api_typed::pod::is_active(pod) || is_ready(pod) {
+            return None;
+        }
+
+        let ready = pod.condition("Ready");
+        let unready_since = ready
+            .and_then(|ready| ready.transition_time())
+            .unwrap_or(pod.creation_timestamp());
+        if !is_overdue(unready_since, now, plan) {
+            return None;
+        }
+
+        let cause = ready
+            .and_then(|ready| ready.message.as_deref())
+            .unwrap_or("see its events");
+        let message = format!("Pod {} is not ready: {cause}", pod.name());
+        Some(Self::warning("PodNotReady", message))
     }
 }
 
 fn is_overdue(since: Timestamp, now: Timestamp, plan: &mut Plan) -> bool {
-    plan.is_due(after(since, EXPECTED_SECONDS), now)
+    plan.is_due(add_seconds(since, EXPECTED_SECONDS), now)
 }
 
 // === impl ReportedBlockers ===
@@ -136,7 +138,9 @@ impl ReportedBlockers {
         let Some(blocker) = blocker else {
             return self.forget(&key);
         };
-        if self.0.lock().insert(key, blocker.clone()).as_ref() != Some(&blocker) {
+
+        let previous = self.0.lock().insert(key, blocker.clone());
+        if previous.as_ref() != Some(&blocker) {
             let Blocker {
                 reason,
                 message,

@@ -1,4 +1,8 @@
-//! Adoption and release: determines which objects a controller manages, by owner reference and selector.
+//! Adoption and release: determines which objects a controller manages, by owner reference and
+//! selector.
+//!
+//! An *orphan* is an object without a controller reference. An owner *adopts* the orphans that
+//! match its selector, and *releases* its own objects when they no longer match.
 
 use std::sync::Arc;
 
@@ -26,14 +30,15 @@ pub struct ClaimedObjects<K> {
 pub struct ClaimOptions<'a, K> {
     /// Condition that an object must satisfy in addition to the selector.
     pub is_member: &'a dyn Fn(&K) -> bool,
-    /// Finalizer that adopted objects get.
+    /// Finalizer to add to adopted objects.
     pub finalizer: Option<&'static str>,
 }
 
 /// Claims `candidates`, which are owned objects and orphans in the owner's namespace.
 ///
-/// An owner that is being deleted neither adopts nor releases objects. Before an adoption, a live read checks that the
-/// owner exists: after a deletion with `--cascade=orphan`, a stale cache must not adopt the orphans again.
+/// An owner that is being deleted neither adopts nor releases objects. Before an adoption, a live
+/// read checks that the owner exists: after a deletion with `--cascade=orphan`, a stale cache must
+/// not adopt the orphans again.
 pub fn claim<O: TypedObject, K: TypedObject>(
     owner: &O,
     selector: &LabelSelector,
@@ -62,6 +67,7 @@ pub fn claim_with<O: TypedObject, K: TypedObject>(
         patches: Vec::new(),
     };
     let selector = label_selector(Some(selector));
+
     for object in candidates {
         let meta = object.metadata();
         let is_selected = selector.matches(&meta.labels) && (options.is_member)(&object);
@@ -99,8 +105,10 @@ fn adopt<O: TypedObject, K: TypedObject>(
     object: &Arc<K>,
     finalizer: Option<&str>,
 ) -> PlannedWrite {
-    let mut body =
-        finalizer.map_or_else(|| json!({}), |name| finalizer::strategic_patch(name, true));
+    let mut body = match finalizer {
+        Some(name) => finalizer::strategic_patch(name, true),
+        None => json!({}),
+    };
     body["metadata"]["ownerReferences"] = json!([controller_reference(owner)]);
     patch_with_uid::<K>(object.metadata(), None, PatchType::Strategic, body).guarded_by(owner)
 }

@@ -13,6 +13,9 @@ use crate::framework::merge_patch::to_json;
 use crate::framework::plan::{EventInfo, Plan, create, delete, patch_with_uid};
 use crate::framework::write::PatchType;
 
+/// Kubernetes' default for `spec.revisionHistoryLimit`.
+const DEFAULT_HISTORY_LIMIT: i32 = 10;
+
 /// Revisions of a workload.
 pub struct History<'a, O> {
     /// The workload.
@@ -34,8 +37,8 @@ pub struct RevisionId {
 }
 
 impl<O: TypedObject> History<'_, O> {
-    /// Finds or creates the revision of a template, and makes it the newest. Returns `None` if another revision has
-    /// taken its name: the caller then increments the collision count.
+    /// Finds or creates the revision of a template, and makes it the newest. Returns `None` if
+    /// another revision has taken its name: the caller then increments the collision count.
     pub fn sync(
         &self,
         template: &PodTemplateSpec,
@@ -52,34 +55,38 @@ impl<O: TypedObject> History<'_, O> {
             .filter_map(|revision| revision.revision)
             .max()
             .unwrap_or(0);
+
+        // After a rollback, the template already has a revision, which only needs a new number.
         let comparable =
             |patch: &Value| api::defaults::comparable_template(patch["spec"]["template"].clone());
         let desired = comparable(&data);
-        let same = self
+        let matching = self
             .revisions
             .iter()
             .filter(|revision| revision.data.0 == data || comparable(&revision.data.0) == desired);
-        if let Some(found) = same.max_by_key(|revision| revision.revision) {
-            if found.revision.unwrap_or(0) < newest {
+        if let Some(existing) = matching.max_by_key(|revision| revision.revision) {
+            if existing.revision.unwrap_or(0) < newest {
                 let body = json!({"revision": newest.saturating_add(1)});
                 plan.push_sequential(patch_with_uid::<ControllerRevision>(
-                    &found.metadata,
+                    &existing.metadata,
                     None,
                     PatchType::Merge,
                     body,
                 ));
             }
-            let hash = found.label(self.hash_label).map_or(hash, str::to_owned);
+            let hash = existing.label(self.hash_label).map_or(hash, str::to_owned);
             return Some(RevisionId {
-                name: found.name().to_owned(),
+                name: existing.name().to_owned(),
                 hash,
             });
         }
+
         let owner = self.owner;
         let name = format!("{}-{hash}", owner.name());
         if is_taken(&name) {
             return None;
         }
+
         let mut labels = template
             .metadata
             .as_ref()
@@ -121,9 +128,10 @@ pub fn truncate<'a>(
     limit: Option<i32>,
     plan: &mut Plan,
 ) {
-    let Ok(limit) = usize::try_from(limit.unwrap_or(10)) else {
+    let Ok(limit) = usize::try_from(limit.unwrap_or(DEFAULT_HISTORY_LIMIT)) else {
         return;
     };
+
     let mut unused: Vec<_> = unused.collect();
     unused.sort_by_key(|revision| revision.revision);
     unused.truncate(unused.len().saturating_sub(limit));

@@ -139,13 +139,14 @@ impl Controller for DaemonSetController {
         );
         plan.push_parallel(pods.patches);
         plan.push_parallel(revisions.patches);
+
         let Some(hash) = history::sync(set, &revisions.owned, &mut plan) else {
             // Another revision has this name: the increased collision count leads to another name.
             status::increment_collision_count(set, &mut plan);
             return plan;
         };
 
-        let requirements = NodeRequirements::of(
+        let requirements = NodeRequirements::new(
             set.spec
                 .template
                 .spec
@@ -181,11 +182,9 @@ impl Controller for DaemonSetController {
     }
 
     fn clock_stepped(&self, step: ClockStep) {
-        self.backoffs
-            .lock()
-            .backoffs
-            .values_mut()
-            .for_each(|backoff| step.shift(&mut backoff.until));
+        for backoff in self.backoffs.lock().backoffs.values_mut() {
+            step.shift(&mut backoff.until);
+        }
     }
 }
 
@@ -216,7 +215,7 @@ impl SetState<'_> {
             .spec
             .update_strategy
             .as_ref()
-            .and_then(|it| it.type_.as_deref())
+            .and_then(|strategy| strategy.type_.as_deref())
             != Some("OnDelete")
     }
 
@@ -235,7 +234,7 @@ impl SetState<'_> {
 impl PodBackoff {
     /// Whether no pod has failed for twice the maximum delay, which resets the backoff.
     fn is_expired(&self, now: Timestamp) -> bool {
-        now > crate::framework::time::after(self.until, 2 * MAX_BACKOFF_SECONDS)
+        now > crate::framework::time::add_seconds(self.until, 2 * MAX_BACKOFF_SECONDS)
     }
 }
 
@@ -260,7 +259,7 @@ impl PodBackoffs {
                 } else {
                     doubled
                 };
-                backoff.until = crate::framework::time::after(now, backoff.seconds);
+                backoff.until = crate::framework::time::add_seconds(now, backoff.seconds);
                 pod.clone_into(&mut backoff.pod);
             }
             None => {
@@ -275,6 +274,7 @@ impl PodBackoffs {
                 return Ok(());
             }
         }
+
         match self.backoffs.get(&key) {
             Some(backoff) if backoff.until > now => Err(backoff.until),
             _ => Ok(()),

@@ -1,8 +1,9 @@
 //! Deployment controller: updates the pods to a new template by scaling ReplicaSets.
 //!
 //! One plan contains all steps that do not depend on the progress of pods. It changes planned sizes
-//! ([`replica_sets::PlannedReplicaSets`]) and records each change as a separate write, in order, so that the total size
-//! never exceeds `replicas` plus `maxSurge`. Each scale patch tests the previous size.
+//! ([`replica_sets::PlannedReplicaSets`]) and records each change as a separate write, in order, so
+//! that the total size never exceeds `replicas` plus `maxSurge`. Each scale patch tests the
+//! previous size.
 
 pub(crate) mod annotations;
 mod proportional_scaling;
@@ -83,12 +84,14 @@ impl Controller for DeploymentController {
         if selector::selects_all(&spec.selector) {
             return reject_empty_selector(deployment);
         }
+
         let claimed = claim(
             deployment,
             &spec.selector,
             cache.claimable::<ReplicaSet>(deployment),
         );
         plan.push_parallel(claimed.patches);
+
         let mut sets = PlannedReplicaSets::new(deployment, claimed.owned);
         let mut next = status::StatusBuilder::new(deployment, &self.clock_steps);
         if deployment.is_terminating() {
@@ -123,6 +126,7 @@ impl Controller for DeploymentController {
                 sets.delete_old_sets();
             }
         }
+
         sets.write_into(&mut plan);
         if let Some(at) = next.deadline(now) {
             plan.requeue_at(at);
@@ -151,6 +155,7 @@ fn recreating_deployment(change: &Change<Pod>) -> Option<Key> {
         .controller()
         .filter(|owner| owner.kind == Deployment::KIND)?;
     let key = Key::new(set.namespace(), owner.name.as_str());
+
     let strategy = change
         .cache
         .get::<Deployment>(&key)?
@@ -160,8 +165,9 @@ fn recreating_deployment(change: &Change<Pod>) -> Option<Key> {
     (strategy.type_.as_deref() == Some("Recreate")).then_some(key)
 }
 
-/// Copies the revision annotation from the newest ReplicaSet to the Deployment. Uses the status subresource, because a
-/// change of annotations in the main resource would increment the generation.
+/// Copies the revision annotation from the newest ReplicaSet to the Deployment. Uses the status
+/// subresource, because a change of annotations in the main resource would increment the
+/// generation.
 fn write_revision(deployment: &Deployment, sets: &PlannedReplicaSets, plan: &mut Plan) {
     let Some(revision) = sets.new_revision() else {
         return;
@@ -169,6 +175,7 @@ fn write_revision(deployment: &Deployment, sets: &PlannedReplicaSets, plan: &mut
     if deployment.annotation(annotations::REVISION) == Some(revision.as_str()) {
         return;
     }
+
     let body = json!({"metadata": {"annotations": {annotations::REVISION: revision}}});
     let write =
         patch_with_uid::<Deployment>(&deployment.metadata, Some("status"), PatchType::Merge, body);
@@ -178,8 +185,9 @@ fn write_revision(deployment: &Deployment, sets: &PlannedReplicaSets, plan: &mut
 fn reject_empty_selector(deployment: &Deployment) -> Plan {
     let mut plan = Plan::default();
     let message = "This deployment is selecting all pods. A non-empty selector is required.";
-    let note = EventInfo::warning(deployment, "SelectingAll", message);
-    plan.events.push(note);
+    let event = EventInfo::warning(deployment, "SelectingAll", message);
+    plan.events.push(event);
+
     let mut next = deployment.status.clone().unwrap_or_default();
     if next.observed_generation < deployment.metadata.generation {
         next.observed_generation = deployment.metadata.generation;

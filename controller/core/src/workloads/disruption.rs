@@ -22,7 +22,7 @@ use crate::framework::plan::{
     EventInfo, InvolvedObject, LiveRead, LiveReadResult, LiveReadResults, Plan, status_patch,
 };
 use crate::framework::pod::count;
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::watches::{Change, Watches};
 use crate::framework::write::ObjectRef;
 use crate::workloads::controller_ref::affects_owner;
@@ -66,12 +66,12 @@ impl Controller for DisruptionController {
 
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<PodDisruptionBudget>()
-            .maps::<Pod>(|_, change| budgets_of_pod(change))
+            .maps::<Pod>(|_, change| budgets_selecting_pod(change))
             .when(affects_owner)
-            .maps::<Deployment>(|_, change| budgets_of_workload(change))
-            .maps::<ReplicaSet>(|_, change| budgets_of_workload(change))
-            .maps::<StatefulSet>(|_, change| budgets_of_workload(change))
-            .maps::<ReplicationController>(|_, change| budgets_of_workload(change));
+            .maps::<Deployment>(|_, change| budgets_in_namespace(change))
+            .maps::<ReplicaSet>(|_, change| budgets_in_namespace(change))
+            .maps::<StatefulSet>(|_, change| budgets_in_namespace(change))
+            .maps::<ReplicationController>(|_, change| budgets_in_namespace(change));
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
@@ -85,21 +85,29 @@ impl Controller for DisruptionController {
             .into_iter()
             .map(AsRef::as_ref)
             .collect();
-        let subject = InvolvedObject::of(&**budget);
+
+        let subject = InvolvedObject::new(budget.as_ref());
         let mut plan = Plan::default();
-        let mut event = pods
-            .is_empty()
-            .then(|| EventInfo::normal(&subject, "NoPods", "No matching pods found"));
+        let mut event = None;
+        if pods.is_empty() {
+            event = Some(EventInfo::normal(
+                &subject,
+                "NoPods",
+                "No matching pods found",
+            ));
+        }
         let counts = expected_and_desired(&spec, count(pods.iter()), || {
             if let Some(pod) = pods.iter().find(|pod| pod.controller().is_none()) {
                 let message = format!(
-                    "Pod {} has no controller, so the number of expected pods is unknown; set spec.minAvailable to an integer",
+                    "Pod {} has no controller, so the number of expected pods is unknown; set \
+                     spec.minAvailable to an integer",
                     pod.name()
                 );
                 event = Some(EventInfo::warning(&subject, "UnmanagedPods", message));
             }
             total_scale(cache, &pods, cx.live_reads)
         });
+
         let mut status = budget.status.clone().unwrap_or_default();
         let allowed = match &counts {
             Err(UnknownScale::Reads(reads)) => return Plan::with_live_reads(reads.clone()),
@@ -110,31 +118,33 @@ impl Controller for DisruptionController {
                     "CalculateExpectedPodCountFailed",
                     message,
                 ));
-                plan.requeue_at(after(cx.now, RETRY_INTERVAL));
+                plan.requeue_at(add_seconds(cx.now, RETRY_INTERVAL));
                 Err(error.as_str())
             }
             Ok((expected, desired)) => {
                 let evicted = pending_evictions(status.disrupted_pods.take(), &pods, cx.now);
                 plan.requeue_at = evicted
                     .values()
-                    .map(|time| after(time.0, DELETION_TIMEOUT))
+                    .map(|time| add_seconds(time.0, DELETION_TIMEOUT))
                     .min();
                 let is_healthy = |pod: &Pod| {
                     is_ready(pod) && !pod.is_terminating() && !evicted.contains_key(pod.name())
                 };
                 let healthy = count(pods.iter().filter(|pod| is_healthy(pod)));
+
                 status.current_healthy = Some(healthy);
                 status.desired_healthy = Some(*desired);
                 status.expected_pods = Some(*expected);
                 status.disrupted_pods = Some(evicted).filter(|evicted| !evicted.is_empty());
                 status.observed_generation = budget.metadata.generation;
-                Ok(if *expected > 0 {
-                    i64::from(healthy) - i64::from(*desired)
+                if *expected > 0 {
+                    Ok(i64::from(healthy) - i64::from(*desired))
                 } else {
-                    0
-                })
+                    Ok(0)
+                }
             }
         };
+
         let mut status = to_json(&status);
         set_disruptions_allowed(&mut status, allowed, cx.now);
         if let Some(body) = diff_field("status", &to_json(&budget.status), &status) {
@@ -147,26 +157,22 @@ impl Controller for DisruptionController {
 }
 
 /// Returns the budgets that select a pod before or after its change.
-fn budgets_of_pod(change: &Change<Pod>) -> Vec<Key> {
-    let selecting = change
-        .selecting::<PodDisruptionBudget>()
-        .into_iter()
-        .filter(|budget| {
-            let selector =
-                label_selector(budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()));
-            change
-                .old
-                .into_iter()
-                .chain([change.object])
-                .any(|pod| selector.matches(&pod.metadata.labels))
-        });
-    selecting
-        .map(|budget| Key::of_meta(&budget.metadata))
-        .collect()
+fn budgets_selecting_pod(change: &Change<Pod>) -> Vec<Key> {
+    let mut keys = Vec::new();
+    for budget in change.selecting::<PodDisruptionBudget>() {
+        let selector = label_selector(budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()));
+        let was_selected = change
+            .old
+            .is_some_and(|pod| selector.matches(&pod.metadata.labels));
+        if was_selected || selector.matches(&change.object.metadata.labels) {
+            keys.push(Key::of_meta(&budget.metadata));
+        }
+    }
+    keys
 }
 
 /// Returns the budgets in the namespace of a workload whose specification has changed.
-fn budgets_of_workload<K: TypedObject>(change: &Change<K>) -> Vec<Key> {
+fn budgets_in_namespace<K: TypedObject>(change: &Change<K>) -> Vec<Key> {
     if !change.differs(|workload| workload.metadata().generation) {
         return Vec::new();
     }
@@ -186,11 +192,14 @@ fn expected_and_desired(
 ) -> Result<(i32, i32), UnknownScale> {
     match (&spec.max_unavailable, &spec.min_available) {
         (Some(max), _) => {
-            scale().map(|scale| (scale, (scale - scaled_value(max, scale, Round::Up)).max(0)))
+            let expected = scale()?;
+            let max_unavailable = scaled_value(max, expected, Round::Up);
+            Ok((expected, (expected - max_unavailable).max(0)))
         }
         (None, Some(IntOrString::Int(min))) => Ok((pods, *min)),
         (None, Some(percent)) => {
-            scale().map(|scale| (scale, scaled_value(percent, scale, Round::Up)))
+            let expected = scale()?;
+            Ok((expected, scaled_value(percent, expected, Round::Up)))
         }
         (None, None) => Ok((0, 0)),
     }
@@ -208,7 +217,7 @@ fn pending_evictions(
         .filter(|pod| !pod.is_terminating())
         .filter_map(|pod| evicted.remove_entry(pod.name()));
     pending
-        .filter(|(_, time)| after(time.0, DELETION_TIMEOUT) > now)
+        .filter(|(_, time)| add_seconds(time.0, DELETION_TIMEOUT) > now)
         .collect()
 }
 
@@ -228,6 +237,8 @@ fn total_scale(
             scales.insert(workload, replicas.unwrap_or(1));
             continue;
         }
+
+        // The owner is not a cached workload, so read its scale subresource.
         let failed = |why: &str| {
             UnknownScale::Failed(format!(
                 "{} {} of pod {} {why}",
@@ -257,13 +268,15 @@ fn total_scale(
             Some(_) => return Err(failed("does not exist, or has no scale subresource")),
         }
     }
+
     if !reads.is_empty() {
         return Err(UnknownScale::Reads(reads));
     }
     Ok(scales.into_values().fold(0, i32::saturating_add))
 }
 
-/// Returns the uid and the replicas of a built-in workload. ReplicaSets of a Deployment count as that Deployment.
+/// Returns the uid and the replicas of a built-in workload. ReplicaSets of a Deployment count as
+/// that Deployment.
 fn cached_scale<'a>(
     cache: &Cache<'a>,
     namespace: &str,
@@ -276,19 +289,17 @@ fn cached_scale<'a>(
     ) -> Option<&'a K> {
         cache
             .named::<K>(namespace, &owner.name)
-            .map(|found| &**found)
-            .filter(|found| found.uid() == owner.uid)
+            .map(AsRef::as_ref)
+            .filter(|workload| workload.uid() == owner.uid)
     }
+
     if let Some(set) = find::<ReplicaSet>(cache, namespace, owner) {
-        return Some(
-            match set
-                .controller()
-                .and_then(|owner| find::<Deployment>(cache, namespace, owner))
-            {
-                Some(deployment) => (deployment.uid(), deployment.spec.replicas),
-                None => (set.uid(), set.spec.replicas),
-            },
-        );
+        if let Some(owner) = set.controller()
+            && let Some(deployment) = find::<Deployment>(cache, namespace, owner)
+        {
+            return Some((deployment.uid(), deployment.spec.replicas));
+        }
+        return Some((set.uid(), set.spec.replicas));
     }
     if let Some(set) = find::<StatefulSet>(cache, namespace, owner) {
         return Some((set.uid(), set.spec.replicas));
@@ -320,8 +331,14 @@ mod tests {
         let spec = json!({
             "replicas": replicas,
             "selector": budget["selector"],
-            "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": max_surge, "maxUnavailable": 1}},
-            "template": {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c"}]}},
+            "strategy": {
+                "type": "RollingUpdate",
+                "rollingUpdate": {"maxSurge": max_surge, "maxUnavailable": 1},
+            },
+            "template": {
+                "metadata": {"labels": {"app": "web"}},
+                "spec": {"containers": [{"name": "c"}]},
+            },
         });
         cluster.put(
             "deployments",
@@ -334,7 +351,8 @@ mod tests {
         cluster
     }
 
-    /// Starts all pods. Returns the numbers of expected, desired and healthy pods, and of allowed disruptions.
+    /// Starts all pods. Returns the numbers of expected, desired and healthy pods, and of allowed
+    /// disruptions.
     fn status(cluster: &mut FakeCluster) -> [i64; 4] {
         for _ in 0..3 {
             cluster.run_pods(100, |_| true);
@@ -392,7 +410,13 @@ mod tests {
             "databases",
             true,
         )]);
-        let owner = json!({"apiVersion": "example.com/v1", "kind": "Database", "name": "d", "uid": "d", "controller": true});
+        let owner = json!({
+            "apiVersion": "example.com/v1",
+            "kind": "Database",
+            "name": "d",
+            "uid": "d",
+            "controller": true,
+        });
         let metadata = json!({"name": "d-0", "labels": {"app": "web"}, "ownerReferences": [owner]});
         cluster.put(
             "pods",
@@ -420,7 +444,7 @@ mod tests {
             );
             status(&mut cluster);
             let mut pod = cluster.list("pods").remove(0);
-            pod["metadata"]["annotations"] = json!({SURGE_UNTIL: after(cluster.now, 60)});
+            pod["metadata"]["annotations"] = json!({SURGE_UNTIL: add_seconds(cluster.now, 60)});
             cluster.put("pods", pod);
             assert_eq!(status(&mut cluster), expected);
             // The drain was cancelled.

@@ -1,6 +1,7 @@
-//! HorizontalPodAutoscaler: periodically reads the scale and the metrics of a workload, and adapts its replicas.
+//! HorizontalPodAutoscaler: periodically reads the scale and the metrics of a workload, and adapts
+//! its replicas.
 //!
-//! Rules, reasons and messages are those of Kubernetes' `pkg/controller/podautoscaler`.
+//! Rules, reasons and messages follow Kubernetes' `pkg/controller/podautoscaler`.
 
 mod behavior;
 pub(crate) mod error;
@@ -32,13 +33,14 @@ use self::status::{ABLE_TO_SCALE, SCALED_TO_ZERO, SCALING_ACTIVE, StatusUpdate};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::plan::{EventInfo, LiveRead, LiveReadResult, Plan, PlannedWrite};
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::watches::Watches;
 use crate::framework::write::{ApiWrite, ObjectRef, PatchType, Precondition};
 
 /// Seconds between two evaluations, as in Kubernetes.
 const SYNC_SECONDS: i64 = 15;
-/// Seconds between two evaluations of only CPU and memory, which nodes report more often than in Kubernetes.
+/// Seconds between two evaluations of only CPU and memory, which nodes report more often than in
+/// Kubernetes.
 const RESOURCE_SYNC_SECONDS: i64 = 5;
 
 /// Controller of HorizontalPodAutoscalers.
@@ -46,7 +48,8 @@ const RESOURCE_SYNC_SECONDS: i64 = 5;
 pub struct HorizontalController {
     /// Recent decisions of each autoscaler.
     histories: ControllerState<BTreeMap<Key, History>>,
-    /// Pod selector of each autoscaler's target, to detect autoscalers that work against each other.
+    /// Pod selector of each autoscaler's target, to detect autoscalers that work against each
+    /// other.
     selectors: ControllerState<BTreeMap<Key, LabelSelector>>,
 }
 
@@ -94,7 +97,8 @@ impl Controller for HorizontalController {
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
-        // Each evaluation can scale by one more step, so its status update must not cause the next one.
+        // Each evaluation can scale by one more step, so its status update must not cause the next
+        // one.
         w.reconciles::<HorizontalPodAutoscaler>()
             .when(|change| change.differs(|autoscaler| &autoscaler.spec))
             .reads::<Pod>();
@@ -106,6 +110,7 @@ impl Controller for HorizontalController {
             self.selectors.lock().remove(key);
             return Plan::default();
         };
+
         let status = StatusUpdate::new(autoscaler, cx.now);
         let mut evaluation = Evaluation {
             controller: self,
@@ -115,6 +120,7 @@ impl Controller for HorizontalController {
             status,
             plan: Plan::default(),
         };
+
         let is_resource = |metric: &MetricSpec| metric.type_.ends_with("Resource");
         let seconds = match evaluation.run(cx) {
             Ok(()) if evaluation.metric_specs().iter().all(is_resource) => RESOURCE_SYNC_SECONDS,
@@ -126,16 +132,16 @@ impl Controller for HorizontalController {
                 SYNC_SECONDS
             }
         };
+
         evaluation.status.write(&mut evaluation.plan);
-        evaluation.plan.requeue_at(after(cx.now, seconds));
+        evaluation.plan.requeue_at(add_seconds(cx.now, seconds));
         evaluation.plan
     }
 
     fn clock_stepped(&self, step: ClockStep) {
-        self.histories
-            .lock()
-            .values_mut()
-            .for_each(|history| history.shift(step));
+        for history in self.histories.lock().values_mut() {
+            history.shift(step);
+        }
     }
 }
 
@@ -150,7 +156,7 @@ fn read_all<'c>(
         match path.map(LiveRead::Path) {
             Err(error) => documents.push(Err(error)),
             Ok(read) => match cx.live_reads.get(&read) {
-                Some(LiveReadResult::Document(document)) => documents.push(Ok(&**document)),
+                Some(LiveReadResult::Document(document)) => documents.push(Ok(document.as_ref())),
                 Some(LiveReadResult::Failed(error)) => {
                     documents.push(Err(MetricError::Read(error.clone())))
                 }
@@ -159,6 +165,7 @@ fn read_all<'c>(
             },
         }
     }
+
     if missing.is_empty() {
         Ok(documents)
     } else {
@@ -174,11 +181,13 @@ impl<'a> Evaluation<'a> {
         let message = "the HPA controller was able to get the target's current scale";
         self.status
             .set(ABLE_TO_SCALE, true, "SucceededGetScale", message);
+
         let spec = &self.autoscaler.spec;
         let current = target.replicas;
         self.status.next.current_replicas = Some(current);
         self.status.next.current_metrics = None;
         self.with_history(|history, _| history.observe(current, cx.now));
+
         let min = spec.min_replicas.unwrap_or(1);
         let (desired, reason) = if current == 0 && !self.status.is_true(SCALED_TO_ZERO) {
             let message = "scaling is disabled since the replica count of the target is zero";
@@ -204,11 +213,13 @@ impl<'a> Evaluation<'a> {
             let desired = self.with_history(|history, status| {
                 history.normalize(spec, current, replicas, cx.now, status)
             });
-            match desired > current {
-                true => (desired, format!("{description} above target")),
-                false => (desired, "All metrics below target".to_owned()),
+            if desired > current {
+                (desired, format!("{description} above target"))
+            } else {
+                (desired, "All metrics below target".to_owned())
             }
         };
+
         if desired != current {
             self.rescale(target, desired, &reason, cx);
         }
@@ -223,7 +234,7 @@ impl<'a> Evaluation<'a> {
     fn with_history<T>(&mut self, change: impl FnOnce(&mut History, &mut StatusUpdate) -> T) -> T {
         let mut histories = self.controller.histories.lock();
         let history = histories.entry(self.key.clone()).or_default();
-        history.reset_unless_of(self.autoscaler.uid());
+        history.reset_if_recreated(self.autoscaler.uid());
         change(history, &mut self.status)
     }
 
@@ -240,6 +251,7 @@ impl<'a> Evaluation<'a> {
                 format!("the HPA controller was unable to get the target's current scale: {error}");
             Stop::Blocked(ABLE_TO_SCALE, "FailedGetScale", message)
         };
+
         let reference = &self.autoscaler.spec.scale_target_ref;
         let resource = metrics::resource_of(reference, self.cache.resources())
             .map_err(|error| failed(&error))?
@@ -251,6 +263,7 @@ impl<'a> Evaluation<'a> {
                 reference.kind
             )));
         }
+
         let object = ObjectRef {
             resource,
             key: Key::new(&*self.key.namespace, &*reference.name),
@@ -282,8 +295,11 @@ impl<'a> Evaluation<'a> {
                 "the HPA target's scale has an invalid selector: {error}"
             ))
         })?;
+
         let pods = self.cache.selected::<Pod>(&self.key.namespace, &selector);
         let pods: Vec<&Pod> = pods.into_iter().map(AsRef::as_ref).collect();
+
+        // Two autoscalers that select the same pod would undo each other's scaling.
         let mut selectors = self.controller.selectors.lock();
         selectors.insert(self.key.clone(), selector);
         let selects_pods = |selector: &LabelSelector| {
@@ -293,12 +309,15 @@ impl<'a> Evaluation<'a> {
         let autoscalers = self
             .cache
             .in_namespace::<HorizontalPodAutoscaler>(&self.key.namespace);
-        let selecting = autoscalers.filter(|each| {
+        let selecting = autoscalers.filter(|autoscaler| {
             selectors
-                .get(&Key::of_meta(&each.metadata))
+                .get(&Key::of_meta(&autoscaler.metadata))
                 .is_some_and(selects_pods)
         });
-        let names: Vec<&str> = selecting.map(|each| each.name()).take(2).collect();
+        let names: Vec<&str> = selecting
+            .map(|autoscaler| autoscaler.name())
+            .take(2)
+            .collect();
         if names.len() > 1 {
             let message = format!(
                 "pods by selector {text} are controlled by more than one HPA: {}",
@@ -309,9 +328,11 @@ impl<'a> Evaluation<'a> {
         Ok(pods)
     }
 
-    /// Returns the highest proposal of all metrics. While one of them is missing, the others cannot scale down.
+    /// Returns the highest proposal of all metrics. While one of them is missing, the others cannot
+    /// scale down.
     fn propose(&mut self, target: &ScaleTarget, cx: &Context) -> Result<Proposal, Stop> {
-        let metrics: Option<Vec<Metric>> = self.metric_specs().iter().map(Metric::of).collect();
+        let metrics: Option<Vec<Metric>> =
+            self.metric_specs().iter().map(Metric::from_spec).collect();
         let invalid = || {
             Stop::Blocked(
                 SCALING_ACTIVE,
@@ -328,6 +349,7 @@ impl<'a> Evaluation<'a> {
             )
         });
         let documents = read_all(cx, paths)?;
+
         let calculator = ReplicaCalculator {
             pods: self.select_pods(&target.selector)?,
             replicas: target.replicas,
@@ -354,6 +376,8 @@ impl<'a> Evaluation<'a> {
             }
         }
         self.status.next.current_metrics = Some(statuses);
+
+        // `max_by_key` returns the last maximum, so reverse the order to prefer the first metric.
         let highest = proposals
             .into_iter()
             .rev()
@@ -365,6 +389,7 @@ impl<'a> Evaluation<'a> {
             let message = format!("the HPA was unable to compute the replica count: {error}");
             return Err(Stop::Blocked(SCALING_ACTIVE, reason, message));
         };
+
         let mut message = format!(
             "the HPA was able to successfully calculate a replica count from {}",
             highest.description
@@ -388,6 +413,7 @@ impl<'a> Evaluation<'a> {
                 .set(ABLE_TO_SCALE, false, "FailedUpdateScale", &message);
             self.status.write(&mut self.plan);
         }
+
         if desired == 0 {
             // Written first: without this condition, zero replicas would disable the autoscaler.
             self.status.set(
@@ -402,6 +428,7 @@ impl<'a> Evaluation<'a> {
             self.status
                 .set(SCALED_TO_ZERO, false, "NotScaledToZero", message);
         }
+
         self.with_history(|history, _| history.record_scaling(target.replicas, desired, cx.now));
         let write = PlannedWrite::from(ApiWrite::Patch {
             target: target.object,
@@ -422,6 +449,7 @@ impl<'a> Evaluation<'a> {
         let succeeded = EventInfo::normal(self.autoscaler, "SuccessfulRescale", &message);
         self.plan
             .push_sequential(write.on_success(succeeded).on_failure(failed));
+
         let message =
             format!("the HPA controller was able to update the target scale to {desired}");
         self.status

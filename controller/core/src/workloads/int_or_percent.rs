@@ -11,7 +11,8 @@ pub enum Round {
     Up,
 }
 
-/// Resolves `value` relative to `total`. Invalid values return 0: API validation rejects them anyway.
+/// Resolves `value` relative to `total`. Invalid values return 0: API validation rejects them
+/// anyway.
 pub fn scaled_value(value: &IntOrString, total: i32, round: Round) -> i32 {
     let value = match value {
         IntOrString::Int(number) => api::int_or_string::IntOrString::Int(*number),

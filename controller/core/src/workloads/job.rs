@@ -1,7 +1,7 @@
 //! Job controller: runs pods until enough of them have succeeded, or too many have failed.
 //!
-//! Every finished pod is counted exactly once, wherever the controller stops (KEP-2307). A finalizer keeps the pod
-//! until it is counted, in three writes:
+//! Every finished pod is counted exactly once, wherever the controller stops (KEP-2307). A
+//! finalizer keeps the pod until it is counted, in three writes:
 //!
 //! 1. Its uid is added to `status.uncountedTerminatedPods`.
 //! 2. Its finalizer is removed.
@@ -101,13 +101,21 @@ impl Controller for JobController {
             let pod = cache
                 .named::<Pod>(&key.namespace, pod_name)
                 .filter(|pod| is_orphan(cache, pod));
-            plan.push_parallel(pod.iter().map(|pod| untrack_orphan(pod)).collect());
+            if let Some(pod) = pod {
+                plan.push_parallel(vec![untrack_orphan(pod)]);
+            }
             return plan;
         }
+
         let job = cache
             .get::<Job>(key)
             .filter(|job| is_managed(job) && finished_condition(job).is_none());
-        let Some((job, spec)) = job.and_then(|job| Some((&**job, job.spec.as_ref()?))) else {
+        let Some(
+            job @ Job {
+                spec: Some(spec), ..
+            },
+        ) = job.map(AsRef::as_ref)
+        else {
             self.backoffs.lock().remove(key);
             self.blockers.forget(key);
             return plan;
@@ -115,6 +123,7 @@ impl Controller for JobController {
         let Some(selector) = &spec.selector else {
             return plan;
         };
+
         let options = ClaimOptions {
             is_member: &|_| true,
             finalizer: Some(TRACKING_FINALIZER),
@@ -125,6 +134,7 @@ impl Controller for JobController {
             plan.has_next_stage = true;
             return plan;
         }
+
         self.reconcile_job(key, &Progress::new(job, spec, &claimed.owned), cx)
     }
 
@@ -136,19 +146,20 @@ impl Controller for JobController {
 impl JobController {
     fn reconcile_job(&self, key: &Key, progress: &Progress, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
-        let subject = InvolvedObject::of(progress.job);
+        let subject = InvolvedObject::new(progress.job);
         let mut status = status::StatusUpdate::new(progress, cx.now);
         let start = status
             .start_time()
             .map(|time| self.clock_steps.adjust(time, cx.now));
         let outcome = outcome::decide(progress, start, cx.now, &mut plan);
         let mut untracked = status.count_pods(outcome.as_ref());
+
         let changes = match &outcome {
             Some(outcome) => {
                 status.set_outcome(outcome);
                 // A pod that still has to be counted is deleted by a later plan.
                 let is_counted = |pod: &&Arc<Pod>| {
-                    !is_tracked(pod) || untracked.iter().any(|each| Arc::ptr_eq(each, pod))
+                    !is_tracked(pod) || untracked.iter().any(|counted| Arc::ptr_eq(counted, pod))
                 };
                 let delete = progress.active.iter().filter(is_counted).cloned().collect();
                 PodChanges {
@@ -166,11 +177,15 @@ impl JobController {
                 changes
             }
         };
+
         let changes_pods =
             !(untracked.is_empty() && changes.delete.is_empty() && changes.create.is_empty());
-        plan.has_next_stage = untracked.len().max(changes.create.len()) >= MAX_PODS_PER_PLAN
-            || !changes.delete.is_empty()
-            || !(changes.create.is_empty() || progress.awaiting_replacement.is_empty());
+        let is_truncated = untracked.len().max(changes.create.len()) >= MAX_PODS_PER_PLAN;
+        let replaces_failed_pods =
+            !changes.create.is_empty() && !progress.awaiting_replacement.is_empty();
+        plan.has_next_stage = is_truncated || !changes.delete.is_empty() || replaces_failed_pods;
+
+        // The status must list a pod before its finalizer is removed, or its result could be lost.
         match status.into_write() {
             Some(write) if changes_pods => plan.push_sequential(write),
             Some(write) => plan.push_finally(write),
@@ -185,6 +200,7 @@ impl JobController {
                 .collect(),
         );
         plan.push_slow_start(changes.create);
+
         let mut unfinished = progress.active.iter().chain(&progress.terminating);
         let blocker = changes
             .blocker
@@ -196,12 +212,10 @@ impl JobController {
     /// Returns the backoff of a Job, including its pods that have just finished.
     fn backoff(&self, key: &Key, progress: &Progress, cx: &Context) -> Backoff {
         let job_uid = progress.job.uid();
-        let known = self
-            .backoffs
-            .lock()
-            .remove(key)
-            .filter(|(owner, _)| owner == job_uid);
-        let mut backoff = known.map(|(_, backoff)| backoff).unwrap_or_default();
+        let mut backoff = match self.backoffs.lock().remove(key) {
+            Some((uid, backoff)) if uid == job_uid => backoff,
+            _ => Backoff::default(),
+        };
         backoff.observe(progress, cx.now);
         self.backoffs
             .lock()
@@ -229,14 +243,20 @@ fn is_tracked(pod: &Pod) -> bool {
 
 /// Returns whether a pod has the finalizer although no Job will count it.
 fn is_orphan(cache: &Cache, pod: &Pod) -> bool {
-    is_tracked(pod)
-        && pod.controller().is_none_or(|owner| {
-            let job = cache
-                .named::<Job>(pod.namespace(), &owner.name)
-                .filter(|job| job.uid() == owner.uid);
-            (owner.api_version == Job::API_VERSION && owner.kind == Job::KIND)
-                && job.is_none_or(|job| is_managed(job) && finished_condition(job).is_some())
-        })
+    if !is_tracked(pod) {
+        return false;
+    }
+    let Some(owner) = pod.controller() else {
+        return true;
+    };
+    if owner.api_version != Job::API_VERSION || owner.kind != Job::KIND {
+        return false;
+    }
+
+    match cache.named::<Job>(pod.namespace(), &owner.name) {
+        Some(job) if job.uid() == owner.uid => is_managed(job) && finished_condition(job).is_some(),
+        _ => true,
+    }
 }
 
 fn orphan_keys<'a>(cache: &Cache, pods: impl Iterator<Item = &'a Arc<Pod>>) -> Vec<Key> {
@@ -246,13 +266,14 @@ fn orphan_keys<'a>(cache: &Cache, pods: impl Iterator<Item = &'a Arc<Pod>>) -> V
         .collect()
 }
 
+/// Returns the write that removes the tracking finalizer from a pod.
 fn untrack(pod: &Pod) -> PlannedWrite {
     let body = finalizer::strategic_patch(TRACKING_FINALIZER, false);
     patch_with_uid::<Pod>(&pod.metadata, None, PatchType::Strategic, body)
         .ignore_missing_or_existing()
 }
 
-/// Requires the cached revision, because a Job may adopt the pod at the same time.
+/// Like [`untrack`], but the write fails if the pod changed, because a Job may have adopted it.
 fn untrack_orphan(pod: &Pod) -> PlannedWrite {
     let body = finalizer::merge_patch(pod.finalizers(), TRACKING_FINALIZER, false);
     merge_patch_at_revision::<Pod>(&pod.metadata, None, body).ignore_missing_or_existing()

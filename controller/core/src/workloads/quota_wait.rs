@@ -26,13 +26,13 @@ pub const RULE: Rule = Rule {
 
 /// Workload whose controller creates objects that a quota can refuse.
 pub trait QuotaUser: TypedObject {
-    /// Whether it may lack such an object.
+    /// Returns whether the workload may be missing an object because a quota refused it.
     fn may_wait(&self) -> bool;
 }
 
 /// Reconciles the waiting workloads of kind `K` when a quota of their namespace has more room.
 pub fn watch<C: 'static, K: QuotaUser>(w: &mut impl Watches<C>) {
-    // Reading all workloads of the namespace instead would decode them.
+    // Track the keys of waiting workloads, because searching the namespace would decode them all.
     let waiting: Arc<Mutex<BTreeSet<Key>>> = Arc::default();
     let tracked = Arc::clone(&waiting);
     w.maps::<K>(move |_, change| {
@@ -48,22 +48,25 @@ pub fn watch<C: 'static, K: QuotaUser>(w: &mut impl Watches<C>) {
 }
 
 fn has_more_room(change: &Change<ResourceQuota>) -> bool {
-    change
-        .old
-        .is_some_and(|old| change.new.is_none_or(|new| allows_more(old, new)))
+    match (change.old, change.new) {
+        (Some(old), Some(new)) => allows_more(old, new),
+        (Some(_), None) => true,
+        (None, _) => false,
+    }
 }
 
 fn allows_more(old: &ResourceQuota, new: &ResourceQuota) -> bool {
     let (Some(old), Some(new)) = (&old.status, &new.status) else {
         return false;
     };
-    let before = amounts(old.used.as_ref());
-    let after = amounts(new.used.as_ref());
+
+    let old_usage = amounts(old.used.as_ref());
+    let new_usage = amounts(new.used.as_ref());
     // A quota also refuses objects while its usage is unknown.
     old.hard != new.hard
-        || after
+        || new_usage
             .iter()
-            .any(|(name, used)| before.get(name).is_none_or(|was| used < was))
+            .any(|(name, used)| old_usage.get(name).is_none_or(|previous| used < previous))
 }
 
 // === impl QuotaUser ===
@@ -151,7 +154,7 @@ mod tests {
             .manager
             .controllers()
             .iter()
-            .position(|it| it.name == name)
+            .position(|registered| registered.name == name)
             .unwrap();
         let next = || {
             cluster

@@ -1,5 +1,9 @@
-//! Whether a release is broken: by the crashes of its pods, and by the errors of its routes at the gateway. For Apps and
-//! Deployments alike (docs/adr/057-automatic-rollback.md).
+//! Decides whether a release of an App or a Deployment is broken, from the crashes of its pods and
+//! the errors of its routes at the gateway (docs/adr/057-automatic-rollback.md).
+//!
+//! Error rates are compared with the *baseline*, the time before the rollout. A rise that several
+//! clients see fails the release. A route whose rise comes from a single client is only a
+//! *suspect*: it fails the release if *probes*, requests of the cluster itself, confirm the rise.
 
 mod crashes;
 mod recovery;
@@ -20,7 +24,7 @@ use serde::Deserialize as _;
 pub use self::crashes::CrashCounter;
 pub use self::recovery::{are_failing, have_recovered};
 use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults};
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 
 /// Reason of a failure that [`CrashCounter::check`] has found.
 pub const CRASHED: &str = "Crashed";
@@ -35,8 +39,8 @@ pub const RULE: Rule = Rule {
 
 /// Seconds between two reads of the counts.
 const POLL_SECONDS: i64 = 3;
-/// Seconds after [`Release::observed_from`] that are not counted: that time is rounded, and gateways learn of ready pods
-/// a moment later.
+/// Seconds after [`Release::observed_from`] that are not counted: that time is rounded, and
+/// gateways learn of ready pods a moment later.
 const SETTLE_SECONDS: i64 = 2;
 /// Maximum number of seconds by which an observation is extended for missing counts or probes.
 const GRACE_SECONDS: i64 = 15;
@@ -47,7 +51,8 @@ const MAX_PROBED_ROUTES: usize = 4;
 /// Maximum number of nodes or routes that a message names.
 const MAX_NAMES: usize = 3;
 
-/// Release whose routes are observed. The times must be stored in an object, to survive a change of the leader.
+/// Release whose routes are observed. The times must be stored in an object, to survive a change of
+/// the leader.
 #[derive(Clone, Copy, Debug)]
 pub struct Release<'a> {
     /// Namespace of the routes.
@@ -56,8 +61,8 @@ pub struct Release<'a> {
     pub routes: &'a [String],
     /// Start of the rollout. The 10 minutes before it are the baseline.
     pub began: Timestamp,
-    /// Time from which errors count. Usually that at which all workloads were ready: while a pod is recreated, requests
-    /// fail in a good release too.
+    /// Time from which errors count. Usually this is when all workloads became ready, because
+    /// requests also fail in a good release while a pod is recreated.
     pub observed_from: Timestamp,
     /// End of the observation.
     pub observed_until: Timestamp,
@@ -70,22 +75,42 @@ pub struct Release<'a> {
 pub enum RouteVerdict {
     /// The key must be planned again with the result of this read. At most two follow each other.
     Read(LiveRead),
-    /// Nothing is decided; the next check is due at this time. It can be shortly after the end of the observation.
+    /// Nothing is decided; the next check is due at this time. It can be shortly after the end of
+    /// the observation.
     Observing(Timestamp),
     /// The release has failed, with this message.
     Failed(String),
-    /// The observation is over. The warning says what was not observed, or not confirmed, and must reach the user.
+    /// The observation is over. The warning says what was not observed, or not confirmed, and must
+    /// reach the user.
     Passed(Option<String>),
 }
 
-/// Returns the name of an object in [`Release::routes`]. `None` if the gateway counts no requests for its kind.
+/// Reason why the request counts of the gateways are unavailable.
+#[derive(Debug, thiserror::Error)]
+enum SummaryError {
+    #[error(transparent)]
+    Decode(#[from] serde_json::Error),
+    #[error("{0}")]
+    Read(String),
+    #[error("the API server has sent no counts")]
+    Missing,
+}
+
+/// Description of a rise of errors that fails the release.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct ConfirmedRise(String);
+
+/// Returns the name of an object in [`Release::routes`]. `None` if the gateway counts no requests
+/// for its kind.
 pub fn route_name(kind: &str, name: &str) -> Option<String> {
     ROUTE_KINDS
         .contains(&kind)
         .then(|| format!("{kind}/{name}"))
 }
 
-/// Compares the errors of a release with those before it. Without routes, it only waits for the end of the observation.
+/// Compares the errors of a release with the baseline. Without routes, only waits for the end of
+/// the observation.
 pub fn check_routes(release: &Release, now: Timestamp, reads: &LiveReadResults) -> RouteVerdict {
     let is_over = now >= release.observed_until;
     if release.routes.is_empty() || release.observed_until <= release.observed_from {
@@ -96,22 +121,22 @@ pub fn check_routes(release: &Release, now: Timestamp, reads: &LiveReadResults) 
         };
     }
 
-    let poll = after(now, POLL_SECONDS);
-    let next = RouteVerdict::Observing(if is_over {
+    let poll = add_seconds(now, POLL_SECONDS);
+    let keep_observing = RouteVerdict::Observing(if is_over {
         poll
     } else {
         poll.min(release.observed_until)
     });
-    if !is_over && now < after(release.observed_from, SETTLE_SECONDS) {
-        return next;
+    if !is_over && now < add_seconds(release.observed_from, SETTLE_SECONDS) {
+        return keep_observing;
     }
 
     // Read the counts of the gateways. If that fails, retry until the grace period is over.
-    let may_wait = now < after(release.observed_until, GRACE_SECONDS);
+    let may_wait = now < add_seconds(release.observed_until, GRACE_SECONDS);
     let mut summary = match release.result(ERRORS_RESOURCE, reads).map(parse) {
         None => return RouteVerdict::Read(release.read(ERRORS_RESOURCE, release.routes, now)),
         Some(Ok(summary)) => summary,
-        Some(Err(_)) if may_wait => return next,
+        Some(Err(_)) if may_wait => return keep_observing,
         Some(Err(error)) => {
             return RouteVerdict::Passed(Some(format!(
                 "errors at the gateway were not observed: {error}"
@@ -119,20 +144,20 @@ pub fn check_routes(release: &Release, now: Timestamp, reads: &LiveReadResults) 
         }
     };
 
-    // The earlier requests for the probed path may be only those that have found another release to be broken.
+    // After a recent rollback, the baseline of the probed path may consist only of the failed
+    // probes of that broken release. Discard it, so that it does not excuse new errors.
     if release
         .last_rollback
-        .is_some_and(|time| after(time, BASELINE_SECONDS.cast_signed()) > release.began)
+        .is_some_and(|time| add_seconds(time, BASELINE_SECONDS.cast_signed()) > release.began)
     {
-        summary
-            .routes
-            .values_mut()
-            .for_each(|counts| counts.before.probed_path = Tally::default());
+        for counts in summary.routes.values_mut() {
+            counts.before.probed_path = Tally::default();
+        }
     }
 
     let suspects = match find_suspects(&summary) {
         Ok(suspects) => suspects,
-        Err(message) => return RouteVerdict::Failed(message),
+        Err(rise) => return RouteVerdict::Failed(rise.to_string()),
     };
 
     // A rise that comes from one client counts only if the cluster's own probes confirm it.
@@ -149,18 +174,21 @@ pub fn check_routes(release: &Release, now: Timestamp, reads: &LiveReadResults) 
     if !is_over || may_wait && (awaits_probes || summary.incomplete) {
         let routes = with_fewer_probes(MAX_PROBES);
         if routes.is_empty() || release.result(PROBES_RESOURCE, reads).is_some() {
-            return next;
+            return keep_observing;
         }
         return RouteVerdict::Read(release.read(PROBES_RESOURCE, &routes, now));
     }
 
-    let warnings: Vec<_> = suspects
-        .first()
-        .map(unconfirmed)
-        .into_iter()
-        .chain(gaps(release, &summary))
-        .collect();
-    RouteVerdict::Passed((!warnings.is_empty()).then(|| warnings.join("; ")))
+    let mut warnings = Vec::new();
+    if let Some((name, counts)) = suspects.first() {
+        warnings.push(unconfirmed_warning(name, counts));
+    }
+    warnings.extend(gaps(release, &summary));
+    if warnings.is_empty() {
+        RouteVerdict::Passed(None)
+    } else {
+        RouteVerdict::Passed(Some(warnings.join("; ")))
+    }
 }
 
 // === impl Release ===
@@ -177,7 +205,7 @@ impl Release<'_> {
         let age = |time: Timestamp| now.duration_since(time).as_secs().max(0);
         let routes = routes[..routes.len().min(MAX_ROUTES)].join(",");
         let routes = api::url_encoding::encode(&routes);
-        let observed = age(after(self.observed_from, SETTLE_SECONDS));
+        let observed = age(add_seconds(self.observed_from, SETTLE_SECONDS));
         let released = age(self.began).max(observed);
         let path = self.path(resource);
         LiveRead::Path(format!(
@@ -185,7 +213,8 @@ impl Release<'_> {
         ))
     }
 
-    /// Returns the result of [`Self::read`], whose ages were those of an earlier moment.
+    /// Returns the result of [`Self::read`]. Ignores the query, because the ages in it keep
+    /// changing.
     fn result<'r>(&self, resource: &str, reads: &'r LiveReadResults) -> Option<&'r LiveReadResult> {
         let prefix = self.path(resource);
         let is_match =
@@ -197,32 +226,34 @@ impl Release<'_> {
     }
 }
 
-fn parse(result: &LiveReadResult) -> Result<Summary, String> {
+fn parse(result: &LiveReadResult) -> Result<Summary, SummaryError> {
     match result {
-        LiveReadResult::Document(document) => {
-            Summary::deserialize(document.as_ref()).map_err(|error| error.to_string())
-        }
-        LiveReadResult::Failed(error) => Err(error.clone()),
-        _ => Err("the API server has sent no counts".to_owned()),
+        LiveReadResult::Document(document) => Ok(Summary::deserialize(document.as_ref())?),
+        LiveReadResult::Failed(error) => Err(SummaryError::Read(error.clone())),
+        _ => Err(SummaryError::Missing),
     }
 }
 
-/// Returns the routes whose errors have risen because of one client. The error is the message of a failed release.
-fn find_suspects(summary: &Summary) -> Result<Vec<(&String, &RouteCounts)>, String> {
+/// Returns the routes whose errors rose because of one client, unless a rise is confirmed.
+fn find_suspects(summary: &Summary) -> Result<Vec<(&String, &RouteCounts)>, ConfirmedRise> {
     let mut suspects = Vec::new();
     let mut sum = RouteCounts::default();
     for (name, counts) in &summary.routes {
         sum.add(counts);
         match error_rate::rise(counts) {
             Rise::None => {}
-            Rise::SeveralClients(before, during) => return Err(describe(name, before, during)),
+            Rise::SeveralClients(before, during) => {
+                return Err(ConfirmedRise(describe(name, before, during)));
+            }
             Rise::OneClient => suspects.push((name, counts)),
         }
     }
 
     // Errors can be too few on each route, and still have risen in total.
     match error_rate::rise(&sum) {
-        Rise::SeveralClients(before, during) => return Err(describe("its routes", before, during)),
+        Rise::SeveralClients(before, during) => {
+            return Err(ConfirmedRise(describe("its routes", before, during)));
+        }
         Rise::OneClient if suspects.is_empty() => {
             suspects.extend(
                 summary
@@ -234,19 +265,20 @@ fn find_suspects(summary: &Summary) -> Result<Vec<(&String, &RouteCounts)>, Stri
         _ => {}
     }
 
-    let is_confirmed =
-        |it: &RouteCounts| error_rate::is_higher(it.before.probed_path, it.during.probes);
+    let is_confirmed = |counts: &RouteCounts| {
+        error_rate::is_higher(counts.before.probed_path, counts.during.probes)
+    };
     let Some((name, counts)) = suspects.iter().find(|(_, counts)| is_confirmed(counts)) else {
         return Ok(suspects);
     };
 
     let rise = describe(name, counts.before.total(), counts.during.total());
     let probes = counts.during.probes;
-    Err(format!(
+    Err(ConfirmedRise(format!(
         "{rise}; {} of {} requests of the cluster itself failed too",
         probes.errors,
         probes.requests()
-    ))
+    )))
 }
 
 fn describe(subject: &str, before: Tally, during: Tally) -> String {
@@ -258,14 +290,15 @@ fn describe(subject: &str, before: Tally, during: Tally) -> String {
 
     let errors = during.errors;
     let requests = during.requests();
-    let now = percent(during);
+    let percent_failed = percent(during);
     format!(
-        "{errors} of {requests} requests to {subject} failed ({now:.0}%), {before} before the release"
+        "{errors} of {requests} requests to {subject} failed ({percent_failed:.0}%), {before} \
+         before the release"
     )
 }
 
-/// Returns the warning about errors that rest on one client.
-fn unconfirmed(&(name, counts): &(&String, &RouteCounts)) -> String {
+/// Returns the warning about a rise of errors that only one client saw.
+fn unconfirmed_warning(name: &str, counts: &RouteCounts) -> String {
     let probes = counts.during.probes;
     let result = if probes.requests() == 0 {
         "the cluster cannot request this route itself".to_owned()
@@ -300,7 +333,8 @@ fn gaps(release: &Release, summary: &Summary) -> Vec<String> {
             list(&summary.silent_nodes)
         };
         warnings.push(format!(
-            "errors at the gateway were not observed completely: {nodes} did not answer, or restarted its gateway"
+            "errors at the gateway were not observed completely: {nodes} did not answer, or \
+             restarted its gateway"
         ));
     }
 

@@ -1,4 +1,7 @@
 //! ReplicaSet controller: creates missing pods and deletes surplus pods.
+//!
+//! A reconcile claims the pods that match the selector, decides which pods to create and delete
+//! ([`scaling`]), and updates the status. ReplicationControllers share this code.
 
 pub(crate) mod lost_nodes;
 pub(crate) mod rank;
@@ -48,7 +51,8 @@ pub struct ReplicaSetController {
 
 /// Input of [`reconcile`].
 pub struct ReplicaSetInput<'a, O> {
-    /// Object that owns the pods: the ReplicaSet itself, or an object of another kind that behaves like one.
+    /// Object that owns the pods: the ReplicaSet itself, or an object of another kind that behaves
+    /// like one.
     pub owner: &'a O,
     /// The owner as a ReplicaSet.
     pub replica_set: &'a ReplicaSet,
@@ -56,8 +60,8 @@ pub struct ReplicaSetInput<'a, O> {
     pub counts_terminating: bool,
     /// Its pods, and the pods without a controller in its namespace.
     pub pods: Vec<Arc<Pod>>,
-    /// Pods of all ReplicaSets with the same owner, including this one. Pods on nodes with many of them are deleted
-    /// first.
+    /// Pods of all ReplicaSets with the same owner, including this one. Pods on nodes with many of
+    /// them are deleted first.
     pub related: Vec<Arc<Pod>>,
     /// Lost nodes of its pods.
     pub lost_nodes: LostNodes,
@@ -98,7 +102,7 @@ impl Controller for ReplicaSetController {
         let Some(set) = cache.get::<ReplicaSet>(key) else {
             return Plan::default();
         };
-        let pods = cache.claimable(&**set);
+        let pods = cache.claimable(set.as_ref());
         let desired = usize::try_from(set.spec.replicas.unwrap_or(1)).unwrap_or(0);
         // The pods of related ReplicaSets only matter for choosing the pods to delete.
         let related = if pods.len() > desired {
@@ -106,8 +110,9 @@ impl Controller for ReplicaSetController {
         } else {
             Vec::new()
         };
+
         let input = ReplicaSetInput {
-            owner: &**set,
+            owner: set.as_ref(),
             replica_set: set,
             counts_terminating: true,
             lost_nodes: self.nodes.lost_nodes(cache, &pods, cx.moment),
@@ -141,7 +146,8 @@ pub fn reconcile<O: TypedObject>(
     let set = input.replica_set;
     let mut plan = Plan::default();
     let spec = &set.spec;
-    // The one-shot service of an App must not run twice.
+
+    // A completed pod still counts, because the one-shot service of an App must not run twice.
     let candidates = input
         .pods
         .iter()
@@ -161,22 +167,24 @@ pub fn reconcile<O: TypedObject>(
     let scaling = if set.is_terminating() {
         Scaling::default()
     } else {
-        Scaling::of(&scaling_input)
+        Scaling::new(&scaling_input)
     };
-    scaling
-        .changes_at
-        .into_iter()
-        .for_each(|at| plan.requeue_at(at));
+    if let Some(time) = scaling.changes_at {
+        plan.requeue_at(time);
+    }
     scale(owner, &scaling_input, &scaling, &mut plan, rng);
+
     let is_scaling = scaling.changes() > 0;
-    let failure = input.failure.filter(|_| is_scaling);
+    let failure = if is_scaling { input.failure } else { None };
     let terminating = input
         .pods
         .iter()
         .filter(|pod| pod.is_terminating() && !is_terminal(pod));
     let terminating = terminating.filter(|pod| pod.is_controlled_by(set.uid()));
-    // Creating or deleting pods triggers another reconcile, which updates the status. Only a failure is written
-    // immediately. After a cooldown, the next reconcile may have to scale again, and no status would ever be written.
+
+    // Creating or deleting pods triggers another reconcile, which updates the status. Only a
+    // failure is written immediately. After a cooldown, the next reconcile may have to scale again,
+    // and no status would ever be written.
     let has_cooldown = input.pods.len() + input.related.len() >= MIN_OBJECTS_FOR_COOLDOWN;
     let defer_status =
         is_scaling && !has_cooldown && failure.is_none() && scaling.changes() <= BURST_REPLICAS;
@@ -185,16 +193,17 @@ pub fn reconcile<O: TypedObject>(
         let status = status::next(set, &active, terminating, failure, now);
         if let Some(body) = diff_field("status", &set.status, &Some(status)) {
             plan.push_finally(status_patch::<O>(owner.metadata(), body));
-            // Only with a change of the status, so that the events are not repeated at every reconcile.
-            plan.events
-                .extend(scaling.exempt.iter().map(|(pod, reason)| {
-                    let pod = describe(&scaling_input, pod);
-                    let message =
-                        format!("Pod {pod} is not replaced before it is evicted: {reason}");
-                    EventInfo::warning(owner, "ReplacementDelayed", message)
-                }));
+            // Only with a change of the status, so that the events are not repeated at every
+            // reconcile.
+            for (pod, reason) in &scaling.exempt {
+                let pod = describe(&scaling_input, pod);
+                let message = format!("Pod {pod} is not replaced before it is evicted: {reason}");
+                plan.events
+                    .push(EventInfo::warning(owner, "ReplacementDelayed", message));
+            }
         }
     }
+
     let min_ready = spec.min_ready_seconds.unwrap_or(0);
     requeue_until_available(&active, min_ready, now, &mut plan);
     plan
@@ -208,7 +217,7 @@ fn scale<O: TypedObject>(
     plan: &mut Plan,
     rng: &mut dyn RngCore,
 ) {
-    let subject = InvolvedObject::of(owner);
+    let subject = InvolvedObject::new(owner);
     let replaced = scaling.replaced.iter().map(|pod| {
         let message = format!(
             "Deleted pod: {}; enough other pods are available",
@@ -223,6 +232,7 @@ fn scale<O: TypedObject>(
     let surplus = scaling.surplus.iter().map(|pod| delete_pod(pod, &subject));
     let deletions: Vec<PlannedWrite> = replaced.chain(surplus).take(BURST_REPLICAS).collect();
     plan.push_parallel(deletions);
+
     let missing = scaling.missing.min(BURST_REPLICAS);
     let creations = (0..missing).map(|index| {
         create_replica(
@@ -238,9 +248,11 @@ fn scale<O: TypedObject>(
 
 /// Returns the name of a pod for events, with its node if that is lost.
 fn describe(input: &ScalingInput, pod: &Pod) -> String {
-    match input.lost_node(pod).zip(node_name(pod)) {
-        Some((state, node)) => format!("{} (node {node} is {})", pod.name(), state.description()),
-        None => pod.name().to_owned(),
+    match (input.lost_node(pod), node_name(pod)) {
+        (Some(state), Some(node)) => {
+            format!("{} (node {node} is {})", pod.name(), state.description())
+        }
+        _ => pod.name().to_owned(),
     }
 }
 
@@ -261,7 +273,8 @@ fn create_replica<O: TypedObject>(
     create_pod(document, subject, message)
 }
 
-/// Returns the write that creates a pod, with events about its owner. `message` reports the success.
+/// Returns the write that creates a pod, with events about its owner. `message` reports the
+/// success.
 pub(crate) fn create_pod(
     document: Value,
     subject: &InvolvedObject,

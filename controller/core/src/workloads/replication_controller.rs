@@ -134,15 +134,26 @@ mod tests {
         }
         let pods = cluster.list("pods");
         assert_eq!(pods.len(), 2);
-        let owner = json!({"apiVersion": "v1", "kind": "ReplicationController", "name": "web", "uid": "u-web",
-            "controller": true, "blockOwnerDeletion": true});
+        let owner = json!({
+            "apiVersion": "v1",
+            "kind": "ReplicationController",
+            "name": "web",
+            "uid": "u-web",
+            "controller": true,
+            "blockOwnerDeletion": true,
+        });
         assert!(
             pods.iter()
                 .all(|pod| pod["metadata"]["ownerReferences"] == json!([owner])),
             "{pods:#?}"
         );
-        let counts = json!({"replicas": 2, "fullyLabeledReplicas": 2, "readyReplicas": 2, "availableReplicas": 2,
-            "observedGeneration": 1});
+        let counts = json!({
+            "replicas": 2,
+            "fullyLabeledReplicas": 2,
+            "readyReplicas": 2,
+            "availableReplicas": 2,
+            "observedGeneration": 1,
+        });
         assert_eq!(status(&cluster), counts);
 
         let mut released = pods[0].clone();

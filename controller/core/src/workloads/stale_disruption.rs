@@ -1,5 +1,6 @@
-//! Resets the condition `DisruptionTarget` of pods that were not deleted after all, for example because the scheduler
-//! stopped during a preemption. Otherwise, a Job would take a later failure for a disruption (KEP-3329).
+//! Resets the condition `DisruptionTarget` of pods that were not deleted after all, for example
+//! because the scheduler stopped during a preemption. Otherwise, a Job would take a later failure
+//! for a disruption (KEP-3329).
 
 use api::component::condition;
 use api::component::disruption::DISRUPTION_TARGET;
@@ -13,7 +14,7 @@ use serde_json::json;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{Plan, patch_with_uid};
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::watches::Watches;
 use crate::framework::write::PatchType;
 
@@ -40,10 +41,16 @@ impl Controller for StaleDisruptionController {
         let Some(pod) = cache.get::<Pod>(key) else {
             return plan;
         };
+
         if stale_at(pod).is_some_and(|time| plan.is_due(time, cx.now)) {
-            // JSON, because only null removes a field.
-            let reset = json!({"type": DISRUPTION_TARGET, "status": "False", "reason": null, "message": null,
-                "observedGeneration": pod.metadata.generation});
+            // The patch is untyped JSON, because only an explicit null removes a field.
+            let reset = json!({
+                "type": DISRUPTION_TARGET,
+                "status": "False",
+                "reason": null,
+                "message": null,
+                "observedGeneration": pod.metadata.generation,
+            });
             let condition = condition::changed_at(reset, &api::time::format(cx.now));
             let body = json!({
                 "metadata": {"resourceVersion": pod.metadata.resource_version},
@@ -57,14 +64,19 @@ impl Controller for StaleDisruptionController {
     }
 }
 
-/// Returns when the condition of a pod becomes stale. The kubelet stops pods without deleting them.
+/// Returns when the condition of a pod becomes stale. A condition that the kubelet set never does,
+/// because the kubelet stops pods without deleting them.
 fn stale_at(pod: &Pod) -> Option<Timestamp> {
     let target = pod.condition(DISRUPTION_TARGET)?;
     let awaits_deletion = target.status == "True"
         && target.reason.as_deref() != Some("TerminationByKubelet")
         && is_active(pod);
+    if !awaits_deletion {
+        return None;
+    }
+
     let since = target.transition_time().unwrap_or(Timestamp::UNIX_EPOCH);
-    awaits_deletion.then(|| after(since, TIMEOUT))
+    Some(add_seconds(since, TIMEOUT))
 }
 
 #[cfg(test)]

@@ -1,7 +1,10 @@
 //! StatefulSet controller: runs pods with stable names and claims.
 //!
-//! A pod is only created again when the previous one is gone from the API, and pods are never deleted by force. So a
-//! node that is cut off does not lead to two running pods with one name.
+//! A pod is only created again when the previous one is gone from the API, and pods are never
+//! deleted by force. So a node that is cut off does not lead to two running pods with one name.
+//!
+//! A pod's *ordinal* is the number at the end of its name. The *update revision* is the revision of
+//! `spec.template`. The *current revision* is the revision that all pods had before the update.
 
 mod claims;
 mod health;
@@ -13,6 +16,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 use api::component::revision::CONTROLLER_REVISION_HASH;
 use api::rbac::{READ, Rule};
@@ -82,22 +86,27 @@ impl Controller for StatefulSetController {
             .owns::<ControllerRevision>()
             .maps::<Pod>(|_, change| {
                 // By name and not by owner: a pod of another owner can occupy the name.
-                let pod = &**change.object;
-                let key = split_ordinal(pod.name()).map(|(set, _)| Key::new(pod.namespace(), set));
-                key.into_iter()
-                    .filter(|key| change.cache.get::<StatefulSet>(key).is_some())
-                    .collect()
+                let pod = change.object;
+                let Some((set_name, _)) = split_ordinal(pod.name()) else {
+                    return Vec::new();
+                };
+                let key = Key::new(pod.namespace(), set_name);
+                if change.cache.get::<StatefulSet>(&key).is_none() {
+                    return Vec::new();
+                }
+                vec![key]
             })
-            .maps::<PersistentVolumeClaim>(|_, change| sets_of_claim(change));
+            .maps::<PersistentVolumeClaim>(|_, change| possible_owners(change));
         quota_wait::watch::<Self, StatefulSet>(w);
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
-        let Some(set) = cache.get::<StatefulSet>(key).map(|set| &**set) else {
+        let Some(set) = cache.get::<StatefulSet>(key).map(AsRef::as_ref) else {
             self.blockers.forget(key);
             return plan;
         };
+
         let ordinal = |pod: &Pod| {
             split_ordinal(pod.name())
                 .filter(|(parent, _)| *parent == set.name())
@@ -126,71 +135,96 @@ impl Controller for StatefulSetController {
         let update_revision = if set.is_terminating() {
             stored.update_revision
         } else {
-            let collision_count = stored.collision_count.or(Some(0));
-            let history = History {
-                owner: set,
-                revisions: &revisions,
-                hash_label: "controller.kubernetes.io/hash",
-                collision_count,
-            };
-            let is_taken = |name: &str| {
-                cache
-                    .named::<ControllerRevision>(&key.namespace, name)
-                    .is_some()
-            };
-            let revision = history.sync(&set.spec.template, is_taken, &mut plan);
-            if revision.is_none() {
-                status::increment_collision_count(set, &mut plan);
+            sync_update_revision(cache, set, &revisions, &mut plan)
+        };
+
+        // Pods and the status may only refer to stored revisions, so pending writes go first.
+        let update_revision = match update_revision {
+            Some(revision) if plan.is_empty() => revision,
+            _ => {
+                plan.has_next_stage = true;
+                return plan;
             }
-            revision.map(|revision| revision.name)
         };
-        // Pods and the status only refer to revisions that are stored.
-        let Some(update_revision) = update_revision.filter(|_| plan.is_empty()) else {
-            return Plan {
-                has_next_stage: true,
-                ..plan
-            };
-        };
+
         let current = stored
             .current_revision
-            .filter(|current| revisions.iter().any(|each| each.name() == current));
+            .filter(|current| revisions.iter().any(|revision| revision.name() == current));
         let state = SetState {
             cache: *cache,
             set,
             pods: pods
                 .iter()
-                .filter_map(|pod| Some((ordinal(pod)?, &**pod)))
+                .filter_map(|pod| Some((ordinal(pod)?, pod.as_ref())))
                 .collect(),
             current_revision: current.as_deref().unwrap_or(&update_revision),
             update_revision: &update_revision,
             now: cx.now,
         };
+
         let blocker = if set.is_terminating() {
             None
         } else {
             rollout::plan(&state, &mut plan)
         };
-        let failure = cx
-            .failure
-            .filter(|_| !plan.is_empty())
-            .map(|failure| Blocker::warning(failure.reason, failure.message.clone()));
+        let failure = match cx.failure {
+            Some(failure) if !plan.is_empty() => {
+                Some(Blocker::warning(failure.reason, failure.message.clone()))
+            }
+            _ => None,
+        };
+
         let used: BTreeSet<&str> = pods
             .iter()
             .map(|pod| revision_of(pod))
             .chain([state.current_revision, state.update_revision])
             .collect();
         truncate(
-            revisions.iter().filter(|each| !used.contains(each.name())),
+            revisions
+                .iter()
+                .filter(|revision| !used.contains(revision.name())),
             set.spec.revision_history_limit,
             &mut plan,
         );
+
         health::record_working_revisions(&state, &mut plan);
         status::write(&state, failure.as_ref().or(blocker.as_ref()), &mut plan);
         self.blockers
-            .report(&InvolvedObject::of(set), blocker, &mut plan);
+            .report(&InvolvedObject::new(set), blocker, &mut plan);
         requeue_until_available(&pods, state.min_ready_seconds(), cx.now, &mut plan);
         plan
     }
+}
+
+/// Finds or creates the revision of `spec.template`, and returns its name. If another revision has
+/// that name, increments the collision count and returns `None`.
+fn sync_update_revision(
+    cache: &Cache,
+    set: &StatefulSet,
+    revisions: &[Arc<ControllerRevision>],
+    plan: &mut Plan,
+) -> Option<String> {
+    let collision_count = set
+        .status
+        .as_ref()
+        .and_then(|status| status.collision_count);
+    let history = History {
+        owner: set,
+        revisions,
+        hash_label: "controller.kubernetes.io/hash",
+        collision_count: collision_count.or(Some(0)),
+    };
+    let is_taken = |name: &str| {
+        cache
+            .named::<ControllerRevision>(set.namespace(), name)
+            .is_some()
+    };
+
+    let Some(revision) = history.sync(&set.spec.template, is_taken, plan) else {
+        status::increment_collision_count(set, plan);
+        return None;
+    };
+    Some(revision.name)
 }
 
 // === impl SetState ===
@@ -261,19 +295,19 @@ fn revision_of(pod: &Pod) -> &str {
     pod.label(CONTROLLER_REVISION_HASH).unwrap_or_default()
 }
 
-/// Splits a name such as `web-2`.
+/// Splits a name such as `web-2` into `web` and 2. An ordinal has no leading zeros.
 fn split_ordinal(name: &str) -> Option<(&str, i64)> {
     let (parent, digits) = name.rsplit_once('-')?;
-    let ordinal = digits
-        .parse()
-        .ok()
-        .filter(|_| digits == "0" || !digits.starts_with('0'))?;
+    if digits != "0" && digits.starts_with('0') {
+        return None;
+    }
+    let ordinal = digits.parse().ok()?;
     Some((parent, ordinal))
 }
 
 /// Returns the StatefulSets that a claim can belong to. Its name is `TEMPLATE-SET-ORDINAL`.
-fn sets_of_claim(change: &Change<PersistentVolumeClaim>) -> Vec<Key> {
-    let claim = &**change.object;
+fn possible_owners(change: &Change<PersistentVolumeClaim>) -> Vec<Key> {
+    let claim = change.object;
     let Some((prefix, _)) = split_ordinal(claim.name()) else {
         return Vec::new();
     };

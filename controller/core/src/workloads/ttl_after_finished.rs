@@ -1,4 +1,5 @@
-//! TTL-after-finished controller: deletes a Job and its pods `ttlSecondsAfterFinished` after it has finished (KEP-592).
+//! TTL-after-finished controller: deletes a Job and its pods `ttlSecondsAfterFinished` after it has
+//! finished (KEP-592).
 
 use api::rbac::Rule;
 use api_typed::condition::Condition as _;
@@ -10,7 +11,7 @@ use k8s_openapi::api::batch::v1::Job;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{Plan, delete_with};
-use crate::framework::time::{ClockSteps, after};
+use crate::framework::time::{ClockSteps, add_seconds};
 use crate::framework::watches::Watches;
 use crate::framework::write::{ApiWrite, Propagation};
 use crate::workloads::job::finished_condition;
@@ -39,12 +40,15 @@ impl Controller for TtlAfterFinishedController {
         let Some(job) = cache.get::<Job>(key).filter(|job| !job.is_terminating()) else {
             return plan;
         };
-        let expiry = finished_with_ttl(job)
-            .map(|(time, ttl)| after(self.clock_steps.adjust(time, cx.now), ttl));
-        if expiry.is_some_and(|expiry| plan.is_due(expiry, cx.now)) {
+        let Some((finished_at, ttl_seconds)) = finished_with_ttl(job) else {
+            return plan;
+        };
+
+        let expiry = add_seconds(self.clock_steps.adjust(finished_at, cx.now), ttl_seconds);
+        if plan.is_due(expiry, cx.now) {
             let mut deletion =
                 delete_with::<Job>(&job.metadata, None, Some(Propagation::Foreground));
-            // The TTL may have been extended since the cached revision.
+            // The deletion must fail if the Job changed, because its TTL may have been extended.
             if let ApiWrite::Delete { precondition, .. } = &mut deletion.write {
                 precondition
                     .resource_version
@@ -81,11 +85,17 @@ mod tests {
             ("b", "FailureTarget", Some(0)),
             ("c", "Complete", None),
         ] {
-            let condition = json!({"type": kind, "status": "True", "lastTransitionTime": cluster.now.to_string()});
+            let condition = json!({
+                "type": kind,
+                "status": "True",
+                "lastTransitionTime": cluster.now.to_string(),
+            });
             let spec = json!({"ttlSecondsAfterFinished": ttl});
             cluster.put(
                 "jobs",
-                json!({"metadata": {"name": name}, "spec": spec, "status": {"conditions": [condition]}}),
+                json!({"metadata": {
+                    "name": name,
+                }, "spec": spec, "status": {"conditions": [condition]}}),
             );
         }
         cluster.step_wall_clock(100_000_000);

@@ -59,8 +59,15 @@ fn request(signer: &str, (user, group): (&str, &str), names: &[&str], usages: &[
         .unwrap()
         .pem()
         .unwrap();
-    json!({"metadata": {"name": "r"},
-        "spec": {"signerName": signer, "request": ByteString(pem.into_bytes()), "usages": usages, "username": NODE.0}})
+    json!({
+        "metadata": { "name": "r", },
+        "spec": {
+            "signerName": signer,
+            "request": ByteString(pem.into_bytes()),
+            "usages": usages,
+            "username": NODE.0,
+        },
+    })
 }
 
 fn approved(mut request: Value) -> Value {
@@ -221,7 +228,7 @@ fn only_client_certificates_of_nodes_are_approved_and_only_with_permission() {
 #[test]
 fn requests_are_deleted_an_hour_after_their_end_or_after_a_day() {
     let mut params = CertificateParams::default();
-    params.not_after = std::time::SystemTime::from(after(cluster().now, 600)).into();
+    params.not_after = std::time::SystemTime::from(add_seconds(cluster().now, 600)).into();
     let expiring = ByteString(
         params
             .self_signed(&KeyPair::generate().unwrap())

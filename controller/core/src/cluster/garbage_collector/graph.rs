@@ -1,5 +1,5 @@
-//! Dependency graph of all objects. To save memory, it only stores details of objects that have owners or a garbage
-//! collection finalizer. For all others it only stores that they exist.
+//! Dependency graph of all objects. To save memory, it only stores details of objects that have
+//! owners or a garbage collection finalizer. For all others it only stores that they exist.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -45,7 +45,8 @@ pub struct DependencyGraph {
     /// Objects without details. Most objects are here.
     plain: BTreeMap<Uid, Arc<Location>>,
     dependents: BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
-    /// Locations that the objects in `plain` share, by namespace. Each is removed with its last object.
+    /// Locations that the objects in `plain` share, by namespace. Each is removed with its last
+    /// object.
     locations: BTreeMap<Box<str>, Vec<Arc<Location>>>,
     /// Recently deleted owners. A uid is never reused.
     deleted_owners: BTreeSet<Arc<str>>,
@@ -76,14 +77,14 @@ impl DependencyGraph {
         self.dependents.get(uid).into_iter().flatten()
     }
 
-    /// Returns the objects with an owner that satisfies `is`.
+    /// Returns the objects with an owner that satisfies `predicate`.
     pub fn owned_by<'a>(
         &'a self,
-        is: impl Fn(&OwnerReference) -> bool + 'a,
+        predicate: impl Fn(&OwnerReference) -> bool + 'a,
     ) -> impl Iterator<Item = &'a Arc<str>> {
         self.nodes
             .iter()
-            .filter(move |(_, node)| node.owners.iter().any(&is))
+            .filter(move |(_, node)| node.owners.iter().any(&predicate))
             .map(|(uid, _)| uid)
     }
 
@@ -105,38 +106,42 @@ impl DependencyGraph {
         }
     }
 
-    fn applied(&mut self, resource: &RestMapping, seen: &ObjectSummary<'_>) -> Vec<Arc<str>> {
-        let uid_text = &*seen.uid;
-        let uid = Uid::from(&*seen.uid);
+    fn applied(&mut self, resource: &RestMapping, object: &ObjectSummary<'_>) -> Vec<Arc<str>> {
+        let uid_text = &*object.uid;
+        let uid = Uid::from(&*object.uid);
         if let Some(old) = self.nodes.get_mut(uid_text) {
-            if old.revision > seen.revision {
+            if old.revision > object.revision {
                 return Vec::new();
             }
-            if old.is_unchanged(seen) {
-                old.revision = seen.revision;
+            if old.is_unchanged(object) {
+                old.revision = object.revision;
                 return Vec::new();
             }
         }
-        // An owner that is deleted in the foreground may have waited for a reference that has changed now.
+
+        // An owner that is deleted in the foreground may have waited for a reference that has
+        // changed now.
         let mut affected = self.terminating_owners(uid_text);
-        let has_gc_finalizer = seen
+        let has_gc_finalizer = object
             .finalizers
             .iter()
-            .any(|each| each == FOREGROUND || each == ORPHAN);
-        if seen.owners.is_empty() && !has_gc_finalizer {
+            .any(|name| name == FOREGROUND || name == ORPHAN);
+        if object.owners.is_empty() && !has_gc_finalizer {
             if !self.plain.contains_key(&uid) {
                 self.remove_details(uid_text);
-                let location = self.location(resource, seen.namespace);
+                let location = self.location(resource, object.namespace);
                 self.plain.insert(uid, location);
             }
             return affected;
         }
+
         self.remove_plain(&uid);
         let old = self.nodes.get(uid_text);
         let uid: Arc<str> = uid_text.into();
-        let node = self.new_node(resource, seen);
+        let node = self.new_node(resource, object);
         let old_owners = old.map(|old| Arc::clone(&old.owners)).unwrap_or_default();
         affected.extend(self.affected(&uid, &node));
+
         for owner in old_owners
             .iter()
             .filter(|owner| node.owners.iter().all(|new| new.uid != owner.uid))
@@ -166,10 +171,12 @@ impl DependencyGraph {
                 affected.extend(self.dependents(uid).cloned());
             }
         }
+
+        // A new owner needs a check if it is unknown, terminating, or in another namespace.
         let is_new_owner = |owner: &OwnerReference| {
             self.nodes
                 .get(uid)
-                .is_none_or(|old| old.owners.iter().all(|each| each.uid != owner.uid))
+                .is_none_or(|old| old.owners.iter().all(|previous| previous.uid != owner.uid))
         };
         let in_other_namespace =
             |location: &str| !location.is_empty() && *location != *node.key.namespace;
@@ -178,7 +185,7 @@ impl DependencyGraph {
             None => self
                 .plain
                 .get(&Uid::from(&*owner.uid))
-                .is_none_or(|it| in_other_namespace(&it.namespace)),
+                .is_none_or(|location| in_other_namespace(&location.namespace)),
         };
         if !node.is_terminating
             && node
@@ -191,11 +198,12 @@ impl DependencyGraph {
         affected
     }
 
-    fn deleted(&mut self, seen: &ObjectSummary<'_>) -> Vec<Arc<str>> {
-        let uid = &*seen.uid;
+    fn deleted(&mut self, object: &ObjectSummary<'_>) -> Vec<Arc<str>> {
+        let uid = &*object.uid;
         self.remove_plain(&Uid::from(uid));
         let owners = self.terminating_owners(uid);
         self.remove_details(uid);
+
         let mut affected: Vec<Arc<str>> = self.dependents(uid).cloned().collect();
         if !affected.is_empty() {
             self.record_deleted_owner(uid);
@@ -247,36 +255,42 @@ impl DependencyGraph {
         }
     }
 
-    /// Returns the details of an object. It shares the equal ones with another dependent of its first owner.
-    fn new_node(&self, resource: &RestMapping, seen: &ObjectSummary<'_>) -> GraphNode {
-        let sibling = seen
+    /// Returns the details of an object. To save memory, equal values are shared with a sibling:
+    /// another dependent of its first owner.
+    fn new_node(&self, resource: &RestMapping, object: &ObjectSummary<'_>) -> GraphNode {
+        let sibling = object
             .owners
             .first()
             .and_then(|owner| self.node(self.dependents(&owner.uid).next()?));
-        let same_resource = sibling
-            .map(|it| &it.resource)
-            .filter(|it| it.as_ref() == resource);
-        let same_namespace = sibling
-            .map(|it| &it.key.namespace)
-            .filter(|it| it.as_ref() == seen.namespace);
-        let same_owners = sibling
-            .filter(|it| *it.owners == *seen.owners)
-            .map(|it| &it.owners);
-        let namespace = same_namespace.map_or_else(|| seen.namespace.into(), Arc::clone);
+        let resource = match sibling {
+            Some(sibling) if *sibling.resource == *resource => Arc::clone(&sibling.resource),
+            _ => Arc::new(resource.clone()),
+        };
+        let namespace = match sibling {
+            Some(sibling) if *sibling.key.namespace == *object.namespace => {
+                Arc::clone(&sibling.key.namespace)
+            }
+            _ => object.namespace.into(),
+        };
+        let owners = match sibling {
+            Some(sibling) if *sibling.owners == *object.owners => Arc::clone(&sibling.owners),
+            _ => Arc::from(object.owners),
+        };
+
         GraphNode {
-            resource: same_resource.map_or_else(|| Arc::new(resource.clone()), Arc::clone),
+            resource,
             key: ObjectKey {
                 namespace,
-                name: seen.name.into(),
+                name: object.name.into(),
             },
-            revision: seen.revision,
-            is_terminating: seen.is_terminating,
-            finalizers: seen
+            revision: object.revision,
+            is_terminating: object.is_terminating,
+            finalizers: object
                 .finalizers
                 .iter()
-                .map(|each| Arc::from(each.as_str()))
+                .map(|name| Arc::from(name.as_str()))
                 .collect(),
-            owners: same_owners.map_or_else(|| Arc::from(seen.owners), Arc::clone),
+            owners,
         }
     }
 
@@ -285,6 +299,7 @@ impl DependencyGraph {
         if let Some(location) = known.find(|location| location.resource == *resource) {
             return Arc::clone(location);
         }
+
         let location = Arc::new(Location {
             resource: resource.clone(),
             namespace: namespace.into(),
@@ -297,14 +312,15 @@ impl DependencyGraph {
     }
 
     fn remove_plain(&mut self, uid: &Uid) {
-        // The other reference of the last object's location is in `locations`.
+        // A location is unused if only this object and `locations` refer to it.
         let Some(unused) = self
             .plain
             .remove(uid)
-            .filter(|it| Arc::strong_count(it) == 2)
+            .filter(|location| Arc::strong_count(location) == 2)
         else {
             return;
         };
+
         let Some(locations) = self.locations.get_mut(&unused.namespace) else {
             return;
         };
@@ -319,19 +335,19 @@ impl DependencyGraph {
 
 impl GraphNode {
     /// Returns whether only the revision has changed.
-    fn is_unchanged(&self, seen: &ObjectSummary<'_>) -> bool {
-        self.is_terminating == seen.is_terminating
+    fn is_unchanged(&self, object: &ObjectSummary<'_>) -> bool {
+        self.is_terminating == object.is_terminating
             && self
                 .finalizers
                 .iter()
-                .map(|each| &**each)
-                .eq(seen.finalizers.iter().map(String::as_str))
-            && *self.owners == *seen.owners
+                .map(AsRef::as_ref)
+                .eq(object.finalizers.iter().map(String::as_str))
+            && *self.owners == *object.owners
     }
 
     /// Returns whether the object has this finalizer.
     pub fn has(&self, finalizer: &str) -> bool {
-        self.finalizers.iter().any(|each| **each == *finalizer)
+        self.finalizers.iter().any(|name| **name == *finalizer)
     }
 }
 

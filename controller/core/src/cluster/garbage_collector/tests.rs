@@ -31,7 +31,13 @@ fn add_replica_set(cluster: &mut FakeCluster, name: &str) {
 }
 
 fn owner(name: &str) -> Value {
-    json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": name, "uid": format!("u-{name}"), "blockOwnerDeletion": true})
+    json!({
+        "apiVersion": "apps/v1",
+        "kind": "ReplicaSet",
+        "name": name,
+        "uid": format!("u-{name}"),
+        "blockOwnerDeletion": true,
+    })
 }
 
 fn add_pod(cluster: &mut FakeCluster, name: &str, owners: &[&str]) {
@@ -128,7 +134,11 @@ fn foreground_deletion_waits_for_dependents() {
 fn dependents_in_an_unavailable_api_do_not_block_foreground_deletion() {
     let mut cluster = cluster();
     add_replica_set(&mut cluster, "a");
-    let metadata = json!({"name": "p", "ownerReferences": [owner("a")], "deletionTimestamp": cluster.now.to_string()});
+    let metadata = json!({
+        "name": "p",
+        "ownerReferences": [owner("a")],
+        "deletionTimestamp": cluster.now.to_string(),
+    });
     cluster.put("pods", json!({"metadata": metadata}));
     terminate(&mut cluster, "a", "foregroundDeletion");
     cluster.settle();

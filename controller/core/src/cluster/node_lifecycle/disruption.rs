@@ -1,7 +1,10 @@
 //! Counts unhealthy nodes, and derives the eviction rate from their share.
 //!
-//! The rules are those of Kubernetes (<https://kubernetes.io/docs/concepts/architecture/nodes/#rate-limits-on-eviction>),
-//! except that two unhealthy nodes are enough for a disruption, and that the whole cluster is checked like a zone.
+//! A zone or cluster with too many unhealthy nodes is *disrupted*, and evicts pods slowly or not at
+//! all. This follows [Kubernetes], except that two unhealthy nodes are enough for a disruption, and
+//! that the whole cluster is checked like a zone.
+//!
+//! [Kubernetes]: https://kubernetes.io/docs/concepts/architecture/nodes/#rate-limits-on-eviction
 
 use std::collections::BTreeMap;
 
@@ -41,11 +44,13 @@ impl NodeCounts {
         self.cluster.is_full_disruption()
     }
 
-    /// Returns the nodes per second whose pods may be evicted in a zone; `None` if too many nodes are unhealthy.
+    /// Returns the nodes per second whose pods may be evicted in a zone; `None` if too many nodes
+    /// are unhealthy.
     pub fn eviction_rate(&self, zone: &str, options: &NodeLifecycleOptions) -> Option<f64> {
         if self.is_full_disruption() {
             return None;
         }
+
         // The pods of a zone that is down as a whole move to the other zones.
         let zone = self
             .zones
@@ -55,6 +60,8 @@ impl NodeCounts {
             counts.unhealthy >= 2
                 && counts.unhealthy as f64 / counts.total as f64 >= options.unhealthy_zone_threshold
         });
+
+        // If both the zone and the cluster are disrupted, the smaller size decides.
         match disrupted.map(|counts| counts.total).min() {
             None => Some(options.node_eviction_rate),
             Some(size) if size > options.large_cluster_size_threshold => {

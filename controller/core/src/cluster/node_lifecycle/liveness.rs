@@ -1,7 +1,8 @@
 //! Decides whether one node is alive, from its heartbeats, its Lease and its status updates.
 //!
-//! Times are those of the controller's own clock. Timestamps in objects are only compared for equality, because the
-//! clock of a node can be wrong.
+//! Each of these is a *sign of life*, with its own grace period. Ages are measured with the
+//! controller's clock. Timestamps in objects are only compared for equality, because the clock of a
+//! node can be wrong.
 
 use std::time::Duration;
 
@@ -15,8 +16,8 @@ use crate::framework::settings::NodeLifecycleOptions;
 
 /// Grace period of Kubernetes, which fits a Lease that is renewed every 10 s.
 const LEASE_GRACE_PERIOD: Duration = Duration::from_secs(40);
-/// Minimum silence at which a renewal shows that the node is alive but does not reach this server. A node that dies
-/// right after a renewal is not silent for that long at the next poll.
+/// Minimum silence at which a renewal shows that the node is alive but does not reach this server.
+/// A node that dies right after a renewal is not silent for that long at the next poll.
 const MIN_SILENCE_AT_RENEWAL: Duration = Duration::from_millis(2250);
 
 /// Knowledge of the server about one node.
@@ -67,6 +68,12 @@ struct Update {
     is_initial: bool,
 }
 
+/// Sign of life, which counts until its age reaches its grace period.
+struct SignOfLife {
+    age: Duration,
+    grace: Duration,
+}
+
 // === impl Responsiveness ===
 
 impl Responsiveness {
@@ -92,11 +99,13 @@ impl Liveness {
         let Some(spec) = &lease.spec else {
             return false;
         };
+
         self.reach = HeartbeatReach::of(lease);
         let seconds = spec
             .lease_duration_seconds
             .and_then(|seconds| u64::try_from(seconds).ok());
         self.lease_duration = seconds.map(Duration::from_secs);
+
         let value = spec.renew_time.as_ref().map(|time| time.0);
         let is_renewed = Update::observe(&mut self.lease, value, now, is_initial);
         if is_renewed {
@@ -130,8 +139,8 @@ impl Liveness {
         self.has_written
     }
 
-    /// Returns the state after a poll. `server` is `None` if heartbeats are not supported. The node is responsive while
-    /// any sign of life is within its grace period.
+    /// Returns the state after a poll. `server` is `None` if heartbeats are not supported. The node
+    /// is responsive while any sign of life is within its grace period.
     pub fn assess(
         &mut self,
         server: Option<ServerView>,
@@ -141,14 +150,15 @@ impl Liveness {
         let silence = server.and_then(|server| server.silence);
         self.was_heard_at_renewal
             .get_or_insert(silence.is_some_and(|silence| silence < MIN_SILENCE_AT_RENEWAL));
+
         let signs = self.signs_of_life(server, now, options);
         let mut signs = signs.iter().flatten();
-        if signs.clone().any(|(age, grace)| *age < *grace / 2) {
+        if signs.clone().any(|sign| sign.age < sign.grace / 2) {
             Responsiveness::Responsive
-        } else if signs.clone().any(|(age, grace)| age < grace) {
+        } else if signs.clone().any(|sign| sign.age < sign.grace) {
             Responsiveness::Late
         } else if server.is_some_and(|server| server.is_reachable)
-            && signs.any(|(age, _)| *age < LEASE_GRACE_PERIOD)
+            && signs.any(|sign| sign.age < LEASE_GRACE_PERIOD)
         {
             Responsiveness::Silent
         } else {
@@ -156,42 +166,64 @@ impl Liveness {
         }
     }
 
-    /// Returns the age and the grace period of each sign of life.
+    /// Returns the signs of life: the heartbeat, the Lease, the status, and the start of a new
+    /// node.
     fn signs_of_life(
         &self,
         server: Option<ServerView>,
         now: Duration,
         options: &NodeLifecycleOptions,
-    ) -> [Option<(Duration, Duration)>; 4] {
-        let short = options.node_monitor_grace_period;
-        let long = short.max(self.lease_duration.unwrap_or(LEASE_GRACE_PERIOD));
+    ) -> [Option<SignOfLife>; 4] {
+        let heartbeat_grace = options.node_monitor_grace_period;
+        let lease_grace = heartbeat_grace.max(self.lease_duration.unwrap_or(LEASE_GRACE_PERIOD));
         let sends_heartbeats = server.is_some() && self.reach != HeartbeatReach::NoServer;
         let reaches_only_others =
             self.reach == HeartbeatReach::SomeServers && self.was_heard_at_renewal == Some(false);
-        let sign = |update: Option<Update>, replaces_heartbeats: bool| {
-            // The server knows better than an update of unknown age, so a new controller does not wait again.
-            let update = update.filter(|update| replaces_heartbeats || !update.is_initial)?;
-            Some((
-                now.saturating_sub(update.seen_at),
-                if replaces_heartbeats { long } else { short },
-            ))
+
+        let update_sign = |update: Update, replaces_heartbeats: bool| {
+            let age = now.saturating_sub(update.seen_at);
+            if replaces_heartbeats {
+                Some(SignOfLife {
+                    age,
+                    grace: lease_grace,
+                })
+            } else if update.is_initial {
+                // The age of this update is unknown. Rely on the server's heartbeats instead, so
+                // that a new controller does not wait for another grace period.
+                None
+            } else {
+                Some(SignOfLife {
+                    age,
+                    grace: heartbeat_grace,
+                })
+            }
         };
+        let lease = self
+            .lease
+            .and_then(|update| update_sign(update, !sends_heartbeats || reaches_only_others));
+        let status = self
+            .status
+            .and_then(|update| update_sign(update, !sends_heartbeats));
+
         let heartbeat = server.map(|server| match server.silence {
-            Some(silence) => (silence, short),
-            None => (server.uptime, short.max(LEASE_GRACE_PERIOD)),
+            Some(age) => SignOfLife {
+                age,
+                grace: heartbeat_grace,
+            },
+            None => SignOfLife {
+                age: server.uptime,
+                grace: heartbeat_grace.max(LEASE_GRACE_PERIOD),
+            },
         });
-        let is_new = self.lease.is_none() && self.status.is_none();
-        [
-            heartbeat,
-            sign(self.lease, !sends_heartbeats || reaches_only_others),
-            sign(self.status, !sends_heartbeats),
-            is_new.then(|| {
-                (
-                    now.saturating_sub(self.first_seen),
-                    options.node_startup_grace_period,
-                )
-            }),
-        ]
+
+        let mut startup = None;
+        if self.lease.is_none() && self.status.is_none() {
+            startup = Some(SignOfLife {
+                age: now.saturating_sub(self.first_seen),
+                grace: options.node_startup_grace_period,
+            });
+        }
+        [heartbeat, lease, status, startup]
     }
 }
 
@@ -205,9 +237,13 @@ impl Update {
         now: Duration,
         is_initial: bool,
     ) -> bool {
-        let Some(value) = value.filter(|value| last.is_none_or(|last| last.value != *value)) else {
+        let Some(value) = value else {
             return false;
         };
+        if last.is_some_and(|last| last.value == value) {
+            return false;
+        }
+
         *last = Some(Update {
             value,
             seen_at: now,

@@ -1,7 +1,10 @@
 //! Tracks the health of all nodes, and decides whose pods may be evicted.
 //!
-//! The tracker has its own clock, which only polls of a server with quorum advance. So neither a step of the wall clock
-//! nor a pause of this process or of the server counts against a node.
+//! A node needs a *permit* before it is tainted with NoExecute. Permits are rate limited per zone,
+//! and are denied while the failure may not be the node's own (see [`Denial`]).
+//!
+//! The tracker has its own clock, which only polls of a server with quorum advance. So neither a
+//! step of the wall clock nor a pause of this process or of the server counts against a node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +26,8 @@ use crate::framework::settings::NodeLifecycleOptions;
 const MAX_CLOCK_STEP: Duration = Duration::from_secs(2);
 /// Maximum silence of a node whose probes show that other nodes are reachable.
 const MAX_PROBER_SILENCE_MILLIS: u64 = 3000;
-/// Time that nodes have to return after the server did. Hosts may boot much slower than the servers.
+/// Time that nodes have to return after the server did. Hosts may boot much slower than the
+/// servers.
 const SERVER_RETURN_PERIOD: Duration = Duration::from_secs(300);
 /// Time that the last nodes have to return after the others did.
 const DISRUPTION_RETURN_PERIOD: Duration = Duration::from_secs(60);
@@ -44,11 +48,13 @@ pub struct NodeHealthTracker {
     nodes: BTreeMap<String, NodeRecord>,
     /// Counts in which late nodes are healthy.
     counts: NodeCounts,
-    /// Counts in which late nodes are unhealthy. Nodes that fail together do not time out in the same poll.
+    /// Counts in which late nodes are unhealthy. Nodes that fail together do not time out in the
+    /// same poll.
     counts_with_late: NodeCounts,
     /// Whether a Node has changed since the nodes were counted.
     are_counts_outdated: bool,
-    /// Latest eviction permit of each zone: its time, and the node that gets it again until its taint is written.
+    /// Latest eviction permit of each zone: its time, and the node that gets it again until its
+    /// taint is written.
     permits: BTreeMap<String, (Duration, String)>,
 }
 
@@ -65,7 +71,8 @@ struct NodeRecord {
     is_awaited: bool,
     /// Time since which the node has a NoExecute taint.
     tainted_at: Option<Duration>,
-    /// Last time at which the node was unhealthy together with most others, unless it has recovered since.
+    /// Last time at which the node was unhealthy together with most others, unless it has recovered
+    /// since.
     disrupted_at: Option<Duration>,
     /// Result of the last request for a permit, while the node waits for one.
     denial: Option<Denial>,
@@ -78,7 +85,8 @@ pub enum Denial {
     NotAssessed,
     /// The servers were away, and the node may still be starting.
     ServerOutage,
-    /// The share of unhealthy nodes has reached the threshold, which suggests a failed network or control plane.
+    /// The share of unhealthy nodes has reached the threshold, which suggests a failed network or
+    /// control plane.
     Disruption,
     /// The eviction rate is exhausted.
     RateLimit,
@@ -113,6 +121,7 @@ impl NodeHealthTracker {
         if record.liveness.observe_status(node, now, is_initial) {
             record.responsiveness = Responsiveness::Responsive;
         }
+
         let label = |key: &str| node.label(key).unwrap_or_default();
         record.zone = Some(format!(
             "{}:{}",
@@ -120,7 +129,11 @@ impl NodeHealthTracker {
             label("topology.kubernetes.io/zone")
         ));
         record.is_ready = is_node_ready(node);
-        record.tainted_at = eviction_taint(node).map(|_| record.tainted_at.unwrap_or(now));
+        if eviction_taint(node).is_some() {
+            record.tainted_at.get_or_insert(now);
+        } else {
+            record.tainted_at = None;
+        }
         if !record.is_unhealthy() {
             record.disrupted_at = None;
         }
@@ -157,6 +170,7 @@ impl NodeHealthTracker {
         };
         self.now += elapsed.min(MAX_CLOCK_STEP);
         self.is_assessed = true;
+
         let mut changed = self.assess(report);
         let is_full_disruption = self.is_full_disruption();
         for record in self.nodes.values_mut() {
@@ -168,31 +182,33 @@ impl NodeHealthTracker {
                 record.disrupted_at = Some(self.now);
             }
         }
-        let needs_reconcile = |(name, record): &(&String, &NodeRecord)| {
-            let is_cancelled = is_full_disruption && record.tainted_at.is_some();
-            is_cancelled || record.denial.is_some() && record.denial != self.denial(name, record)
-        };
-        changed.extend(
-            self.nodes
-                .iter()
-                .filter(needs_reconcile)
-                .map(|(name, _)| name.clone()),
-        );
+
+        for (name, record) in &self.nodes {
+            let is_eviction_cancelled = is_full_disruption && record.tainted_at.is_some();
+            let has_denial_changed =
+                record.denial.is_some() && record.denial != self.denial(name, record);
+            if is_eviction_cancelled || has_denial_changed {
+                changed.push(name.clone());
+            }
+        }
         changed
     }
 
     /// Updates the responsiveness of all nodes. Returns those for which it has changed.
     fn assess(&mut self, report: Option<&SilenceReport>) -> Vec<String> {
-        let uptime = report.map_or(self.uptime, |report| {
-            Duration::from_millis(report.uptime_millis)
-        });
-        let had_outage = uptime < std::mem::replace(&mut self.uptime, uptime);
+        let uptime = match report {
+            Some(report) => Duration::from_millis(report.uptime_millis),
+            None => self.uptime,
+        };
+        let had_outage = uptime < self.uptime;
+        self.uptime = uptime;
         let has_prober = report.is_some_and(|report| {
             report
                 .silence_millis
                 .values()
                 .any(|millis| *millis <= MAX_PROBER_SILENCE_MILLIS)
         });
+
         let mut changed = Vec::new();
         for (name, record) in self
             .nodes
@@ -214,6 +230,7 @@ impl NodeHealthTracker {
             record.is_awaited = uptime < SERVER_RETURN_PERIOD
                 && server.is_some_and(|server| server.silence.is_none())
                 && !record.liveness.has_written();
+
             let responsiveness = record.liveness.assess(server, self.now, &self.options);
             let previous = std::mem::replace(&mut record.responsiveness, responsiveness);
             if previous != responsiveness {
@@ -236,26 +253,38 @@ impl NodeHealthTracker {
 
     /// Records whether the node is ready. Returns whether it has just become unready.
     pub fn update_readiness(&mut self, name: &str, is_ready: bool) -> bool {
-        let record = self.nodes.get_mut(name);
-        record.is_some_and(|record| std::mem::replace(&mut record.was_ready, is_ready) && !is_ready)
+        let Some(record) = self.nodes.get_mut(name) else {
+            return false;
+        };
+        let was_ready = std::mem::replace(&mut record.was_ready, is_ready);
+        was_ready && !is_ready
     }
 
-    /// Requests a permit to evict the pods of a node. A granted permit counts towards the eviction rate.
+    /// Requests a permit to evict the pods of a node. A granted permit counts towards the eviction
+    /// rate.
     ///
     /// # Errors
-    /// The reason for a denial. [`NodeHealthTracker::observe_poll`] returns the node when it changes.
+    /// The reason for a denial. [`NodeHealthTracker::observe_poll`] returns the node when it
+    /// changes.
     pub fn request_permit(&mut self, name: &str) -> Result<(), Denial> {
         self.update_counts();
         let Some(record) = self.nodes.get(name) else {
             return Err(Denial::NotAssessed);
         };
+
         let denial = self.denial(name, record);
-        if let (None, Some(zone), None) = (denial, &record.zone, record.tainted_at) {
+        if denial.is_none()
+            && record.tainted_at.is_none()
+            && let Some(zone) = &record.zone
+        {
             self.permits
                 .insert(zone.clone(), (self.now, name.to_owned()));
         }
         self.record(name).denial = denial;
-        denial.map_or(Ok(()), Err)
+        match denial {
+            Some(denial) => Err(denial),
+            None => Ok(()),
+        }
     }
 
     /// Withdraws the node's request for a permit. Returns its last denial.
@@ -276,33 +305,43 @@ impl NodeHealthTracker {
         if record.is_awaited {
             return Some(Denial::ServerOutage);
         }
+
         let zone = record.zone.as_deref().unwrap_or_default();
         let was_disrupted = record
             .disrupted_at
             .is_some_and(|at| self.now - at < DISRUPTION_RETURN_PERIOD);
-        let Some(rate) = self
-            .counts_with_late
-            .eviction_rate(zone, &self.options)
-            .filter(|_| !was_disrupted)
-        else {
+        if was_disrupted {
+            return Some(Denial::Disruption);
+        }
+        let Some(rate) = self.counts_with_late.eviction_rate(zone, &self.options) else {
             return Some(Denial::Disruption);
         };
+
         let last = self.permits.get(zone).filter(|(_, node)| node != name);
         let is_within_rate =
             rate > 0.0 && last.is_none_or(|(at, _)| (self.now - *at).as_secs_f64() * rate >= 1.0);
-        (!is_within_rate && record.tainted_at.is_none()).then_some(Denial::RateLimit)
+        if is_within_rate || record.tainted_at.is_some() {
+            None
+        } else {
+            Some(Denial::RateLimit)
+        }
     }
 
     fn update_counts(&mut self) {
         if !std::mem::take(&mut self.are_counts_outdated) {
             return;
         }
-        (self.counts, self.counts_with_late) = Default::default();
+
+        self.counts = NodeCounts::default();
+        self.counts_with_late = NodeCounts::default();
         for record in self.nodes.values() {
             let is_long_lost = record
                 .tainted_at
                 .is_some_and(|at| self.now - at >= DISRUPTION_WINDOW);
-            let Some(zone) = record.zone.as_deref().filter(|_| !is_long_lost) else {
+            if is_long_lost {
+                continue;
+            }
+            let Some(zone) = &record.zone else {
                 continue;
             };
             self.counts.add(zone, record.is_unhealthy());

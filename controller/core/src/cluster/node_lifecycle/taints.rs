@@ -29,8 +29,8 @@ pub struct DesiredTaints {
     pub no_execute: Option<&'static str>,
 }
 
-/// Returns the desired taints. A node that has never reported its status keeps the not-ready taints from its
-/// registration.
+/// Returns the desired taints. A node that has never reported its status keeps the not-ready taints
+/// from its registration.
 pub fn desired_taints(
     node: &Node,
     ready: &str,
@@ -43,6 +43,7 @@ pub fn desired_taints(
         "False" => Some(NOT_READY),
         _ => Some(UNREACHABLE),
     };
+
     let mut no_schedule: Vec<&'static str> = not_ready_taint.into_iter().collect();
     for (kind, key) in PRESSURES {
         let is_current = !is_unresponsive || kind == "NetworkUnavailable";
@@ -57,27 +58,32 @@ pub fn desired_taints(
     if node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true) {
         no_schedule.push(UNSCHEDULABLE);
     }
+
     DesiredTaints {
         no_schedule,
-        no_execute: not_ready_taint.filter(|_| !never_reported),
+        no_execute: if never_reported {
+            None
+        } else {
+            not_ready_taint
+        },
     }
 }
 
 /// Returns the key of the NoExecute taint that this controller has set on a node.
 pub fn eviction_taint(node: &Node) -> Option<&'static str> {
-    let has = |key: &&str| {
+    let has_taint = |key: &&str| {
         taints(node)
             .iter()
             .any(|taint| taint.key == *key && taint.effect == "NoExecute")
     };
-    [UNREACHABLE, NOT_READY].into_iter().find(has)
+    [UNREACHABLE, NOT_READY].into_iter().find(has_taint)
 }
 
 /// Updates the node's taints.
 pub fn sync(node: &Node, desired: &DesiredTaints, now: Timestamp, plan: &mut Plan) {
     let current = taints(node);
     let no_execute = desired.no_execute;
-    let has = |key: &str, effect: &str| {
+    let has_taint = |key: &str, effect: &str| {
         current
             .iter()
             .any(|taint| taint.key == key && taint.effect == effect)
@@ -90,9 +96,10 @@ pub fn sync(node: &Node, desired: &DesiredTaints, now: Timestamp, plan: &mut Pla
         _ => true,
     };
     let mut next: Vec<Taint> = current.iter().filter(should_keep).cloned().collect();
+
     let missing = desired.no_schedule.iter().map(|key| (*key, "NoSchedule"));
     for (key, effect) in missing.chain(no_execute.map(|key| (key, "NoExecute"))) {
-        if !has(key, effect) {
+        if !has_taint(key, effect) {
             next.push(Taint {
                 key: key.into(),
                 effect: effect.into(),
@@ -101,6 +108,7 @@ pub fn sync(node: &Node, desired: &DesiredTaints, now: Timestamp, plan: &mut Pla
             });
         }
     }
+
     if next != current {
         plan.push_sequential(merge_patch_at_revision::<Node>(
             &node.metadata,

@@ -66,7 +66,11 @@ impl Nodes {
     }
 
     fn post_status(&mut self, name: &str, ready: &str) {
-        let ready = json!({"type": "Ready", "status": ready, "lastHeartbeatTime": self.cluster.now.to_string()});
+        let ready = json!({
+            "type": "Ready",
+            "status": ready,
+            "lastHeartbeatTime": self.cluster.now.to_string(),
+        });
         self.cluster
             .patch("nodes", name, json!({"status": {"conditions": [ready]}}));
     }
@@ -75,13 +79,21 @@ impl Nodes {
         let annotations = reach
             .annotation()
             .map(|value| json!({REACH_ANNOTATION: value}));
-        let metadata = json!({"name": name, "namespace": "kube-node-lease", "uid": name, "annotations": annotations});
+        let metadata = json!({
+            "name": name,
+            "namespace": "kube-node-lease",
+            "uid": name,
+            "annotations": annotations,
+        });
         let seconds = if reach == HeartbeatReach::AllServers {
             600
         } else {
             40
         };
-        let spec = json!({"leaseDurationSeconds": seconds, "renewTime": format!("{:.6}", self.cluster.now)});
+        let spec = json!({
+            "leaseDurationSeconds": seconds,
+            "renewTime": format!("{:.6}", self.cluster.now),
+        });
         self.cluster
             .put("leases", json!({"metadata": metadata, "spec": spec}));
     }
@@ -129,7 +141,8 @@ impl Nodes {
         self.cluster.get("pods", name)["status"]["conditions"][0]["status"] == "True"
     }
 
-    /// Checks that a node keeps its state for one second less than `seconds`, and then gets the expected one.
+    /// Checks that a node keeps its state for one second less than `seconds`, and then gets the
+    /// expected one.
     #[track_caller]
     fn check_change(&mut self, name: &str, seconds: u64, alive: &str, expected: &str) {
         let before = self.state(name);

@@ -52,7 +52,12 @@ fn existing_objects_are_counted() {
     );
     cluster.put(
         "resourcequotas",
-        quota(json!({"pods": "5", "requests.cpu": "2", "count/deployments.apps": "3", "services": "1"})),
+        quota(json!({
+            "pods": "5",
+            "requests.cpu": "2",
+            "count/deployments.apps": "3",
+            "services": "1",
+        })),
     );
     cluster.settle();
     assert_eq!(
@@ -174,7 +179,7 @@ fn usage_is_reduced_only_if_a_live_list_confirms_the_cache() {
         .manager
         .controllers()
         .iter()
-        .position(|it| it.name == ResourceQuotaController::NAME);
+        .position(|registered| registered.name == ResourceQuotaController::NAME);
     let plan_with = |live_reads: &LiveReadResults| {
         let mut rng = StdRng::seed_from_u64(1);
         let now = cluster.now;

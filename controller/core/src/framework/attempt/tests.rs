@@ -29,8 +29,8 @@ fn manager(plural: &str, object: &Value) -> ControllerManager {
     manager
 }
 
-/// Attempts the next key of a controller. Returns the number of requests that were sent at the same time, and the
-/// messages of the events.
+/// Attempts the next key of a controller. Returns the number of requests that were sent at the same
+/// time, and the messages of the events.
 fn attempt<C: Controller>(
     manager: &ControllerManager,
     mut respond: impl FnMut(ApiCall) -> Result<Value, ClientError>,
@@ -75,7 +75,11 @@ fn attempt<C: Controller>(
 fn replica_set() -> Value {
     json!({
         "metadata": {"name": "web", "namespace": "default", "uid": "u", "resourceVersion": "1"},
-        "spec": {"replicas": 3, "selector": {"matchLabels": {"a": "b"}}, "template": {"metadata": {"labels": {"a": "b"}}}},
+        "spec": {
+            "replicas": 3,
+            "selector": {"matchLabels": {"a": "b"}},
+            "template": {"metadata": {"labels": {"a": "b"}}},
+        },
     })
 }
 
@@ -134,7 +138,12 @@ fn failure_is_recorded_and_the_key_is_retried() {
 #[test]
 fn lists_have_several_pages() {
     let terminating = json!({
-        "metadata": {"name": "gone", "uid": "u", "resourceVersion": "1", "deletionTimestamp": NOW.to_string()},
+        "metadata": {
+            "name": "gone",
+            "uid": "u",
+            "resourceVersion": "1",
+            "deletionTimestamp": NOW.to_string(),
+        },
         "spec": {"finalizers": ["kubernetes"]},
     });
     let manager = manager("namespaces", &terminating);
@@ -175,7 +184,13 @@ fn cooldown_grows_with_the_pods_that_a_reconcile_reads() {
         let manager = manager("replicasets", &replica_set());
         let (resource, _) = manager.watched_kind("pods").unwrap();
         for number in 0..pods {
-            let pod = json!({"metadata": {"name": format!("p{number}"), "namespace": "default", "labels": labels}});
+            let pod = json!({
+                "metadata": {
+                    "name": format!("p{number}"),
+                    "namespace": "default",
+                    "labels": labels,
+                },
+            });
             let _ = manager.update(NOW, |cache| {
                 cache.apply_document(&resource, &pod.to_string(), false)
             });
@@ -183,7 +198,7 @@ fn cooldown_grows_with_the_pods_that_a_reconcile_reads() {
         let index = manager
             .controllers()
             .iter()
-            .position(|it| it.name == ReplicaSetController::NAME)
+            .position(|registered| registered.name == ReplicaSetController::NAME)
             .unwrap();
         let mut attempt = Attempt::new(&manager, index, Key::new("default", "web"));
         let now = ClockReading {
@@ -230,7 +245,7 @@ fn budgets_have_no_cooldown_and_quotas_a_longer_one() {
         let index = manager
             .controllers()
             .iter()
-            .position(|it| it.name == controller)
+            .position(|registered| registered.name == controller)
             .unwrap();
         let mut attempt = Attempt::new(&manager, index, Key::new("default", "web"));
         let now = ClockReading {

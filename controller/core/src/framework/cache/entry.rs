@@ -1,4 +1,8 @@
-//! Entries of a table. Of the kinds that are stored packed, only the objects that were used last are also stored unpacked.
+//! Entries of a table.
+//!
+//! Objects of numerous kinds are stored *packed*, in a compact encoding. Reading a packed object
+//! *unpacks* it, and the entry keeps that copy for later reads. [`UnpackedKeys`] limits the number
+//! of copies, and the oldest copies are dropped first.
 
 use std::any::{Any, type_name};
 use std::collections::VecDeque;
@@ -13,8 +17,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 /// Number of objects of a kind that stay unpacked. A pod or a workload needs 10 to 15 KB.
 const UNPACKED_OBJECTS: usize = 256;
 
-/// In a large cluster, one object in so many stays unpacked. The replacement of a pod causes several reconciles of its
-/// workload, and many workloads change at the same time.
+/// In a large cluster, the limit of unpacked objects is the number of objects divided by this
+/// value. Replacing a pod causes several reconciles of its workload, and many workloads change at
+/// once.
 const OBJECTS_PER_UNPACKED_OBJECT: usize = 32;
 
 /// Time for which more objects stay unpacked after a reconcile or a watch has needed more.
@@ -33,7 +38,8 @@ pub(crate) trait SharedObject: Any + Send + Sync {
 #[derive(Clone)]
 pub(crate) struct Entry(Arc<dyn StoredObject>);
 
-/// Form in which an object is stored: a [`PackedEntry`] from an informer of packed objects, otherwise an `Arc<K>`.
+/// Form in which an object is stored: a [`PackedEntry`] from an informer of packed objects,
+/// otherwise an `Arc<K>`.
 trait StoredObject: Send + Sync {
     /// Returns the object. If it has to be unpacked for that, `on_unpack` is called with its key.
     fn object(&self, on_unpack: &dyn Fn(&Key)) -> &dyn SharedObject;
@@ -85,7 +91,8 @@ impl<K: Object> SharedObject for Arc<K> {
 }
 
 impl dyn SharedObject {
-    /// Returns an object that is known to be of kind `K`, because it is from the table of that kind.
+    /// Returns an object that is known to be of kind `K`, because it is from the table of that
+    /// kind.
     pub(crate) fn typed<K: Object>(&self) -> &Arc<K> {
         let Some(object) = (self as &dyn Any).downcast_ref() else {
             wrong_type(type_name::<K>())
@@ -99,7 +106,8 @@ impl dyn SharedObject {
 impl Entry {
     /// Returns the entry of an object that is not packed.
     pub(crate) fn plain<K: Object>(object: Arc<K>) -> Self {
-        // Controllers borrow an `Arc<K>`, so the pointer itself must be stored. Pods do not pay for this allocation.
+        // Controllers borrow an `Arc<K>`, so the pointer itself must be stored. Pods do not pay for
+        // this allocation.
         Self(Arc::new(object))
     }
 
@@ -208,8 +216,9 @@ impl UnpackedKeys {
         self.reads
     }
 
-    /// Makes room for the objects that one reconcile has unpacked. Otherwise each reconcile of a large workload would
-    /// unpack all its pods again. The same goes for a watch that reads the workloads of a namespace.
+    /// Makes room for the objects that one reconcile has unpacked. Otherwise each reconcile of a
+    /// large workload would unpack all its pods again. The same goes for a watch that reads the
+    /// workloads of a namespace.
     pub(super) fn make_room(&mut self, count: usize, now: Timestamp) {
         let needed = count.saturating_mul(2);
         if needed > self.limit(now) {
@@ -217,7 +226,7 @@ impl UnpackedKeys {
         }
     }
 
-    /// Removes and returns the oldest keys above the limit for a table with so many `objects`.
+    /// Removes and returns the oldest keys above the limit. `objects` is the size of the table.
     pub(super) fn take_excess(&mut self, objects: usize, now: Timestamp) -> Vec<Key> {
         let limit = self.limit(now).max(objects / OBJECTS_PER_UNPACKED_OBJECT);
         let excess = self
@@ -229,11 +238,15 @@ impl UnpackedKeys {
     }
 
     fn limit(&self, now: Timestamp) -> usize {
-        // The clock may have been set back.
-        let raised = self
-            .raised_limit
-            .filter(|(_, at)| now.duration_since(*at).abs() < RAISED_LIMIT_DURATION);
-        raised.map_or(UNPACKED_OBJECTS, |(limit, _)| limit)
+        match self.raised_limit {
+            // The age is negative if the clock was set back.
+            Some((limit, raised_at))
+                if now.duration_since(raised_at).abs() < RAISED_LIMIT_DURATION =>
+            {
+                limit
+            }
+            _ => UNPACKED_OBJECTS,
+        }
     }
 }
 

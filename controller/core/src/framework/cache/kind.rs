@@ -49,8 +49,8 @@ impl CachedKind {
 
     /// Returns the form in which a server caches all objects of the kind.
     ///
-    /// Kinds that are numerous and found by indexes are packed. Nodes and Services stay decoded, because controllers read
-    /// all of them.
+    /// Kinds that are numerous and found by indexes are packed. Nodes and Services stay decoded,
+    /// because controllers read all of them.
     #[must_use]
     pub fn packed_if_numerous(self) -> Self {
         let packed = [

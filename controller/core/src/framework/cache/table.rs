@@ -1,10 +1,12 @@
-//! Cached objects of one kind, with indexes by owner, node, label and the objects that they refer to.
+//! Cached objects of one kind, with indexes by owner, node, label and the objects that they refer
+//! to.
 //!
-//! The table also contains the controllers' own writes, like client-go's MutationCache: a watch lags behind the writes
-//! of its own client, and reconciling from stale data could create a pod twice. Therefore the response to every write
-//! enters the table immediately. (Kubernetes' controllers count expectations instead.) Revisions order responses and
-//! watch events: whichever is older than the cached state is dropped. An object from a response stays until the watch
-//! or a newer list contradicts it.
+//! The table also contains the controllers' own writes, like client-go's MutationCache: a watch
+//! lags behind the writes of its own client, and reconciling from stale data could create a pod
+//! twice. Therefore the response to every write enters the table immediately. (Kubernetes'
+//! controllers count expectations instead.) Revisions order responses and watch events: whichever
+//! is older than the cached state is dropped. An object from a response stays until the watch or a
+//! newer list contradicts it.
 
 mod selection;
 
@@ -32,7 +34,8 @@ pub(crate) type ObjectChange = Option<(Option<Entry>, Option<Entry>)>;
 #[derive(Clone, Default)]
 pub(crate) struct Table {
     objects: OrdMap<Key, Entry>,
-    /// Shared with all clones, because reading any of them can unpack an entry that they have in common.
+    /// Shared with all clones, because reading any of them can unpack an entry that they have in
+    /// common.
     pub(super) unpacked: Arc<Mutex<UnpackedKeys>>,
     /// Keys by the uid of the controller; `None` for objects without a controller.
     by_owner: OrdSet<(Option<Uid>, Key)>,
@@ -48,7 +51,8 @@ pub(crate) struct Table {
     latest_revision: u64,
     /// Objects from responses that the watch has not delivered yet.
     pending_writes: OrdSet<Key>,
-    /// Revisions of such objects that we have deleted since. The watch must not restore an earlier state of them.
+    /// Revisions of such objects that we have deleted since. The watch must not restore an earlier
+    /// state of them.
     deleted_writes: OrdMap<Key, u64>,
     /// Whether the first list of a custom resource is still missing.
     is_listing: bool,
@@ -105,7 +109,7 @@ impl Table {
         let keys = self
             .by_owner
             .range(first..)
-            .take_while(move |(each, _)| *each == owner);
+            .take_while(move |(indexed, _)| *indexed == owner);
         keys.filter_map(|(_, key)| self.get(key))
     }
 
@@ -128,7 +132,7 @@ impl Table {
         let keys = self
             .by_node
             .range(first..)
-            .take_while(move |(each, _)| *each == node);
+            .take_while(move |(indexed, _)| *indexed == node);
         keys.filter_map(|(_, key)| self.get(key))
     }
 
@@ -144,7 +148,8 @@ impl Table {
             .filter(move |object| object.metadata().label(name) == Some(value))
     }
 
-    /// Returns the objects that refer to a key: pods to their claims, volumes to their claim and to their unique name.
+    /// Returns the objects that refer to a key: pods to their claims, volumes to their claim and to
+    /// their unique name.
     pub(crate) fn referring_to<'a>(
         &'a self,
         target: &Key,
@@ -154,7 +159,7 @@ impl Table {
         let keys = self
             .by_reference
             .range(first..)
-            .take_while(move |(each, _)| *each == target);
+            .take_while(move |(indexed, _)| *indexed == target);
         keys.filter_map(|(_, key)| self.get(key))
     }
 
@@ -181,11 +186,13 @@ impl Table {
         let key = entry.key();
         let event_revision = entry.revision().unwrap_or(0);
         self.latest_revision = self.latest_revision.max(event_revision);
-        let cached = self
+        let cached_revision = self
             .objects
             .get(&key)
             .and_then(Entry::revision)
             .unwrap_or(0);
+
+        // Drop the late events of an object that we wrote and have deleted since.
         if let Some(&written) = self.deleted_writes.get(&key) {
             if event_revision >= written {
                 self.deleted_writes.remove(&key);
@@ -194,20 +201,23 @@ impl Table {
                 return None;
             }
         }
-        if event_revision >= cached && !self.pending_writes.is_empty() {
+
+        // The watch has caught up with our write, or is still behind it. Revision 0 means unknown.
+        if event_revision >= cached_revision && !self.pending_writes.is_empty() {
             self.pending_writes.remove(&key);
         }
-        if event_revision != 0 && event_revision < cached {
+        if event_revision != 0 && event_revision < cached_revision {
             return None;
         }
-        if event_revision != 0 && event_revision == cached {
-            // Keep the watch's copy: its memory is shared with the informer. The two only differ if our write has
-            // removed the last finalizer: that response has the previous revision.
+        if event_revision != 0 && event_revision == cached_revision {
+            // Keep the watch's copy: its memory is shared with the informer. The two only differ if
+            // our write has removed the last finalizer: that response has the previous revision.
             if self.get(&key)?.metadata().finalizers == entry.metadata().finalizers {
                 self.store(&key, entry);
             }
             return None;
         }
+
         self.insert(&key, entry)
     }
 
@@ -215,12 +225,13 @@ impl Table {
     pub(crate) fn deleted(&mut self, object: &ObjectMeta) -> ObjectChange {
         let event_revision = object.revision().unwrap_or(0);
         self.latest_revision = self.latest_revision.max(event_revision);
+
         let key = object.key();
         let cached = self.get(&key)?.metadata();
-        let newer = cached
+        let is_newer = cached
             .revision()
             .is_some_and(|cached| cached > event_revision);
-        if newer && cached.uid() != object.uid() {
+        if is_newer && cached.uid() != object.uid() {
             return None;
         }
         self.remove(&key)
@@ -230,14 +241,15 @@ impl Table {
     pub(crate) fn written(&mut self, entry: Entry) -> ObjectChange {
         let response_revision = entry.revision()?;
         let key = entry.key();
-        let cached = self
+        let cached_revision = self
             .objects
             .get(&key)
             .and_then(Entry::revision)
             .unwrap_or(0);
-        if response_revision <= self.latest_revision || response_revision <= cached {
+        if response_revision <= self.latest_revision || response_revision <= cached_revision {
             return None;
         }
+
         self.pending_writes.insert(key.clone());
         self.insert(&key, entry)
     }
@@ -248,23 +260,24 @@ impl Table {
         if cached.uid() != deleted_uid {
             return None;
         }
-        if let Some(written) = cached
-            .revision()
-            .filter(|written| *written > self.latest_revision)
+
+        if let Some(written) = cached.revision()
+            && written > self.latest_revision
         {
             self.deleted_writes.insert(key.clone(), written);
         }
         self.remove(key)
     }
 
-    /// Applies a complete list at this revision. Removes objects that we wrote earlier and that the list does not
-    /// contain: they were deleted again.
+    /// Applies a complete list at this revision. Removes objects that we wrote earlier and that the
+    /// list does not contain: they were deleted again.
     pub(crate) fn relisted(&mut self, revision: u64) -> Vec<ObjectChange> {
         self.latest_revision = self.latest_revision.max(revision);
         self.deleted_writes = std::mem::take(&mut self.deleted_writes)
             .into_iter()
             .filter(|(_, written)| *written > revision)
             .collect();
+
         let written = |key: &Key| self.objects.get(key).and_then(Entry::revision);
         let is_older = |key: &&Key| written(key).is_none_or(|written| written <= revision);
         let deleted: Vec<Key> = self
@@ -311,8 +324,8 @@ impl Table {
         old: Option<&dyn SharedObject>,
         new: Option<&dyn SharedObject>,
     ) {
-        let old_owner = old.map(owner);
-        let new_owner = new.map(owner);
+        let old_owner = old.map(controller_uid);
+        let new_owner = new.map(controller_uid);
         if old_owner != new_owner {
             replace(
                 &mut self.by_owner,
@@ -321,6 +334,7 @@ impl Table {
                 key,
             );
         }
+
         let old_node = old.and_then(node);
         let new_node = new.and_then(node);
         if old_node != new_node {
@@ -331,13 +345,16 @@ impl Table {
                 key,
             );
         }
+
         for target in old.into_iter().flat_map(references) {
             self.by_reference.remove(&(target, key.clone()));
         }
         for target in new.into_iter().flat_map(references) {
             self.by_reference.insert((target, key.clone()));
         }
+
         self.update_selector_index(key, old, new);
+
         let old_labels = old.and_then(labels);
         let new_labels = new.and_then(labels);
         if old_labels == new_labels {
@@ -369,7 +386,7 @@ fn replace<I: Ord + Clone>(
 }
 
 /// Returns the uid of the object's controller.
-fn owner(object: &dyn SharedObject) -> Option<&str> {
+fn controller_uid(object: &dyn SharedObject) -> Option<&str> {
     object
         .metadata()
         .controller()
@@ -399,16 +416,18 @@ fn node(object: &dyn SharedObject) -> Option<&str> {
 fn references(object: &dyn SharedObject) -> Vec<Key> {
     let object = object.as_any();
     if let Some(volume) = object.downcast_ref::<PersistentVolume>() {
-        return claim_key(volume)
-            .into_iter()
-            .chain(unique_name(volume).map(Key::cluster))
-            .collect();
+        let mut keys = Vec::new();
+        keys.extend(claim_key(volume));
+        keys.extend(unique_name(volume).map(Key::cluster));
+        return keys;
     }
+
     let Some(pod) = object.downcast_ref::<Pod>() else {
         return Vec::new();
     };
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let names = pod_device_claims(pod).flat_map(|it| it.claim.into_iter().chain(it.template));
+    let names =
+        pod_device_claims(pod).flat_map(|usage| usage.claim.into_iter().chain(usage.template));
     let mut keys: Vec<Key> = names
         .map(|name| resource_claim_reference(namespace, name))
         .collect();
@@ -416,12 +435,13 @@ fn references(object: &dyn SharedObject) -> Vec<Key> {
     keys
 }
 
-/// Returns the key by which pods refer to a ResourceClaim or a ResourceClaimTemplate. No PersistentVolumeClaim has it.
+/// Returns the key by which pods refer to a ResourceClaim or a ResourceClaimTemplate. Its prefix
+/// keeps it apart from the keys of PersistentVolumeClaims.
 pub fn resource_claim_reference(namespace: &str, name: &str) -> Key {
     Key::new(namespace, format!("resourceclaims/{name}"))
 }
 
-/// Different labels can have the same hash.
+/// Returns the hash of a label. Hashes can collide, so callers must check the objects they find.
 fn label_hash(name: &str, value: &str) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one((name, value))
 }

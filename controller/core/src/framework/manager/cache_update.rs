@@ -57,7 +57,8 @@ impl CacheUpdate<'_> {
         }
     }
 
-    /// Forgets all objects of a custom resource. If it `is_served`, the cache is incomplete until its informer is synced.
+    /// Forgets all objects of a custom resource. If it `is_served`, the cache is incomplete until
+    /// its informer is synced.
     pub fn reset(&mut self, kind: &CachedKind, is_served: bool) {
         self.table(kind).reset(is_served);
     }
@@ -80,8 +81,8 @@ impl CacheUpdate<'_> {
         }
     }
 
-    /// Applies the response to a controller's own write. Responses that are no objects are ignored, and those of kinds
-    /// that no controller watches.
+    /// Applies the response to a controller's own write. Ignores a response that is not an object,
+    /// or whose kind no controller watches.
     pub fn apply_response(&mut self, write: &WriteTarget, response: &[u8]) {
         let Some(watched) = self.manager.watches.of_resource(&write.resource) else {
             return;
@@ -93,6 +94,7 @@ impl CacheUpdate<'_> {
         let Ok(object) = kind.object_type().decode(&without_managed_fields(document)) else {
             return;
         };
+
         let entry = kind.entry(object);
         let metadata = entry.metadata();
         // The response to a deletion can be a Status, which has no uid.
@@ -121,7 +123,8 @@ impl CacheUpdate<'_> {
         }
     }
 
-    /// Passes on the result of a poll for the heartbeats of nodes. The first one must follow the sync of the informers.
+    /// Passes on the result of a poll for the heartbeats of nodes. The first one must follow the
+    /// sync of the informers.
     pub fn observe_heartbeats(&mut self, poll: &HeartbeatPoll, at: MonotonicTime) {
         for (index, keys) in &self.manager.watches.heartbeats {
             self.keys
@@ -129,7 +132,8 @@ impl CacheUpdate<'_> {
         }
     }
 
-    /// Marks the list of served resources as incomplete, until the next [`CacheUpdate::set_api_resources`].
+    /// Marks the list of served resources as incomplete, until the next
+    /// [`CacheUpdate::set_api_resources`].
     pub fn set_api_resources_outdated(&mut self, reason: &str) {
         Arc::make_mut(self.snapshot).set_resources_failure(reason);
     }
@@ -143,16 +147,18 @@ impl CacheUpdate<'_> {
         let old = old.as_ref().map(Entry::object);
         let new = new.as_ref().map(Entry::object);
         let Some(object) = new.or(old) else { return };
-        let Some(watched) = self.manager.watches.of(kind.id) else {
+        let Some(watched) = self.manager.watches.get(kind.id) else {
             return;
         };
 
         // For a kind of which not all objects are watched, a metadata informer reports the changes.
         if watched.selector().is_none() {
             let resource = watched.resource();
-            let is_same = old
-                .zip(new)
-                .is_some_and(|(old, new)| old.metadata().uid() == new.metadata().uid());
+            // An object with another uid counts as a creation and a deletion.
+            let is_same = match (old, new) {
+                (Some(old), Some(new)) => old.metadata().uid() == new.metadata().uid(),
+                _ => false,
+            };
             if let Some(new) = new {
                 let kind = if is_same {
                     ChangeKind::Updated
@@ -161,7 +167,7 @@ impl CacheUpdate<'_> {
                 };
                 self.metadata_changed(resource, &new.metadata().into(), kind);
             }
-            if let Some(old) = old.filter(|_| !is_same) {
+            if !is_same && let Some(old) = old {
                 self.metadata_changed(resource, &old.metadata().into(), ChangeKind::Deleted);
             }
         }
@@ -193,6 +199,7 @@ impl CacheUpdate<'_> {
             let is_created = kind == ChangeKind::Created;
             Arc::make_mut(self.snapshot).count_change(resource, object.namespace, is_created);
         }
+
         for (index, keys) in &self.manager.watches.metadata {
             let Some(controller) = self.manager.controllers.get(*index) else {
                 continue;

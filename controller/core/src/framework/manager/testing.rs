@@ -23,7 +23,7 @@ impl ControllerManager {
     pub(crate) fn kinds_of(&self, index: ControllerIndex) -> Vec<RestMapping> {
         let types = self.controllers[index].readable.types.iter();
         types
-            .map(|id| self.watches.of(*id).unwrap().resource().clone())
+            .map(|id| self.watches.get(*id).unwrap().resource().clone())
             .collect()
     }
 }

@@ -89,7 +89,7 @@ impl WatchedKinds {
     }
 
     /// Returns the watches of a kind.
-    pub(super) fn of(&self, kind: TypeId) -> Option<&WatchedKind> {
+    pub(super) fn get(&self, kind: TypeId) -> Option<&WatchedKind> {
         self.kinds.get(*self.positions.get(&kind)?)
     }
 
@@ -127,6 +127,7 @@ impl WatchedKinds {
             });
             self.kinds.len() - 1
         });
+
         self.kinds[position].watches.push(KindWatch {
             controller,
             keys,
@@ -156,21 +157,27 @@ impl WatchedKind {
         &self.resource
     }
 
-    /// Returns the selector of the watched objects, or `None` if all objects are watched. With a selector, as for
-    /// resources that no controller watches, a metadata informer must report the changes of all objects.
+    /// Returns the selector of the watched objects, or `None` if all objects are watched. With a
+    /// selector, as for resources that no controller watches, a metadata informer must report the
+    /// changes of all objects.
     pub fn selector(&self) -> Option<FieldSelector> {
         let mut selectors = self
             .watches
             .iter()
             .map(|watch| watch.field.as_ref().map(|(selector, _)| *selector));
-        let first = selectors.next()??;
-        selectors
-            .all(|selector| selector == Some(first))
-            .then_some(first)
+
+        // One informer serves all watches, so it can only use a selector that they all share.
+        let first = selectors.next().flatten()?;
+        if selectors.all(|selector| selector == Some(first)) {
+            Some(first)
+        } else {
+            None
+        }
     }
 
-    /// Whether the kind is a custom resource. All its objects are watched whenever it is served. Before its informer
-    /// starts and after it has stopped, [`CacheUpdate::reset`](super::CacheUpdate::reset) must be called.
+    /// Whether the kind is a custom resource. All its objects are watched whenever it is served.
+    /// Before its informer starts and after it has stopped,
+    /// [`CacheUpdate::reset`](super::CacheUpdate::reset) must be called.
     pub fn is_custom(&self) -> bool {
         ResourceRegistry::builtin()
             .by_type(&self.resource.api_version(), &self.resource.kind)
@@ -194,13 +201,19 @@ impl KindWatch {
 
     /// Returns the keys to reconcile after a change.
     pub(super) fn keys(&self, change: &AnyChange) -> Vec<Key> {
-        let concerns =
-            self.selects(change.object) && self.when.as_ref().is_none_or(|when| when(change));
-        self.keys
-            .as_ref()
-            .filter(|_| concerns)
-            .map(|keys| keys(change))
-            .unwrap_or_default()
+        if !self.selects(change.object) {
+            return Vec::new();
+        }
+        if let Some(condition) = &self.when
+            && !condition(change)
+        {
+            return Vec::new();
+        }
+
+        match &self.keys {
+            Some(keys) => keys(change),
+            None => Vec::new(),
+        }
     }
 }
 
@@ -259,6 +272,7 @@ impl<C: Controller> Watches<C> for ControllerWatches<'_, C> {
         let Some(last) = self.kinds.last_watch(TypeId::of::<K>()) else {
             return;
         };
+
         match restriction {
             Restriction::When(condition) => {
                 last.when = Some(Box::new(move |change| condition(&change.typed())))

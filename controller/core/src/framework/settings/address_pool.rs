@@ -42,16 +42,17 @@ impl AddressRange {
 
     /// Returns the addresses that can be allocated, in ascending order.
     pub(crate) fn addresses(self) -> impl Iterator<Item = IpAddr> {
-        let all =
+        let network_addresses =
             |network| (0..=u128::MAX).map_while(move |offset| formats::cidr::nth(network, offset));
         self.networks()
             .into_iter()
-            .flat_map(all)
+            .flat_map(network_addresses)
             .filter(move |address| self.contains(*address))
     }
 
-    /// Returns whether an address can be allocated. IPv4 addresses that end with 0 or 255 cannot: they are the network
-    /// and broadcast addresses of most networks. The first address of an IPv6 /64 belongs to its routers (RFC 4291).
+    /// Returns whether an address can be allocated. IPv4 addresses that end with 0 or 255 cannot:
+    /// they are the network and broadcast addresses of most networks. The first address of an IPv6
+    /// /64 belongs to its routers (RFC 4291).
     pub(crate) fn contains(self, address: IpAddr) -> bool {
         let is_special = match address {
             IpAddr::V4(address) => matches!(address.octets()[3], 0 | 255),
@@ -71,6 +72,7 @@ impl FromStr for AddressRange {
                 last: network.broadcast(),
             });
         }
+
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         match (first.parse::<IpAddr>(), last.parse::<IpAddr>()) {
             (Ok(first), Ok(last)) if first <= last && first.is_ipv4() == last.is_ipv4() => {

@@ -31,7 +31,8 @@ pub enum CidrSetError {
 // === impl CidrSet ===
 
 impl CidrSet {
-    /// Parses `network` (for example `10.244.0.0/16`), to be divided into subnets with prefix length `subnet_prefix`.
+    /// Parses `network` (for example `10.244.0.0/16`), to be divided into subnets with prefix
+    /// length `subnet_prefix`.
     ///
     /// # Errors
     /// If the text is not a CIDR, or a subnet does not fit into it.
@@ -45,6 +46,7 @@ impl CidrSet {
                 subnet: subnet_prefix,
             });
         }
+
         Ok(Self {
             network: parsed.trunc(),
             subnet_prefix,
@@ -71,12 +73,14 @@ impl CidrSet {
         format!("{address}/{}", self.subnet_prefix)
     }
 
-    /// Returns the indexes of the subnets that a CIDR covers. `None` if it is not within this network.
+    /// Returns the indexes of the subnets that a CIDR covers. `None` if it is not within this
+    /// network.
     pub fn indexes_of(&self, cidr: &str) -> Option<Range<u64>> {
         let cidr = cidr.parse::<IpNet>().ok()?.trunc();
         if !self.network.contains(&cidr) {
             return None;
         }
+
         let offset = formats::cidr::offset(self.network, cidr.network())?;
         let start = u64::try_from(offset.checked_shr(self.subnet_bits()).unwrap_or(0)).ok()?;
         let count = 1u64.checked_shl(u32::from(

@@ -1,8 +1,9 @@
 //! Topology hints: tell proxies which endpoints to prefer for the clients of a zone or node.
 //!
-//! `trafficDistribution` (KEP-4444, KEP-3015) keeps traffic where it originates, whatever the load. Topology Aware
-//! Routing (KEP-2433), which an annotation enables, takes precedence. It assumes that the traffic of a zone is
-//! proportional to its allocatable CPU, gives each zone that share of the endpoints, and sets no hints if it cannot.
+//! `trafficDistribution` (KEP-4444, KEP-3015) keeps traffic where it originates, whatever the load.
+//! Topology Aware Routing (KEP-2433), which an annotation enables, takes precedence. It assumes
+//! that the traffic of a zone is proportional to its allocatable CPU, gives each zone that share of
+//! the endpoints, and sets no hints if it cannot.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,7 +50,8 @@ enum Safeguard {
     #[error("there are fewer ready endpoints ({endpoints}) than zones ({zones})")]
     TooFewEndpoints { endpoints: usize, zones: usize },
     #[error(
-        "dividing {endpoints} ready endpoints among {zones} zones would exceed the overload threshold"
+        "dividing {endpoints} ready endpoints among {zones} zones would exceed the overload \
+         threshold"
     )]
     Overload { endpoints: usize, zones: usize },
     #[error("a ready endpoint has no zone")]
@@ -65,11 +67,13 @@ pub fn is_topology_aware(service: &Service) -> bool {
     matches!(mode, Some("Auto" | "auto"))
 }
 
-/// Returns what a node contributes to the share of its zone. `None` if it is not ready or belongs to the control plane.
+/// Returns what a node contributes to the share of its zone. `None` if it is not ready or belongs
+/// to the control plane.
 pub fn node_capacity(node: &Node) -> Option<NodeCapacity<'_>> {
     if !is_node_ready(node) || CONTROL_PLANE.iter().any(|role| node.label(role).is_some()) {
         return None;
     }
+
     let cpu = node
         .status
         .as_ref()
@@ -82,7 +86,8 @@ pub fn node_capacity(node: &Node) -> Option<NodeCapacity<'_>> {
 
 /// Sets the hints of the ready endpoints. `nodes` is only read for Topology Aware Routing.
 ///
-/// Returns an event for each address family in which Topology Aware Routing adds hints to `slices` or removes them.
+/// Returns an event for each address family in which Topology Aware Routing adds hints to `slices`
+/// or removes them.
 pub fn set_hints(
     service: &Service,
     nodes: &[Arc<Node>],
@@ -98,6 +103,7 @@ pub fn set_hints(
         }
         return events;
     }
+
     let shares = zone_shares(nodes);
     for family in families(service) {
         let mut endpoints = ready_endpoints(desired, &family);
@@ -131,13 +137,16 @@ pub fn set_hints(
 
 /// Returns the ready endpoints of an address family, in a stable order.
 fn ready_endpoints<'a>(desired: &'a mut DesiredEndpoints, family: &str) -> Vec<&'a mut Endpoint> {
-    let groups = desired.iter_mut().filter(|(group, _)| group.0 == family);
+    let groups = desired
+        .iter_mut()
+        .filter(|((group_family, _), _)| group_family == family);
     let endpoints = groups
         .flat_map(|(_, endpoints)| endpoints.values_mut())
-        .map(|each| &mut each.endpoint);
+        .map(|desired| &mut desired.endpoint);
     endpoints
-        .filter(|each| {
-            each.conditions
+        .filter(|endpoint| {
+            endpoint
+                .conditions
                 .as_ref()
                 .is_some_and(|state| state.ready == Some(true))
         })
@@ -169,7 +178,11 @@ fn traffic_distribution_hints(service: &Service, endpoint: &Endpoint) -> Option<
 }
 
 fn hints(node: Option<&str>, zone: Option<&str>) -> Option<EndpointHints> {
-    let hints = EndpointHints {
+    if node.is_none() && zone.is_none() {
+        return None;
+    }
+
+    Some(EndpointHints {
         for_nodes: node.map(|name| {
             vec![ForNode {
                 name: name.to_owned(),
@@ -180,8 +193,7 @@ fn hints(node: Option<&str>, zone: Option<&str>) -> Option<EndpointHints> {
                 name: name.to_owned(),
             }]
         }),
-    };
-    node.or(zone).map(|_| hints)
+    })
 }
 
 /// Returns each zone's fraction of the allocatable CPU.
@@ -203,6 +215,7 @@ fn zone_shares(nodes: &[Arc<Node>]) -> Result<ByZone<'_>, Safeguard> {
     if millicores.len() < 2 {
         return Err(Safeguard::TooFewZones);
     }
+
     let total: f64 = millicores.values().sum();
     Ok(millicores
         .into_iter()
@@ -210,8 +223,8 @@ fn zone_shares(nodes: &[Arc<Node>]) -> Result<ByZone<'_>, Safeguard> {
         .collect())
 }
 
-/// Assigns each endpoint to a zone: its own, unless that has a surplus and another zone has too few. Changes nothing
-/// if a safeguard applies.
+/// Assigns each endpoint to a zone: its own, unless that has a surplus and another zone has too
+/// few. Changes nothing if a safeguard applies.
 fn set_zone_hints(shares: &ByZone, endpoints: &mut [&mut Endpoint]) -> Result<(), Safeguard> {
     let targets = zone_targets(shares, endpoints.len())?;
     let mut surplus: ByZone = targets
@@ -220,11 +233,13 @@ fn set_zone_hints(shares: &ByZone, endpoints: &mut [&mut Endpoint]) -> Result<()
         .collect();
     for endpoint in endpoints.iter() {
         let zone = endpoint.zone.as_deref().filter(|zone| !zone.is_empty());
-        // A zone without a share, for example one with only control plane nodes, keeps its endpoints.
+        // A zone without a share, for example one with only control plane nodes, keeps its
+        // endpoints.
         if let Some(count) = surplus.get_mut(zone.ok_or(Safeguard::EndpointWithoutZone)?) {
             *count += 1.0;
         }
     }
+
     let mut receivers = receivers_by_donor(surplus);
     for endpoint in endpoints {
         let zone = endpoint.zone.as_deref();
@@ -234,13 +249,14 @@ fn set_zone_hints(shares: &ByZone, endpoints: &mut [&mut Endpoint]) -> Result<()
     Ok(())
 }
 
-/// Returns the number of endpoints that each zone should have: its share, but at least the whole number that keeps
-/// them within the overload threshold.
+/// Returns the number of endpoints that each zone should have: its share, but at least the whole
+/// number that keeps them within the overload threshold.
 fn zone_targets<'a>(shares: &ByZone<'a>, endpoints: usize) -> Result<ByZone<'a>, Safeguard> {
     let zones = shares.len();
     if endpoints < zones {
         return Err(Safeguard::TooFewEndpoints { endpoints, zones });
     }
+
     let total = endpoints as f64;
     let minimum = |share: f64| (share * total * (1.0 / (1.0 + OVERLOAD_THRESHOLD))).ceil();
     if shares.values().map(|share| minimum(*share)).sum::<f64>() > total {
@@ -252,20 +268,23 @@ fn zone_targets<'a>(shares: &ByZone<'a>, endpoints: usize) -> Result<ByZone<'a>,
         .collect())
 }
 
-/// Returns, for each zone that gives endpoints away, the receiving zone of each. A negative surplus is a deficit.
+/// Returns, for each zone that gives endpoints away, the receiving zone of each. A negative surplus
+/// is a deficit.
 fn receivers_by_donor<'a>(mut surplus: ByZone<'a>) -> BTreeMap<&'a str, Vec<&'a str>> {
     let mut receivers: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     loop {
         let zones = surplus.iter().map(|(zone, count)| (*zone, *count));
-        let most = zones.clone().max_by(|a, b| a.1.total_cmp(&b.1));
-        let least = zones.min_by(|a, b| a.1.total_cmp(&b.1));
+        let most = zones.clone().max_by(|(_, a), (_, b)| a.total_cmp(b));
+        let least = zones.min_by(|(_, a), (_, b)| a.total_cmp(b));
         let (Some((donor, most)), Some((receiver, least))) = (most, least) else {
             return receivers;
         };
-        // Cross-zone traffic is only worthwhile if one zone is off by a whole endpoint and the other by half of one.
+        // Cross-zone traffic is only worthwhile if one zone is off by a whole endpoint and the
+        // other by half of one.
         if most.max(-least) < 1.0 || most.min(-least) < 0.5 {
             return receivers;
         }
+
         surplus.insert(donor, most - 1.0);
         surplus.insert(receiver, least + 1.0);
         receivers.entry(donor).or_default().push(receiver);
@@ -285,11 +304,15 @@ mod tests {
     fn node(zone: &str, cpu: &str) -> Value {
         json!({
             "metadata": {"name": zone, "labels": {ZONE: zone}},
-            "status": {"allocatable": {"cpu": cpu}, "conditions": [{"type": "Ready", "status": "True"}]},
+            "status": {
+                "allocatable": {"cpu": cpu},
+                "conditions": [{"type": "Ready", "status": "True"}],
+            },
         })
     }
 
-    /// Nodes are `zone=cpu`. Endpoints and the result have one letter per endpoint: its zone, or `-` for none.
+    /// Nodes are `zone=cpu`. Endpoints and the result have one letter per endpoint: its zone, or
+    /// `-` for none.
     fn hinted_zones(nodes: &str, endpoints: &str) -> Result<String, Safeguard> {
         let nodes: Vec<Arc<Node>> = nodes
             .split(' ')
@@ -383,7 +406,8 @@ mod tests {
         }
     }
 
-    /// `zones` has one letter per endpoint: the zone of its hint, or `-` for none. Returns the events.
+    /// `zones` has one letter per endpoint: the zone of its hint, or `-` for none. Returns the
+    /// events.
     fn check(cluster: &mut FakeCluster, zones: &str, events: &[&str]) -> Vec<String> {
         cluster.settle();
         let slice = cluster.list("endpointslices").remove(0);
@@ -419,7 +443,12 @@ mod tests {
             let pod = json!({
                 "metadata": {"name": name, "uid": name, "labels": {"app": "web"}},
                 "spec": {"nodeName": "a", "containers": [{"name": "c"}]},
-                "status": {"phase": "Running", "podIP": ip, "podIPs": [{"ip": ip}], "conditions": conditions},
+                "status": {
+                    "phase": "Running",
+                    "podIP": ip,
+                    "podIPs": [{"ip": ip}],
+                    "conditions": conditions,
+                },
             });
             cluster.put("pods", pod);
         }

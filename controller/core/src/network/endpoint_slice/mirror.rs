@@ -1,5 +1,5 @@
-//! EndpointSlice mirroring: copies the Endpoints of a Service without a selector to EndpointSlices, because proxies and
-//! DNS only read those.
+//! EndpointSlice mirroring: copies the Endpoints of a Service without a selector to EndpointSlices,
+//! because proxies and DNS only read those.
 
 use api_typed::object::{Object as _, controller_reference};
 use k8s_openapi::api::core::v1::{
@@ -20,7 +20,8 @@ const SKIP_MIRROR: &str = "endpointslice.kubernetes.io/skip-mirror";
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// Returns the desired slices of a Service without a selector. Empty if its Endpoints are not mirrored.
+/// Returns the desired slices of a Service without a selector. Empty if its Endpoints are not
+/// mirrored.
 pub fn desired_slices(
     service: &Service,
     endpoints: Option<&Endpoints>,
@@ -29,13 +30,15 @@ pub fn desired_slices(
     let Some(endpoints) = endpoints.filter(|endpoints| should_mirror(service, endpoints)) else {
         return DesiredSlices::default();
     };
+
     let subsets = endpoints.subsets.iter().flatten();
     let skipped: usize = subsets
         .map(|subset| addresses(subset).skip(MAX_ADDRESSES).count())
         .sum();
     if skipped > 0 {
         let message = format!(
-            "A max of {MAX_ADDRESSES} addresses can be mirrored to EndpointSlices per Endpoints subset. {skipped} addresses were skipped"
+            "A max of {MAX_ADDRESSES} addresses can be mirrored to EndpointSlices per Endpoints \
+             subset. {skipped} addresses were skipped"
         );
         plan.events.push(EventInfo::warning(
             endpoints,
@@ -43,6 +46,7 @@ pub fn desired_slices(
             message,
         ));
     }
+
     let mut labels = endpoints.metadata.labels.clone().unwrap_or_default();
     labels.insert(SERVICE_NAME.into(), endpoints.name().into());
     labels.insert(MANAGED_BY.into(), MANAGER.into());
@@ -80,6 +84,7 @@ fn desired(endpoints: &Endpoints) -> DesiredEndpoints {
             let Some(family) = family_of(&address.ip) else {
                 continue;
             };
+
             let endpoint = endpoint(address, is_ready);
             let group = desired
                 .entry((family.to_owned(), target_ports.clone()))

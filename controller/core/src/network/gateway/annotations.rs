@@ -1,4 +1,8 @@
-//! Translates the settings from annotations into filters, for Ingresses and for the routes of Gateway API.
+//! Translates the settings from annotations into filters, for Ingresses and for the routes of
+//! Gateway API.
+//!
+//! A *finding* is a setting that cannot be translated. If the setting restricts access, the finding
+//! *blocks* the object, and its routes respond with status 503. Other findings are only reported.
 
 pub mod auth;
 mod isolation;
@@ -26,7 +30,8 @@ const MIN_COMPRESSED_BYTES: u64 = 1024;
 /// Defaults of ingress-nginx.
 const BURST_MULTIPLIER: u32 = 5;
 const CORS_METHODS: &str = "GET,PUT,POST,DELETE,PATCH,OPTIONS";
-const CORS_HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
+const CORS_HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,\
+    Cache-Control,Content-Type,Range,Authorization";
 const CORS_MAX_AGE_SECONDS: u32 = 1_728_000;
 const SESSION_COOKIE: &str = "INGRESSCOOKIE";
 
@@ -35,19 +40,21 @@ pub struct FilterBuilder<'a> {
     references: References<'a>,
     /// Name of the object's routes.
     name: &'a str,
-    /// Gets the services of the filters.
+    /// Fragment to which the services of the filters are added.
     fragment: &'a mut Fragment,
-    /// Gets the settings that cannot be translated.
+    /// List to which the settings that cannot be translated are added.
     findings: &'a mut Vec<Finding>,
     filters: Vec<Filter>,
     /// Smallest limit of the Middleware objects for request bodies, in bytes.
     max_body_bytes: Option<u64>,
     /// Whether a Middleware asks for buffering.
     buffers_requests: bool,
-    /// Whether the filters are only inspected. The protection of authentication servers is not checked then: that check
-    /// inspects filters itself, and would never end for two namespaces that name each other.
+    /// Whether the filters are only inspected. The protection of authentication servers is not
+    /// checked then: that check inspects filters itself, and would never end for two namespaces
+    /// that name each other.
     only_inspects: bool,
-    /// Location to sign in for the next `forwardAuth`, and the subject of the Middleware `errors` that names it.
+    /// Location to sign in for the next `forwardAuth`, and the subject of the Middleware `errors`
+    /// that names it.
     sign_in: Option<(Template, String)>,
 }
 
@@ -61,15 +68,18 @@ pub fn pairs(meta: &ObjectMeta) -> impl Iterator<Item = (&str, &str)> {
 
 /// Returns whether an object has an annotation with this value.
 pub fn has_pair(meta: &ObjectMeta, key: &str, value: &str) -> bool {
-    meta.annotation(key).is_some_and(|own| own.trim() == value)
+    meta.annotation(key)
+        .is_some_and(|stored| stored.trim() == value)
 }
 
-/// Returns a restriction of access in the annotations of a Service. `is_enforced` accepts those that need no finding.
+/// Returns a restriction of access in the annotations of a Service. `is_enforced` accepts those
+/// that need no finding.
 pub fn restriction_of(
     service: &Service,
     is_enforced: impl Fn(&str, &str) -> bool,
 ) -> Option<Finding> {
-    let advice = "it has no effect there; restrict access at the Ingress or route, and remove it from the Service";
+    let advice = "it has no effect there; restrict access at the Ingress or route, and remove it \
+        from the Service";
     misplaced(pairs(&service.metadata), is_enforced, advice)
         .map(|finding| of_service(finding, service.name()))
 }
@@ -82,18 +92,22 @@ pub fn of_service(finding: Finding, name: &str) -> Finding {
     }
 }
 
-/// Reads Orlop's own annotations of a route of Gateway API. Restrictions of other controllers block it.
+/// Reads Orlop's own annotations of a route of Gateway API. Restrictions of other controllers block
+/// it.
 pub fn read_route(meta: &ObjectMeta) -> Reading {
     let mut reading = read(
         pairs(meta).filter(|(key, _)| key.starts_with("orlop.dev/")),
         Dialect::Orlop,
     );
+
     let advice = "a route obeys only the annotations of orlop.dev; use one of these";
     let foreign = misplaced(pairs(meta), |key, _| key.starts_with("orlop.dev/"), advice);
-    // The controllers that take restrictions from a Service, such as Kong, take them from a route too.
+    // The controllers that take restrictions from a Service, such as Kong, take them from a route
+    // too.
     reading
         .findings
         .extend(foreign.or_else(|| read_service(pairs(meta), Dialect::Orlop).block().cloned()));
+
     if reading.settings.access.client.is_enabled() {
         let reason = "use spec.tls.frontend of the Gateway";
         reading
@@ -151,6 +165,10 @@ pub fn redirect(condition: RedirectCondition, location: String, status: u16) -> 
 
 /// Returns the filter for a sticky cookie, if one is enabled.
 pub fn session(settings: &settings::Session, default_http_only: bool) -> Option<Filter> {
+    if !settings.is_enabled {
+        return None;
+    }
+
     let cookie = CookieAttributes {
         path: settings.path.clone(),
         domain: settings.domain.clone(),
@@ -164,7 +182,7 @@ pub fn session(settings: &settings::Session, default_http_only: bool) -> Option<
         .as_deref()
         .unwrap_or(SESSION_COOKIE)
         .to_owned();
-    settings.is_enabled.then_some(Filter::Session(Session {
+    Some(Filter::Session(Session {
         name,
         cookie: Some(cookie),
         lifetime_seconds: None,
@@ -223,12 +241,13 @@ impl<'a> FilterBuilder<'a> {
         }
     }
 
-    /// Gives a route all settings that do not depend on its path or hostname. The filters have the order of the phases
-    /// of nginx. The route must not be used if a finding blocks the object.
+    /// Gives a route all settings that do not depend on its path or hostname. The filters have the
+    /// order of the phases of nginx. The route must not be used if a finding blocks the object.
     pub fn apply(mut self, settings: &Settings, route: &mut Route) {
         if settings.cors.is_enabled {
             self.enforce("CORS", Ok(cors(&settings.cors)));
         }
+
         let redirects = &settings.redirects;
         let temporary = redirects
             .temporary
@@ -244,52 +263,51 @@ impl<'a> FilterBuilder<'a> {
                 Ok(redirect(RedirectCondition::Always, location, status)),
             );
         }
+
         self.add_limits(&settings.limits);
         let access = &settings.access;
-        let denied = (!access.deny.is_empty()).then(|| SourceRanges {
-            allow: None,
-            deny: access.deny.clone(),
-        });
-        let allowed = access.allow.iter().map(|list| SourceRanges {
-            allow: Some(list.clone()),
-            deny: Vec::new(),
-        });
-        self.filters
-            .extend(denied.into_iter().chain(allowed).map(Filter::SourceRanges));
-        self.filters.extend(
-            settings
-                .maintenance_page
-                .as_deref()
-                .map(page)
-                .map(Filter::Respond),
-        );
+        if !access.deny.is_empty() {
+            self.filters.push(Filter::SourceRanges(SourceRanges {
+                allow: None,
+                deny: access.deny.clone(),
+            }));
+        }
+        for list in &access.allow {
+            self.filters.push(Filter::SourceRanges(SourceRanges {
+                allow: Some(list.clone()),
+                deny: Vec::new(),
+            }));
+        }
+        if let Some(text) = &settings.maintenance_page {
+            self.filters.push(Filter::Respond(page(text)));
+        }
+
         self.add_basic_auth(&access.basic);
         self.add_forward_auth(&access.forward);
         self.add_middlewares(&access.middlewares);
         self.add_options(settings);
+
         route.filters.append(&mut self.filters);
         let limit = self
             .max_body_bytes
             .or(settings.max_body_bytes)
             .or(route.max_body_bytes);
         route.max_body_bytes = limit.filter(|bytes| *bytes > 0);
-        if let Some(buffers) = settings
-            .buffers_requests
-            .or(self.buffers_requests.then_some(true))
-        {
+        if let Some(buffers) = settings.buffers_requests {
             route.streams_requests = !buffers;
+        } else if self.buffers_requests {
+            route.streams_requests = false;
         }
         route.timeouts.read = settings.backend.read_timeout.or(route.timeouts.read);
     }
 
     /// Adds a filter without which requests must not be forwarded.
     fn enforce(&mut self, subject: &str, filter: Result<Filter, ReferenceError>) {
-        match filter.and_then(|filter| {
-            filter
-                .validate()
-                .map(|()| filter)
-                .map_err(ReferenceError::from)
-        }) {
+        let validated = filter.and_then(|filter| {
+            filter.validate()?;
+            Ok(filter)
+        });
+        match validated {
             Ok(filter) => {
                 if let Filter::BasicAuth(auth) = &filter
                     && let Some(user) = auth.unusable_users().first()
@@ -304,20 +322,19 @@ impl<'a> FilterBuilder<'a> {
         }
     }
 
-    /// Adds a filter without which requests are forwarded too.
+    /// Adds an optional filter. If it is invalid, that is reported, but does not block the object.
     fn obey(&mut self, subject: &str, filter: Result<Filter, ReferenceError>) {
         let known = self.findings.len();
         self.enforce(subject, filter);
-        self.findings
-            .iter_mut()
-            .skip(known)
-            .for_each(|finding| finding.consequence = Consequence::Ignored);
+        for finding in &mut self.findings[known..] {
+            finding.consequence = Consequence::Ignored;
+        }
     }
 
     fn add_limits(&mut self, limits: &Limits) {
         let multiplier = limits
             .burst_multiplier
-            .filter(|it| *it > 0)
+            .filter(|multiplier| *multiplier > 0)
             .unwrap_or(BURST_MULTIPLIER);
         let rate = |requests: u32, seconds| Quota::Rate {
             requests,
@@ -343,6 +360,7 @@ impl<'a> FilterBuilder<'a> {
             };
             self.enforce("the rate limit", Ok(Filter::Limit(limit)));
         }
+
         if let Some((requests, period)) = limits.rate {
             let quota = Quota::Rate {
                 requests,
@@ -375,6 +393,7 @@ impl<'a> FilterBuilder<'a> {
                 self.obey("annotation upstream-vhost", Ok(Filter::Rewrite(rewrite)));
             }
         }
+
         if let Some(name) = &settings.response_headers {
             let set = self
                 .references
@@ -389,6 +408,7 @@ impl<'a> FilterBuilder<'a> {
                 changes.map(Filter::ResponseHeaders),
             );
         }
+
         if let Some(name) = &settings.backend.fallback_service {
             let service = self.references.first_port(name, self.fragment);
             self.obey(
@@ -396,6 +416,7 @@ impl<'a> FilterBuilder<'a> {
                 service.map(Filter::FallbackService),
             );
         }
+
         if let Some(filter) = session(&settings.session, true) {
             self.obey("the session cookie", Ok(filter));
         } else if let Some(key) = &settings.backend.hash_by {
@@ -404,13 +425,10 @@ impl<'a> FilterBuilder<'a> {
                 Ok(Filter::HashBy(Template(key.clone()))),
             );
         }
-        self.filters.extend(
-            settings
-                .unavailable_page
-                .as_deref()
-                .map(page)
-                .map(Filter::UnavailablePage),
-        );
+
+        if let Some(text) = &settings.unavailable_page {
+            self.filters.push(Filter::UnavailablePage(page(text)));
+        }
         if settings.compresses {
             let compression = Compression {
                 min_bytes: MIN_COMPRESSED_BYTES,

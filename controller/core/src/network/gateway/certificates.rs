@@ -1,4 +1,5 @@
-//! Selects the certificates for the hostnames of an Ingress, and finds the reasons for which clients would refuse them.
+//! Selects the certificates for the hostnames of an Ingress, and finds the reasons for which
+//! clients would refuse them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,11 +52,13 @@ struct Leaf {
     not_after: Timestamp,
 }
 
-/// Returns the TLS settings of an Ingress whose rules have these hostnames, and that redirects the `aliases` to them.
+/// Returns the TLS settings of an Ingress whose rules have these hostnames, and that redirects the
+/// `aliases` to them.
 ///
-/// A wildcard in `spec.tls` gets a virtual host only if a rule has it. Otherwise it stands for the hostnames that it
-/// matches in the namespace, so that other namespaces can use other names of the domain. As in ingress-nginx, a
-/// hostname that no entry lists gets a certificate of the Ingress that is valid for it.
+/// A wildcard in `spec.tls` gets a virtual host only if a rule has it. Otherwise it stands for the
+/// hostnames that it matches in the namespace, so that other namespaces can use other names of the
+/// domain. As in ingress-nginx, a hostname that no entry lists gets a certificate of the Ingress
+/// that is valid for it.
 pub fn of_ingress<'a>(
     ingress: &'a Ingress,
     (hostnames, aliases): (&BTreeSet<&'a str>, &'a [String]),
@@ -63,8 +66,10 @@ pub fn of_ingress<'a>(
     secrets: &Secrets<'_>,
     tls: &TlsReader,
 ) -> IngressCertificates<'a> {
-    let mut found = IngressCertificates::default();
+    let mut selected = IngressCertificates::default();
     let namespace = ingress.namespace();
+
+    // Add the Secrets for the hostnames that `spec.tls` lists.
     let mut wildcards = BTreeMap::new();
     let mut without_secret = BTreeSet::new();
     for entry in entries(ingress) {
@@ -81,10 +86,12 @@ pub fn of_ingress<'a>(
             }
         }
         match secret_name(entry) {
-            Some(name) => found.add_secret(&Key::new(namespace, name), &listed, tls),
+            Some(name) => selected.add_secret(&Key::new(namespace, name), &listed, tls),
             None => without_secret.append(&mut listed),
         }
     }
+
+    // Each other hostname uses a wildcard's Secret, a matching certificate, or the default one.
     let mut others: BTreeSet<&str> = hostnames.union(&without_secret).copied().collect();
     others.extend(aliases.iter().map(String::as_str));
     let leaves = leaves(ingress, tls);
@@ -93,12 +100,16 @@ pub fn of_ingress<'a>(
         .into_iter()
         .filter(|name| secrets.get(namespace, name).is_none())
     {
-        let wildcard = format!("*.{}", hostname.split_once('.').unwrap_or_default().1);
-        let own = wildcards.get(&*wildcard).copied();
-        match own.flatten().or_else(|| secrets.get(namespace, &wildcard)) {
+        let (_, domain) = hostname.split_once('.').unwrap_or_default();
+        let wildcard = format!("*.{domain}");
+        let wildcard_secret = wildcards.get(&*wildcard).copied();
+        match wildcard_secret
+            .flatten()
+            .or_else(|| secrets.get(namespace, &wildcard))
+        {
             Some(name) => by_secret.entry(name).or_default().extend([hostname]),
-            None if own.is_some() || without_secret.contains(hostname) => {
-                found.add_without_secret(hostname, tls)
+            None if wildcard_secret.is_some() || without_secret.contains(hostname) => {
+                selected.add_without_secret(hostname, tls)
             }
             None => {
                 // An expired certificate must not displace a valid default one.
@@ -108,27 +119,32 @@ pub fn of_ingress<'a>(
                 };
                 match leaves.iter().find(|(_, leaf)| is_usable(leaf)) {
                     Some((name, _)) => by_secret.entry(*name).or_default().extend([hostname]),
-                    None => found.add_fallback(hostname, fallback, tls),
+                    None => selected.add_fallback(hostname, fallback, tls),
                 }
             }
         }
     }
     for (name, hostnames) in by_secret {
-        found.add_secret(&Key::new(namespace, name), &hostnames, tls);
+        selected.add_secret(&Key::new(namespace, name), &hostnames, tls);
     }
-    found.problems.extend(problems(
-        found.hosts.iter().map(|(name, it)| (*name, it)),
-        &found.certificates,
+
+    selected.problems.extend(problems(
+        selected
+            .hosts
+            .iter()
+            .map(|(name, settings)| (*name, settings)),
+        &selected.certificates,
         tls,
     ));
     let mut seen = BTreeSet::new();
-    found
+    selected
         .problems
         .retain(|problem| seen.insert(problem.clone()));
-    found
+    selected
 }
 
-/// Returns the reasons for which clients would refuse the certificates of the virtual hosts in a fragment.
+/// Returns the reasons for which clients would refuse the certificates of the virtual hosts in a
+/// fragment.
 pub fn problems_of(fragment: &Fragment, tls: &TlsReader) -> Vec<String> {
     let hosts = fragment
         .hosts
@@ -151,26 +167,27 @@ fn problems<'a>(
 ) -> BTreeSet<String> {
     let leaves: BTreeMap<_, _> = certificates
         .iter()
-        .filter_map(|(key, it)| Some((key, Leaf::parse(it)?)))
+        .filter_map(|(key, certificate)| Some((key, Leaf::parse(certificate)?)))
         .collect();
     let problem = |(hostname, settings): (&str, &ServerTls)| {
-        let all = || {
+        let candidates = || {
             settings
                 .certificates
                 .iter()
                 .filter_map(|key| Some((key, leaves.get(key)?)))
         };
         // The gateway chooses in the same way.
-        let (key, leaf) = all()
+        let (key, leaf) = candidates()
             .find(|(_, leaf)| leaf.is_for(hostname))
-            .or_else(|| all().next())?;
+            .or_else(|| candidates().next())?;
         let problem = leaf.problem(hostname, &|time| tls.is_past(time))?;
         Some(format!("the certificate in Secret {key} {problem}"))
     };
     hosts.filter_map(problem).collect()
 }
 
-/// Returns why clients get no valid certificate for a hostname from a Secret, as the rest of a sentence about the Secret.
+/// Returns why clients get no valid certificate for a hostname from a Secret, as the rest of a
+/// sentence about the Secret.
 pub fn secret_problem(
     secret: &serde_json::Value,
     hostname: &str,
@@ -222,7 +239,8 @@ fn listed<'a>(entry: &'a IngressTLS, hostnames: &BTreeSet<&'a str>) -> BTreeSet<
 // === impl Secrets ===
 
 impl<'a> Secrets<'a> {
-    /// Adds those of an Ingress whose rules have these hostnames. Earlier ones have precedence.
+    /// Adds the Secrets of an Ingress whose rules have these hostnames. Earlier Secrets have
+    /// precedence.
     pub fn add(&mut self, ingress: &'a Ingress, hostnames: &BTreeSet<&'a str>) {
         for (entry, name) in entries(ingress).filter_map(|entry| Some((entry, secret_name(entry)?)))
         {
@@ -234,8 +252,8 @@ impl<'a> Secrets<'a> {
 
     /// Returns the name of the Secret for exactly this host.
     pub fn get<'s>(&'s self, namespace: &str, host: &str) -> Option<&'s str> {
-        let all: &BTreeMap<(&str, &str), &'s str> = &self.0;
-        all.get(&(namespace, host)).copied()
+        let secrets: &BTreeMap<(&str, &str), &'s str> = &self.0;
+        secrets.get(&(namespace, host)).copied()
     }
 }
 
@@ -246,20 +264,26 @@ impl<'a> IngressCertificates<'a> {
         let certificate = match tls.certificate(key) {
             // The translation is repeated after the read.
             Err(TlsError::NotRead) => return,
-            read => read
-                .map_err(|problem| self.problems.push(problem.to_string()))
-                .ok(),
+            Err(problem) => {
+                self.problems.push(problem.to_string());
+                None
+            }
+            Ok(certificate) => Some(certificate),
         };
         let leaf = certificate.as_ref().and_then(Leaf::parse);
-        let certificate = certificate.filter(|_| !hostnames.is_empty());
-        self.certificates
-            .extend(certificate.map(|certificate| (key.to_string(), certificate)));
+        if let Some(certificate) = certificate
+            && !hostnames.is_empty()
+        {
+            self.certificates.insert(key.to_string(), certificate);
+        }
+
         for hostname in hostnames {
-            // Without a certificate the host still exists, so that ACME can answer its challenge there.
+            // Without a certificate the host still exists, so that ACME can answer its challenge
+            // there.
             let settings = self.hosts.entry(hostname).or_default();
-            settings
-                .certificates
-                .extend(leaf.as_ref().map(|_| key.to_string()));
+            if leaf.is_some() {
+                settings.certificates.push(key.to_string());
+            }
             if !leaf.as_ref().is_some_and(|leaf| leaf.is_for(hostname)) {
                 self.add_default(hostname, tls);
             }
@@ -269,8 +293,8 @@ impl<'a> IngressCertificates<'a> {
     fn add_without_secret(&mut self, hostname: &'a str, tls: &TlsReader) {
         if !self.add_default(hostname, tls) {
             self.problems.push(format!(
-                "an entry of spec.tls has no secretName, and there is no default certificate; name a Secret, or \
-                 create the TLS Secret {NAMESPACE}/{DEFAULT_SECRET}"
+                "an entry of spec.tls has no secretName, and there is no default certificate; \
+                 name a Secret, or create the TLS Secret {NAMESPACE}/{DEFAULT_SECRET}"
             ));
         }
     }
@@ -283,13 +307,14 @@ impl<'a> IngressCertificates<'a> {
                 .and_then(Leaf::parse)
                 .is_some_and(|leaf| leaf.is_for(hostname))
         };
-        if fallback == Fallback::Never || fallback == Fallback::IfValid && !is_valid() {
+        if fallback == Fallback::Never || (fallback == Fallback::IfValid && !is_valid()) {
             return;
         }
+
         if !self.add_default(hostname, tls) && fallback == Fallback::Required {
             self.problems.push(format!(
-                "the annotations allow only HTTPS, but spec.tls names no certificate for a hostname; name a Secret, or \
-                 create the TLS Secret {NAMESPACE}/{DEFAULT_SECRET}"
+                "the annotations allow only HTTPS, but spec.tls names no certificate for a \
+                 hostname; name a Secret, or create the TLS Secret {NAMESPACE}/{DEFAULT_SECRET}"
             ));
         }
     }
@@ -328,11 +353,12 @@ impl Leaf {
         let extension = certificate.subject_alternative_name().ok().flatten();
         let names = extension
             .iter()
-            .flat_map(|it| &it.value.general_names)
+            .flat_map(|extension| &extension.value.general_names)
             .filter_map(|name| match name {
                 GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
                 _ => None,
             });
+
         let time = |seconds| Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX);
         let validity = certificate.validity();
         Some(Leaf {
@@ -360,7 +386,8 @@ impl Leaf {
         }
     }
 
-    /// Returns whether the certificate is for a hostname, or for any name that a wildcard or the empty one matches.
+    /// Returns whether the certificate is for a hostname, or for any name that a wildcard or the
+    /// empty one matches.
     fn is_for(&self, hostname: &str) -> bool {
         let is_within = |name: &str| {
             hostname

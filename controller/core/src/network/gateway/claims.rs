@@ -1,7 +1,11 @@
-//! Claims of hostnames and ports in one reconcile: decides them, removes what is refused, and tells both sides.
+//! Claims of hostnames and ports in one reconcile: decides them, removes what is refused, and tells
+//! both sides.
 //!
-//! The controllers of Ingress and Gateway API learn each other's claims from the records in the Secrets that they
-//! publish (docs/adr/042-hostname-owners.md).
+//! An object *claims* each hostname and port that it wants to serve. If claims conflict, their
+//! *rank* decides. The *record* of an object lists its granted and refused claims.
+//!
+//! The controllers of Ingress and Gateway API learn each other's claims from the records in the
+//! Secrets that they publish (docs/adr/042-hostname-owners.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +21,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::framework::plan::InvolvedObject;
 
-/// Maximum size of the names that one object claims, in bytes of its record. Annotations can have 256 KiB.
+/// Maximum size of the names that one object claims, in bytes of its record. Annotations can have
+/// 256 KiB.
 const MAX_RECORD_BYTES: usize = 200 * 1024;
 /// Upper bound for the size of a claim in a record without its hostname, in bytes.
 const CLAIM_BYTES: usize = 155;
@@ -29,7 +34,8 @@ const MAX_REPORTED: usize = 3;
 /// Claims of all objects.
 pub struct Claims {
     owners: Owners,
-    /// Names of the Secrets that a version without records has published. They end with the UID of their object.
+    /// Names of the Secrets that a version without records has published. They end with the UID of
+    /// their object.
     unrecorded: Vec<String>,
     /// Messages about refused claims, by the UID of the owner.
     notices: BTreeMap<String, BTreeSet<String>>,
@@ -55,22 +61,26 @@ struct Pending {
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Refusal {
     #[error(
-        "{0} is not served, because it belongs to {1}; its annotation {SHARE_ANNOTATION} can allow this namespace"
+        "{0} is not served, because it belongs to {1}; its annotation {SHARE_ANNOTATION} can \
+         allow this namespace"
     )]
     Foreign(Name, String),
     #[error(
-        "{0} is not served, because {1} uses it with another protocol; choose another port, or use a load balancer pool"
+        "{0} is not served, because {1} uses it with another protocol; choose another port, or \
+         use a load balancer pool"
     )]
     Protocol(Name, String),
     #[error(
-        "{0} is not served on a port on which {1} has it; Ingresses and Gateways cannot share it, so remove it from one"
+        "{0} is not served on a port on which {1} has it; Ingresses and Gateways cannot share \
+         it, so remove it from one"
     )]
     Kind(Name, String),
     #[error("some hostnames are not served, because the object has too many; split it")]
     TooMany,
 }
 
-/// Removes hostnames from routes, and the routes that have no other one. The empty one stands for a route without any.
+/// Removes refused hostnames from routes, and drops the routes that have no hostname left. A route
+/// that never had a hostname is checked with the empty string.
 pub fn remove_hostnames(attachment: &mut Attachment, is_refused: impl Fn(&str) -> bool) {
     let is_kept = |hostnames: &mut Vec<String>| {
         if hostnames.is_empty() {
@@ -101,16 +111,17 @@ impl Claims {
             // Error ignored: the Secret is handled like one without a record.
             let record = secret
                 .annotation(RECORD_ANNOTATION)
-                .and_then(|it| serde_json::from_str::<Record>(it).ok());
+                .and_then(|json| serde_json::from_str::<Record>(json).ok());
             let Some(record) = record else {
                 unrecorded.extend(secret.name.clone());
                 continue;
             };
+
             owners.add(&record);
             for &(port, since) in &record.ports_since {
                 ports_since
                     .entry(port)
-                    .and_modify(|it| *it = since.min(*it))
+                    .and_modify(|earliest| *earliest = since.min(*earliest))
                     .or_insert(since);
             }
             for (name, owner) in &record.refused {
@@ -123,10 +134,11 @@ impl Claims {
             let held = record.held.into_iter().map(|(claim, _)| claim);
             stored.insert(
                 record.claimant.uid,
-                held.filter(|it| matches!(it.name, Name::Hostname(_)))
+                held.filter(|claim| matches!(claim.name, Name::Hostname(_)))
                     .collect(),
             );
         }
+
         Self {
             owners,
             unrecorded,
@@ -139,6 +151,10 @@ impl Claims {
     }
 
     /// Claims a name for an object with this metadata.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the name conflicts with another object, or this object has too many claims.
     pub fn claim(
         &mut self,
         object: &InvolvedObject,
@@ -150,6 +166,7 @@ impl Claims {
         if !is_hostname && !claim.is_on_nodes() {
             return Ok(());
         }
+
         let pending = self
             .pending
             .entry(object.uid.clone())
@@ -157,6 +174,7 @@ impl Claims {
         if pending.record.held.iter().any(|(held, _)| *held == claim) {
             return Ok(());
         }
+
         let bytes = match &claim.name {
             Name::Hostname(hostname) | Name::TlsWildcard(hostname) => CLAIM_BYTES + hostname.len(),
             Name::Port(..) | Name::OtherHostnames(_) => CLAIM_BYTES,
@@ -165,7 +183,9 @@ impl Claims {
             pending.refusals.insert(Refusal::TooMany.to_string());
             return Err(Refusal::TooMany);
         }
-        // The age of an object counts only for what it had before the upgrade: an old object can be edited.
+
+        // The age of an object counts only for what it had before the upgrade: an old object can be
+        // edited.
         let is_upgraded = self
             .unrecorded
             .iter()
@@ -175,6 +195,7 @@ impl Claims {
         } else {
             self.owners.next_rank().max(source.created)
         };
+
         match self.owners.claim(&pending.record.claimant, &claim, rank) {
             Ok(rank) => {
                 pending.bytes += bytes;
@@ -201,8 +222,9 @@ impl Claims {
         }
     }
 
-    /// Claims the hostnames that an object has held and still names, but has not claimed in this reconcile because it
-    /// cannot serve them. Otherwise a passing fault would give them to a namespace that waits for them.
+    /// Claims the hostnames that an object has held and still names, but has not claimed in this
+    /// reconcile because it cannot serve them. Otherwise a passing fault would give them to a
+    /// namespace that waits for them.
     pub fn keep<'a, K: TypedObject>(
         &mut self,
         object: &K,
@@ -212,15 +234,17 @@ impl Claims {
         let Some(stored) = self.stored.remove(object.uid()) else {
             return;
         };
-        let mut missing: BTreeSet<Name> =
-            hostnames.map(|it| Name::Hostname(it.to_owned())).collect();
+        let mut missing: BTreeSet<Name> = hostnames
+            .map(|hostname| Name::Hostname(hostname.to_owned()))
+            .collect();
         if let Some(Pending { record, .. }) = self.pending.get(object.uid()) {
             let held = record.held.iter().map(|(claim, _)| &claim.name);
             for name in held.chain(record.refused.iter().map(|(name, _)| name)) {
                 missing.remove(name);
             }
         }
-        let involved = InvolvedObject::of(object);
+
+        let involved = InvolvedObject::new(object);
         for claim in stored
             .into_iter()
             .filter(|claim| missing.contains(&claim.name))
@@ -238,10 +262,10 @@ impl Claims {
         }
     }
 
-    /// Claims the names in the fragment of an Ingress, and removes the virtual hosts and routes of those that are refused.
-    /// Returns `false` if that leaves none of its virtual hosts.
+    /// Claims the names in the fragment of an Ingress, and removes the virtual hosts and routes of
+    /// those that are refused. Returns `false` if that leaves none of its virtual hosts.
     pub fn restrict_ingress(&mut self, ingress: &Ingress, fragment: &mut Fragment) -> bool {
-        let object = InvolvedObject::of(ingress);
+        let object = InvolvedObject::new(ingress);
         let had_hosts = !fragment.hosts.is_empty();
         let Fragment {
             source,
@@ -249,6 +273,7 @@ impl Claims {
             attachments,
             ..
         } = fragment;
+
         let mut served = BTreeSet::new();
         hosts.retain_mut(|host| {
             let mut names =
@@ -264,20 +289,24 @@ impl Claims {
                     .is_ok()
             });
             host.host.users = vec![ingress.namespace().to_owned()];
-            // With TLS, a virtual host has certificates and a client policy, which are not for other namespaces.
+            // With TLS, a virtual host has certificates and a client policy, which are not for
+            // other namespaces.
             if matches!(host.host.protocol, Protocol::Http(_)) {
                 host.host.users.push(INGRESSES.to_owned());
             }
-            served.extend(is_granted.then(|| host.host.hostname.clone()));
+            if is_granted {
+                served.insert(host.host.hostname.clone());
+            }
             is_granted
         });
+
         let entries = ingress
             .spec
             .iter()
             .flat_map(|spec| spec.tls.iter().flatten());
         for wildcard in entries
             .flat_map(|tls| tls.hosts.iter().flatten())
-            .filter(|it| it.starts_with('*'))
+            .filter(|host| host.starts_with('*'))
         {
             let name = Name::TlsWildcard(wildcard.clone());
             let claim = Claim {
@@ -289,11 +318,12 @@ impl Claims {
             // A refusal is reported with the others.
             let _ = self.claim(&object, source, &ingress.metadata, claim);
         }
+
         for attachment in attachments {
             if !attachment.route_tables.is_empty() {
                 remove_hostnames(attachment, |hostname| !served.contains(hostname));
             }
-            // The virtual host with such an id is that of the owner.
+            // The id of a refused host now refers to the virtual host of the name's owner.
             attachment
                 .hosts
                 .retain(|id| hosts.iter().any(|host| host.id == *id));
@@ -309,7 +339,8 @@ impl Claims {
             .collect()
     }
 
-    /// Adds the hostnames of an object to its fragment, and the conflicts to its problems. Returns its record as JSON.
+    /// Adds the hostnames of an object to its fragment, and the conflicts to its problems. Returns
+    /// its record as JSON.
     pub fn finish(
         &mut self,
         uid: &str,
@@ -332,33 +363,34 @@ impl Claims {
                 .flatten()
                 .take(MAX_REPORTED),
         );
+
         for (claim, rank) in record.held.iter().filter(|(claim, _)| claim.is_on_nodes()) {
             if let Name::Hostname(hostname) = &claim.name {
-                let server = claim
-                    .gateway
-                    .as_deref()
-                    .map_or_else(|| INGRESSES.to_owned(), hostname_users::gateway);
+                let server = match &claim.gateway {
+                    Some(uid) => hostname_users::gateway(uid),
+                    None => INGRESSES.to_owned(),
+                };
                 let users = fragment.hostname_users.entry(hostname.clone()).or_default();
                 users.extend([record.claimant.namespace.clone(), server]);
                 // A guest is served with the certificate of the wildcard that is shared with it.
-                let owner = self.owners.older_ingress_wildcard(hostname, *rank);
-                users.extend(
-                    owner
-                        .filter(|_| claim.gateway.is_none())
-                        .map(|it| it.namespace.clone()),
-                );
+                if claim.gateway.is_none()
+                    && let Some(owner) = self.owners.older_ingress_wildcard(hostname, *rank)
+                {
+                    users.extend([owner.namespace.clone()]);
+                }
             }
         }
+
         let on_nodes = fragment
             .hosts
             .iter()
             .filter(|host| !matches!(host.address, Address::Floating(_)));
-        for port in BTreeSet::from_iter(on_nodes.map(|host| host.port)) {
-            record.ports_since.push((
-                port,
-                self.ports_since.get(&port).copied().unwrap_or(self.now),
-            ));
+        let ports: BTreeSet<u16> = on_nodes.map(|host| host.port).collect();
+        for port in ports {
+            let since = self.ports_since.get(&port).copied().unwrap_or(self.now);
+            record.ports_since.push((port, since));
         }
+
         // Cannot fail: it has no maps.
         serde_json::to_string(&record).unwrap_or_default()
     }

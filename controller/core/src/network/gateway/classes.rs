@@ -1,5 +1,5 @@
-//! Creates the IngressClass and the GatewayClass `orlop`, and the CRDs of Traefik's Middleware and Multus'
-//! NetworkAttachmentDefinition.
+//! Creates the IngressClass and the GatewayClass `orlop`, and the CRDs of Traefik's Middleware and
+//! Multus' NetworkAttachmentDefinition.
 
 use annotations_core::class::{CLASS_ANNOTATION, Class, IS_DEFAULT, OWN_CLASS as CLASS};
 use annotations_core::reading::{Finding, misplaced};
@@ -19,8 +19,9 @@ use crate::framework::plan::{Plan, PlannedWrite, create, merge_patch_at_revision
 use crate::framework::watches::Watches;
 use crate::framework::write::{ApiWrite, RestMapping};
 
-/// Annotation of the IngressClass `orlop`: while it is `true`, the class is the default exactly if no class has
-/// another controller. That controller may serve Ingresses without a class, and a default class would take them away from it.
+/// Annotation of the IngressClass `orlop`: while it is `true`, the class is the default exactly if
+/// no class has another controller. That controller may serve Ingresses without a class, and a
+/// default class would take them away from it.
 const AUTOMATIC_DEFAULT: &str = "orlop.dev/automatic-default";
 
 /// Controller of the built-in classes. Its keys are the names of the kinds.
@@ -74,7 +75,10 @@ impl Controller for ClassController {
             if *key.name == *Middleware::kind(&()) {
                 crd(cache, &RestMapping::of::<Middleware>(), json!({}))
             } else {
-                let names = json!({"singular": "network-attachment-definition", "shortNames": ["net-attach-def"]});
+                let names = json!({
+                    "singular": "network-attachment-definition",
+                    "shortNames": ["net-attach-def"],
+                });
                 crd(
                     cache,
                     &RestMapping::of::<NetworkAttachmentDefinition>(),
@@ -108,7 +112,8 @@ pub fn class_of(class: &IngressClass) -> Class {
     }
 }
 
-/// Returns a restriction of access in the annotations of the class of an Ingress, unless the Ingress has it too.
+/// Returns a restriction of access in the annotations of the class of an Ingress, unless the
+/// Ingress has it too.
 pub fn restriction(cache: &Cache, ingress: &Ingress) -> Option<Finding> {
     let field = ingress
         .spec
@@ -116,19 +121,20 @@ pub fn restriction(cache: &Cache, ingress: &Ingress) -> Option<Finding> {
         .and_then(|spec| spec.ingress_class_name.as_deref());
     let names = [field, ingress.annotation(CLASS_ANNOTATION)];
     let advice = "it has no effect there; move it to each Ingress";
+
     cache.all::<IngressClass>().find_map(|class| {
         let is_default = names == [None, None] && class.annotation(IS_DEFAULT) == Some("true");
         if !is_default && !names.contains(&Some(class.name())) {
             return None;
         }
-        let found = misplaced(
+        let finding = misplaced(
             pairs(&class.metadata),
             |key, value| has_pair(&ingress.metadata, key, value),
             advice,
         )?;
         Some(Finding {
-            subject: format!("{} of IngressClass {}", found.subject, class.name()),
-            ..found
+            subject: format!("{} of IngressClass {}", finding.subject, class.name()),
+            ..finding
         })
     })
 }
@@ -139,23 +145,35 @@ fn ingress_class(cache: &Cache) -> Option<PlannedWrite> {
         class.name != CLASS && (class.controller != CONTROLLER_NAME || class.is_default)
     };
     let is_default = (!all(cache).iter().any(is_rival)).to_string();
+
     let Some(class) = cache.named::<IngressClass>("", CLASS) else {
-        let metadata = json!({"name": CLASS, "annotations": {IS_DEFAULT: is_default, AUTOMATIC_DEFAULT: "true"}});
+        let metadata = json!({
+            "name": CLASS,
+            "annotations": {IS_DEFAULT: is_default, AUTOMATIC_DEFAULT: "true"},
+        });
         let class = json!({"metadata": metadata, "spec": {"controller": CONTROLLER_NAME}});
         return Some(create::<IngressClass>(None, class).ignore_missing_or_existing());
     };
+
     let meta = &class.metadata;
     let is_outdated = meta.annotation(AUTOMATIC_DEFAULT) == Some("true")
         && meta.annotation(IS_DEFAULT) != Some(&is_default);
+    if !is_outdated {
+        return None;
+    }
     let body = json!({"metadata": {"annotations": {IS_DEFAULT: is_default}}});
-    is_outdated.then(|| merge_patch_at_revision::<IngressClass>(meta, None, body))
+    Some(merge_patch_at_revision::<IngressClass>(meta, None, body))
 }
 
 fn gateway_class(cache: &Cache) -> Option<PlannedWrite> {
     let is_missing = cache.resources().serves(&RestMapping::of::<GatewayClass>())
         && cache.named::<GatewayClass>("", CLASS).is_none();
+    if !is_missing {
+        return None;
+    }
+
     let class = json!({"metadata": {"name": CLASS}, "spec": {"controllerName": CONTROLLER_NAME}});
-    is_missing.then(|| create::<GatewayClass>(None, class).ignore_missing_or_existing())
+    Some(create::<GatewayClass>(None, class).ignore_missing_or_existing())
 }
 
 fn crds() -> RestMapping {
@@ -168,8 +186,9 @@ fn crds() -> RestMapping {
     )
 }
 
-/// Returns the write that creates a CRD with these further `names`, if its kind is missing. It has no schema, because the
-/// Ingress controller must see unknown options. The CRD of Traefik or Multus can replace it.
+/// Returns the write that creates a CRD with these further `names`, if its kind is missing. It has
+/// no schema, because the Ingress controller must see unknown options. The CRD of Traefik or Multus
+/// can replace it.
 fn crd(cache: &Cache, kind: &RestMapping, mut names: Value) -> Option<PlannedWrite> {
     let resource = crds();
     if !cache.resources().serves(&resource) || cache.resources().serves(kind) {
@@ -178,7 +197,9 @@ fn crd(cache: &Cache, kind: &RestMapping, mut names: Value) -> Option<PlannedWri
 
     names["kind"] = json!(kind.kind);
     names["plural"] = json!(kind.plural);
-    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+    let schema = json!({
+        "openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true},
+    });
     let object = json!({
         "apiVersion": resource.api_version(),
         "kind": resource.kind,

@@ -1,4 +1,5 @@
-//! Limits for the regular expressions of an object and of a namespace, which every node must compile.
+//! Limits for the regular expressions of an object and of a namespace, which every node must
+//! compile.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,8 +9,8 @@ use gateway_core::pattern::cost;
 
 use super::ingress::paths::literal_start;
 
-/// Maximum [`cost`] of the different expressions of an object, and of all uses in its conditions for one hostname. A usual
-/// path costs less than 100.
+/// Maximum [`cost`] of the different expressions of an object, and of all uses in its conditions
+/// for one hostname. A usual path costs less than 100.
 const MAX_PER_OBJECT: u64 = 50_000;
 /// Maximum [`cost`] of the different expressions that one controller publishes for a namespace.
 const MAX_PER_NAMESPACE: u64 = 200_000;
@@ -24,13 +25,13 @@ pub struct Budget(BTreeMap<String, (BTreeSet<String>, u64)>);
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum CostError {
     #[error(
-        "requests get status 503: its regular expressions cost more than {MAX_PER_OBJECT}; use fewer, or smaller \
-         counts of repetitions"
+        "requests get status 503: its regular expressions cost more than {MAX_PER_OBJECT}; use \
+         fewer, or smaller counts of repetitions"
     )]
     Object,
     #[error(
-        "requests get status 503: with its regular expressions, those of the namespace cost more than \
-         {MAX_PER_NAMESPACE}; use fewer, or smaller counts of repetitions"
+        "requests get status 503: with its regular expressions, those of the namespace cost more \
+         than {MAX_PER_NAMESPACE}; use fewer, or smaller counts of repetitions"
     )]
     Namespace,
 }
@@ -41,7 +42,8 @@ impl Budget {
     /// Adds the expressions of a fragment.
     ///
     /// # Errors
-    /// If they exceed a limit. The routes of the fragment then respond with status 503, and need no expressions of their own.
+    /// If they exceed a limit. The routes of the fragment then respond with status 503, and need no
+    /// expressions of their own.
     pub fn admit(&mut self, fragment: &mut Fragment) -> Result<(), CostError> {
         self.add(fragment).inspect_err(|_| close(fragment))
     }
@@ -49,29 +51,34 @@ impl Budget {
     fn add(&mut self, fragment: &Fragment) -> Result<(), CostError> {
         let (known, used) = self.0.entry(fragment.source.namespace.clone()).or_default();
         let expressions = expressions(fragment);
-        let mut own = 0;
+        let mut object_cost = 0;
         let mut added = 0;
         let mut costs = BTreeMap::new();
         for text in &expressions {
             let amount = cost(text);
             costs.insert(*text, amount);
-            own += amount;
-            added += if known.contains(*text) { 0 } else { amount };
-            if own > MAX_PER_OBJECT {
+            object_cost += amount;
+            if !known.contains(*text) {
+                added += amount;
+            }
+            if object_cost > MAX_PER_OBJECT {
                 return Err(CostError::Object);
             }
         }
-        // A request is compared with each use in the conditions for its hostname, but passes the filters of one route only.
+
+        // A request is compared with each use in the conditions for its hostname, but passes the
+        // filters of one route only.
         for attachment in &fragment.attachments {
             let uses = attachment
                 .routes
                 .iter()
                 .flat_map(|route| &route.matches)
-                .flat_map(of_match);
+                .flat_map(match_expressions);
             if uses.filter_map(|text| costs.get(text)).sum::<u64>() > MAX_PER_OBJECT {
                 return Err(CostError::Object);
             }
         }
+
         if *used + added > MAX_PER_NAMESPACE {
             return Err(CostError::Namespace);
         }
@@ -82,7 +89,7 @@ impl Budget {
 }
 
 fn expressions(fragment: &Fragment) -> BTreeSet<&str> {
-    let mut found = BTreeSet::<&str>::new();
+    let mut expressions = BTreeSet::<&str>::new();
     let mut backends: Vec<&Backend> = Vec::new();
     for attachment in &fragment.attachments {
         backends.extend(
@@ -93,35 +100,36 @@ fn expressions(fragment: &Fragment) -> BTreeSet<&str> {
         );
         for route in &attachment.routes {
             backends.extend(&route.backends);
-            found.extend(route.filters.iter().filter_map(Filter::expression));
-            found.extend(
+            expressions.extend(route.filters.iter().filter_map(Filter::expression));
+            expressions.extend(
                 route
                     .canary
                     .as_ref()
                     .and_then(|canary| canary.header_pattern.as_deref()),
             );
-            found.extend(route.matches.iter().flat_map(of_match));
+            expressions.extend(route.matches.iter().flat_map(match_expressions));
         }
     }
-    found.extend(
+    expressions.extend(
         backends
             .into_iter()
             .flat_map(|backend| &backend.filters)
             .filter_map(Filter::expression),
     );
+
     for host in &fragment.hosts {
         if let Protocol::Https(tls, _) | Protocol::TlsTerminate(tls, _) = &host.host.protocol {
             let policy = tls
                 .client_validation
                 .as_ref()
-                .and_then(|it| it.policy.as_ref());
-            found.extend(policy.and_then(|it| it.subject_pattern.as_deref()));
+                .and_then(|validation| validation.policy.as_ref());
+            expressions.extend(policy.and_then(|policy| policy.subject_pattern.as_deref()));
         }
     }
-    found
+    expressions
 }
 
-fn of_match(conditions: &Match) -> impl Iterator<Item = &str> {
+fn match_expressions(conditions: &Match) -> impl Iterator<Item = &str> {
     let values = conditions
         .headers
         .iter()
@@ -136,22 +144,23 @@ fn of_match(conditions: &Match) -> impl Iterator<Item = &str> {
     values.chain(conditions.path.expression())
 }
 
-/// Makes all routes refuse their requests. Without the routes, these would go to others that may have no restriction.
+/// Makes all routes refuse their requests. Without the routes, these would go to others that may
+/// have no restriction.
 fn close(fragment: &mut Fragment) {
     for attachment in &mut fragment.attachments {
-        attachment
-            .stream_routes
-            .iter_mut()
-            .for_each(|route| route.backends.clear());
+        for route in &mut attachment.stream_routes {
+            route.backends.clear();
+        }
         attachment.routes.retain(|route| route.canary.is_none());
         attachment.routes.iter_mut().for_each(close_route);
     }
+
     for host in &mut fragment.hosts {
         if let Protocol::Https(tls, _) | Protocol::TlsTerminate(tls, _) = &mut host.host.protocol
             && let Some(policy) = tls
                 .client_validation
                 .as_mut()
-                .and_then(|it| it.policy.as_mut())
+                .and_then(|validation| validation.policy.as_mut())
             && let Some(subject) = &mut policy.subject_pattern
         {
             MATCHES_NOTHING.clone_into(subject);
@@ -167,7 +176,8 @@ fn close_route(route: &mut Route) {
     route.matches.iter_mut().for_each(widen);
 }
 
-/// Replaces expressions with plain text that matches all that they do, and has their precedence.
+/// Replaces each expression with a cheap expression that matches at least the same requests, and
+/// has the same precedence.
 fn widen(conditions: &mut Match) {
     if let Some(text) = conditions.path.expression() {
         let anchored = text.trim_start_matches('^');
@@ -188,6 +198,7 @@ fn widen(conditions: &mut Match) {
             PathMatch::RegexPrefix(widest)
         };
     }
+
     for (_, value) in conditions.headers.iter_mut().chain(&mut conditions.query) {
         if let ValueMatch::Regex(text) = value {
             MATCHES_ALL.clone_into(text);

@@ -1,7 +1,8 @@
-//! Gateway API controller: translates the Gateways of Orlop's classes with their routes, and writes the status of all.
+//! Gateway API controller: translates the Gateways of Orlop's classes with their routes, and writes
+//! the status of all.
 //!
-//! A [`Gateway`] and its ListenerSets are the *parents* of routes. Each parent's listeners become virtual hosts, and each
-//! route becomes attachments to them.
+//! A [`Gateway`] and its ListenerSets are the *parents* of routes. Each parent's listeners become
+//! virtual hosts, and each route becomes attachments to them.
 
 mod address;
 pub(crate) mod attachment;
@@ -35,7 +36,7 @@ use super::publisher::{Publication, Publisher, only_key, source};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::Plan;
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::watches::Watches;
 
 /// Controller of Gateway API.
@@ -71,12 +72,13 @@ impl Controller for GatewayController {
 
     fn watches(w: &mut impl Watches<Self>) {
         let if_used = |cache: &Cache| {
-            cache
-                .all::<Gateway>()
-                .next()
-                .map(|_| only_key())
-                .unwrap_or_default()
+            if cache.all::<Gateway>().next().is_some() {
+                only_key()
+            } else {
+                Vec::new()
+            }
         };
+
         w.all_metadata(|controller, change| controller.0.keys(change))
             .maps::<GatewayClass>(|_, _| only_key())
             .maps::<Gateway>(|_, _| only_key())
@@ -100,7 +102,7 @@ impl Controller for GatewayController {
     fn reconcile(&self, cache: &Cache, _: &Key, cx: &mut Context) -> Plan {
         // A translation of some of the objects would withdraw the routes of the others.
         if is_listing(cache) {
-            return Plan::with_requeue(after(cx.now, 1));
+            return Plan::with_requeue(add_seconds(cx.now, 1));
         }
         self.0.plan(cx, |tls, publication| {
             translate(Resolver { cache: *cache, tls }, cx.now, publication)
@@ -124,7 +126,10 @@ fn is_listing(cache: &Cache) -> bool {
 /// Returns the class of a Gateway that Orlop serves; `None` for other Gateways.
 pub fn served_class<'a>(cache: &Cache<'a>, gateway: &Gateway) -> Option<&'a GatewayClass> {
     let class = cache.named::<GatewayClass>("", &gateway.spec.gateway_class_name)?;
-    (class.spec.controller_name == CONTROLLER_NAME && !gateway.is_terminating()).then_some(&**class)
+    if class.spec.controller_name != CONTROLLER_NAME || gateway.is_terminating() {
+        return None;
+    }
+    Some(class)
 }
 
 fn translate(resolver: Resolver<'_>, now: Timestamp, publication: &mut Publication<'_>) {
@@ -136,7 +141,7 @@ fn translate(resolver: Resolver<'_>, now: Timestamp, publication: &mut Publicati
 
     let served = cache
         .all::<Gateway>()
-        .filter_map(|gateway| Some((&**gateway, served_class(&cache, gateway)?)));
+        .filter_map(|gateway| Some((gateway.as_ref(), served_class(&cache, gateway)?)));
     let mut served: Vec<_> = served.collect();
     served.sort_by_cached_key(|(gateway, _)| source(*gateway));
     let mut gateways: Vec<GatewayState<'_>> = Vec::new();
@@ -149,10 +154,12 @@ fn translate(resolver: Resolver<'_>, now: Timestamp, publication: &mut Publicati
             &mut publication.claims,
         ));
     }
+
+    // Gateways and ListenerSets keep their hostnames while they cannot serve them.
     for gateway in cache
         .all::<Gateway>()
         .map(AsRef::as_ref)
-        .filter(|it: &&Gateway| !it.is_terminating())
+        .filter(|gateway: &&Gateway| !gateway.is_terminating())
     {
         let hostnames = gateway
             .spec
@@ -166,7 +173,7 @@ fn translate(resolver: Resolver<'_>, now: Timestamp, publication: &mut Publicati
     for set in cache
         .all::<ListenerSet>()
         .map(AsRef::as_ref)
-        .filter(|it: &&ListenerSet| !it.is_terminating())
+        .filter(|set: &&ListenerSet| !set.is_terminating())
     {
         publication.claims.keep(
             set,

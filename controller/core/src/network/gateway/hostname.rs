@@ -1,11 +1,13 @@
-//! Hostnames of listeners and routes: a DNS name, a wildcard such as `*.example.com`, or the empty string for all names.
+//! Hostnames of listeners and routes: a DNS name, a wildcard such as `*.example.com`, or the empty
+//! string for all names.
 
 /// Whether there is a name that both hostnames match.
 pub fn intersect(a: &str, b: &str) -> bool {
     contains(a, b) || contains(b, a)
 }
 
-/// Whether a hostname or a wildcard for one label includes `name`, as in Ingresses and certificates (RFC 9525, section 6.3).
+/// Whether a hostname or a wildcard for one label includes `name`, as in Ingresses and certificates
+/// (RFC 9525, section 6.3).
 pub fn covers(hostname: &str, name: &str) -> bool {
     let parent = name.split_once('.').map(|(_, parent)| parent);
     hostname == name

@@ -1,7 +1,9 @@
-//! Ingress controller: translates the Ingresses of Orlop's classes, and writes the addresses of the nodes to their status.
+//! Ingress controller: translates the Ingresses of Orlop's classes, and writes the addresses of the
+//! nodes to their status.
 //!
-//! All these Ingresses share the ports 80 and 443. Each hostname has one virtual host on each port. All hosts of a port
-//! share one route table, so the fragment of an Ingress depends only on those of its namespace that match its hostnames.
+//! All these Ingresses share the ports 80 and 443. Each hostname has one virtual host on each port.
+//! All hosts of a port share one route table, so the fragment of an Ingress depends only on the
+//! Ingresses in its namespace that match its hostnames.
 
 mod backends;
 pub(crate) mod dry_run;
@@ -34,7 +36,7 @@ use super::{certificates, classes};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{InvolvedObject, Plan, PlannedWrite, status_patch};
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::watches::Watches;
 use crate::network::public_addresses;
 
@@ -75,7 +77,8 @@ struct Translation<'a> {
 struct Size {
     /// Number of hostnames in `rules` and `tls`.
     hosts: usize,
-    /// Number of routes without an exact hostname. Requests for the hostnames of others are compared with them too.
+    /// Number of routes without an exact hostname. Requests for the hostnames of others are
+    /// compared with them too.
     shared_routes: usize,
 }
 
@@ -109,12 +112,13 @@ impl Controller for IngressController {
 
     fn watches(w: &mut impl Watches<Self>) {
         let if_used = |cache: &Cache| {
-            cache
-                .all::<Ingress>()
-                .next()
-                .map(|_| only_key())
-                .unwrap_or_default()
+            if cache.all::<Ingress>().next().is_some() {
+                only_key()
+            } else {
+                Vec::new()
+            }
         };
+
         w.all_metadata(|controller, change| controller.0.keys(change))
             .maps::<Ingress>(|_, _| only_key())
             .maps::<IngressClass>(move |_, change| if_used(&change.cache))
@@ -138,13 +142,15 @@ impl Controller for IngressController {
     }
 
     fn reconcile(&self, cache: &Cache, _: &Key, cx: &mut Context) -> Plan {
-        // Without its routes a Service would look unprotected, and without its Middleware an Ingress would be blocked.
+        // Without its routes a Service would look unprotected, and without its Middleware an
+        // Ingress would be blocked.
         if cache.is_listing::<HttpRoute>()
             || cache.is_listing::<GrpcRoute>()
             || cache.is_listing::<Middleware>()
         {
-            return Plan::with_requeue(after(cx.now, 1));
+            return Plan::with_requeue(add_seconds(cx.now, 1));
         }
+
         self.0
             .plan(cx, |tls, publication| translate(cache, tls, publication))
     }
@@ -158,36 +164,39 @@ fn translate(cache: &Cache, tls: &TlsReader, publication: &mut Publication<'_>) 
             publication.write(status(ingress, &[]));
         }
         if let Some(problem @ NotServed::MissingClass(_)) = reason {
-            publication.report_unserved(&InvolvedObject::of(ingress), problem.to_string());
+            publication.report_unserved(&InvolvedObject::new(ingress), problem.to_string());
         }
     });
+
     let hosts = Hosts::new(&served);
-    for each in &served {
+    for entry in &served {
         let references = References {
             cache: *cache,
             tls,
-            namespace: each.ingress.namespace(),
+            namespace: entry.ingress.namespace(),
         };
-        let (mut fragment, problems) = fragment(each, &hosts, references, publication);
+        let (mut fragment, problems) = fragment(entry, &hosts, references, publication);
         let has_host = publication
             .claims
-            .restrict_ingress(each.ingress, &mut fragment);
-        if !each.fits {
-            let listed = each
+            .restrict_ingress(entry.ingress, &mut fragment);
+        if !entry.fits {
+            let listed = entry
                 .spec
                 .tls
                 .iter()
                 .flatten()
                 .flat_map(|tls| tls.hosts.iter().flatten());
-            let hostnames = listed.map(String::as_str).chain(each.hostnames());
+            let hostnames = listed.map(String::as_str).chain(entry.hostnames());
             publication
                 .claims
-                .keep(each.ingress, &fragment.source, hostnames);
+                .keep(entry.ingress, &fragment.source, hostnames);
         }
-        let published = publication.publish(&InvolvedObject::of(each.ingress), &fragment, problems);
-        let is_reachable = each.fits && has_host && published.is_ok();
+
+        let published =
+            publication.publish(&InvolvedObject::new(entry.ingress), &fragment, problems);
+        let is_reachable = entry.fits && has_host && published.is_ok();
         publication.write(status(
-            each.ingress,
+            entry.ingress,
             if is_reachable { &addresses } else { &[] },
         ));
     }
@@ -204,7 +213,8 @@ fn served_ingresses<'a>(
     let mut served = Vec::new();
     for ingress in by_age::<Ingress>(cache) {
         match (dialect(&classes, ingress), &ingress.spec) {
-            // Also while it is terminating: a shorter path of another Ingress would get its requests without its restrictions.
+            // Also while it is terminating: a shorter path of another Ingress would get its
+            // requests without its restrictions.
             (Ok(dialect), Some(spec)) => {
                 let references = References {
                     cache: *cache,
@@ -233,8 +243,8 @@ fn fragment<'a>(
             shared_routes,
         } = MAX_PER_NAMESPACE;
         let problem = format!(
-            "not served: the Ingresses of a namespace can have {hosts} hostnames, and {shared_routes} paths without \
-             an exact hostname"
+            "not served: the Ingresses of a namespace can have {hosts} hostnames, and \
+             {shared_routes} paths without an exact hostname"
         );
         return (
             Fragment {
@@ -244,20 +254,22 @@ fn fragment<'a>(
             vec![problem],
         );
     }
+
     let translate = |block: Option<Finding>| {
         let mut translation = Translation::new(served, hosts, references);
         translation.add_routes(block);
         (translation.fragment, translation.problems)
     };
     let (fragment, problems) = translate(None);
-    // Routes that respond with status 503 are small, and keep the requests from other Ingresses.
-    match served
-        .restricts()
-        .then(|| publication.check_size(&fragment))
+
+    // If a restricted Ingress is too large, block it. Routes that respond with status 503 are
+    // small, and keep its requests from reaching other Ingresses.
+    if served.restricts()
+        && let Err(problem) = publication.check_size(&fragment)
     {
-        Some(Err(problem)) => translate(Some(blocked("a restriction of access", problem))),
-        _ => (fragment, problems),
+        return translate(Some(blocked("a restriction of access", problem)));
     }
+    (fragment, problems)
 }
 
 /// Returns the dialect of an Ingress.
@@ -291,9 +303,14 @@ fn status(ingress: &Ingress, addresses: &[String]) -> Option<PlannedWrite> {
     {
         return None;
     }
+
     let entries: Vec<_> = addresses.iter().map(|ip| json!({"ip": ip})).collect();
-    let body =
-        json!({"status": {"loadBalancer": {"ingress": (!entries.is_empty()).then_some(entries)}}});
+    let entries = if entries.is_empty() {
+        None
+    } else {
+        Some(entries)
+    };
+    let body = json!({"status": {"loadBalancer": {"ingress": entries}}});
     Some(status_patch::<Ingress>(&ingress.metadata, body))
 }
 
@@ -322,7 +339,8 @@ fn host_id(hostname: &str, port: u16) -> String {
 // === impl Size ===
 
 impl Size {
-    /// Adds an Ingress, unless the sum would exceed [`MAX_PER_NAMESPACE`]. Returns whether it was added.
+    /// Adds an Ingress, unless the sum would exceed [`MAX_PER_NAMESPACE`]. Returns whether it was
+    /// added.
     fn try_add(&mut self, spec: &IngressSpec) -> bool {
         let rules = spec.rules.as_deref().unwrap_or_default();
         let default = usize::from(spec.default_backend.is_some());
@@ -332,16 +350,18 @@ impl Size {
             .tls
             .iter()
             .flatten()
-            .map(|it| it.hosts.as_ref().map_or(0, Vec::len));
+            .map(|tls| tls.hosts.as_ref().map_or(0, Vec::len));
         let tls: usize = tls
             .map(|count| if count == 0 { names } else { count })
             .sum();
+
         let shared = rules
             .iter()
-            .filter(|it| rule_host(it).is_empty() || rule_host(it).starts_with('*'));
+            .filter(|rule| rule_host(rule).is_empty() || rule_host(rule).starts_with('*'));
         let shared: usize = shared
-            .map(|it| it.http.as_ref().map_or(1, |http| http.paths.len()))
+            .map(|rule| rule.http.as_ref().map_or(1, |http| http.paths.len()))
             .sum();
+
         let sum = Self {
             hosts: self.hosts + names + tls,
             shared_routes: self.shared_routes + default + shared,
@@ -369,15 +389,16 @@ impl<'a> Translation<'a> {
             .collect();
         let names = (&hostnames, &aliases[..]);
         let fallback = served.certificate_fallback();
-        let found =
+        let tls_settings =
             certificates::of_ingress(ingress, names, fallback, &hosts.secrets, references.tls);
+
         let fragment = Fragment {
             source: source(ingress),
-            certificates: found.certificates,
+            certificates: tls_settings.certificates,
             ..Fragment::default()
         };
         let findings = Vec::new();
-        let problems = found.problems;
+        let problems = tls_settings.problems;
         let mut translation = Self {
             ingress,
             spec,
@@ -389,10 +410,11 @@ impl<'a> Translation<'a> {
             route_bytes: 0,
             problems,
         };
+
         for hostname in &hostnames {
             translation.add_host(HTTP_PORT, hostname, Protocol::Http(Vec::new()));
         }
-        for (hostname, settings) in found.hosts {
+        for (hostname, settings) in tls_settings.hosts {
             translation.add_host(HTTPS_PORT, hostname, Protocol::Https(settings, Vec::new()));
         }
         translation

@@ -19,6 +19,10 @@ pub enum KeyError {
 }
 
 /// Checks a key in PKCS #1, PKCS #8 or SEC 1 against a certificate.
+///
+/// # Errors
+///
+/// Fails if the key belongs to another certificate, or its algorithm or size is not supported.
 pub fn check(certificate: &Pem, key: &Pem) -> Result<(), KeyError> {
     let (_, certificate) = x509_parser::parse_x509_certificate(certificate.contents())
         .map_err(|_| KeyError::Unsupported)?;
@@ -28,6 +32,7 @@ pub fn check(certificate: &Pem, key: &Pem) -> Result<(), KeyError> {
     let public: &[u8] = &info.subject_public_key.data;
     let contains =
         |part: &[u8]| !part.is_empty() && key.windows(part.len()).any(|window| window == part);
+
     let is_match = if *algorithm == OID_PKCS1_RSAENCRYPTION {
         match RsaKeyPair::from_pkcs8(key).or_else(|_| RsaKeyPair::from_der(key)) {
             Ok(pair) => pair.public_key().as_ref() == public,
@@ -54,6 +59,7 @@ pub fn check(certificate: &Pem, key: &Pem) -> Result<(), KeyError> {
     } else {
         return Err(KeyError::Unsupported);
     };
+
     if is_match {
         Ok(())
     } else {

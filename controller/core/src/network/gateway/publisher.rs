@@ -1,9 +1,13 @@
 //! Publishes fragments of the gateway's configuration for the nodes, each in a Secret.
+//!
+//! A *fragment* is the part of the configuration that comes from one object, its *source*. Every
+//! reconcile translates all objects. It writes the Secrets that changed, and deletes the Secrets
+//! whose source was not published again.
 
 use std::collections::BTreeMap;
 
 use api_typed::object::{Object as _, TypedObject};
-use gateway_core::fragment::{Attachment, Fragment, NAMESPACE, SECRET_KEY, SECRET_TYPE, Source};
+use gateway_core::fragment::{Fragment, NAMESPACE, SECRET_KEY, SECRET_TYPE, Source};
 use gateway_core::ownership::RECORD_ANNOTATION;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
@@ -20,7 +24,7 @@ use crate::framework::plan::{
     EventInfo, InvolvedObject, LiveRead, LiveReadResult, Plan, PlannedWrite, create, delete,
     merge_patch_at_revision,
 };
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::watches::MetadataChange;
 use crate::framework::write::RestMapping;
 
@@ -28,17 +32,19 @@ use crate::framework::write::RestMapping;
 const SOURCE: &str = "orlop.dev/gateway-source";
 /// Annotation of a Secret with a fragment: hash of the fragment and its problems.
 const HASH: &str = "orlop.dev/gateway-hash";
-/// Maximum size of a fragment in bytes: that of a Secret.
+/// Maximum size of a fragment in bytes, which is the size limit of a Secret.
 pub const MAX_BYTES: usize = 1024 * 1024;
-/// Maximum time until the validity of certificates is checked again. Timers do not follow the wall clock.
+/// Maximum time until the validity of certificates is checked again. Timers do not follow the wall
+/// clock.
 const MAX_WAIT_SECONDS: i64 = 60 * 60;
 /// Start of the names of the Secrets of all controllers that publish fragments.
 const COMMON_PREFIX: &str = "orlop-";
-/// Maximum of [`bytes_on_node`] for all objects of a kind in a namespace. All namespaces share the memory of the gateway.
+/// Maximum of [`bytes_on_node`] for all objects of a kind in a namespace. All namespaces share the
+/// memory of the gateway.
 const MAX_BYTES_PER_NAMESPACE: usize = 16 * 1024 * 1024;
 
-/// State of a controller that publishes fragments. Such a controller has a single key, and translates all its objects
-/// in each reconcile.
+/// State of a controller that publishes fragments. Such a controller has a single key, and
+/// translates all its objects in each reconcile.
 pub struct Publisher {
     /// Start of the names of its Secrets. The uid of the source follows.
     prefix: &'static str,
@@ -54,7 +60,8 @@ pub struct Publication<'a> {
     used_bytes: BTreeMap<(String, String), usize>,
     expressions: Budget,
     writes: Vec<PlannedWrite>,
-    /// Hostnames and ports of the objects. [`Publication::publish`] stores and reports those of its object.
+    /// Hostnames and ports of the objects. [`Publication::publish`] stores and reports the claims
+    /// of its object.
     pub claims: Claims,
 }
 
@@ -69,15 +76,16 @@ pub enum SizeError {
     #[error("its configuration has {0} bytes, more than {MAX_BYTES}; split the object")]
     Object(usize),
     #[error(
-        "the objects of this kind in the namespace need more than {MAX_BYTES_PER_NAMESPACE} bytes of \
-         configuration on each node; remove some, or move them to another namespace"
+        "the objects of this kind in the namespace need more than {MAX_BYTES_PER_NAMESPACE} \
+         bytes of configuration on each node; remove some, or move them to another namespace"
     )]
     Namespace,
     #[error(transparent)]
     Expressions(#[from] CostError),
 }
 
-/// Returns the source of the fragment of an object, which is also its rank among objects that conflict.
+/// Returns the source of the fragment of an object, which is also its rank among objects that
+/// conflict.
 pub fn source<K: TypedObject>(object: &K) -> Source {
     Source {
         created: object.creation_timestamp().as_second(),
@@ -89,27 +97,26 @@ pub fn source<K: TypedObject>(object: &K) -> Source {
     }
 }
 
-/// Returns all objects of a kind, the oldest first. In this order, a new object cannot push another one over a limit.
+/// Returns all objects of a kind, the oldest first. In this order, a new object cannot push another
+/// one over a limit.
 pub fn by_age<'a, K: TypedObject>(cache: &Cache<'a>) -> Vec<&'a K> {
     let mut objects: Vec<&K> = cache.all::<K>().map(AsRef::as_ref).collect();
     objects.sort_by_key(|object| object.creation_timestamp());
     objects
 }
 
-/// Returns the size of a fragment in the configuration of a node, where each virtual host and route table has a copy of
-/// its routes. `encoded` is the length of the fragment as JSON.
+/// Returns the size of a fragment in the configuration of a node, where each virtual host and route
+/// table has a copy of its routes. `encoded` is the length of the fragment as JSON.
 fn bytes_on_node(fragment: &Fragment, encoded: usize) -> usize {
-    let further_copies = |attachment: &Attachment| {
+    let mut bytes = encoded;
+    for attachment in &fragment.attachments {
         let routes = serde_json::to_vec(&(&attachment.routes, &attachment.stream_routes))
             .unwrap_or_default();
-        routes.len() * (attachment.hosts.len() + attachment.route_tables.len()).saturating_sub(1)
-    };
-    encoded
-        + fragment
-            .attachments
-            .iter()
-            .map(further_copies)
-            .sum::<usize>()
+        // The first copy is part of `encoded`.
+        let copies = attachment.hosts.len() + attachment.route_tables.len();
+        bytes += routes.len() * copies.saturating_sub(1);
+    }
+    bytes
 }
 
 fn hash(json: &[u8], problems: &str) -> String {
@@ -121,11 +128,16 @@ fn hash(json: &[u8], problems: &str) -> String {
     )
 }
 
-/// Whether the fragment in a Secret was published with problems. The last event of its source names them.
+/// Whether the fragment in a Secret was published with problems. The last event of its source names
+/// them.
 pub fn has_problems(secret: &Secret) -> bool {
     let json = secret.data.as_ref().and_then(|data| data.get(SECRET_KEY));
-    json.zip(secret.annotation(HASH))
-        .is_some_and(|(json, published)| hash(&json.0, "") != published)
+    let (Some(json), Some(published)) = (json, secret.annotation(HASH)) else {
+        return false;
+    };
+
+    // The published hash includes the problems, so it differs from the hash without problems.
+    hash(&json.0, "") != published
 }
 
 fn namespace_and_kind(fragment: &Fragment) -> (String, String) {
@@ -159,7 +171,8 @@ impl Publisher {
         }
     }
 
-    /// Returns the plan with the writes of `translate`. It also deletes the fragments that were not published again.
+    /// Returns the plan with the writes of `translate`. It also deletes the fragments that were not
+    /// published again.
     pub fn plan(
         &self,
         cx: &Context,
@@ -174,6 +187,7 @@ impl Publisher {
             };
             return Plan::with_live_reads([vec![list], changed].concat());
         };
+
         let named = secrets
             .iter()
             .filter_map(|meta| Some((meta.name.as_deref()?, meta)));
@@ -193,6 +207,7 @@ impl Publisher {
             expressions: Budget::default(),
             writes: Vec::new(),
         };
+
         let tls = self.tls.reader(cx.live_reads, cx.now);
         translate(&tls, &mut publication);
         // An object keeps its hostnames while it has nothing to serve.
@@ -207,13 +222,15 @@ impl Publisher {
                 Vec::new(),
             );
         }
+
         let requeue_at = tls
             .next_change()
-            .map(|time| time.min(after(cx.now, MAX_WAIT_SECONDS)));
+            .map(|time| time.min(add_seconds(cx.now, MAX_WAIT_SECONDS)));
         let missing = self.tls.end(tls);
         if !missing.is_empty() {
             return Plan::with_live_reads(missing);
         }
+
         let Publication {
             previous,
             mut writes,
@@ -245,8 +262,8 @@ impl Publication<'_> {
             .contains_key(&*format!("{}{uid}", self.prefix))
     }
 
-    /// Returns a fragment as JSON and the next value of its `used_bytes`, or the limit that it exceeds.
-    /// The fragments that are already published count too.
+    /// Returns a fragment as JSON and the next value of its `used_bytes`, or the limit that it
+    /// exceeds. The fragments that are already published count too.
     fn encode(&self, fragment: &Fragment) -> Result<(Vec<u8>, usize), SizeError> {
         // Cannot fail: all keys of its maps are strings.
         let json = serde_json::to_vec(fragment).unwrap_or_default();
@@ -254,6 +271,7 @@ impl Publication<'_> {
         if size > MAX_BYTES {
             return Err(SizeError::Object(size));
         }
+
         let earlier = self
             .used_bytes
             .get(&namespace_and_kind(fragment))
@@ -266,11 +284,12 @@ impl Publication<'_> {
         Ok((json, used_bytes))
     }
 
-    /// Publishes the fragment of an object, and reports `problems` in an event whenever they or the fragment change.
+    /// Publishes the fragment of an object, and reports `problems` in an event whenever they or the
+    /// fragment change.
     ///
     /// # Errors
-    /// If the fragment exceeds a limit. An empty one is then published, or one whose routes respond with status 503
-    /// if the limit is that of regular expressions.
+    /// Fails if the fragment exceeds a limit. An empty fragment is then published instead. If only
+    /// its regular expressions exceed their limit, its routes respond with status 503.
     pub fn publish(
         &mut self,
         object: &InvolvedObject,
@@ -282,7 +301,10 @@ impl Publication<'_> {
             .claims
             .finish(&object.uid, &mut fragment, &mut problems);
         let admitted = self.expressions.admit(&mut fragment);
-        problems.extend(admitted.as_ref().err().map(ToString::to_string));
+        if let Err(error) = &admitted {
+            problems.push(error.to_string());
+        }
+
         match self.encode(&fragment) {
             Ok((json, used_bytes)) => {
                 self.used_bytes
@@ -303,15 +325,18 @@ impl Publication<'_> {
     /// # Errors
     /// The limit that it exceeds.
     pub fn check_size(&self, fragment: &Fragment) -> Result<(), SizeError> {
-        self.encode(fragment).map(drop)
+        self.encode(fragment)?;
+        Ok(())
     }
 
-    /// Reports in one event why an object is not served. For [`Publication::was_published`], it has no fragment.
+    /// Reports in one event why an object is not served. For [`Publication::was_published`], it has
+    /// no fragment.
     pub fn report_unserved(&mut self, object: &InvolvedObject, problem: String) {
         self.write_secret(object, "-unserved", b"{}".to_vec(), "{}", &[problem]);
     }
 
-    /// Adds the write of an object's Secret, whose name ends with `suffix`, unless that is up to date.
+    /// Adds the write of an object's Secret, whose name ends with `suffix`, unless that is up to
+    /// date.
     fn write_secret(
         &mut self,
         object: &InvolvedObject,
@@ -330,6 +355,7 @@ impl Publication<'_> {
         {
             return;
         }
+
         let source = format!("{}/{}/{}", object.kind, object.namespace, object.name);
         let annotations = json!({SOURCE: source, HASH: hash, RECORD_ANNOTATION: record});
         let secret = json!({
@@ -341,6 +367,7 @@ impl Publication<'_> {
             Some(meta) => merge_patch_at_revision::<Secret>(meta, None, secret),
             None => create::<Secret>(Some(NAMESPACE), secret),
         };
+
         if !problems.is_empty() && !is_unchanged {
             write = write.on_success(EventInfo::warning(object, "InvalidConfiguration", problems));
         }

@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 
 use crate::framework::cache::{Cache, Key};
 
-/// Values of `appProtocol` for HTTP/2 without TLS. The first is that of KEP-3726.
+/// Values of `appProtocol` for HTTP/2 without TLS. KEP-3726 defines the first value.
 const HTTP2_PROTOCOLS: [&str; 3] = ["kubernetes.io/h2c", "h2c", "grpc"];
 
 /// Port of a Service, as a backend names it.
@@ -42,6 +42,10 @@ pub enum BackendError {
 }
 
 /// Returns a TCP port of a Service.
+///
+/// # Errors
+///
+/// Fails in the same cases as [`find_in`].
 pub fn find(cache: &Cache, key: &Key, port: PortRef<'_>) -> Result<ServicePort, BackendError> {
     find_in(cache.get::<Service>(key).map(AsRef::as_ref), key, port)
 }
@@ -49,7 +53,8 @@ pub fn find(cache: &Cache, key: &Key, port: PortRef<'_>) -> Result<ServicePort, 
 /// Returns a TCP port of the Service with this key, which may be missing.
 ///
 /// # Errors
-/// Why it cannot be a backend.
+///
+/// Fails if the Service is missing, has the type `ExternalName`, or has no such TCP port.
 pub fn find_in(
     service: Option<&Service>,
     key: &Key,
@@ -61,24 +66,26 @@ pub fn find_in(
     if spec.type_.as_deref() == Some("ExternalName") {
         return Err(BackendError::ExternalName(key.clone()));
     }
+
     let mut ports = spec
         .ports
         .iter()
         .flatten()
-        .filter(|each| each.protocol.as_deref().unwrap_or("TCP") == "TCP");
-    let found = match port {
+        .filter(|port| port.protocol.as_deref().unwrap_or("TCP") == "TCP");
+    let matching_port = match port {
         PortRef::Number(number) => ports
-            .find(|each| each.port == number)
+            .find(|port| port.port == number)
             .ok_or_else(|| number.to_string()),
         PortRef::Name(name) => ports
-            .find(|each| each.name.as_deref() == Some(name))
+            .find(|port| port.name.as_deref() == Some(name))
             .ok_or_else(|| name.to_owned()),
     };
-    let found = found.map_err(|port| BackendError::NoPort {
+    let matching_port = matching_port.map_err(|port| BackendError::NoPort {
         service: key.clone(),
         port,
     })?;
-    let is_http2 = found
+
+    let is_http2 = matching_port
         .app_protocol
         .as_deref()
         .is_some_and(|protocol| HTTP2_PROTOCOLS.contains(&protocol));
@@ -90,7 +97,7 @@ pub fn find_in(
     Ok(ServicePort {
         namespace: key.namespace.to_string(),
         name: key.name.to_string(),
-        port_name: found.name.clone().unwrap_or_default(),
+        port_name: matching_port.name.clone().unwrap_or_default(),
         service: model::Service {
             protocol,
             ..model::Service::default()
@@ -100,7 +107,8 @@ pub fn find_in(
 
 /// Adds a port to the services of a fragment, and returns its key.
 ///
-/// The key names everything that differs between users of the same port, because they share the entry with this key.
+/// The key names everything that differs between users of the same port, because they share the
+/// entry with this key.
 pub fn add(fragment: &mut Fragment, port: ServicePort) -> String {
     let mut key = format!("{}/{}", port.namespace, port.name);
     if !port.port_name.is_empty() {
@@ -113,12 +121,11 @@ pub fn add(fragment: &mut Fragment, port: ServicePort) -> String {
         key += "+tls";
         let digest = Sha256::digest(serde_json::to_vec(tls).unwrap_or_default());
         key += &format!("-{}", hex::encode(&digest[..8]));
-        key.extend(
-            tls.client_certificate
-                .iter()
-                .map(|certificate| format!("={certificate}")),
-        );
+        if let Some(certificate) = &tls.client_certificate {
+            key += &format!("={certificate}");
+        }
     }
+
     fragment.services.insert(key.clone(), port);
     key
 }

@@ -38,7 +38,10 @@ pub fn put_certificate(cluster: &mut FakeCluster, namespace: &str, name: &str) -
     let issued = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
     let certificate = issued.cert.pem();
     let key = issued.signing_key.serialize_pem();
-    let data = json!({"tls.crt": ByteString(certificate.clone().into()), "tls.key": ByteString(key.into())});
+    let data = json!({
+        "tls.crt": ByteString(certificate.clone().into()),
+        "tls.key": ByteString(key.into()),
+    });
     let metadata = json!({"namespace": namespace, "name": name});
     cluster.put(
         "secrets",
@@ -65,7 +68,8 @@ pub fn config(cluster: &mut FakeCluster) -> Config {
     })
 }
 
-/// Returns the listeners. A virtual host with a route table gets those of its routes that can match its requests.
+/// Returns the listeners. A virtual host with a route table gets the routes that can match its
+/// requests.
 fn listeners(cluster: &mut FakeCluster) -> Vec<Listener> {
     let Config {
         mut listeners,
@@ -91,7 +95,8 @@ fn listeners(cluster: &mut FakeCluster) -> Vec<Listener> {
     listeners
 }
 
-/// Returns one line for each virtual host: socket, hostname, certificates, and name and services of each route.
+/// Returns one line for each virtual host: socket, hostname, certificates, and name and services of
+/// each route.
 pub fn served(cluster: &mut FakeCluster) -> Vec<String> {
     let describe = |name: &str, backends: &[Backend]| {
         let services: Vec<&str> = backends

@@ -1,7 +1,7 @@
 //! Cache of the Secrets and ConfigMaps that Ingresses and Gateways refer to.
 //!
-//! Controllers have only the metadata of Secrets and ConfigMaps in their cache. The few objects that are used are
-//! fetched with live reads, and again when their metadata changes.
+//! Controllers have only the metadata of Secrets and ConfigMaps in their cache. The few objects
+//! that are used are fetched with live reads, and again when their metadata changes.
 
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
@@ -23,7 +23,7 @@ use crate::framework::write::ObjectRef;
 
 /// Maximum size of the PEM text in one key of a Secret or ConfigMap, in bytes.
 const MAX_PEM_BYTES: usize = 256 * 1024;
-/// Maximum number of certificates of a chain among which that of a key is looked for.
+/// Maximum number of certificates of a chain that are compared with the private key.
 const MAX_CHAIN_LENGTH: usize = 8;
 
 /// Data of a Secret or ConfigMap, as text.
@@ -31,7 +31,7 @@ pub type Data = BTreeMap<String, String>;
 
 /// Content of a Secret or ConfigMap.
 struct Content {
-    /// Certificates, or the reason why it has none. Those of a ConfigMap have no key.
+    /// Certificates, or the reason why there are none. Certificates from a ConfigMap have no key.
     certificates: Result<Certificate, ContentError>,
     /// `None` if the object does not exist.
     data: Option<Data>,
@@ -77,7 +77,8 @@ pub struct TlsCache(ControllerState<Entries>);
 
 #[derive(Default)]
 struct Entries {
-    /// `None` if the object must be read. An entry is made before the read, so that no change is missed.
+    /// `None` if the object must be read. An entry is made before the read, so that no change is
+    /// missed.
     contents: BTreeMap<ObjectRef, Option<Arc<Content>>>,
     /// Objects that have changed since the last reconcile began.
     changed: BTreeSet<ObjectRef>,
@@ -104,6 +105,7 @@ impl TlsCache {
         if entries.contents.is_empty() {
             return false;
         }
+
         let key = Key::new(change.object.namespace, change.object.name);
         let object = ObjectRef {
             resource: change.resource.clone(),
@@ -122,6 +124,7 @@ impl TlsCache {
         for object in std::mem::take(&mut entries.changed) {
             entries.contents.insert(object, None);
         }
+
         let outdated = entries
             .contents
             .iter()
@@ -147,7 +150,8 @@ impl TlsCache {
                     }
                 }
                 Some(LiveReadResult::Document(document)) => {
-                    // Error ignored: the API server has validated the data, so this is a ConfigMap without any.
+                    // Error ignored: the API server has validated the data, so this is a ConfigMap
+                    // without any.
                     let data = serde_json::from_value(document["data"].clone()).unwrap_or_default();
                     Content {
                         certificates: ca_bundle(document),
@@ -162,6 +166,7 @@ impl TlsCache {
             };
             *content = Some(Arc::new(parsed));
         }
+
         TlsReader {
             contents: entries.contents.clone(),
             used: RefCell::default(),
@@ -170,18 +175,20 @@ impl TlsCache {
         }
     }
 
-    /// Ends a translation. Returns the reads of the objects that it lacked; if there are any, its result is invalid.
+    /// Ends a translation. Returns the reads of the objects that it lacked; if there are any, its
+    /// result is invalid.
     pub fn end(&self, reader: TlsReader) -> Vec<LiveRead> {
         let used = reader.used.into_inner();
         let mut entries = self.0.lock();
-        let missing = used.iter().filter(|object| {
-            entries
-                .contents
-                .entry((*object).clone())
-                .or_default()
-                .is_none()
-        });
-        let reads: Vec<LiveRead> = missing.cloned().map(LiveRead::GetObject).collect();
+        let mut reads = Vec::new();
+        for object in &used {
+            let content = entries.contents.entry(object.clone()).or_default();
+            if content.is_none() {
+                reads.push(LiveRead::GetObject(object.clone()));
+            }
+        }
+
+        // Only a complete translation shows which objects are no longer used.
         if reads.is_empty() {
             entries.contents.retain(|object, _| used.contains(object));
         }
@@ -194,9 +201,8 @@ impl TlsCache {
 impl TlsReader {
     /// Returns whether a time has come. If not, the translation is repeated then.
     pub fn is_past(&self, time: Timestamp) -> bool {
-        if time > self.now {
-            self.next_change
-                .update(|earlier| Some(earlier.map_or(time, |earlier| earlier.min(time))));
+        if time > self.now && self.next_change.get().is_none_or(|next| time < next) {
+            self.next_change.set(Some(time));
         }
         time <= self.now
     }
@@ -207,17 +213,29 @@ impl TlsReader {
     }
 
     /// Returns the certificate and key in a Secret.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::data`], or if the Secret has no valid key pair.
     pub fn certificate(&self, secret: &Key) -> Result<Certificate, TlsError> {
         self.content(ObjectRef::of::<Secret>(secret.clone()))
     }
 
     /// Returns the CA certificates in a ConfigMap as PEM.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::data`], or if `ca.crt` has no valid certificates.
     pub fn ca_pem(&self, config_map: &Key) -> Result<String, TlsError> {
         self.content(ObjectRef::of::<ConfigMap>(config_map.clone()))
             .map(|bundle| bundle.chain_pem)
     }
 
     /// Returns the CA certificates in the key `ca.crt` of a Secret as PEM.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::data`], or if `ca.crt` has no valid certificates.
     pub fn secret_ca_pem(&self, secret: &Key) -> Result<String, TlsError> {
         let object = ObjectRef::of::<Secret>(secret.clone());
         let text = self
@@ -230,6 +248,10 @@ impl TlsReader {
     }
 
     /// Returns the data of a Secret or ConfigMap.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the object does not exist, or has not been read yet.
     pub fn data(&self, object: ObjectRef) -> Result<&Data, TlsError> {
         self.lookup(&object)?
             .data
@@ -270,10 +292,16 @@ fn secret_data(secret: &Value) -> Data {
 }
 
 /// Returns the certificates and the key of a Secret, and nothing else that it contains.
+///
+/// # Errors
+///
+/// Fails if the chain or the key is missing or invalid, or the key does not belong to the first
+/// certificate.
 pub fn key_pair(secret: &Value) -> Result<Certificate, ContentError> {
     let blocks = |name: &'static str| {
         let bytes = serde_json::from_value::<k8s_openapi::ByteString>(secret["data"][name].clone());
-        // Error ignored: the key is missing, which is reported below as a missing certificate or key.
+        // Error ignored: the key is missing, which is reported below as a missing certificate or
+        // key.
         pem_blocks(name, &bytes.unwrap_or_default().0)
     };
     let chain = blocks("tls.crt")?;

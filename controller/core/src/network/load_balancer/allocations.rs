@@ -28,8 +28,9 @@ pub enum Claim {
 
 /// Claims of all Services.
 ///
-/// A Service holds what its status has, and what its latest plan has reserved. So a claim is not given to a second
-/// Service while a write is in flight, nor before the write that releases it has been observed.
+/// A Service holds what its status has, and what its latest plan has reserved. So a claim is not
+/// given to a second Service while a write is in flight, nor before the write that releases it has
+/// been observed.
 #[derive(Debug, Default)]
 pub struct Allocations {
     observed: BTreeMap<Key, BTreeSet<Claim>>,
@@ -58,6 +59,7 @@ impl Claim {
                 .map(|port| Claim::port_of(service, port))
                 .collect();
         }
+
         let addresses = ingress(service).iter().filter_map(ingress_address);
         addresses
             .flat_map(|address| Claim::of_address(address, &ports))
@@ -93,28 +95,29 @@ impl Allocations {
         claims: BTreeSet<Claim>,
         table: fn(&mut Self) -> &mut BTreeMap<Key, BTreeSet<Claim>>,
     ) -> bool {
-        let before = self.held_by(key);
-        match claims.is_empty() {
-            true => table(self).remove(key),
-            false => table(self).insert(key.clone(), claims),
-        };
-        let after = self.held_by(key);
-        for claim in after.difference(&before) {
+        let old_claims = self.held_by(key);
+        if claims.is_empty() {
+            table(self).remove(key);
+        } else {
+            table(self).insert(key.clone(), claims);
+        }
+        let new_claims = self.held_by(key);
+
+        for claim in new_claims.difference(&old_claims) {
             self.holders
                 .entry(claim.clone())
                 .or_default()
                 .insert(key.clone());
         }
-        for claim in before.difference(&after) {
-            if self
-                .holders
-                .get_mut(claim)
-                .is_some_and(|keys| keys.remove(key) && keys.is_empty())
-            {
-                self.holders.remove(claim);
+        for claim in old_claims.difference(&new_claims) {
+            if let Some(holders) = self.holders.get_mut(claim) {
+                holders.remove(key);
+                if holders.is_empty() {
+                    self.holders.remove(claim);
+                }
             }
         }
-        !before.is_subset(&after)
+        !old_claims.is_subset(&new_claims)
     }
 
     /// Returns the claims of a Service.
@@ -146,11 +149,7 @@ impl Allocations {
         match claim {
             Claim::Address(_) | Claim::AddressPort(..) => other_holder(claim),
             Claim::Port(port) => {
-                let mut gateways = self
-                    .holders
-                    .get(&Claim::GatewayPort(port.clone()))
-                    .into_iter()
-                    .flatten();
+                let mut gateways = self.holders(&Claim::GatewayPort(port.clone()));
                 other_holder(claim).or(gateways.find(|gateway| *gateway != key))
             }
             Claim::GatewayPort(_)

@@ -64,7 +64,8 @@ enum AddressError {
     #[error("there is no {0} address pool; start the servers with --load-balancer-pool")]
     NoPool(IpFamily),
     #[error(
-        "no ready node has an {0} address outside the overlay network; give the hosts one, or use an address pool"
+        "no ready node has an {0} address outside the overlay network; give the hosts one, or \
+         use an address pool"
     )]
     NoNodeAddress(IpFamily),
     #[error("loadBalancerIP is not in the address pool; choose another one")]
@@ -72,8 +73,9 @@ enum AddressError {
     #[error("loadBalancerIP has an IP family that is not in spec.ipFamilies; choose another one")]
     OtherFamily,
     #[error(
-        "address {address} is used by Service {holder}; choose another one. Services of a namespace can share it if they \
-         have the same annotation metallb.io/allow-shared-ip and traffic policy, and with the policy Local the same selector"
+        "address {address} is used by Service {holder}; choose another one. Services of a \
+         namespace can share it if they have the same annotation metallb.io/allow-shared-ip and \
+         traffic policy, and with the policy Local the same selector"
     )]
     InUse { address: IpAddr, holder: String },
     #[error("all addresses of the pool are in use; extend its {0} range with --load-balancer-pool")]
@@ -120,25 +122,30 @@ impl Request<'_> {
         if assignment.addresses.is_empty() {
             return assignment;
         }
-        let own = if source == AddressSource::Pool {
+
+        let pool_addresses = if source == AddressSource::Pool {
             assignment.addresses.clone()
         } else {
             Vec::new()
         };
         for port in self.ports() {
-            let sharer = own
+            let sharer = pool_addresses
                 .iter()
                 .find_map(|address| self.port_holder(*address, port.clone()));
-            let shared = sharer.map_or(Ok(()), |holder| Err(PortError::Shared(holder.clone())));
-            match shared.and_then(|()| self.check_port(source, &port, assignment.ports.len())) {
+            let checked = match sharer {
+                Some(holder) => Err(PortError::Shared(holder.clone())),
+                None => self.check_port(source, &port, assignment.ports.len()),
+            };
+            match checked {
                 Ok(()) => assignment.ports.push(port),
-                Err(why) => {
+                Err(error) => {
+                    let (protocol, number) = &port;
                     assignment
                         .problems
-                        .push(format!("port {}/{} {why}", port.1, port.0));
-                    assignment
-                        .owners
-                        .extend(self.owner(&why).map(|owner| (port, owner)));
+                        .push(format!("port {number}/{protocol} {error}"));
+                    if let Some(owner) = self.owner(&error) {
+                        assignment.owners.push((port, owner));
+                    }
                 }
             }
         }
@@ -146,9 +153,10 @@ impl Request<'_> {
             assignment.addresses.clear();
             return assignment;
         }
+
         let port_claim = |port: &Port| Claim::port_of(self.service, port.clone());
         assignment.claims = match source {
-            AddressSource::Pool => own
+            AddressSource::Pool => pool_addresses
                 .iter()
                 .flat_map(|ip| Claim::of_address(*ip, &assignment.ports))
                 .collect(),
@@ -163,15 +171,15 @@ impl Request<'_> {
             PortError::InUse(key) | PortError::Shared(key) => self
                 .cache
                 .get::<Service>(key)
-                .map(|it| InvolvedObject::of::<Service>(it)),
+                .map(|service| InvolvedObject::new::<Service>(service)),
             PortError::Ingresses => {
                 let served = self
                     .cache
                     .all::<Ingress>()
-                    .filter(|it| is_served(self.cache, it));
+                    .filter(|ingress| is_served(self.cache, ingress));
                 served
-                    .min_by_key(|it| it.creation_timestamp())
-                    .map(|it| InvolvedObject::of::<Ingress>(it))
+                    .min_by_key(|ingress| ingress.creation_timestamp())
+                    .map(|ingress| InvolvedObject::new::<Ingress>(ingress))
             }
             _ => None,
         }
@@ -182,11 +190,11 @@ impl Request<'_> {
             .conflict(self.key, &Claim::AddressPort(address, port))
     }
 
-    /// Returns a Service that keeps this one from having an address. If both have it and may no longer share it, the older
-    /// one keeps it.
+    /// Returns a Service that keeps this one from having an address. If both have it and may no
+    /// longer share it, the older one keeps it.
     fn address_holder(&self, address: IpAddr) -> Option<&Key> {
         let claim = Claim::Address(address);
-        let has_it = self.allocations.holders(&claim).any(|key| key == self.key);
+        let is_holder = self.allocations.holders(&claim).any(|key| key == self.key);
         self.allocations
             .holders(&claim)
             .filter(|key| *key != self.key)
@@ -194,12 +202,13 @@ impl Request<'_> {
                 self.cache.get::<Service>(key).is_none_or(|other| {
                     let is_older = (other.creation_timestamp(), *key)
                         < (self.service.creation_timestamp(), self.key);
-                    !sharing::may_share(self.service, other) && (is_older || !has_it)
+                    !sharing::may_share(self.service, other) && (is_older || !is_holder)
                 })
             })
     }
 
-    /// Returns the addresses of the Services that this one may share with, if its ports are free there.
+    /// Returns the addresses of the Services that this one may share with, if its ports are free
+    /// there.
     fn shareable_addresses(&self) -> Vec<IpAddr> {
         let others = self.cache.in_namespace::<Service>(&self.key.namespace);
         let others = others.filter(|other| sharing::may_share(self.service, other));
@@ -214,18 +223,13 @@ impl Request<'_> {
     }
 
     fn held_addresses(&self, key: &Key) -> Vec<IpAddr> {
-        let address = |claim| {
+        let mut addresses = Vec::new();
+        for claim in self.allocations.held_by(key) {
             if let Claim::Address(address) = claim {
-                Some(address)
-            } else {
-                None
+                addresses.push(address);
             }
-        };
-        self.allocations
-            .held_by(key)
-            .into_iter()
-            .filter_map(address)
-            .collect()
+        }
+        addresses
     }
 
     fn ports(&self) -> impl Iterator<Item = Port> {
@@ -259,12 +263,13 @@ impl Request<'_> {
             .filter(|text| !text.is_empty())
     }
 
-    /// Returns the addresses of the ready nodes. With `externalTrafficPolicy: Local`, those with endpoints come first,
-    /// and hide the others.
+    /// Returns the addresses of the ready nodes. With `externalTrafficPolicy: Local`, those with
+    /// endpoints come first, and hide the others.
     fn node_addresses(&self) -> Result<Addresses, AddressError> {
         if self.requested_address().is_some() {
             return Err(AddressError::RequestWithoutPool);
         }
+
         let nodes = self
             .cache
             .all::<Node>()
@@ -279,21 +284,18 @@ impl Request<'_> {
                 nodes.retain(|node| with_endpoints.contains(node.name()));
             }
         }
+
         let mut addresses = public_addresses::select(nodes.into_iter());
         let families = ip_families(self.service);
         let has_ready_node = !addresses.is_empty();
         // From IPv6 to IPv4 pods, nodes relay only TCP, and cannot keep the address of the client.
         let is_relayed =
             !has_local_policy(self.service) && self.ports().all(|(protocol, _)| protocol == "TCP");
-        let is_served = |family: &IpFamily| {
-            families.contains(family)
-                || if *family == IpFamily::V6 {
-                    is_relayed
-                } else {
-                    is_gateway(self.service)
-                }
+        let is_served = |family: &IpFamily| match family {
+            IpFamily::V4 => families.contains(family) || is_gateway(self.service),
+            IpFamily::V6 => families.contains(family) || is_relayed,
         };
-        let of_family = |family: IpFamily| {
+        let family_addresses = |family: IpFamily| {
             addresses
                 .iter()
                 .filter(move |ip| family.has(**ip))
@@ -302,16 +304,19 @@ impl Request<'_> {
         addresses = IpFamily::ALL
             .into_iter()
             .filter(is_served)
-            .flat_map(of_family)
+            .flat_map(family_addresses)
             .copied()
             .collect();
-        // The ports are stored with the addresses, and must not go to another Service while all nodes restart.
+
+        // The ports are stored with the addresses, and must not go to another Service while all
+        // nodes restart.
         if addresses.is_empty() && AddressSource::of(self.service) == Some(AddressSource::Nodes) {
             addresses.extend(ingress(self.service).iter().filter_map(ingress_address));
         }
         if addresses.is_empty() && !has_ready_node {
             return Err(AddressError::NoReadyNode);
         }
+
         let is_required = addresses.is_empty() || self.requires_both_families();
         let missing = families
             .into_iter()
@@ -339,8 +344,8 @@ impl Request<'_> {
             .collect()
     }
 
-    /// Returns an address of the pool for each family of the Service. `PreferDualStack` does without a family that the
-    /// pool lacks.
+    /// Returns an address of the pool for each family of the Service. `PreferDualStack` does
+    /// without a family that the pool lacks.
     fn pool_addresses(&self) -> Result<Addresses, AddressError> {
         let list = self
             .requested_address()
@@ -352,6 +357,7 @@ impl Request<'_> {
         let requested: Vec<IpAddr> = requested
             .collect::<Result<_, _>>()
             .map_err(|_| AddressError::OutsidePool)?;
+
         let mut families = ip_families(self.service);
         if list.is_some()
             && families
@@ -360,6 +366,7 @@ impl Request<'_> {
         {
             return Err(AddressError::OtherFamily);
         }
+
         let is_wanted =
             |family: &IpFamily| self.has_pool(*family) || family.first(&requested).is_some();
         if !self.requires_both_families() && families.iter().any(is_wanted) {
@@ -375,7 +382,8 @@ impl Request<'_> {
         self.pool.iter().any(|range| range.family() == family)
     }
 
-    /// Returns the requested address, otherwise the one that the Service has, otherwise one to share or a free one.
+    /// Returns the requested address, otherwise the one that the Service has, otherwise one to
+    /// share or a free one.
     fn pool_address(
         &self,
         family: IpFamily,
@@ -384,6 +392,7 @@ impl Request<'_> {
         if !self.has_pool(family) {
             return Err(AddressError::NoPool(family));
         }
+
         let pool = self.pool.iter().filter(|range| range.family() == family);
         let nodes: BTreeSet<_> = self
             .cache
@@ -392,6 +401,7 @@ impl Request<'_> {
             .collect();
         let in_pool = |address: &IpAddr| pool.clone().any(|range| range.contains(*address));
         let holder = |address: &IpAddr| self.address_holder(*address);
+
         if let Some(address) = requested {
             if !in_pool(&address) || nodes.contains(&address) {
                 return Err(AddressError::OutsidePool);
@@ -404,6 +414,7 @@ impl Request<'_> {
                 None => Ok(address),
             };
         }
+
         let held = self
             .held_addresses(self.key)
             .into_iter()
@@ -445,6 +456,7 @@ impl Request<'_> {
         if source == AddressSource::Pool {
             return Ok(());
         }
+
         let claim = Claim::port_of(self.service, port.clone());
         if NODE_PORTS.contains(number) {
             Err(PortError::NodePort)
@@ -463,7 +475,8 @@ impl Request<'_> {
         }
     }
 
-    /// Whether the gateway needs a port for Ingresses. Otherwise the Service could bind it first after a reboot.
+    /// Whether the gateway needs a port for Ingresses. Otherwise the Service could bind it first
+    /// after a reboot.
     fn is_used_by_ingresses(&self, (protocol, number): &Port) -> bool {
         protocol == "TCP"
             && INGRESS_PORTS.map(i32::from).contains(number)
@@ -471,6 +484,6 @@ impl Request<'_> {
             && self
                 .cache
                 .all::<Ingress>()
-                .any(|it| is_served(self.cache, it))
+                .any(|ingress| is_served(self.cache, ingress))
     }
 }

@@ -53,7 +53,8 @@ fn add(cluster: &mut FakeCluster, service: Value) {
     cluster.settle();
 }
 
-/// Checks the addresses and ports of a Service, and that the message of its condition contains `problem`.
+/// Checks the addresses and ports of a Service, and that the message of its condition contains
+/// `problem`.
 #[track_caller]
 fn check(cluster: &mut FakeCluster, name: &str, expected: &str, problem: &str) {
     cluster.settle();
@@ -110,7 +111,13 @@ fn local_policy_lists_the_nodes_with_endpoints() {
         &mut cluster,
         service("web", &[80], json!({"externalTrafficPolicy": "Local"})),
     );
-    let endpoint = |node, ready| json!({"addresses": ["10.244.0.2"], "nodeName": node, "conditions": {"ready": ready}});
+    let endpoint = |node, ready| {
+        json!({
+            "addresses": ["10.244.0.2"],
+            "nodeName": node,
+            "conditions": {"ready": ready},
+        })
+    };
     let metadata = json!({"name": "web-1", "labels": {SERVICE_NAME: "web"}});
     let endpoints = [endpoint("n1", false), endpoint("n2", true)];
     cluster.put(
@@ -175,7 +182,7 @@ fn gateways_share_ports_only_with_each_other() {
 
 #[test]
 fn pool_gives_no_address_twice() {
-    // The first address is that of a node.
+    // The first address belongs to a node.
     let mut cluster = cluster(&["10.0.0.2-10.0.0.4"], false);
     for name in ["b", "c"] {
         cluster.put("services", service(name, &[80], json!({})));
@@ -259,7 +266,10 @@ fn class_can_be_required() {
 fn ports_of_ingresses_are_not_assigned() {
     let mut cluster = cluster(&[], false);
     add(&mut cluster, service("earlier", &[80], json!({})));
-    let class = json!({"metadata": {"name": "orlop"}, "spec": {"controller": crate::network::gateway::CONTROLLER_NAME}});
+    let class = json!({
+        "metadata": {"name": "orlop"},
+        "spec": {"controller": crate::network::gateway::CONTROLLER_NAME},
+    });
     cluster.put("ingressclasses", class);
     cluster.put(
         "ingresses",
@@ -350,7 +360,7 @@ fn each_port_has_the_time_of_its_assignment() {
     let web: Service = serde_json::from_value(cluster.get("services", "web").clone()).unwrap();
     let since = |port| {
         web.condition(&port_condition("TCP", port))
-            .map(|it| it.last_transition_time.0)
+            .map(|condition| condition.last_transition_time.0)
     };
     assert_eq!(
         [80, 81, 82].map(since),
@@ -374,8 +384,8 @@ fn services_with_the_policy_local_share_an_address_only_by_a_selector() {
 
 #[test]
 fn overlay_address_of_a_node_is_never_published() {
-    let addresses =
-        ["10.243.0.1", "192.168.1.2"].map(|it| json!({"type": "InternalIP", "address": it}));
+    let addresses = ["10.243.0.1", "192.168.1.2"]
+        .map(|address| json!({"type": "InternalIP", "address": address}));
     let node = serde_json::from_value(json!({
         "metadata": {"labels": {api_typed::load_balancer::OVERLAY_LABEL: "true"}},
         "status": {"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]},
@@ -456,7 +466,9 @@ fn dual_stack_node_publishes_neither_overlay_address() {
     let node = json!({
         "metadata": {"labels": {api_typed::load_balancer::OVERLAY_LABEL: "true"}},
         "spec": {"podCIDRs": ["10.244.0.0/24", "fd01::/64"]},
-        "status": {"addresses": addresses.map(|it| json!({"type": "InternalIP", "address": it}))},
+        "status": {
+            "addresses": addresses.map(|address| json!({"type": "InternalIP", "address": address})),
+        },
     });
     cluster.patch("nodes", "n1", node);
     let mut web = dual_stack("web", 80, "RequireDualStack");

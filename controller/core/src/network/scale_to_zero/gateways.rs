@@ -12,11 +12,11 @@ use serde_json::Value;
 
 use crate::cluster::node_lifecycle::NODE_LEASES;
 use crate::framework::cache::{Cache, Key};
-use crate::framework::time::{ClockSteps, after};
+use crate::framework::time::{ClockSteps, add_seconds};
 use crate::framework::watches::Change;
 
-/// Time without heartbeats after which a node counts as gone, in seconds. Until then, its gateway may serve requests
-/// although its agent cannot say so.
+/// Time without heartbeats after which a node counts as gone, in seconds. Until then, its gateway
+/// may serve requests although its agent cannot say so.
 const GONE_SECONDS: i64 = 300;
 
 /// Reports about one round of a Service.
@@ -44,13 +44,14 @@ impl Gateways {
         for node in cache.all::<Node>() {
             let entry = cache
                 .named::<Lease>(NODE_LEASES, node.name())
-                .and_then(|it| entries(it).remove(&name));
+                .and_then(|lease| entries(lease).remove(&name));
             // Error ignored: the node counts as one that has not answered.
             let report = entry.and_then(|entry| serde_json::from_value::<Report>(entry).ok());
             let usage = report
                 .filter(|report| report.round == round)
                 .map(|report| report.usage);
             gateways.is_needed |= usage == Some(Usage::Needed);
+
             let Some(ready) = node
                 .condition("Ready")
                 .filter(|ready| ready.status == "Unknown")
@@ -58,28 +59,34 @@ impl Gateways {
                 gateways.usages.push(usage);
                 continue;
             };
-            let gone_at = after(
-                ready
-                    .transition_time()
-                    .map_or(now, |it| steps.adjust(it, now)),
-                GONE_SECONDS,
-            );
-            let pending = (now < gone_at).then_some(gone_at);
-            gateways.silent_until = gateways.silent_until.into_iter().chain(pending).min();
+
+            // The node sends no heartbeats. It prevents scaling down until it counts as gone.
+            let silent_since = match ready.transition_time() {
+                Some(time) => steps.adjust(time, now),
+                None => now,
+            };
+            let gone_at = add_seconds(silent_since, GONE_SECONDS);
+            if now < gone_at
+                && gateways
+                    .silent_until
+                    .is_none_or(|earliest| gone_at < earliest)
+            {
+                gateways.silent_until = Some(gone_at);
+            }
         }
         gateways
     }
 
     /// Returns whether all nodes that send heartbeats report this usage, and there is one.
     pub fn all(&self, usage: Usage) -> bool {
-        !self.usages.is_empty() && self.usages.iter().all(|it| *it == Some(usage))
+        !self.usages.is_empty() && self.usages.iter().all(|reported| *reported == Some(usage))
     }
 }
 
 /// Returns the Services about which a Lease reports something else than before.
 pub fn changed_services(change: &Change<Lease>) -> Vec<Key> {
     let [old, new] =
-        [change.old, change.new].map(|lease| lease.map(|it| entries(it)).unwrap_or_default());
+        [change.old, change.new].map(|lease| lease.map(|lease| entries(lease)).unwrap_or_default());
     let changed = old
         .keys()
         .chain(new.keys())
@@ -90,7 +97,8 @@ pub fn changed_services(change: &Change<Lease>) -> Vec<Key> {
         .collect()
 }
 
-/// Returns the reports in a Lease. They are not parsed yet, so that one of a later version hides no other.
+/// Returns the reports in a Lease. They are not parsed yet, so that one of a later version hides no
+/// other.
 fn entries(lease: &Lease) -> BTreeMap<String, Value> {
     // Error ignored: the node counts as one that has not answered.
     lease

@@ -1,7 +1,8 @@
-//! Runs the controller against the gates of three gateways, with requests around the time of scaling down.
+//! Runs the controller against the gates of three gateways, with requests around the time of
+//! scaling down.
 //!
-//! Each watch and each write has a random delay. A stream keeps its order, but overtakes others. A pod is stopped at the
-//! moment of its deletion, which is harsher than on a node.
+//! Each watch and each write has a random delay. A stream keeps its order, but overtakes others. A
+//! pod is stopped at the moment of its deletion, which is harsher than on a node.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -128,7 +129,11 @@ impl Race {
             race.now = at;
             race.handle(event);
         }
-        race.failures += race.gateways.iter().map(|it| it.held).sum::<usize>();
+        race.failures += race
+            .gateways
+            .iter()
+            .map(|gateway| gateway.held)
+            .sum::<usize>();
         race
     }
 
@@ -151,7 +156,8 @@ impl Race {
     fn handle(&mut self, event: Event) {
         match event {
             Event::Request(index) => {
-                self.hit.extend(state(&self.cluster).map(|it| it.phase));
+                self.hit
+                    .extend(state(&self.cluster).map(|state| state.phase));
                 self.gateways[index].gate.begin(self.now);
                 self.gateways[index].held += 1;
                 self.poll_gateway(index);
@@ -161,9 +167,9 @@ impl Race {
                 self.gateways[index].gate.end(self.now);
                 self.poll_gateway(index);
             }
-            Event::State(index, state) => self.configure(index, |it| it.state = state),
+            Event::State(index, state) => self.configure(index, |gateway| gateway.state = state),
             Event::Slice(index, revision, pod) => {
-                self.configure(index, |it| it.slice = (revision, pod))
+                self.configure(index, |gateway| gateway.slice = (revision, pod))
             }
             Event::Timeout(index) => self.poll_gateway(index),
             Event::Report(index, report) => {
@@ -207,21 +213,23 @@ impl Race {
     }
 
     fn write(&mut self, write: PlannedWrite) {
-        let read = |it: &FakeCluster| {
+        let read = |cluster: &FakeCluster| {
             (
-                state(it).unwrap(),
-                it.get("deployments", "web")["spec"]["replicas"]
+                state(cluster).unwrap(),
+                cluster.get("deployments", "web")["spec"]["replicas"]
                     .as_i64()
                     .unwrap(),
             )
         };
-        let before = read(&self.cluster);
+        let (old_state, old_replicas) = read(&self.cluster);
         self.cluster.apply(write);
         let (state, replicas) = read(&self.cluster);
-        for index in (0..NODES.len()).filter(|_| state != before.0) {
-            self.send(Stream::Services(index), Event::State(index, state));
+        if state != old_state {
+            for index in 0..NODES.len() {
+                self.send(Stream::Services(index), Event::State(index, state));
+            }
         }
-        if replicas != before.1 {
+        if replicas != old_replicas {
             self.send(Stream::Pods, Event::Scale(replicas));
         }
         self.is_dirty = true;
@@ -229,13 +237,20 @@ impl Race {
     }
 
     fn publish(&mut self, pod: Option<u16>) {
-        // The status would make a write of the controller conflict, which `FakeCluster` does not allow.
+        // The status would make a write of the controller conflict, which `FakeCluster` does not
+        // allow.
         if self.controller_work > 0 {
             return self.schedule(self.now + Duration::from_millis(1), Event::Publish(pod));
         }
         let endpoints =
             Vec::from_iter(pod.map(|_| json!({"addresses": [], "targetRef": {"name": "pod"}})));
-        let owner = json!({"apiVersion": "v1", "kind": "Service", "name": "web", "uid": "", "controller": true});
+        let owner = json!({
+            "apiVersion": "v1",
+            "kind": "Service",
+            "name": "web",
+            "uid": "",
+            "controller": true,
+        });
         let metadata =
             json!({"name": "web", "labels": {SERVICE_NAME: "web"}, "ownerReferences": [owner]});
         self.cluster.put(
@@ -258,7 +273,11 @@ impl Race {
             slice: (revision, pod),
             ..
         } = &self.gateways[index];
-        pod.filter(|_| state.accepts_slices(*revision) || self.bug == Some(Bug::StaleSlices))
+        if state.accepts_slices(*revision) || self.bug == Some(Bug::StaleSlices) {
+            *pod
+        } else {
+            None
+        }
     }
 
     fn configure(&mut self, index: usize, change: impl FnOnce(&mut Gateway)) {
@@ -277,7 +296,9 @@ impl Race {
     fn poll_gateway(&mut self, index: usize) {
         let may_pass = self.gateways[index].gate.holds_until(self.now).is_none()
             || self.bug == Some(Bug::NoHolding);
-        if let Some(pod) = self.endpoint(index).filter(|_| may_pass) {
+        if let Some(pod) = self.endpoint(index)
+            && may_pass
+        {
             for _ in 0..std::mem::take(&mut self.gateways[index].held) {
                 self.failures += usize::from(self.pod != Some(pod));
                 let duration = Duration::from_millis(self.rng.random_range(1..400));
@@ -291,7 +312,9 @@ impl Race {
         if std::mem::replace(&mut gateway.reported, report) != report {
             self.send(Stream::Lease(index), Event::Report(index, report));
         }
-        if let Some(at) = timeout.filter(|_| !is_waiting) {
+        if let Some(at) = timeout
+            && !is_waiting
+        {
             self.schedule(at, Event::Timeout(index));
         }
     }
@@ -306,7 +329,7 @@ fn no_request_fails_and_the_deployment_ends_at_zero() {
         hit.extend(race.hit);
     }
     for phase in [Phase::Running, Phase::Confirming, Phase::Zero] {
-        let count = hit.iter().filter(|it| **it == phase).count();
+        let count = hit.iter().filter(|reached| **reached == phase).count();
         assert!(
             count >= 50,
             "only {count} requests have arrived in the phase {phase:?}"

@@ -8,7 +8,8 @@ use crate::fake_cluster::FakeCluster;
 
 pub(super) const NODES: [&str; 3] = ["a", "b", "c"];
 
-/// Returns a cluster with the Service `web`, which is idle after a second, and its Deployment with two available pods.
+/// Returns a cluster with the Service `web`, which is idle after a second, and its Deployment with
+/// two available pods.
 pub(super) fn cluster() -> FakeCluster {
     let mut cluster = FakeCluster::new(1, &[ScaleToZeroController::NAME]);
     NODES
@@ -20,7 +21,11 @@ pub(super) fn cluster() -> FakeCluster {
         "services",
         json!({"metadata": metadata, "spec": {"selector": labels}}),
     );
-    let spec = json!({"replicas": 2, "selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}}});
+    let spec = json!({
+        "replicas": 2,
+        "selector": {"matchLabels": labels},
+        "template": {"metadata": {"labels": labels}},
+    });
     cluster.put(
         "deployments",
         json!({"metadata": {"name": "web"}, "spec": spec}),
@@ -41,7 +46,12 @@ fn set_ready(cluster: &mut FakeCluster, node: &str, status: &str) {
 
 pub(super) fn set_available(cluster: &mut FakeCluster, count: usize) {
     let generation = &cluster.get("deployments", "web")["metadata"]["generation"];
-    let status = json!({"observedGeneration": generation, "replicas": count, "updatedReplicas": count, "availableReplicas": count});
+    let status = json!({
+        "observedGeneration": generation,
+        "replicas": count,
+        "updatedReplicas": count,
+        "availableReplicas": count,
+    });
     cluster.patch("deployments", "web", json!({"status": status}));
 }
 
@@ -73,7 +83,10 @@ fn check(cluster: &mut FakeCluster, phase: Option<Phase>, replicas: i32) {
     let deployment: Deployment =
         serde_json::from_value(cluster.get("deployments", "web").clone()).unwrap();
     assert_eq!(
-        (state(cluster).map(|it| it.phase), deployment.spec.replicas),
+        (
+            state(cluster).map(|state| state.phase),
+            deployment.spec.replicas
+        ),
         (phase, Some(replicas))
     );
     assert_eq!(
@@ -223,16 +236,22 @@ fn annotation_that_cannot_be_obeyed_gives_a_warning() {
         change(&mut cluster);
         check(&mut cluster, None, 2);
         assert!(
-            cluster.events.iter().any(|it| it.contains(expected)),
+            cluster.events.iter().any(|event| event.contains(expected)),
             "{:?}",
             cluster.events
         );
     };
-    check_warning(&|it| annotate(it, Some("15")), "\"15\" is not a duration");
     check_warning(
-        &|it| it.patch("services", "web", json!({"spec": {"type": "NodePort"}})),
+        &|cluster| annotate(cluster, Some("15")),
+        "\"15\" is not a duration",
+    );
+    check_warning(
+        &|cluster| cluster.patch("services", "web", json!({"spec": {"type": "NodePort"}})),
         "type NodePort",
     );
-    check_warning(&|it| copy(it, "deployments"), "2 Deployments");
-    check_warning(&|it| copy(it, "services"), "the Service other has it too");
+    check_warning(&|cluster| copy(cluster, "deployments"), "2 Deployments");
+    check_warning(
+        &|cluster| copy(cluster, "services"),
+        "the Service other has it too",
+    );
 }

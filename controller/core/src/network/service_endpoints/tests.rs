@@ -19,7 +19,11 @@ fn cluster(service_spec: Value) -> FakeCluster {
         "nodes",
         json!({"metadata": {"name": "n1", "labels": {"topology.kubernetes.io/zone": "z"}}}),
     );
-    let mut spec = json!({"selector": {"app": "web"}, "clusterIP": "10.96.0.9", "ports": [{"name": "http", "port": 80, "targetPort": "web"}]});
+    let mut spec = json!({
+        "selector": {"app": "web"},
+        "clusterIP": "10.96.0.9",
+        "ports": [{"name": "http", "port": 80, "targetPort": "web"}],
+    });
     for (field, value) in service_spec.as_object().unwrap() {
         spec[field.as_str()] = value.clone();
     }
@@ -37,13 +41,22 @@ fn pod(cluster: &mut FakeCluster, number: usize, ready: bool, port: u16) {
         "pods",
         json!({
             "metadata": {"name": format!("p{number:03}"), "labels": {"app": "web"}},
-            "spec": {"nodeName": "n1", "containers": [{"name": "c", "ports": [{"name": "web", "containerPort": port}]}]},
-            "status": {"phase": "Running", "podIP": ip, "podIPs": [{"ip": ip}], "conditions": [{"type": "Ready", "status": status}]},
+            "spec": {
+                "nodeName": "n1",
+                "containers": [{"name": "c", "ports": [{"name": "web", "containerPort": port}]}],
+            },
+            "status": {
+                "phase": "Running",
+                "podIP": ip,
+                "podIPs": [{"ip": ip}],
+                "conditions": [{"type": "Ready", "status": status}],
+            },
         }),
     );
 }
 
-/// Slices are `port: address+flags…` (r ready, s serving, t terminating), Endpoints are `port: ready | not ready`.
+/// Slices are `port: address+flags…` (r ready, s serving, t terminating), Endpoints are
+/// `port: ready | not ready`.
 fn check(cluster: &mut FakeCluster, slices: &[&str], endpoints: &[&str]) {
     cluster.settle();
     let mut shown: Vec<String> = cluster
@@ -230,7 +243,10 @@ fn set_selector(cluster: &mut FakeCluster, selector: Value) {
 #[test]
 fn manual_endpoints_are_mirrored() {
     let mut cluster = cluster(json!({"selector": null}));
-    let metadata = json!({"labels": {"tier": "db"}, "annotations": {"note": "x", "kubectl.kubernetes.io/last-applied-configuration": "{}"}});
+    let metadata = json!({
+        "labels": {"tier": "db"},
+        "annotations": {"note": "x", "kubectl.kubernetes.io/last-applied-configuration": "{}"},
+    });
     put_endpoints(&mut cluster, metadata, &["192.0.2.1"], &["192.0.2.2"]);
     check(
         &mut cluster,

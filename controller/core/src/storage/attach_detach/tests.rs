@@ -1,4 +1,5 @@
-//! Tests of the attach/detach controller, with the volume `v` of the claim `data` and the nodes `a` and `b`.
+//! Tests of the attach/detach controller, with the volume `v` of the claim `data` and the nodes `a`
+//! and `b`.
 
 use api::component::storage::BIND_COMPLETED;
 use serde_json::{Value, json};
@@ -48,20 +49,21 @@ fn pod(cluster: &mut FakeCluster, node: &str, claim: &str) {
     );
 }
 
-/// Settles, and checks the nodes that have an attachment. A `+` marks those that list the volume as attached.
+/// Settles, and checks the nodes that have an attachment. A `+` marks those that list the volume as
+/// attached.
 #[track_caller]
 fn check(cluster: &mut FakeCluster, expected: &str) {
     cluster.settle();
     let mut nodes: Vec<String> = cluster
         .list(ATTACHMENTS)
         .iter()
-        .map(|it| text(&it["spec"]["nodeName"]))
+        .map(|attachment| text(&attachment["spec"]["nodeName"]))
         .collect();
     nodes.sort();
     for node in cluster
         .list("nodes")
         .iter()
-        .filter(|it| it["status"]["volumesAttached"][0]["name"] == UNIQUE_NAME)
+        .filter(|node| node["status"]["volumesAttached"][0]["name"] == UNIQUE_NAME)
     {
         nodes
             .iter_mut()
@@ -72,7 +74,8 @@ fn check(cluster: &mut FakeCluster, expected: &str) {
     assert_eq!(nodes.join(" "), expected);
 }
 
-/// Returns a cluster in which node `a` has mounted the volume of a deleted pod, and a pod on `b` waits for it.
+/// Returns a cluster in which node `a` has mounted the volume of a deleted pod, and a pod on `b`
+/// waits for it.
 fn moving_pod() -> FakeCluster {
     let mut cluster = cluster("ReadWriteOnce");
     pod(&mut cluster, "a", "data");
@@ -89,7 +92,8 @@ fn moving_pod() -> FakeCluster {
     );
     pod(&mut cluster, "b", "data");
     check(&mut cluster, "a+");
-    let event = "FailedAttachVolume: Waiting for detach for volume \"v\": Volume is already used by pod(s) a";
+    let event = "FailedAttachVolume: Waiting for detach for volume \"v\": Volume is already used \
+        by pod(s) a";
     assert!(
         cluster.events.iter().any(|each| each == event),
         "{:?}",

@@ -1,4 +1,5 @@
-//! Deletes the file of a released volume whose reclaim policy is `Delete`, and then its PersistentVolume.
+//! Deletes the file of a released volume whose reclaim policy is `Delete`, and then its
+//! PersistentVolume.
 
 use api_typed::local_volume::Request;
 use api_typed::object::Object as _;
@@ -21,21 +22,25 @@ pub(super) fn reclaim(volume: &PersistentVolume, work: &mut NodeWork) {
     if !is_released {
         return;
     }
+
     if storage::reclaim_policy(volume) != "Delete"
         || (work.node.is_none() && volume.is_terminating())
     {
         return remove_finalizer(volume, work);
     }
-    // The node would find no file, and then promote its replica.
+
+    // Wait for the end of a takeover. Otherwise the node would find no file to delete, and would
+    // promote its replica afterwards.
     if work.node.is_some() && Record::of(volume).is_some_and(|record| record.takeover.is_some()) {
         return;
     }
-    let why = match work.request(volume.name(), Request::Delete) {
+
+    let cause = match work.request(volume.name(), Request::Delete) {
         Some(Ok(())) if volume.is_terminating() => return remove_finalizer(volume, work),
         Some(Ok(())) => {
-            return work
-                .writes
+            work.writes
                 .push(delete::<PersistentVolume>(&volume.metadata));
+            return;
         }
         Some(Err(failure)) => failure.to_string(),
         None if work.node.is_none() => {
@@ -44,7 +49,8 @@ pub(super) fn reclaim(volume: &PersistentVolume, work: &mut NodeWork) {
         }
         None => return,
     };
-    let message = format!("cannot delete the volume on node {}: {why}", work.name);
+
+    let message = format!("cannot delete the volume on node {}: {cause}", work.name);
     work.plan
         .events
         .push(EventInfo::warning(volume, "VolumeFailedDelete", message));

@@ -50,16 +50,17 @@ pub(super) fn expand(
     claim: &PersistentVolumeClaim,
     work: &mut NodeWork,
 ) {
-    let Some(status) = claim
-        .status
-        .as_ref()
-        .filter(|_| storage::claim_phase(claim) == "Bound")
-    else {
+    let Some(status) = &claim.status else {
         return;
     };
+    if storage::claim_phase(claim) != "Bound" {
+        return;
+    }
+
     let bytes = size_for(claim);
     let capacity = storage::capacity_bytes(volume).unsigned_abs();
     if bytes <= capacity {
+        // The file is large enough. Only the file system may still have to grow.
         let is_passed_to_node =
             resize_status(status).is_some_and(|status| status.starts_with("Node"));
         if storage::storage_bytes(status.capacity.as_ref()).unsigned_abs() < capacity
@@ -69,10 +70,11 @@ pub(super) fn expand(
         }
         return;
     }
+
     match work.request(volume.name(), Request::Expand { bytes }) {
         None => report(claim, status, bytes, &RESIZING, work),
-        Some(Err(why)) => {
-            let message = format!("cannot expand the volume on node {}: {why}", work.name);
+        Some(Err(error)) => {
+            let message = format!("cannot expand the volume on node {}: {error}", work.name);
             report(
                 claim,
                 status,
@@ -104,7 +106,8 @@ fn resize_status(status: &PersistentVolumeClaimStatus) -> Option<&str> {
         .map(String::as_str)
 }
 
-/// Updates the status of a claim that is expanded to `bytes`, unless it shows this progress already.
+/// Updates the status of a claim that is expanded to `bytes`, unless it shows this progress
+/// already.
 fn report(
     claim: &PersistentVolumeClaim,
     status: &PersistentVolumeClaimStatus,
@@ -115,13 +118,14 @@ fn report(
     let stored = claim.condition(progress.condition);
     if resize_status(status) == Some(progress.status)
         && storage::storage_bytes(status.allocated_resources.as_ref()).unsigned_abs() == bytes
-        && stored.is_some_and(|it| it.message.as_deref() == Some(progress.message))
+        && stored.is_some_and(|condition| condition.message.as_deref() == Some(progress.message))
     {
         return;
     }
+
     let replaced = [RESIZING.condition, FAILED.condition, PENDING.condition];
     let mut conditions = claim.conditions().to_vec();
-    conditions.retain(|it| !replaced.contains(&it.type_()));
+    conditions.retain(|condition| !replaced.contains(&condition.type_()));
     let condition = PersistentVolumeClaimCondition {
         type_: progress.condition.to_owned(),
         status: "True".to_owned(),
@@ -129,6 +133,7 @@ fn report(
         ..PersistentVolumeClaimCondition::default()
     };
     conditions.push(condition.replacing(stored, work.now));
+
     let body = json!({"status": {
         "allocatedResources": storage_list(bytes),
         "allocatedResourceStatuses": {"storage": progress.status},

@@ -1,4 +1,7 @@
 //! Collects the requests for one node and the writes that follow from its responses.
+//!
+//! Requests and responses are annotations of the Node, one of each per file. Every reconcile
+//! repeats the requests that it still needs; all other requests are removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +29,8 @@ use crate::framework::write::ObjectRef;
 /// Finalizer that keeps a PersistentVolume until its file is deleted.
 pub(super) const FINALIZER: &str = "local.orlop.dev/volume-deletion";
 
-/// Maximum number of requests on a Node, so that its annotations stay below their size limit. Further ones wait.
+/// Maximum number of requests on a Node, so that its annotations stay below their size limit.
+/// Further ones wait.
 const MAX_REQUESTS: usize = 200;
 
 const MIB: u64 = 1 << 20;
@@ -42,9 +46,11 @@ pub(super) struct NodeWork<'a> {
     pub now: Timestamp,
     /// Independent writes to claims and volumes.
     pub writes: Vec<PlannedWrite>,
-    /// Gets the events and the time of the next reconcile. The writes are added at the end.
+    /// Events and the time of the next reconcile. The writes are added at the end.
     pub plan: Plan,
+    /// Requests and responses on the cached Node.
     stored: NodeRequests,
+    /// Requests that this reconcile has made, by the name of the volume or snapshot.
     wanted: BTreeMap<String, Request>,
 }
 
@@ -69,7 +75,7 @@ pub(super) fn storage_list(bytes: u64) -> Value {
 
 impl<'a> NodeWork<'a> {
     pub fn new(cache: &Cache<'a>, key: &'a Key, now: Timestamp) -> Self {
-        let node = cache.get::<Node>(key).map(|node| &**node);
+        let node = cache.get::<Node>(key).map(AsRef::as_ref);
         let stored = node.map(NodeRequests::of).unwrap_or_default();
         Self {
             name: &key.name,
@@ -115,32 +121,39 @@ impl<'a> NodeWork<'a> {
         if !live_reads.is_empty() {
             return Plan::with_live_reads(live_reads);
         }
-        let mut annotations = Map::new();
-        let Self { stored, wanted, .. } = &self;
+
+        let annotations = self.annotation_changes();
+
+        let mut plan = Plan {
+            has_next_stage: !self.writes.is_empty(),
+            ..self.plan
+        };
+        plan.push_parallel(self.writes);
+
+        // This patch may run even if other writes fail: a request is only removed after the writes
+        // that record its result are in the cache.
+        if let Some(node) = self.node
+            && !annotations.is_empty()
+        {
+            let body = json!({"metadata": {"annotations": annotations}});
+            plan.push_finally(merge_patch_at_revision::<Node>(&node.metadata, None, body));
+        }
+        plan
+    }
+
+    /// Returns the merge patch for the annotations of the Node. Changing or removing a request also
+    /// removes its response.
+    fn annotation_changes(&self) -> Map<String, Value> {
+        let Self { stored, wanted, .. } = self;
         let volumes: BTreeSet<&String> = stored
             .requests
             .keys()
             .chain(stored.responses.keys())
             .chain(wanted.keys())
             .collect();
-        let is_new = |volume: &&String| !stored.requests.contains_key(*volume);
-        let mut count = stored.requests.len();
-        let mut postponed = BTreeSet::new();
-        for volume in wanted.keys().filter(is_new) {
-            // An expansion that does not fit keeps its request. These must leave room for creation and deletion.
-            let is_expansion = matches!(wanted.get(volume), Some(Request::Expand { .. }));
-            let limit = if is_expansion {
-                MAX_REQUESTS / 2
-            } else {
-                MAX_REQUESTS
-            };
-            if count < limit {
-                count += 1;
-            } else {
-                postponed.insert(volume);
-            }
-        }
-        for &volume in volumes.difference(&postponed) {
+
+        let mut annotations = Map::new();
+        for &volume in volumes.difference(&self.postponed_volumes()) {
             let request = wanted.get(volume);
             if request.is_none() || request != stored.requests.get(volume) {
                 annotations.insert(
@@ -150,38 +163,55 @@ impl<'a> NodeWork<'a> {
                 annotations.insert(format!("{RESPONSE_PREFIX}{volume}"), Value::Null);
             }
         }
-        let mut plan = Plan {
-            has_next_stage: !self.writes.is_empty(),
-            ..self.plan
-        };
-        plan.push_parallel(self.writes);
-        // It does not depend on the other writes: a request is only removed after their results are in the cache.
-        if let Some(node) = self.node.filter(|_| !annotations.is_empty()) {
-            let body = json!({"metadata": {"annotations": annotations}});
-            plan.push_finally(merge_patch_at_revision::<Node>(&node.metadata, None, body));
+        annotations
+    }
+
+    /// Returns the volumes whose new requests must wait, because the Node has too many requests.
+    fn postponed_volumes(&self) -> BTreeSet<&String> {
+        let mut count = self.stored.requests.len();
+        let mut postponed = BTreeSet::new();
+        for (volume, request) in &self.wanted {
+            if self.stored.requests.contains_key(volume) {
+                continue;
+            }
+
+            // An expansion that does not fit on the disk keeps its request, so expansions must
+            // leave room for creations and deletions.
+            let limit = match request {
+                Request::Expand { .. } => MAX_REQUESTS / 2,
+                _ => MAX_REQUESTS,
+            };
+            if count < limit {
+                count += 1;
+            } else {
+                postponed.insert(volume);
+            }
         }
-        plan
+        postponed
     }
 
     /// Requests the deletion of files that nothing wants any more, and that no PersistentVolume or
     /// VolumeSnapshotContent records. Returns the live reads that must confirm this first.
     fn delete_unrecorded_files(&mut self, cache: &Cache, cx: &Context) -> Vec<LiveRead> {
-        // After a takeover, the file of the previous primary may have the only copy of the last writes.
+        // After a takeover, the file of the previous primary may have the only copy of the last
+        // writes.
         let is_here = |volume: &PersistentVolume| {
             node_of(volume) == Some(self.name)
                 || Record::of(volume)
                     .is_some_and(|record| record.nodes().any(|node| node == self.name))
         };
+
         let mut live_reads = Vec::new();
         for (volume, request) in &self.stored.requests {
             let key = Key::cluster(volume.as_str());
             if self.wanted.contains_key(volume)
                 || cache
                     .get::<PersistentVolume>(&key)
-                    .is_some_and(|it| is_here(it))
+                    .is_some_and(|volume| is_here(volume))
             {
                 continue;
             }
+
             let read = LiveRead::GetObject(match request {
                 Request::Snapshot(snapshot) => {
                     ObjectRef::of::<VolumeSnapshotContent>(Key::cluster(&*snapshot.content))

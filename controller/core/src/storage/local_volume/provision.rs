@@ -2,8 +2,8 @@
 
 use api::component::storage::{PROVISIONED_BY, SELECTED_NODE, STORAGE_PROVISIONER};
 use api_typed::local_volume::{
-    ALLOCATION, ALLOCATION_FULL, DRIVER, PLACEMENT, Placement, Request, check_claim, check_class,
-    encode, has_full_allocation, node_of, set_node,
+    ALLOCATION, ALLOCATION_FULL, DRIVER, PLACEMENT, Placement, Request, Unsupported, check_claim,
+    check_class, encode, has_full_allocation, node_of, set_node,
 };
 use api_typed::object::Object as _;
 use api_typed::snapshot::{VolumeSnapshot, source_snapshot};
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::node_work::{FINALIZER, NodeWork, size_for, storage_list};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::plan::{EventInfo, create, merge_patch_at_revision};
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::storage::binding::volume_of;
 use crate::storage::snapshot_state::bound_content;
 
@@ -41,6 +41,26 @@ enum DataSource<'a> {
     Pending(String),
 }
 
+/// Reason why a claim cannot get a local volume. The message appears in an event.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ProvisionError {
+    #[error("there is no StorageClass {0:?} with the provisioner {DRIVER}")]
+    NoClass(String),
+    #[error(transparent)]
+    Unsupported(#[from] Unsupported),
+    #[error(
+        "cannot copy {kind} {name:?}: the data source must be a claim or a VolumeSnapshot in the \
+         same namespace"
+    )]
+    UnsupportedSource { kind: String, name: String },
+    #[error("data source {0:?} is not bound to a local volume")]
+    SourceNotLocal(String),
+    #[error("data source {0:?} has another volumeMode")]
+    VolumeModeMismatch(String),
+    #[error("data source {0:?} is larger than the request")]
+    SourceTooLarge(String),
+}
+
 /// Returns whether the binder has passed a claim to this provisioner, and it has no volume yet.
 pub(super) fn is_waiting(claim: &PersistentVolumeClaim) -> bool {
     claim.annotation(STORAGE_PROVISIONER) == Some(DRIVER)
@@ -53,7 +73,7 @@ pub(super) fn failure(claim: &PersistentVolumeClaim, why: String) -> EventInfo {
     EventInfo::warning(claim, "ProvisioningFailed", why)
 }
 
-/// Plans the next step for a waiting claim whose selected node is that of `work`.
+/// Plans the next step for a waiting claim that the scheduler has placed on the node of `work`.
 pub(super) fn provision(cache: &Cache, claim: &PersistentVolumeClaim, work: &mut NodeWork) {
     let name = format!("pvc-{}", claim.uid());
     if cache
@@ -62,9 +82,10 @@ pub(super) fn provision(cache: &Cache, claim: &PersistentVolumeClaim, work: &mut
     {
         return;
     }
+
     let Inputs { class, source } = match check(cache, claim) {
         Ok(inputs) => inputs,
-        Err(why) => return reschedule(claim, work, None, why),
+        Err(error) => return reschedule(claim, work, None, error.to_string()),
     };
     let Some(node) = work.node else {
         return reschedule(
@@ -74,6 +95,7 @@ pub(super) fn provision(cache: &Cache, claim: &PersistentVolumeClaim, work: &mut
             format!("node {} does not exist", work.name),
         );
     };
+
     let source = match source {
         DataSource::Empty => None,
         DataSource::Pending(why) => return work.plan.events.push(failure(claim, why)),
@@ -84,17 +106,14 @@ pub(super) fn provision(cache: &Cache, claim: &PersistentVolumeClaim, work: &mut
         }
         DataSource::File { name, .. } => Some(name.to_owned()),
     };
-    let block = storage::requests_block(claim);
-    let full = has_full_allocation(class.parameters.as_ref());
-    match work.request(
-        &name,
-        Request::Create {
-            bytes: size_for(claim),
-            block,
-            source,
-            full,
-        },
-    ) {
+
+    let request = Request::Create {
+        bytes: size_for(claim),
+        block: storage::requests_block(claim),
+        source,
+        full: has_full_allocation(class.parameters.as_ref()),
+    };
+    match work.request(&name, request) {
         None => {}
         Some(Err(why)) => reschedule(
             claim,
@@ -125,7 +144,8 @@ pub(super) fn provision(cache: &Cache, claim: &PersistentVolumeClaim, work: &mut
     }
 }
 
-/// Makes the scheduler select another node: the `required` one, or else any that has not failed yet.
+/// Makes the scheduler select another node: the `required` one, or else any that has not failed
+/// yet.
 fn reschedule(
     claim: &PersistentVolumeClaim,
     work: &mut NodeWork,
@@ -134,28 +154,30 @@ fn reschedule(
 ) {
     let mut placement = Placement::of(claim).unwrap_or_default();
     placement.failed.insert(work.name.to_owned());
-    placement.required = required.map(str::to_owned).or(placement.required);
-    placement.until = after(work.now, RETRY_SECONDS);
+    if let Some(node) = required {
+        placement.required = Some(node.to_owned());
+    }
+    placement.until = add_seconds(work.now, RETRY_SECONDS);
+
     let body =
         json!({"metadata": {"annotations": {SELECTED_NODE: null, PLACEMENT: encode(&placement)}}});
     let write = merge_patch_at_revision::<PersistentVolumeClaim>(&claim.metadata, None, body);
     work.writes.push(write.on_success(failure(claim, why)));
 }
 
-/// Checks that a claim and its class ask only for what local volumes can do. The error is the message of an event.
+/// Checks that a claim and its class ask only for what local volumes can do. The error is the
+/// message of an event.
 pub(super) fn check<'a>(
     cache: &Cache<'a>,
     claim: &PersistentVolumeClaim,
-) -> Result<Inputs<'a>, String> {
+) -> Result<Inputs<'a>, ProvisionError> {
     let name = storage::claim_class(claim).unwrap_or_default();
     let class = storage::find_class(name, cache.all::<StorageClass>().map(AsRef::as_ref))
         .filter(|class| class.provisioner == DRIVER);
-    let class = class.ok_or_else(|| {
-        format!("there is no StorageClass {name:?} with the provisioner {DRIVER}")
-    })?;
-    check_class(class)
-        .and_then(|()| check_claim(claim))
-        .map_err(|error| error.to_string())?;
+    let class = class.ok_or_else(|| ProvisionError::NoClass(name.to_owned()))?;
+
+    check_class(class)?;
+    check_claim(claim)?;
     Ok(Inputs {
         class,
         source: data_source(cache, claim)?,
@@ -166,13 +188,14 @@ pub(super) fn check<'a>(
 fn data_source<'a>(
     cache: &Cache<'a>,
     claim: &PersistentVolumeClaim,
-) -> Result<DataSource<'a>, String> {
+) -> Result<DataSource<'a>, ProvisionError> {
     let Some(spec) = &claim.spec else {
         return Ok(DataSource::Empty);
     };
     if let Some(snapshot) = source_snapshot(claim) {
         return snapshot_source(cache, claim, &snapshot);
     }
+
     let (group, kind, namespace, name) = match (&spec.data_source_ref, &spec.data_source) {
         (Some(source), _) => (
             &source.api_group,
@@ -187,18 +210,19 @@ fn data_source<'a>(
         || group.as_deref().is_some_and(|group| !group.is_empty())
         || namespace.is_some_and(|namespace| namespace != claim.namespace())
     {
-        return Err(format!(
-            "cannot copy {kind} {name:?}: the data source must be a claim or a VolumeSnapshot in the same namespace"
-        ));
-    }
-    let bound = cache
-        .named::<PersistentVolumeClaim>(claim.namespace(), name)
-        .and_then(|source| {
-            let volume = volume_of(cache, source)?;
-            Some((source, volume, node_of(volume)?))
+        return Err(ProvisionError::UnsupportedSource {
+            kind: kind.clone(),
+            name: name.clone(),
         });
-    let (source, volume, node) =
-        bound.ok_or_else(|| format!("data source {name:?} is not bound to a local volume"))?;
+    }
+
+    let not_local = || ProvisionError::SourceNotLocal(name.clone());
+    let source = cache
+        .named::<PersistentVolumeClaim>(claim.namespace(), name)
+        .ok_or_else(not_local)?;
+    let volume = volume_of(cache, source).ok_or_else(not_local)?;
+    let node = node_of(volume).ok_or_else(not_local)?;
+
     check_source(
         claim,
         name,
@@ -215,7 +239,7 @@ fn snapshot_source<'a>(
     cache: &Cache<'a>,
     claim: &PersistentVolumeClaim,
     key: &Key,
-) -> Result<DataSource<'a>, String> {
+) -> Result<DataSource<'a>, ProvisionError> {
     let name = &*key.name;
     let pending = |why: &str| {
         Ok(DataSource::Pending(format!(
@@ -226,7 +250,7 @@ fn snapshot_source<'a>(
         return pending("does not exist");
     };
     let Some((content, handle)) =
-        bound_content(snapshot, cache).and_then(|it| Some((it, it.handle()?)))
+        bound_content(snapshot, cache).and_then(|content| Some((content, content.handle()?)))
     else {
         return match snapshot.status()["error"]["message"].as_str() {
             Some(error) => pending(&format!("has failed: {error}")),
@@ -236,14 +260,13 @@ fn snapshot_source<'a>(
             None => pending("is not ready to use yet"),
         };
     };
-    // A pre-provisioned content may have neither a volume mode nor a size. The node checks both when it copies.
-    let block = content
-        .spec
-        .source_volume_mode
-        .as_ref()
-        .map_or(storage::requests_block(claim), |mode| {
-            mode == storage::BLOCK_MODE
-        });
+
+    // A pre-provisioned content may have neither a volume mode nor a size. The node checks both
+    // when it copies.
+    let block = match &content.spec.source_volume_mode {
+        Some(mode) => mode == storage::BLOCK_MODE,
+        None => storage::requests_block(claim),
+    };
     check_source(
         claim,
         name,
@@ -261,12 +284,12 @@ fn check_source(
     name: &str,
     block: bool,
     bytes: u64,
-) -> Result<(), String> {
+) -> Result<(), ProvisionError> {
     if block != storage::requests_block(claim) {
-        return Err(format!("data source {name:?} has another volumeMode"));
+        return Err(ProvisionError::VolumeModeMismatch(name.to_owned()));
     }
     if bytes > size_for(claim) {
-        return Err(format!("data source {name:?} is larger than the request"));
+        return Err(ProvisionError::SourceTooLarge(name.to_owned()));
     }
     Ok(())
 }
@@ -279,20 +302,27 @@ fn volume_document(
     node: &Node,
 ) -> Value {
     let mut source = json!({"driver": DRIVER, "volumeHandle": name});
+    let mut mount_options = None;
     if !storage::requests_block(claim) {
         source["fsType"] = json!("ext4");
+        mount_options = class.mount_options.as_ref();
     }
     if has_full_allocation(class.parameters.as_ref()) {
         source["volumeAttributes"] = json!({ALLOCATION: ALLOCATION_FULL});
     }
+
     let mut volume = json!({
-        "metadata": {"name": name, "annotations": {PROVISIONED_BY: DRIVER}, "finalizers": [FINALIZER]},
+        "metadata": {
+            "name": name,
+            "annotations": {PROVISIONED_BY: DRIVER},
+            "finalizers": [FINALIZER],
+        },
         "spec": {
             "accessModes": storage::claim_access_modes(claim),
             "capacity": storage_list(size_for(claim)),
             "claimRef": storage::reference_to(claim),
             "csi": source,
-            "mountOptions": class.mount_options.as_ref().filter(|_| !storage::requests_block(claim)),
+            "mountOptions": mount_options,
             "persistentVolumeReclaimPolicy": class.reclaim_policy.as_deref().unwrap_or("Delete"),
             "storageClassName": storage::claim_class(claim),
             "volumeMode": if storage::requests_block(claim) { "Block" } else { "Filesystem" },

@@ -1,4 +1,8 @@
-//! Takes and deletes the snapshots that VolumeSnapshotContents describe: `docs/adr/025-local-snapshots.md`.
+//! Takes and deletes the snapshots that VolumeSnapshotContents describe:
+//! `docs/adr/025-local-snapshots.md`.
+//!
+//! The snapshots of the volumes of one pod form a *group*. They are requested together, so that
+//! they show the same moment.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,39 +20,46 @@ use serde_json::json;
 use super::node_work::NodeWork;
 use crate::framework::cache::Cache;
 use crate::framework::plan::{EventInfo, set_finalizer};
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::storage::snapshot_state::{fail_content, is_listing, is_released, patch_content_status};
 
-/// Time to wait for snapshots of the other volumes of a pod. Creation times are rounded down to whole seconds, so this
-/// includes all that are created within two seconds.
+/// Time to wait for snapshots of the other volumes of a pod. Creation times are rounded down to
+/// whole seconds, so this includes all that are created within two seconds.
 const GROUP_DELAY_SECONDS: i64 = 3;
 
 /// Returns the node that has, or must take, the snapshot of a content.
-pub(super) fn node_of_content<'a>(
+pub(super) fn content_node<'a>(
     cache: &Cache<'a>,
     content: &'a VolumeSnapshotContent,
 ) -> Option<&'a str> {
     if let Some(handle) = content.handle() {
-        return content.is_local().then_some(handle.node);
+        return if content.is_local() {
+            Some(handle.node)
+        } else {
+            None
+        };
     }
-    node_of(cache.named::<PersistentVolume>("", content.spec.source.volume_handle.as_deref()?)?)
+
+    let volume_name = content.spec.source.volume_handle.as_deref()?;
+    node_of(cache.named::<PersistentVolume>("", volume_name)?)
 }
 
-/// Plans the next steps for the snapshots of a node. Returns the volumes that must be kept for a snapshot.
+/// Plans the next steps for the snapshots of a node. Returns the volumes that must be kept for a
+/// snapshot.
 pub(super) fn reconcile(cache: &Cache, work: &mut NodeWork) -> BTreeSet<String> {
     let mut sources: BTreeSet<String> = work
         .requested_snapshots()
         .map(|request| request.source.clone())
         .collect();
     if is_listing(cache) {
-        work.plan.requeue_at(after(work.now, 1));
+        work.plan.requeue_at(add_seconds(work.now, 1));
         return sources;
     }
 
     let mut groups: BTreeMap<&str, Vec<(&VolumeSnapshotContent, &PersistentVolume)>> =
         BTreeMap::new();
     for content in cache.all::<VolumeSnapshotContent>() {
-        if node_of_content(cache, content) != Some(work.name)
+        if content_node(cache, content) != Some(work.name)
             || !content.has_finalizer(CONTENT_FINALIZER)
         {
             continue;
@@ -61,16 +72,17 @@ pub(super) fn reconcile(cache: &Cache, work: &mut NodeWork) -> BTreeSet<String> 
             continue;
         };
 
-        // The volumes of a pod with several claims are collected in a group, so that their snapshots are consistent.
+        // The volumes of a pod with several claims are collected in a group, so that their
+        // snapshots are consistent.
         sources.insert(volume.name().to_owned());
         let requested = work
             .requested_snapshots()
             .find(|request| request.content == content.name())
             .cloned();
         match (requested, pod_with_other_claims(cache, volume)) {
-            (Some(request), _) => take(content, volume, request, work),
+            (Some(request), _) => take_snapshot(content, volume, request, work),
             (None, Some(pod)) => groups.entry(pod.uid()).or_default().push((content, volume)),
-            (None, None) => take(
+            (None, None) => take_snapshot(
                 content,
                 volume,
                 new_request(cache, content, volume, volume.name()),
@@ -85,12 +97,12 @@ pub(super) fn reconcile(cache: &Cache, work: &mut NodeWork) -> BTreeSet<String> 
             .iter()
             .map(|(content, _)| content.creation_timestamp())
             .max();
-        let due = after(newest.unwrap_or(Timestamp::MIN), GROUP_DELAY_SECONDS);
+        let due = add_seconds(newest.unwrap_or(Timestamp::MIN), GROUP_DELAY_SECONDS);
         if !work.plan.is_due(due, work.now) {
             continue;
         }
         for (content, volume) in members {
-            take(
+            take_snapshot(
                 content,
                 volume,
                 new_request(cache, content, volume, group),
@@ -127,6 +139,7 @@ fn new_request(
             .freeze_timeout()
             .ok()
     });
+
     SnapshotRequest {
         source: volume.name().to_owned(),
         block: is_block(volume),
@@ -137,7 +150,7 @@ fn new_request(
 }
 
 /// Requests a snapshot, and records its result in the content.
-fn take(
+fn take_snapshot(
     content: &VolumeSnapshotContent,
     volume: &PersistentVolume,
     request: SnapshotRequest,
@@ -151,9 +164,9 @@ fn take(
             fail_content(content, &format!("node {node} does not exist"), work.now)
         }
         None => return,
-        Some(Err(why)) => fail_content(
+        Some(Err(error)) => fail_content(
             content,
-            &format!("cannot take the snapshot on node {node}: {why}"),
+            &format!("cannot take the snapshot on node {node}: {error}"),
             work.now,
         ),
         Some(Ok(())) => patch_content_status(
@@ -169,14 +182,15 @@ fn take(
     work.writes.push(write);
 }
 
-/// Deletes the file of a released content with the policy `Delete`, and then lets its deletion finish.
+/// Deletes the file of a released content with the policy `Delete`, and then lets its deletion
+/// finish.
 fn reclaim(cache: &Cache, content: &VolumeSnapshotContent, work: &mut NodeWork) {
-    let Some(handle) = content
-        .handle()
-        .filter(|_| content.deletes_data() && is_released(content, cache))
-    else {
+    let Some(handle) = content.handle() else {
         return;
     };
+    if !content.deletes_data() || !is_released(content, cache) {
+        return;
+    }
 
     match work.request(handle.file, Request::Delete) {
         None if work.node.is_some() => {}
@@ -186,15 +200,15 @@ fn reclaim(cache: &Cache, content: &VolumeSnapshotContent, work: &mut NodeWork) 
                 work.name, handle.file
             );
             let event = EventInfo::warning(content, "SnapshotDeleteError", message);
-            work.writes.extend(
-                set_finalizer(content, CONTENT_FINALIZER, false).map(|it| it.on_success(event)),
-            );
+            if let Some(write) = set_finalizer(content, CONTENT_FINALIZER, false) {
+                work.writes.push(write.on_success(event));
+            }
         }
         Some(Ok(())) => work
             .writes
             .extend(set_finalizer(content, CONTENT_FINALIZER, false)),
-        Some(Err(why)) => {
-            let message = format!("cannot delete the snapshot on node {}: {why}", work.name);
+        Some(Err(error)) => {
+            let message = format!("cannot delete the snapshot on node {}: {error}", work.name);
             work.plan
                 .events
                 .push(EventInfo::warning(content, "SnapshotDeleteError", message));

@@ -25,7 +25,11 @@ struct Fixture {
 impl Fixture {
     fn new(seed: u64) -> Self {
         let mut cluster = FakeCluster::new(seed, &[LocalVolumeController::NAME]);
-        let class = json!({"metadata": {"name": "local"}, "provisioner": DRIVER, "volumeBindingMode": "WaitForFirstConsumer"});
+        let class = json!({
+            "metadata": {"name": "local"},
+            "provisioner": DRIVER,
+            "volumeBindingMode": "WaitForFirstConsumer",
+        });
         cluster.put("storageclasses", class);
         for node in ["a", "b"] {
             cluster.put("nodes", json!({"metadata": {"name": node}}));
@@ -36,7 +40,8 @@ impl Fixture {
         }
     }
 
-    /// Returns a cluster in which the claim `data` is bound to the volume `pvc-data` on the node `a`.
+    /// Returns a cluster in which the claim `data` is bound to the volume `pvc-data` on the node
+    /// `a`.
     fn with_volume() -> Self {
         let mut fixture = Self::new(1);
         fixture.claim("data", "a", "1Gi");
@@ -47,10 +52,18 @@ impl Fixture {
 
     fn claim(&mut self, name: &str, node: &str, size: &str) {
         let annotations = json!({STORAGE_PROVISIONER: DRIVER, SELECTED_NODE: node});
-        let spec = json!({"storageClassName": "local", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}});
+        let spec = json!({
+            "storageClassName": "local",
+            "accessModes": ["ReadWriteOnce"],
+            "resources": {"requests": {"storage": size}},
+        });
         self.cluster.put(
             CLAIMS,
-            json!({"metadata": {"name": name, "uid": name, "annotations": annotations}, "spec": spec}),
+            json!({"metadata": {
+                "name": name,
+                "uid": name,
+                "annotations": annotations,
+            }, "spec": spec}),
         );
     }
 
@@ -66,7 +79,10 @@ impl Fixture {
         let volume = format!("pvc-{claim}");
         self.cluster
             .patch(VOLUMES, &volume, json!({"status": {"phase": "Bound"}}));
-        let status = json!({"phase": "Bound", "capacity": self.cluster.get(VOLUMES, &volume)["spec"]["capacity"]});
+        let status = json!({
+            "phase": "Bound",
+            "capacity": self.cluster.get(VOLUMES, &volume)["spec"]["capacity"],
+        });
         self.cluster.patch(
             CLAIMS,
             claim,
@@ -87,13 +103,14 @@ impl Fixture {
         NodeRequests::of(&serde_json::from_value(self.cluster.get("nodes", node).clone()).unwrap())
     }
 
-    /// Executes the requests of a node. Without `responds`, its agent is killed before it can respond.
+    /// Executes the requests of a node. Without `responds`, its agent is killed before it can
+    /// respond.
     fn execute(&mut self, node: &str, responds: bool) {
         let stored = self.requests(node);
         for (volume, request) in stored
             .requests
             .iter()
-            .filter(|(volume, it)| stored.result(volume, it).is_none())
+            .filter(|(volume, request)| stored.result(volume, request).is_none())
         {
             let file = format!("{node}/{volume}");
             let mut error = None;
@@ -169,7 +186,7 @@ impl Fixture {
             .cluster
             .list(VOLUMES)
             .iter()
-            .map(|it| file(&it["spec"]["csi"]))
+            .map(|volume| file(&volume["spec"]["csi"]))
             .collect();
         files.sort();
         files
@@ -217,7 +234,7 @@ fn claim_that_does_not_fit_is_tried_on_other_nodes_and_later_again() {
     assert!(
         fixture
             .placement("data")
-            .is_some_and(|it| !it.allows("a") && it.allows("b"))
+            .is_some_and(|placement| !placement.allows("a") && placement.allows("b"))
     );
     fixture.cluster.advance(61);
     fixture.run();
@@ -324,7 +341,7 @@ fn copy_is_made_on_the_node_of_its_source() {
     assert!(
         fixture
             .placement("copy")
-            .is_some_and(|it| it.allows("a") && !it.allows("c"))
+            .is_some_and(|placement| placement.allows("a") && !placement.allows("c"))
     );
     fixture.select("copy", "a");
     fixture.cluster.settle();

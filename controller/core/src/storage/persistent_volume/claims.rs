@@ -22,12 +22,12 @@ use serde_json::{Value, json};
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::plan::{EventInfo, Plan, PlannedWrite, merge_patch_at_revision};
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 
 /// Interval at which the event about a waiting claim is repeated, because events expire.
 const EVENT_INTERVAL_SECONDS: i64 = 600;
 
-/// Claim, and the plan for it.
+/// State of one reconcile of a claim.
 struct ClaimSync<'a> {
     cache: &'a Cache<'a>,
     claim: &'a PersistentVolumeClaim,
@@ -52,8 +52,10 @@ pub(super) fn reconcile(cache: &Cache, claim: &PersistentVolumeClaim, now: Times
         (None, Some(volume)) => sync.bind_requested(volume),
         (None, None) => sync.find_volume(),
     }
+
     if !sync.plan.events.is_empty() {
-        sync.plan.requeue_at(after(now, EVENT_INTERVAL_SECONDS));
+        sync.plan
+            .requeue_at(add_seconds(now, EVENT_INTERVAL_SECONDS));
     }
     sync.plan
 }
@@ -67,12 +69,17 @@ impl ClaimSync<'_> {
         let claim = self.claim;
         let classes = || cache.all::<StorageClass>().map(AsRef::as_ref);
         let class = claim_class(claim).and_then(|name| find_class(name, classes()));
-        // Volumes that an administrator has given the name of an alias are bound at once, as in Kubernetes.
+        // Volumes that an administrator has given the name of an alias are bound at once, as in
+        // Kubernetes.
         let is_alias = class.is_some_and(|class| claim_class(claim) != Some(class.name()));
         let is_delayed = class.is_some_and(waits_for_first_consumer);
+
+        // A volume that is reserved for the claim has priority over the available volumes.
         for volume in cache.referring_to::<PersistentVolume>(&Key::of_meta(&claim.metadata)) {
+            if !is_reserved_for(volume, claim) {
+                continue;
+            }
             match check_match(volume, claim) {
-                _ if !is_reserved_for(volume, claim) => {}
                 Ok(()) => return self.bind(volume),
                 Err(mismatch) => {
                     self.warn(
@@ -85,11 +92,13 @@ impl ClaimSync<'_> {
                 }
             }
         }
-        if (!is_delayed || is_alias && selected_node(claim).is_none())
-            && let Some(volume) = best_available(cache, claim)
-        {
+
+        let binds_now = !is_delayed || (is_alias && selected_node(claim).is_none());
+        if binds_now && let Some(volume) = best_available(cache, claim) {
             return self.bind(volume);
         }
+
+        // No volume fits: pass the claim to a provisioner, or explain why it waits.
         match (claim_class(claim), class) {
             (None, _) if let Some(default) = default_class(classes()).map(|class| class.name()) => {
                 self.plan.push_sequential(
@@ -168,22 +177,33 @@ impl ClaimSync<'_> {
                     patch,
                 ));
         }
+
         if claim.annotation(BIND_COMPLETED).is_none() {
             let mut annotations = json!({BIND_COMPLETED: "yes"});
             if volume_name(claim).is_none() {
                 annotations[BOUND_BY_CONTROLLER] = "yes".into();
             }
-            let body = json!({"metadata": {"annotations": annotations}, "spec": {"volumeName": volume.name()}});
+            let body = json!({
+                "metadata": {"annotations": annotations},
+                "spec": {"volumeName": volume.name()},
+            });
             self.plan.push_sequential(self.patch(None, body));
         }
+
         if self.plan.is_empty() && volume_phase(volume) == "Bound" {
             self.set_bound(volume);
         }
     }
 
-    /// Copies the properties of the volume to the status. Later, resizers update capacity and attributes class.
+    /// Copies the properties of the volume to the status. Later, resizers update capacity and
+    /// attributes class.
     fn set_bound(&mut self, volume: &PersistentVolume) {
         let Some(spec) = &volume.spec else { return };
+        let stored_modes = self
+            .claim
+            .status
+            .as_ref()
+            .and_then(|status| status.access_modes.as_deref());
         let modes = volume_access_modes(volume);
         let mut status = json!({"phase": "Bound", "accessModes": modes});
         if claim_phase(self.claim) != "Bound" {
@@ -194,13 +214,7 @@ impl ClaimSync<'_> {
                 _ => json!(spec.capacity),
             };
             status["currentVolumeAttributesClassName"] = json!(spec.volume_attributes_class_name);
-        } else if self
-            .claim
-            .status
-            .as_ref()
-            .and_then(|status| status.access_modes.as_deref())
-            == Some(modes)
-        {
+        } else if stored_modes == Some(modes) {
             if requested_bytes(self.claim) > capacity_bytes(volume) {
                 self.inform(
                     "ExternalExpanding",
@@ -209,13 +223,19 @@ impl ClaimSync<'_> {
             }
             return;
         }
+
         self.plan
             .push_finally(self.patch(Some("status"), json!({"status": status})));
     }
 
     fn set_lost(&mut self, reason: &'static str, message: &str) {
         if claim_phase(self.claim) != "Lost" {
-            let status = json!({"phase": "Lost", "accessModes": null, "capacity": null, "currentVolumeAttributesClassName": null});
+            let status = json!({
+                "phase": "Lost",
+                "accessModes": null,
+                "capacity": null,
+                "currentVolumeAttributesClassName": null,
+            });
             let event = EventInfo::warning(self.claim, reason, message);
             self.plan.push_finally(
                 self.patch(Some("status"), json!({"status": status}))
@@ -234,9 +254,10 @@ impl ClaimSync<'_> {
             self.warn("ProvisioningFailed", message);
         } else if self.claim.annotation(STORAGE_PROVISIONER) == Some(provisioner) {
             let message = format!(
-                "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by \
-                 the system administrator. If volume creation is delayed, please verify that the provisioner is \
-                 running and correctly registered."
+                "Waiting for a volume to be created either by the external provisioner \
+                 '{provisioner}' or manually by the system administrator. If volume creation is \
+                 delayed, please verify that the provisioner is running and correctly \
+                 registered."
             );
             self.inform("ExternalProvisioning", message);
         } else {
@@ -254,17 +275,19 @@ impl ClaimSync<'_> {
             .cache
             .referring_to::<Pod>(&Key::of_meta(&self.claim.metadata));
         let (placed, pending): (Vec<&Pod>, Vec<&Pod>) = pods
-            .map(|pod| &**pod)
+            .map(AsRef::as_ref)
             .filter(|pod| !is_terminal(pod))
             .partition(|pod| node_name(pod).is_some());
-        let names: Vec<&str> = pending.into_iter().map(|it| it.name()).collect();
+        let names: Vec<&str> = pending.into_iter().map(|pod| pod.name()).collect();
+
         let (reason, message) = match (&names[..], placed.first()) {
             ([], None) => (
                 "WaitForFirstConsumer",
                 "waiting for first consumer to be created before binding".to_owned(),
             ),
             ([], Some(pod)) => {
-                let why = "has spec.nodeName, so no scheduler selects a node for this claim; use a nodeSelector instead";
+                let why = "has spec.nodeName, so no scheduler selects a node for this claim; use \
+                    a nodeSelector instead";
                 return self.warn("WaitForFirstConsumer", format!("pod {} {why}", pod.name()));
             }
             ([pod], _) => (
@@ -279,20 +302,25 @@ impl ClaimSync<'_> {
         self.inform(reason, message);
     }
 
-    /// Returns the end of a message: why the available volumes of the claim's class do not match. Empty without any.
+    /// Returns the end of a message: why the available volumes of the claim's class do not match.
+    /// Empty without any.
     fn mismatches(&self) -> String {
         let class = claim_class(self.claim).unwrap_or_default();
         let volumes = self
             .cache
             .all::<PersistentVolume>()
-            .filter(|it| is_available(it) && volume_class(it) == class);
+            .filter(|volume| is_available(volume) && volume_class(volume) == class);
+
         let mut counts = BTreeMap::new();
         for mismatch in volumes.filter_map(|volume| check_match(volume, self.claim).err()) {
             *counts.entry(mismatch).or_insert(0) += 1;
         }
-        counts.iter().fold(String::new(), |text, (why, count)| {
-            format!("{text}; {count} available volume(s): {why}")
-        })
+
+        let mut text = String::new();
+        for (mismatch, count) in counts {
+            text.push_str(&format!("; {count} available volume(s): {mismatch}"));
+        }
+        text
     }
 
     fn patch(&self, subresource: Option<&'static str>, body: Value) -> PlannedWrite {
@@ -312,13 +340,13 @@ impl ClaimSync<'_> {
     }
 }
 
-/// Returns the best available volume. Each claim orders equal volumes differently, so that claims which are reconciled
-/// at the same time rarely conflict.
+/// Returns the best available volume. Each claim orders equal volumes differently, so that claims
+/// which are reconciled at the same time rarely conflict.
 fn best_available<'a>(
     cache: &Cache<'a>,
     claim: &PersistentVolumeClaim,
 ) -> Option<&'a PersistentVolume> {
-    let volumes = cache.all::<PersistentVolume>().map(|volume| &**volume);
+    let volumes = cache.all::<PersistentVolume>().map(AsRef::as_ref);
     volumes
         .filter(|volume| is_available(volume) && check_match(volume, claim).is_ok())
         .min_by_key(|volume| {

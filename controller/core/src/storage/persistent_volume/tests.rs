@@ -109,8 +109,8 @@ fn pending_claim_says_why_and_gets_a_volume_that_matches_later() {
     );
     check_event(
         &mut cluster,
-        "FailedBinding: no persistent volumes available for this claim and no storage class is set; \
-         1 available volume(s): labels do not match the selector",
+        "FailedBinding: no persistent volumes available for this claim and no storage class is \
+         set; 1 available volume(s): labels do not match the selector",
     );
     cluster.patch(
         VOLUMES,
@@ -171,7 +171,11 @@ fn claim_gets_a_later_default_class_and_is_provisioned_for_its_first_consumer() 
     let metadata = json!({"name": "fast", "annotations": {IS_DEFAULT_CLASS[0]: "true"}});
     cluster.put(
         "storageclasses",
-        json!({"metadata": metadata, "provisioner": "d", "volumeBindingMode": "WaitForFirstConsumer"}),
+        json!({
+            "metadata": metadata,
+            "provisioner": "d",
+            "volumeBindingMode": "WaitForFirstConsumer",
+        }),
     );
     check_event(
         &mut cluster,
@@ -195,7 +199,8 @@ fn claim_gets_a_later_default_class_and_is_provisioned_for_its_first_consumer() 
     );
     check_event(
         &mut cluster,
-        "ExternalProvisioning: Waiting for a volume to be created either by the external provisioner 'd'",
+        "ExternalProvisioning: Waiting for a volume to be created either by the external \
+         provisioner 'd'",
     );
     assert_eq!(
         cluster.get(CLAIMS, "a")["metadata"]["annotations"][STORAGE_PROVISIONER],
@@ -217,7 +222,10 @@ fn volume_of_a_deleted_claim_follows_its_reclaim_policy() {
         ("Recycle", None, "Failed"),
     ] {
         let mut cluster = cluster();
-        let patch = json!({"metadata": {"annotations": {PROVISIONED_BY: provisioner}}, "spec": {"persistentVolumeReclaimPolicy": policy}});
+        let patch = json!({
+            "metadata": {"annotations": {PROVISIONED_BY: provisioner}},
+            "spec": {"persistentVolumeReclaimPolicy": policy},
+        });
         volume(&mut cluster, "v", "2Gi", patch);
         claim(&mut cluster, "a", json!({}));
         check(&mut cluster, "a:Bound:v v:Bound:a");
@@ -253,7 +261,10 @@ fn surplus_reservations_are_undone() {
         ("provisioned", PROVISIONED_BY),
     ] {
         volume(&mut cluster, name, "2Gi", reserved_for("a", Some("a")));
-        let patch = json!({"metadata": {"annotations": {annotation: "yes"}}, "spec": {"persistentVolumeReclaimPolicy": "Delete"}});
+        let patch = json!({
+            "metadata": {"annotations": {annotation: "yes"}},
+            "spec": {"persistentVolumeReclaimPolicy": "Delete"},
+        });
         cluster.patch(VOLUMES, name, patch);
     }
     check(
@@ -294,7 +305,11 @@ fn classes_of_other_clusters_mean_the_default_unless_they_are_defined() {
     let mut cluster = cluster();
     let metadata = json!({"name": "local", "annotations": {IS_DEFAULT_CLASS[0]: "true"}});
     let driver = api_typed::local_volume::DRIVER;
-    let class = json!({"metadata": metadata, "provisioner": driver, "volumeBindingMode": "WaitForFirstConsumer"});
+    let class = json!({
+        "metadata": metadata,
+        "provisioner": driver,
+        "volumeBindingMode": "WaitForFirstConsumer",
+    });
     cluster.put("storageclasses", class);
     cluster.put(
         "storageclasses",

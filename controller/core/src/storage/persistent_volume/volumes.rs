@@ -16,27 +16,30 @@ use crate::framework::plan::{
 use crate::framework::write::ObjectRef;
 
 pub(super) fn reconcile(cache: &Cache, volume: &PersistentVolume, cx: &Context) -> Plan {
-    let write = match claim_key(volume).zip(claim_uid(volume)) {
-        None => set_phase(volume, "Available", None),
-        Some((key, reserved_for)) => match cache.get::<PersistentVolumeClaim>(&key) {
-            Some(claim) if claim.uid() == reserved_for => follow_claim(volume, claim),
-            _ if is_released(volume) => release(volume),
-            // The data of a released volume may be deleted, and the cache may lack a new claim.
-            _ => {
-                let read = LiveRead::Get(ObjectRef::of::<PersistentVolumeClaim>(key));
-                match cx.live_reads.get(&read) {
-                    Some(LiveReadResult::Found(claim))
-                        if claim.uid.as_deref() == Some(reserved_for) =>
-                    {
-                        None
-                    }
-                    Some(LiveReadResult::Found(_) | LiveReadResult::Absent) => release(volume),
-                    _ => return Plan::with_live_reads(vec![read]),
-                }
-            }
-        },
+    let plan = |write: Option<PlannedWrite>| write.map(Plan::with_write).unwrap_or_default();
+    let (Some(key), Some(reserved_for)) = (claim_key(volume), claim_uid(volume)) else {
+        return plan(set_phase(volume, "Available", None));
     };
-    write.map_or_else(Plan::default, Plan::with_write)
+
+    if let Some(claim) = cache.get::<PersistentVolumeClaim>(&key)
+        && claim.uid() == reserved_for
+    {
+        return plan(follow_claim(volume, claim));
+    }
+    if is_released(volume) {
+        return plan(release(volume));
+    }
+
+    // Releasing a volume can delete its data, and the cache may lack a new claim. Confirm with a
+    // live read that the claim is gone.
+    let read = LiveRead::Get(ObjectRef::of::<PersistentVolumeClaim>(key));
+    match cx.live_reads.get(&read) {
+        Some(LiveReadResult::Found(claim)) if claim.uid.as_deref() == Some(reserved_for) => {
+            Plan::default()
+        }
+        Some(LiveReadResult::Found(_) | LiveReadResult::Absent) => plan(release(volume)),
+        _ => Plan::with_live_reads(vec![read]),
+    }
 }
 
 /// Handles a volume that is reserved for an existing claim.
@@ -44,12 +47,16 @@ fn follow_claim(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opt
     if volume_name(claim)? == volume.name() {
         return set_phase(volume, "Bound", None);
     }
+
+    // The claim is bound to another volume, so undo the reservation.
     if volume.annotation(PROVISIONED_BY).is_some() && reclaim_policy(volume) == "Delete" {
         return release(volume);
     }
     let body = match volume.annotation(BOUND_BY_CONTROLLER) {
         Some(_) => {
-            json!({"metadata": {"annotations": {BOUND_BY_CONTROLLER: null}}, "spec": {"claimRef": null}})
+            json!({"metadata": {
+                "annotations": {BOUND_BY_CONTROLLER: null},
+            }, "spec": {"claimRef": null}})
         }
         // The reservation of an administrator stays, for a later claim with this name.
         None => json!({"spec": {"claimRef": {"uid": null}}}),
@@ -61,11 +68,13 @@ fn follow_claim(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opt
     ))
 }
 
-/// Releases a volume. With the policy `Delete`, its provisioner then deletes it. It fails if nothing can reclaim it.
+/// Releases a volume. With the policy `Delete`, its provisioner then deletes it. It fails if
+/// nothing can reclaim it.
 fn release(volume: &PersistentVolume) -> Option<PlannedWrite> {
     if !is_released(volume) {
         return set_phase(volume, "Released", None);
     }
+
     let has_deleter = match volume.annotation(PROVISIONED_BY) {
         Some(provisioner) => !provisioner.starts_with("kubernetes.io/"),
         None => csi_source(volume).is_some(),
@@ -73,7 +82,8 @@ fn release(volume: &PersistentVolume) -> Option<PlannedWrite> {
     let (reason, message) = match reclaim_policy(volume) {
         "Recycle" => (
             "VolumeFailedRecycle",
-            "the reclaim policy Recycle is not supported; empty the volume, then remove spec.claimRef",
+            "the reclaim policy Recycle is not supported; empty the volume, then remove \
+             spec.claimRef",
         ),
         "Delete" if !has_deleter => (
             "VolumeFailedDelete",
@@ -81,17 +91,21 @@ fn release(volume: &PersistentVolume) -> Option<PlannedWrite> {
         ),
         _ => return None,
     };
+
     let event = EventInfo::warning(volume, reason, message);
     Some(set_phase(volume, "Failed", Some(message))?.on_success(event))
 }
 
-/// Returns the write that changes the phase, if it is another one.
+/// Returns the write that sets the phase, or `None` if the volume is already in this phase.
 fn set_phase(
     volume: &PersistentVolume,
     phase: &str,
     message: Option<&str>,
 ) -> Option<PlannedWrite> {
+    if volume_phase(volume) == phase {
+        return None;
+    }
+
     let body = json!({"status": {"phase": phase, "message": message}});
-    (volume_phase(volume) != phase)
-        .then(|| status_patch::<PersistentVolume>(&volume.metadata, body))
+    Some(status_patch::<PersistentVolume>(&volume.metadata, body))
 }

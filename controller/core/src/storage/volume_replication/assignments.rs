@@ -22,6 +22,22 @@ const MAX_IMAGES: usize = 6;
 /// Maximum length of the name of such an image.
 const MAX_IMAGE_LENGTH: usize = 200;
 
+/// Merge patches for the annotations of Nodes, by the name of the node.
+#[derive(Default)]
+struct AnnotationPatches(BTreeMap<String, Map<String, Value>>);
+
+impl AnnotationPatches {
+    /// Sets an annotation, unless the node already has this value. `Value::Null` removes it.
+    fn set(&mut self, node: &Node, key: String, value: Value) {
+        if node.annotation(&key) != value.as_str() {
+            self.0
+                .entry(node.name().to_owned())
+                .or_default()
+                .insert(key, value);
+        }
+    }
+}
+
 /// Returns the assignments and reports of a node, each with the name of its volume.
 pub(super) fn annotations(node: &Node) -> impl Iterator<Item = (&str, &String)> {
     node.metadata
@@ -29,52 +45,66 @@ pub(super) fn annotations(node: &Node) -> impl Iterator<Item = (&str, &String)> 
         .iter()
         .flatten()
         .filter_map(|(key, value)| {
-            Some((
-                key.strip_prefix(ASSIGNMENT_PREFIX)
-                    .or_else(|| key.strip_prefix(REPORT_PREFIX))?,
-                value,
-            ))
+            let volume = key
+                .strip_prefix(ASSIGNMENT_PREFIX)
+                .or_else(|| key.strip_prefix(REPORT_PREFIX))?;
+            Some((volume, value))
         })
 }
 
-/// Returns the patches of Nodes, or the live reads that must come first. `assigned` are the nodes with annotations.
+/// Returns the patches of Nodes, or the live reads that must come first. `assigned` are the nodes
+/// with annotations.
 pub(super) fn writes(
     volumes: &[Volume],
     assigned: &BTreeSet<Key>,
     nodes: &mut Nodes,
     results: &LiveReadResults,
 ) -> Result<Vec<PlannedWrite>, Vec<LiveRead>> {
-    let mut patches: BTreeMap<String, Map<String, Value>> = BTreeMap::new();
-    let mut set = |node: &Node, key: String, value: Value| {
-        if node.annotation(&key) != value.as_str() {
-            patches
-                .entry(node.name().to_owned())
-                .or_default()
-                .insert(key, value);
-        }
-    };
+    let mut patches = AnnotationPatches::default();
+    copy_records(volumes, nodes, &mut patches);
+    let live_reads = clean_up_nodes(volumes, assigned, nodes, results, &mut patches);
+    if !live_reads.is_empty() {
+        return Err(live_reads.into_iter().collect());
+    }
 
-    // A record whose epoch is about to change may be older than the assignments. Its whole group waits: a node that saw
-    // the takeover of only one volume would still copy the others, and they would no longer have the same cut.
-    let changing = volumes.iter().filter(|it| {
-        it.stored
+    let mut writes = Vec::new();
+    for (name, annotations) in patches.0 {
+        if let Some(node) = nodes.get(&name) {
+            let body = json!({"metadata": {"annotations": annotations}});
+            writes.push(merge_patch_at_revision::<Node>(&node.metadata, None, body));
+        }
+    }
+    Ok(writes)
+}
+
+/// Assigns each stored record to the nodes that it names.
+fn copy_records(volumes: &[Volume], nodes: &Nodes, patches: &mut AnnotationPatches) {
+    // A record whose epoch is about to change may be older than the assignments. Its whole group
+    // waits: a node that saw the takeover of only one volume would still copy the others, and they
+    // would no longer have the same cut.
+    let changing = volumes.iter().filter(|volume| {
+        volume
+            .stored
             .as_ref()
-            .is_some_and(|stored| stored.epoch != it.record.epoch)
+            .is_some_and(|stored| stored.epoch != volume.record.epoch)
     });
     let changing: BTreeSet<&str> = changing
         .map(|volume| volume.record.group.as_str())
         .collect();
-    let is_copied =
-        |it: &Volume| it.record.target().and_then(|to| it.file(nodes, to)) == Some(File::Replica);
+
+    let is_copied = |volume: &Volume| {
+        volume.record.target().and_then(|to| volume.file(nodes, to)) == Some(File::Replica)
+    };
     let copying = volumes
         .iter()
-        .filter(|it| !is_copied(it) && !it.is_ending(nodes));
+        .filter(|volume| !is_copied(volume) && !volume.is_ending(nodes));
     let copying: BTreeSet<&str> = copying.map(|volume| volume.record.group.as_str()).collect();
+
     for volume in volumes
         .iter()
-        .filter(|it| !changing.contains(it.record.group.as_str()))
+        .filter(|volume| !changing.contains(volume.record.group.as_str()))
     {
-        let Some(record) = volume.stored.as_ref().filter(|it| it.is_assigned()) else {
+        let Some(record) = volume.stored.as_ref().filter(|record| record.is_assigned()) else {
             continue;
         };
         for node in record.nodes().filter_map(|name| nodes.get(name)) {
@@ -82,30 +112,45 @@ pub(super) fn writes(
                 continue;
             }
             let assignment = assignment(volume, record, node.name(), nodes);
-            set(
+            patches.set(
                 node,
                 format!("{ASSIGNMENT_PREFIX}{}", volume.object.name()),
                 encode(&assignment),
             );
         }
     }
+}
 
-    let by_name: BTreeMap<&str, &Volume> =
-        volumes.iter().map(|it| (it.object.name(), it)).collect();
+/// Removes replicas and annotations from the nodes that a volume's record no longer names.
+/// Returns the live reads that must first confirm that a volume is gone.
+fn clean_up_nodes(
+    volumes: &[Volume],
+    assigned: &BTreeSet<Key>,
+    nodes: &mut Nodes,
+    results: &LiveReadResults,
+    patches: &mut AnnotationPatches,
+) -> BTreeSet<LiveRead> {
+    let by_name: BTreeMap<&str, &Volume> = volumes
+        .iter()
+        .map(|volume| (volume.object.name(), volume))
+        .collect();
     let mut live_reads = BTreeSet::new();
-    for node in Vec::from_iter(assigned.iter().filter_map(|key| nodes.get(&key.name))) {
+    for key in assigned {
+        let Some(node) = nodes.get(&key.name) else {
+            continue;
+        };
         for (name, _) in annotations(node) {
             let volume = by_name.get(name);
-            let mut records = volume
-                .into_iter()
-                .flat_map(|it| it.stored.iter().chain([&it.record]));
-            if records.any(|record| record.nodes().any(|named| named == node.name())) {
+            let names_node = |record: &Record| record.nodes().any(|name| name == node.name());
+            if let Some(volume) = volume
+                && (names_node(&volume.record) || volume.stored.as_ref().is_some_and(names_node))
+            {
                 continue;
             }
 
             let Some(cleanup) = cleanup(node, name) else {
-                set(node, format!("{ASSIGNMENT_PREFIX}{name}"), Value::Null);
-                set(node, format!("{REPORT_PREFIX}{name}"), Value::Null);
+                patches.set(node, format!("{ASSIGNMENT_PREFIX}{name}"), Value::Null);
+                patches.set(node, format!("{REPORT_PREFIX}{name}"), Value::Null);
                 continue;
             };
 
@@ -117,9 +162,9 @@ pub(super) fn writes(
             if Assignment::of(node, name).as_ref() == Some(&cleanup) {
                 continue;
             } else if result == Some(&LiveReadResult::Absent)
-                || volume.is_some_and(|it| it.is_intact(nodes))
+                || volume.is_some_and(|volume| volume.is_intact(nodes))
             {
-                set(node, format!("{ASSIGNMENT_PREFIX}{name}"), encode(&cleanup));
+                patches.set(node, format!("{ASSIGNMENT_PREFIX}{name}"), encode(&cleanup));
             } else if !is_cached && result.is_none() {
                 live_reads.insert(read);
             } else {
@@ -127,24 +172,13 @@ pub(super) fn writes(
             }
         }
     }
-    if !live_reads.is_empty() {
-        return Err(live_reads.into_iter().collect());
-    }
-
-    let writes = patches.into_iter().filter_map(|(name, annotations)| {
-        let body = json!({"metadata": {"annotations": annotations}});
-        Some(merge_patch_at_revision::<Node>(
-            &nodes.get(&name)?.metadata,
-            None,
-            body,
-        ))
-    });
-    Ok(writes.collect())
+    live_reads
 }
 
-/// Returns whether the former node of a replica must not yet be told to delete it, because it may be the only copy. A node
-/// that is not ready would act on its assignment at an unknown time, at which the primary may be lost. `copying` are the
-/// groups that lack a complete replica of a volume.
+/// Returns whether the former node of a replica must not yet be told to delete it, because it may
+/// be the only copy. A node that is not ready would act on its assignment at an unknown time, at
+/// which the primary may be lost. `copying` are the groups that lack a complete replica of a
+/// volume.
 fn must_keep_replica(
     volume: &Volume,
     node: &Node,
@@ -154,9 +188,9 @@ fn must_keep_replica(
     let record = &volume.record;
     let name = node.name();
     let assigned = Assignment::of(node, volume.object.name());
-    let has_replica = assigned.is_some_and(|it| it.record.target() == Some(name));
+    let has_replica = assigned.is_some_and(|assignment| assignment.record.target() == Some(name));
     let is_complete =
-        Report::of(node, volume.object.name()).is_some_and(|it| it.file == File::Replica);
+        Report::of(node, volume.object.name()).is_some_and(|report| report.file == File::Replica);
     let is_safe = nodes.is_ready(name)
         && !(is_complete && copying.contains(record.group.as_str()))
         && nodes.is_ready(&record.primary)
@@ -168,23 +202,12 @@ fn assignment(volume: &Volume, record: &Record, node: &str, nodes: &Nodes) -> As
     let is_replica = record.replica.as_deref() == Some(node);
     let peer = if is_replica {
         Some(&record.primary)
+    } else if record.primary == node {
+        record.replica.as_ref()
     } else {
-        record.replica.as_ref().filter(|_| record.primary == node)
+        None
     };
 
-    let specs = volume
-        .pods
-        .iter()
-        .filter(|_| is_replica)
-        .filter_map(|pod| pod.spec.as_ref());
-    let containers = specs.flat_map(|spec| {
-        spec.containers
-            .iter()
-            .chain(spec.init_containers.iter().flatten())
-    });
-    let images: BTreeSet<&String> = containers
-        .filter_map(|container| container.image.as_ref())
-        .collect();
     Assignment {
         record: Record {
             obstacle: None,
@@ -193,24 +216,43 @@ fn assignment(volume: &Volume, record: &Record, node: &str, nodes: &Nodes) -> As
             ..record.clone()
         },
         peer_address: peer.and_then(|peer| internal_ips(nodes.get(peer)?).next()),
-        images: images
-            .into_iter()
-            .filter(|it| it.len() <= MAX_IMAGE_LENGTH)
-            .take(MAX_IMAGES)
-            .cloned()
-            .collect(),
+        images: if is_replica {
+            pod_images(volume)
+        } else {
+            BTreeSet::new()
+        },
         max_bytes: volume.max_bytes(nodes),
     }
 }
 
-/// Returns the assignment that makes a node delete its replica of a volume whose record does not name it. `None` if it
-/// has none. The file of a primary stays: the reclaim policy decides about it.
+/// Returns the images of a volume's pods, which the node of the replica needs after a takeover.
+fn pod_images(volume: &Volume) -> BTreeSet<String> {
+    let specs = volume.pods.iter().filter_map(|pod| pod.spec.as_ref());
+    let containers = specs.flat_map(|spec| {
+        spec.containers
+            .iter()
+            .chain(spec.init_containers.iter().flatten())
+    });
+    let images: BTreeSet<&String> = containers
+        .filter_map(|container| container.image.as_ref())
+        .collect();
+
+    images
+        .into_iter()
+        .filter(|image| image.len() <= MAX_IMAGE_LENGTH)
+        .take(MAX_IMAGES)
+        .cloned()
+        .collect()
+}
+
+/// Returns the assignment that makes a node delete its replica of a volume, or `None` if there is
+/// nothing to delete. The file of a primary is left to the reclaim policy.
 fn cleanup(node: &Node, volume: &str) -> Option<Assignment> {
     let record = Assignment::of(node, volume)?.record;
     let is_former = record.former.contains(node.name());
     let is_clean = Report::of(node, volume)
-        .is_some_and(|it| it.epoch == record.epoch && it.file == File::Missing);
-    if record.source() == node.name() || is_former && is_clean {
+        .is_some_and(|report| report.epoch == record.epoch && report.file == File::Missing);
+    if record.source() == node.name() || (is_former && is_clean) {
         return None;
     }
 

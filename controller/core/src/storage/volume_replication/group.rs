@@ -1,4 +1,4 @@
-//! Finds the volumes that are cut and moved together.
+//! Finds the *groups*: volumes that are copied at the same point in time and move together.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,18 +17,20 @@ pub(super) struct Group<'a> {
 
 /// Returns the groups, and writes their names into the records.
 pub(super) fn groups(volumes: Vec<Volume<'_>>) -> Vec<Group<'_>> {
-    let moving = volumes.iter().filter(|it| it.record.takeover.is_some());
-    let moving: BTreeSet<String> = moving.map(|it| it.record.group.clone()).collect();
+    let moving = volumes
+        .iter()
+        .filter(|volume| volume.record.takeover.is_some());
+    let moving: BTreeSet<String> = moving.map(|volume| volume.record.group.clone()).collect();
 
-    // Pods link volumes. A group that is moving gets no further ones.
+    // Volumes that share a pod belong together, but no volume joins a group that is moving.
     let singles = volumes.into_iter().map(|volume| Group {
         volumes: vec![volume],
     });
     let linked = merge(singles.collect(), &|_, volume| {
-        let pods = volume
-            .pods
-            .iter()
-            .filter(|_| !moving.contains(&volume.record.group));
+        if moving.contains(&volume.record.group) {
+            return Vec::new();
+        }
+        let pods = volume.pods.iter();
         pods.map(|pod| format!("{}/{}", volume.record.primary, pod.uid()))
             .collect()
     });
@@ -36,10 +38,15 @@ pub(super) fn groups(volumes: Vec<Volume<'_>>) -> Vec<Group<'_>> {
     // A group outlives its pods, unless only a part of it must move.
     let mut groups = merge(linked, &|group, volume| {
         let name = &volume.record.group;
-        let destination = group.destination().filter(|_| !moving.contains(name));
+        let destination = if moving.contains(name) {
+            None
+        } else {
+            group.destination()
+        };
         vec![format!("{name}/{}", destination.unwrap_or_default())]
     });
 
+    // When a group splits, the part that stays keeps the name.
     let staying = groups.iter().filter(|group| group.destination().is_none());
     let mut names: BTreeSet<String> = staying.map(|group| group.record().group.clone()).collect();
     for group in &mut groups {
@@ -47,15 +54,15 @@ pub(super) fn groups(volumes: Vec<Volume<'_>>) -> Vec<Group<'_>> {
         if group.destination().is_some() && !names.insert(name.clone()) {
             name = group.volumes[0].unique_group();
         }
-        group
-            .volumes
-            .iter_mut()
-            .for_each(|volume| volume.record.group.clone_from(&name));
+        for volume in &mut group.volumes {
+            volume.record.group.clone_from(&name);
+        }
     }
     groups
 }
 
-/// Merges the groups whose volumes have a link in common.
+/// Merges the groups whose volumes have a *link* in common: any of the strings that `links`
+/// returns.
 fn merge<'a>(
     groups: Vec<Group<'a>>,
     links: &dyn Fn(&Group, &Volume) -> Vec<String>,
@@ -63,30 +70,30 @@ fn merge<'a>(
     let mut merged: BTreeMap<usize, (Group<'a>, Vec<String>)> = BTreeMap::new();
     let mut owners: BTreeMap<String, usize> = BTreeMap::new();
     for (index, mut group) in groups.into_iter().enumerate() {
-        let mut own: Vec<String> = group
+        let mut group_links: Vec<String> = group
             .volumes
             .iter()
             .flat_map(|volume| links(&group, volume))
             .collect();
-        let others: Vec<_> = own
+        let linked_groups: Vec<_> = group_links
             .iter()
             .filter_map(|link| merged.remove(owners.get(link)?))
             .collect();
-        for (other, other_links) in others {
+        for (other, other_links) in linked_groups {
             group.volumes.extend(other.volumes);
-            own.extend(other_links);
+            group_links.extend(other_links);
         }
 
         // The oldest volume comes first, so that a further one does not rename the group.
-        group.volumes.sort_by_key(|it| {
+        group.volumes.sort_by_key(|volume| {
             (
-                it.stored.is_none(),
-                it.object.creation_timestamp(),
-                it.object.key(),
+                volume.stored.is_none(),
+                volume.object.creation_timestamp(),
+                volume.object.key(),
             )
         });
-        owners.extend(own.iter().map(|link| (link.clone(), index)));
-        merged.insert(index, (group, own));
+        owners.extend(group_links.iter().map(|link| (link.clone(), index)));
+        merged.insert(index, (group, group_links));
     }
     merged.into_values().map(|(group, _)| group).collect()
 }
@@ -99,7 +106,7 @@ impl<'a> Group<'a> {
         &self.volumes[0].record
     }
 
-    /// Returns the request of any volume. It moves all of them.
+    /// Returns the first move request among the volumes. A request moves the whole group.
     pub fn request(&self) -> Option<&MoveRequest> {
         self.volumes
             .iter()
@@ -116,21 +123,30 @@ impl<'a> Group<'a> {
     /// Removes the requests for the node of [`Self::request`], and says why.
     pub fn refuse(&mut self, why: &str) {
         let request = self.request().cloned();
-        self.volumes
-            .iter_mut()
-            .filter(|it| it.request == request)
-            .for_each(|volume| volume.refuse(why));
+        for volume in &mut self.volumes {
+            if volume.request == request {
+                volume.refuse(why);
+            }
+        }
     }
 
-    /// Returns the pods that must follow the volumes. Those on other nodes use them through the network.
+    /// Returns the pods that must follow the volumes. Those on other nodes use them through the
+    /// network.
     pub fn pods(&self) -> Vec<&'a Pod> {
         let primary = self.record().primary.as_str();
-        let pods = self.volumes.iter().flat_map(|volume| {
-            // A pod of a shared volume that is not scheduled yet can go to any node.
-            let is_exclusive = !is_shared(volume.object);
-            let pods = volume.pods.iter().copied();
-            pods.filter(move |pod| node_name(pod).map_or(is_exclusive, |node| node == primary))
-        });
-        pods.collect()
+        let mut pods = Vec::new();
+        for volume in &self.volumes {
+            for &pod in &volume.pods {
+                let must_follow = match node_name(pod) {
+                    Some(node) => node == primary,
+                    // An unscheduled pod can use a shared volume from any node.
+                    None => !is_shared(volume.object),
+                };
+                if must_follow {
+                    pods.push(pod);
+                }
+            }
+        }
+        pods
     }
 }

@@ -10,12 +10,14 @@ use k8s_openapi::api::core::v1::Node;
 
 use crate::framework::cache::{Cache, Key};
 
-/// Time for which a node that has failed to take a replica gets no other one of that group.
+/// Time for which a node is not chosen again after it failed to take the replica of a group.
 const REJECTION_PERIOD: Duration = Duration::from_secs(3600);
-/// Maximum number of primaries and replicas on a node, because the size of its annotations is limited.
+/// Maximum number of primaries and replicas on a node, because the size of its annotations is
+/// limited.
 pub(super) const MAX_VOLUMES: usize = 100;
 
-/// Monotonic times that outlive a reconcile. A new leader begins without them, which only delays a decision.
+/// Monotonic times that outlive a reconcile. A new leader begins without them, which only delays a
+/// decision.
 #[derive(Default)]
 pub(super) struct Timers {
     /// Start of each condition that the last reconcile has found.
@@ -28,14 +30,15 @@ pub(super) struct Timers {
 pub(super) struct Nodes<'a> {
     pub cache: Cache<'a>,
     pub now: MonotonicTime,
-    /// Timers for the next reconcile. Those of conditions that this one has not found have ended.
+    /// Timers for the next reconcile. A timer ends if this reconcile does not find its condition.
     pub timers: Timers,
-    /// Space that the replicas need which this reconcile has placed, by node.
+    /// Space needed by the replicas that this reconcile has placed, by node.
     pub placed_bytes: BTreeMap<String, u64>,
     /// Number of volumes that are assigned to each node, with those that this reconcile has placed.
     assigned: BTreeMap<String, usize>,
     /// Whether time alone can change a decision.
     pub is_waiting: bool,
+    /// Time since the last heartbeat of each node.
     silence: BTreeMap<Key, Duration>,
     previous_since: BTreeMap<String, MonotonicTime>,
 }
@@ -68,7 +71,7 @@ impl<'a> Nodes<'a> {
         *self.assigned.entry(name.to_owned()).or_default() += 1;
     }
 
-    /// Returns whether a node can have the assignments of so many further volumes.
+    /// Returns whether `count` further volumes can be assigned to a node.
     pub fn can_assign(&self, name: &str, count: usize) -> bool {
         count == 0 || self.assigned.get(name).unwrap_or(&0) + count <= MAX_VOLUMES
     }
@@ -87,29 +90,35 @@ impl<'a> Nodes<'a> {
             == Some(true)
     }
 
-    /// Returns whether a node has been deleted or unreachable for a time. One that reports a failure is not lost.
-    pub fn is_lost_for(&mut self, name: &str, time: Duration) -> bool {
+    /// Returns whether a node has been deleted or unreachable for at least `duration`. A node that
+    /// reports that it is not ready is still reachable, and so is not lost.
+    pub fn is_lost_for(&mut self, name: &str, duration: Duration) -> bool {
         let is_unknown = |node: &Node| {
             node.condition("Ready")
                 .is_none_or(|ready| ready.status == "Unknown")
         };
+        if !self.get(name).is_none_or(is_unknown) {
+            return false;
+        }
+
         let is_silent = self
             .silence
             .get(&Key::cluster(name))
-            .is_some_and(|silence| *silence >= time);
-        self.get(name).is_none_or(is_unknown)
-            && (self.has_lasted(format!("lost/{name}"), time) || is_silent)
+            .is_some_and(|silence| *silence >= duration);
+        self.has_lasted(format!("lost/{name}"), duration) || is_silent
     }
 
-    /// Records that a condition holds. Returns whether each reconcile has found it for a time.
-    pub fn has_lasted(&mut self, condition: String, time: Duration) -> bool {
+    /// Records that a condition holds. Returns whether it has held in every reconcile for
+    /// `duration`.
+    pub fn has_lasted(&mut self, condition: String, duration: Duration) -> bool {
         let since = self
             .previous_since
             .get(&condition)
             .copied()
             .unwrap_or(self.now);
         self.timers.since.insert(condition, since);
-        self.is_waiting |= self.now < since + time;
-        self.now >= since + time
+
+        self.is_waiting |= self.now < since + duration;
+        self.now >= since + duration
     }
 }

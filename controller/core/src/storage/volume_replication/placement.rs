@@ -23,7 +23,8 @@ use crate::storage::binding::volume_of;
 const LOST_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time for which a node may fail to take a replica.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Assumed usage of a thin volume, which only its node knows. A node that it does not fit on reports that.
+/// Assumed usage of a thin volume, which only its node knows. A node that it does not fit on
+/// reports that.
 const THIN_BYTES: u64 = 1 << 30;
 /// Prefix of the taints for the conditions of a node.
 const CONDITION_TAINTS: &str = "node.kubernetes.io/";
@@ -31,36 +32,133 @@ const CONDITION_TAINTS: &str = "node.kubernetes.io/";
 const WITHOUT_REPLICA: &str =
     "With the annotation orlop.dev/replicate=false, a claim is moved without a replica";
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+/// Maximum number of nodes for which a message explains why they cannot take a replica.
+const MAX_EXPLAINED_NODES: usize = 3;
 
-/// Returns whether a pod could run on a node. The conditions of the node do not count, because they pass.
+/// Returns whether a pod could run on a node. Taints for node conditions are ignored, because they
+/// are temporary.
 fn can_run(pod: &Pod, node: &Node) -> bool {
     let Some(spec) = &pod.spec else { return true };
-    let mut lasting = taints(node).iter().filter(|it| {
-        [NO_SCHEDULE, NO_EXECUTE].contains(&it.effect.as_str())
-            && !it.key.starts_with(CONDITION_TAINTS)
+    let mut lasting = taints(node).iter().filter(|taint| {
+        [NO_SCHEDULE, NO_EXECUTE].contains(&taint.effect.as_str())
+            && !taint.key.starts_with(CONDITION_TAINTS)
     });
-    let architectures = pod
-        .annotation(ARCHITECTURES)
-        .zip(node.label(ARCHITECTURE_LABEL));
-    required_node_affinity(spec).matches(node.name(), &node.metadata.labels)
-        && lasting.all(|one| {
-            spec.tolerations
-                .iter()
-                .flatten()
-                .any(|it| toleration(it).tolerates(&taint(one)))
-        })
-        && architectures.is_none_or(|(supported, own)| supports(supported, own))
+    let tolerations = spec.tolerations.as_deref().unwrap_or_default();
+    let tolerates_taints = lasting.all(|node_taint| {
+        tolerations
+            .iter()
+            .any(|entry| toleration(entry).tolerates(&taint(node_taint)))
+    });
+
+    let supports_architecture = match (
+        pod.annotation(ARCHITECTURES),
+        node.label(ARCHITECTURE_LABEL),
+    ) {
+        (Some(supported), Some(architecture)) => supports(supported, architecture),
+        _ => true,
+    };
+
+    tolerates_taints
+        && supports_architecture
+        && required_node_affinity(spec).matches(node.name(), &node.metadata.labels)
 }
 
 fn needed_bytes(volume: &Volume) -> u64 {
     let capacity = storage::capacity_bytes(volume.object).unsigned_abs();
     let attributes =
-        storage::csi_source(volume.object).and_then(|it| it.volume_attributes.as_ref());
+        storage::csi_source(volume.object).and_then(|source| source.volume_attributes.as_ref());
     let is_full = storage::is_block(volume.object) || has_full_allocation(attributes);
     if is_full {
         capacity
     } else {
         capacity.min(THIN_BYTES)
+    }
+}
+
+/// Moves the replica of a volume to another node, or drops it, unless that could lose data.
+fn move_replica(volume: &mut Volume, target: Option<&str>, nodes: &mut Nodes) {
+    let current = volume.record.replica.as_deref();
+    if current == target {
+        return;
+    }
+    if let Some(current) = current {
+        // Without another node, a replica stays for as long as its Node exists.
+        if target.is_none() && nodes.get(current).is_some() {
+            return;
+        }
+        // The replica may be the only copy.
+        if !volume.is_intact(nodes) {
+            return;
+        }
+    }
+
+    if !volume.record.is_assigned() {
+        nodes.assign(&volume.record.primary);
+    }
+    if let Some(node) = target {
+        nodes.assign(node);
+    }
+    set_replica(&mut volume.record, target);
+
+    let placed = nodes
+        .placed_bytes
+        .entry(target.unwrap_or_default().to_owned())
+        .or_default();
+    *placed = placed.saturating_add(needed_bytes(volume));
+}
+
+/// Returns a pod that keeps `pod` off a node through required anti-affinity. The `moving` pods do
+/// not count, because they leave their current node.
+fn conflicting_pod<'a>(
+    pod: &Pod,
+    node: &Node,
+    moving: &[&Pod],
+    nodes: &Nodes<'a>,
+) -> Option<&'a Pod> {
+    let affinity = pod.spec.as_ref()?.affinity.as_ref()?;
+    let rules = affinity.pod_anti_affinity.as_ref()?;
+    let terms = rules
+        .required_during_scheduling_ignored_during_execution
+        .as_ref()?;
+    let default_namespaces = [pod.namespace().to_owned()];
+
+    for term in terms {
+        let Some(domain) = node.label(&term.topology_key) else {
+            continue;
+        };
+        let selector = label_selector(term.label_selector.as_ref());
+        let namespaces = match term.namespaces.as_deref() {
+            None | Some([]) => default_namespaces.as_slice(),
+            Some(namespaces) => namespaces,
+        };
+
+        for namespace in namespaces {
+            for candidate in nodes.cache.selected::<Pod>(namespace, &selector) {
+                let is_moving = moving.iter().any(|pod| pod.key() == candidate.key());
+                let candidate_domain = node_name(candidate)
+                    .and_then(|name| nodes.get(name)?.label(&term.topology_key));
+                if !is_terminal(candidate) && !is_moving && candidate_domain == Some(domain) {
+                    return Some(candidate);
+                }
+            }
+        }
+    }
+    None
+}
+
+/// Returns why a node does not take the replica of a volume.
+fn replica_problem(volume: &Volume, node: &str, nodes: &Nodes) -> Option<String> {
+    let Some(report) = volume.report(nodes, node) else {
+        return Some(format!(
+            "that node does not report its replica; it may run an older release. {WITHOUT_REPLICA}"
+        ));
+    };
+
+    let problem = report.problem?;
+    match problem.reason {
+        Reason::NoSpace => Some(problem.message),
+        Reason::Unsupported => Some(format!("{}. {WITHOUT_REPLICA}", problem.message)),
+        _ => None,
     }
 }
 
@@ -71,31 +169,10 @@ impl Group<'_> {
     pub fn place_replica(&mut self, nodes: &mut Nodes) {
         let chosen = self.choose_replica(nodes);
         for volume in &mut self.volumes {
-            let replica = chosen.as_deref().ok();
-            // Without another node, a replica stays for as long as its Node exists.
-            let stays = replica.is_none()
-                && volume
-                    .record
-                    .replica
-                    .as_ref()
-                    .is_some_and(|it| nodes.get(it).is_some());
-            if volume.record.replica.as_deref() != replica
-                && !stays
-                && (volume.record.replica.is_none() || volume.is_intact(nodes))
-            {
-                if !volume.record.is_assigned() {
-                    nodes.assign(&volume.record.primary);
-                }
-                replica.into_iter().for_each(|node| nodes.assign(node));
-                set_replica(&mut volume.record, replica);
-                let placed = nodes
-                    .placed_bytes
-                    .entry(replica.unwrap_or_default().to_owned())
-                    .or_default();
-                *placed = placed.saturating_add(needed_bytes(volume));
-            }
+            move_replica(volume, chosen.as_deref().ok(), nodes);
         }
 
+        // Record the most important obstacle to a takeover.
         let repelled = self
             .record()
             .replica
@@ -108,14 +185,16 @@ impl Group<'_> {
             .find_map(|pod| self.unreplicated_claim(nodes, pod));
         let not_automatic = self.not_automatic().map(Obstacle::NotAutomatic);
         let is_automatic = chosen.is_ok() && immovable.is_none() && not_automatic.is_none();
+
         for volume in &mut self.volumes {
             let invalid = volume
                 .invalid_setting
                 .as_ref()
-                .map(|it| Obstacle::InvalidSetting(it.to_string()));
-            let obstacle = invalid.or(chosen.clone().err()).or(immovable.clone());
-            volume.record.obstacle =
-                obstacle.or(not_automatic.clone().filter(|_| volume.wants_automatic));
+                .map(|error| Obstacle::InvalidSetting(error.to_string()));
+            volume.record.obstacle = invalid.or(chosen.clone().err()).or(immovable.clone());
+            if volume.record.obstacle.is_none() && volume.wants_automatic {
+                volume.record.obstacle.clone_from(&not_automatic);
+            }
             volume.record.unreplicated_claim.clone_from(&unreplicated);
             volume.record.is_automatic = is_automatic && volume.wants_automatic;
         }
@@ -143,25 +222,26 @@ impl Group<'_> {
         let replicas = self
             .volumes
             .iter()
-            .filter_map(|it| Some((it, it.record.replica.as_ref()?)));
-        let best = replicas.max_by_key(|(it, node)| {
+            .filter_map(|volume| Some((volume, volume.record.replica.as_ref()?)));
+        let best = replicas.max_by_key(|(volume, node)| {
             (
-                it.file(nodes, node) == Some(File::Replica),
-                storage::capacity_bytes(it.object),
+                volume.file(nodes, node) == Some(File::Replica),
+                storage::capacity_bytes(volume.object),
             )
         });
         let current = best.map(|(_, node)| node.clone());
         let failure = current.as_ref().and_then(|node| self.failure(nodes, node));
 
+        // A requested switchover needs the replica on its destination.
         let is_switchover = self
             .request()
             .is_some_and(|request| request.abandon.is_none());
-        if let Some(to) = self
-            .destination()
-            .filter(|_| is_switchover)
-            .map(str::to_owned)
-        {
-            let failure = failure.clone().filter(|_| current.as_ref() == Some(&to));
+        if is_switchover && let Some(to) = self.destination().map(str::to_owned) {
+            let failure = if current.as_ref() == Some(&to) {
+                failure.clone()
+            } else {
+                None
+            };
             match failure
                 .or_else(|| self.unavailable(nodes))
                 .or_else(|| self.unfit(nodes, &to).map(str::to_owned))
@@ -184,6 +264,7 @@ impl Group<'_> {
         let Some(node) = nodes.get(&current) else {
             return self.best_node(nodes);
         };
+
         let should_move = nodes.is_lost_for(&current, LOST_TIMEOUT)
             || failure.is_some()
             || nodes.is_cordoned(&current)
@@ -192,72 +273,42 @@ impl Group<'_> {
             return Ok(current);
         }
 
-        // A replica that the pods cannot follow still protects the data, so it moves only to a better node.
-        Ok(match self.best_node(nodes) {
-            Ok(best) if should_move || self.repelled_pod(nodes, &best).is_none() => best,
-            _ => current,
-        })
+        // A replica that the pods cannot follow still protects the data, so it moves only to a
+        // better node.
+        match self.best_node(nodes) {
+            Ok(best) if should_move || self.repelled_pod(nodes, &best).is_none() => Ok(best),
+            _ => Ok(current),
+        }
     }
 
-    /// Returns a sentence about a pod whose required anti-affinity to other pods keeps it off a node.
+    /// Returns a sentence about a pod whose required anti-affinity to other pods keeps it off a
+    /// node.
     fn repelled_pod(&self, nodes: &Nodes, name: &str) -> Option<String> {
         let node = nodes.get(name)?;
         let pods = self.pods();
-        let stays =
-            |other: &Pod| !is_terminal(other) && pods.iter().all(|it| it.key() != other.key());
         pods.iter().find_map(|pod| {
-            let rules = pod
-                .spec
-                .as_ref()?
-                .affinity
-                .as_ref()?
-                .pod_anti_affinity
-                .as_ref()?;
-            let terms = rules
-                .required_during_scheduling_ignored_during_execution
-                .as_ref()?;
-            terms.iter().find_map(|term| {
-                let domain = node.label(&term.topology_key)?;
-                let domain_of =
-                    |other: &Pod| nodes.get(node_name(other)?)?.label(&term.topology_key);
-                let selector = label_selector(term.label_selector.as_ref());
-                let own = [pod.namespace().to_owned()];
-                let namespaces = term
-                    .namespaces
-                    .as_deref()
-                    .filter(|it| !it.is_empty())
-                    .unwrap_or(&own);
-                let mut others = namespaces
-                    .iter()
-                    .flat_map(|it| nodes.cache.selected::<Pod>(it, &selector));
-                let other =
-                    others.find(|other| stays(other) && domain_of(other) == Some(domain))?;
-                Some(format!(
-                    "pod {} cannot run on node {name}, because of its anti-affinity to pod {}",
-                    pod.name(),
-                    other.name()
-                ))
-            })
+            let conflict = conflicting_pod(pod, node, &pods, nodes)?;
+            Some(format!(
+                "pod {} cannot run on node {name}, because of its anti-affinity to pod {}",
+                pod.name(),
+                conflict.name()
+            ))
         })
     }
 
     /// Returns why a ready node has failed to take the replica for too long.
     fn failure(&self, nodes: &mut Nodes, node: &str) -> Option<String> {
-        let why = self.volumes.iter().find_map(|volume| match volume.report(nodes, node) {
-            None => Some(format!(
-                "that node does not report its replica; it may run an older release. {WITHOUT_REPLICA}"
-            )),
-            Some(report) => {
-                let problem =
-                    report.problem.filter(|it| matches!(it.reason, Reason::NoSpace | Reason::Unsupported));
-                problem.map(|problem| match problem.reason {
-                    Reason::Unsupported => format!("{}. {WITHOUT_REPLICA}", problem.message),
-                    _ => problem.message,
-                })
-            }
-        })?;
+        let problem = self
+            .volumes
+            .iter()
+            .find_map(|volume| replica_problem(volume, node, nodes))?;
+
         let condition = format!("failure/{}/{node}", self.record().group);
-        (nodes.is_ready(node) && nodes.has_lasted(condition, FAILURE_TIMEOUT)).then_some(why)
+        if nodes.is_ready(node) && nodes.has_lasted(condition, FAILURE_TIMEOUT) {
+            Some(problem)
+        } else {
+            None
+        }
     }
 
     /// Returns why the primary cannot hand over its volumes.
@@ -265,18 +316,33 @@ impl Group<'_> {
         let primary = &self.record().primary;
         let cannot_send = self.volumes.iter().any(|volume| {
             let report = volume.report(nodes, primary);
-            report.is_none_or(|it| {
-                it.file != File::Volume || !it.is_current && it.failure().is_some()
+            report.is_none_or(|report| {
+                report.file != File::Volume || (!report.is_current && report.failure().is_some())
             })
         });
-        let condition = format!("source/{}", self.record().group);
-        (!nodes.is_ready(primary) || cannot_send && nodes.has_lasted(condition, FAILURE_TIMEOUT)).then(|| {
-            let mut problems = self.volumes.iter().filter_map(|it| it.report(nodes, primary)?.problem);
-            if let Some(problem) = problems.find(|it| it.reason == Reason::Unsupported && nodes.is_ready(primary)) {
-                return format!("node {primary} cannot replicate it: {}. {WITHOUT_REPLICA}", problem.message);
+
+        if nodes.is_ready(primary) {
+            let condition = format!("source/{}", self.record().group);
+            if !cannot_send || !nodes.has_lasted(condition, FAILURE_TIMEOUT) {
+                return None;
             }
-            format!("node {primary} is not ready or cannot copy it; `--adopt` uses the replica, and loses the last writes")
-        })
+
+            let mut problems = self
+                .volumes
+                .iter()
+                .filter_map(|volume| volume.report(nodes, primary)?.problem);
+            if let Some(problem) = problems.find(|problem| problem.reason == Reason::Unsupported) {
+                return Some(format!(
+                    "node {primary} cannot replicate it: {}. {WITHOUT_REPLICA}",
+                    problem.message
+                ));
+            }
+        }
+
+        Some(format!(
+            "node {primary} is not ready or cannot copy it; `--adopt` uses the replica, and \
+             loses the last writes"
+        ))
     }
 
     /// Returns the space that a node would have left with the replica. `None` if that does not fit.
@@ -284,17 +350,17 @@ impl Group<'_> {
         let missing = self
             .volumes
             .iter()
-            .filter(|it| it.record.replica.as_deref() != Some(node.name()));
-        let needed = missing
-            .clone()
-            .map(needed_bytes)
-            .fold(0, u64::saturating_add);
+            .filter(|volume| volume.record.replica.as_deref() != Some(node.name()));
+        if !nodes.can_assign(node.name(), missing.clone().count()) {
+            return None;
+        }
+
+        let needed = missing.map(needed_bytes).fold(0, u64::saturating_add);
         let placed = nodes.placed_bytes.get(node.name()).copied().unwrap_or(0);
-        let remaining = Space::of(node)?
+        Space::of(node)?
             .available_bytes
             .saturating_sub(placed)
-            .checked_sub(needed);
-        remaining.filter(|_| nodes.can_assign(node.name(), missing.count()))
+            .checked_sub(needed)
     }
 
     /// Returns why a node cannot take the replica.
@@ -316,7 +382,8 @@ impl Group<'_> {
         }
     }
 
-    /// Returns the best node for a new replica: one that the pods can follow to, one in another zone, and then the one with the most space.
+    /// Returns the best node for a new replica. The criteria are, in this order: the pods can
+    /// follow, the node is in another zone than the primary, and the node has the most free space.
     fn best_node(&self, nodes: &Nodes) -> Result<String, Obstacle> {
         let record = self.record();
         let others = || {
@@ -346,17 +413,21 @@ impl Group<'_> {
                 self.remaining_bytes(nodes, node),
             )
         });
-        best.map(|node| node.name().to_owned()).ok_or_else(|| {
-            let reasons = others()
-                .take(3)
-                .filter_map(|it| Some(format!("{}: {}", it.name(), unfit(it.name())?)));
-            let reasons = Vec::from_iter(reasons).join("; ");
-            if reasons.is_empty() {
-                Obstacle::SingleNode
-            } else {
-                Obstacle::Unplaced(reasons)
+        if let Some(node) = best {
+            return Ok(node.name().to_owned());
+        }
+
+        let mut reasons = Vec::new();
+        for node in others().take(MAX_EXPLAINED_NODES) {
+            if let Some(reason) = unfit(node.name()) {
+                reasons.push(format!("{}: {reason}", node.name()));
             }
-        })
+        }
+        if reasons.is_empty() {
+            Err(Obstacle::SingleNode)
+        } else {
+            Err(Obstacle::Unplaced(reasons.join("; ")))
+        }
     }
 
     /// Returns a claim of a pod that is on the primary, and does not move with the group.
@@ -375,7 +446,7 @@ impl Group<'_> {
             .filter_map(|key| nodes.cache.get::<PersistentVolumeClaim>(&key));
         // The replacement of the pod gets its own ephemeral volumes.
         claims
-            .find(|it| !it.is_controlled_by(pod.uid()) && stays(it))
+            .find(|claim| !claim.is_controlled_by(pod.uid()) && stays(claim))
             .map(|claim| claim.name().to_owned())
     }
 
@@ -412,6 +483,7 @@ impl Group<'_> {
                 claim.name
             ));
         }
+
         let pod = self
             .pods()
             .into_iter()

@@ -1,4 +1,12 @@
 //! Decides when the primary of a group changes.
+//!
+//! In a switchover, the previous primary (the *source*) copies its last writes and turns its file
+//! into a replica. The volume is then *released* to the new primary. If the copy fails, the volume
+//! is *given back*: released to the source instead. A takeover ends when the primary reports that
+//! it has all volumes of the group.
+//!
+//! The records of a group are written separately, so each step first completes a previous step
+//! that reached only some of them.
 
 use std::time::Duration;
 
@@ -17,7 +25,7 @@ use super::volume::Volume;
 /// Time for which a node may fail to do its part in a takeover.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns the order of takeovers: one only ever replaces a lower one.
+/// Returns the precedence of a takeover. A takeover only replaces a takeover of a lower rank.
 fn rank(takeover: Option<Takeover>) -> u8 {
     match takeover {
         None => 0,
@@ -32,11 +40,13 @@ fn rank(takeover: Option<Takeover>) -> u8 {
 impl Group<'_> {
     /// Takes the next step with the records of all volumes.
     pub fn advance(&mut self, nodes: &mut Nodes) {
-        // After a crash, only the stored name tells which volumes must follow a takeover.
-        let is_renamed = |it: &Volume| {
-            it.stored
+        // A new group name must be stored first: after a crash, only that name tells which volumes
+        // must follow a takeover.
+        let is_renamed = |volume: &Volume| {
+            volume
+                .stored
                 .as_ref()
-                .is_none_or(|stored| stored.group != it.record.group)
+                .is_none_or(|stored| stored.group != volume.record.group)
         };
         if self.volumes.iter().any(is_renamed)
             || self.finish_interrupted_step(nodes)
@@ -44,6 +54,7 @@ impl Group<'_> {
         {
             return;
         }
+
         if self
             .volumes
             .iter()
@@ -61,70 +72,78 @@ impl Group<'_> {
         }
 
         for volume in &mut self.volumes {
+            // A request to move to the current primary is fulfilled.
             volume.request.take_if(|request| {
                 request.to == volume.record.primary && request.abandon.is_none()
             });
-            // The deletion of a Node does not end its promise.
+
+            // Deleting the primary's Node does not end its promise to fence itself.
             if nodes.get(&volume.record.primary).is_some() {
                 let fence = volume
                     .report(nodes, &volume.record.primary)
-                    .map_or(Fence::Off, |it| it.fence);
+                    .map_or(Fence::Off, |report| report.fence);
                 observe_fence(&mut volume.record, fence);
             }
         }
     }
 
     fn take_over(&mut self, node: &str, takeover: Takeover) {
-        self.volumes
-            .iter_mut()
-            .for_each(|volume| set_primary(&mut volume.record, node, Some(takeover)));
+        for volume in &mut self.volumes {
+            set_primary(&mut volume.record, node, Some(takeover));
+        }
     }
 
     /// Repeats a takeover for the volumes whose write has failed. Returns whether there are any.
     fn finish_interrupted_step(&mut self, nodes: &Nodes) -> bool {
-        // With a stale cache, one volume is given back while another is released. The release wins, because its node may
-        // have acted on it. Only its epoch has a report.
-        let leading = self.volumes.iter().max_by_key(|it| {
+        // With a stale cache, one volume can be given back while another volume is released. The
+        // release wins, because its node may have acted on it. It is recognized by having a report
+        // for its epoch.
+        let leading = self.volumes.iter().max_by_key(|volume| {
             (
-                rank(it.record.takeover),
-                it.report(nodes, &it.record.primary).is_some(),
+                rank(volume.record.takeover),
+                volume.report(nodes, &volume.record.primary).is_some(),
             )
         });
-        let Some(first) = leading.map(|volume| volume.record.clone()) else {
+        let Some(leading) = leading.map(|volume| volume.record.clone()) else {
             return false;
         };
 
         let mut is_interrupted = false;
         for volume in &mut self.volumes {
-            let has_previous = first.takeover == Some(Takeover::Forced)
-                && volume.has_previous_replica(nodes, &first.primary);
+            let has_previous = leading.takeover == Some(Takeover::Forced)
+                && volume.has_previous_replica(nodes, &leading.primary);
             let record = &mut volume.record;
             let can_follow = has_previous
-                || record.replica.as_ref() == Some(&first.primary)
-                || record.primary == first.primary && record.takeover.is_some();
+                || record.replica.as_ref() == Some(&leading.primary)
+                || (record.primary == leading.primary && record.takeover.is_some());
             let is_given_back = record.takeover == Some(Takeover::Released)
-                && record.takeover == first.takeover
-                && record.primary != first.primary;
-            if can_follow && (is_given_back || rank(record.takeover) < rank(first.takeover)) {
-                set_primary(record, &first.primary, first.takeover);
+                && record.takeover == leading.takeover
+                && record.primary != leading.primary;
+            if can_follow && (is_given_back || rank(record.takeover) < rank(leading.takeover)) {
+                set_primary(record, &leading.primary, leading.takeover);
                 is_interrupted = true;
             }
         }
         is_interrupted
     }
 
-    /// Returns whether a node is ready, and has for each volume a role and one of these files, or the previous replica.
+    /// Returns whether a node is ready and has the data of every volume: one of these `files` as
+    /// the primary or replica, or else a previous replica.
     fn has_files(&self, nodes: &Nodes, node: &str, files: &[File]) -> bool {
         nodes.is_ready(node)
             && self.volumes.iter().all(|volume| {
                 let has_role =
                     volume.record.primary == node || volume.record.replica.as_deref() == Some(node);
-                // A previous replica does not know of the leases that a standby has granted.
-                has_role
-                    && volume
-                        .file(nodes, node)
-                        .is_some_and(|file| files.contains(&file))
-                    || !volume.record.is_standby && volume.has_previous_replica(nodes, node)
+                let has_file = volume
+                    .file(nodes, node)
+                    .is_some_and(|file| files.contains(&file));
+                if has_role && has_file {
+                    return true;
+                }
+
+                // A previous replica does not know the leases that a standby has granted, so it
+                // only counts without a standby.
+                !volume.record.is_standby && volume.has_previous_replica(nodes, node)
             })
     }
 
@@ -136,37 +155,40 @@ impl Group<'_> {
         let Some(abandoned) = request.abandon else {
             return false;
         };
+
         let record = self.record().clone();
         let to = request.to.as_str();
         let is_switchover = record.takeover == Some(Takeover::Switchover);
-        let is_void = abandoned != record.primary && abandoned != record.source();
+        let is_outdated = abandoned != record.primary && abandoned != record.source();
 
-        if to == record.primary && record.takeover.is_some() && (is_void || !is_switchover) {
+        if to == record.primary && record.takeover.is_some() && (is_outdated || !is_switchover) {
+            // The requested takeover is already in progress.
             return false;
         } else if to == record.primary
-            && (is_void || self.volumes.iter().all(|it| it.is_intact(nodes)))
+            && (is_outdated || self.volumes.iter().all(|volume| volume.is_intact(nodes)))
         {
-            self.volumes
-                .iter_mut()
-                .for_each(|volume| _ = volume.request.take_if(|it| it.to == to));
-        } else if is_void {
+            // The volumes are already where the request wants them.
+            for volume in &mut self.volumes {
+                volume.request.take_if(|request| request.to == to);
+            }
+        } else if is_outdated {
             self.refuse(&format!(
                 "node {} has become its primary since the request",
                 record.primary
             ));
         } else if !self.has_files(nodes, to, &[File::Replica, File::Volume]) {
             // A report for a new epoch takes a moment.
-            let is_unknown = self
-                .volumes
-                .iter()
-                .any(|it| it.record.nodes().any(|node| node == to) && it.file(nodes, to).is_none());
+            let is_unknown = self.volumes.iter().any(|volume| {
+                volume.record.nodes().any(|node| node == to) && volume.file(nodes, to).is_none()
+            });
             if is_unknown
                 && !nodes.has_lasted(format!("abandon/{}", record.group), TAKEOVER_TIMEOUT)
             {
                 return false;
             }
             self.refuse(
-                "that node is not ready, or has no complete replica of each volume that its pods use",
+                "that node is not ready, or has no complete replica of each volume that its pods \
+                 use",
             );
         } else if is_switchover && to == record.source() {
             self.take_over(to, Takeover::Released);
@@ -188,9 +210,9 @@ impl Group<'_> {
                 .iter()
                 .all(|volume| volume.file(nodes, target) == Some(File::Volume))
             {
-                self.volumes
-                    .iter_mut()
-                    .for_each(|volume| end_takeover(volume, nodes));
+                for volume in &mut self.volumes {
+                    end_takeover(volume, nodes);
+                }
             }
             return;
         }
@@ -204,8 +226,10 @@ impl Group<'_> {
             return self.take_over(target, Takeover::Released);
         }
 
-        let lacks_replica = |it: &Volume| {
-            it.file(nodes, target)
+        // Give the volumes back if the switchover cannot finish.
+        let lacks_replica = |volume: &Volume| {
+            volume
+                .file(nodes, target)
                 .is_some_and(|file| file != File::Replica)
         };
         let has_failed = !nodes.is_ready(target) || self.volumes.iter().any(lacks_replica);
@@ -217,10 +241,8 @@ impl Group<'_> {
                     .report(nodes, source)
                     .is_some_and(|report| report.failure().is_some())
         });
-        if has_failed
-            || is_stuck
-                && nodes.has_lasted(format!("switchover/{}", record.group), TAKEOVER_TIMEOUT)
-        {
+        let condition = format!("switchover/{}", record.group);
+        if has_failed || (is_stuck && nodes.has_lasted(condition, TAKEOVER_TIMEOUT)) {
             self.refuse(&format!(
                 "the last writes could not be copied, so it stays on node {source}"
             ));
@@ -238,10 +260,11 @@ impl Group<'_> {
             .all(|volume| volume.record.is_standby && volume.wants_automatic)
             && nodes.is_lost_for(&record.primary, FAILOVER_DELAY)
             && self.has_files(nodes, replica, &[File::Replica]);
-        is_due.then(|| replica.clone())
+        if is_due { Some(replica.clone()) } else { None }
     }
 
-    /// Returns the node of the replica, if a user or a drain moves the volumes there, and nothing would be lost.
+    /// Returns the node of the replica, if a user or a drain moves the volumes there, and nothing
+    /// would be lost.
     fn switchover_target(&self, nodes: &Nodes) -> Option<String> {
         let record = self.record();
         let target = record.replica.as_ref()?;
@@ -252,9 +275,16 @@ impl Group<'_> {
 
         let source = nodes.get(&record.primary)?;
         let replica = nodes.get(target)?;
-        let is_possible =
-            |it: &Volume| it.record.can_switch_over(source, replica, it.object.name());
-        (is_wanted && self.volumes.iter().all(is_possible)).then(|| target.clone())
+        let is_possible = |volume: &Volume| {
+            volume
+                .record
+                .can_switch_over(source, replica, volume.object.name())
+        };
+        if is_wanted && self.volumes.iter().all(is_possible) {
+            Some(target.clone())
+        } else {
+            None
+        }
     }
 
     /// Returns whether the pods are leaving a cordoned primary, and can follow the volumes.
@@ -262,13 +292,22 @@ impl Group<'_> {
         let pods = self.pods();
         let is_leaving = |pod: &Pod| {
             node_name(pod).is_none()
-                || pod.is_terminating() && pod.true_condition(DISRUPTION_TARGET).is_some()
+                || (pod.is_terminating() && pod.true_condition(DISRUPTION_TARGET).is_some())
         };
-        nodes.is_cordoned(&self.record().primary)
-            && !self.volumes.iter().any(|it| matches!(it.record.obstacle, Some(Obstacle::Immovable(_))))
-            && pods.iter().any(|pod| is_leaving(pod))
-            // Nothing would replace a pod without a controller.
-            && pods.iter().all(|pod| is_leaving(pod) || pod.controller().is_some())
+        let is_immovable = self
+            .volumes
+            .iter()
+            .any(|volume| matches!(volume.record.obstacle, Some(Obstacle::Immovable(_))));
+        if !nodes.is_cordoned(&self.record().primary) || is_immovable {
+            return false;
+        }
+
+        // The move deletes the remaining pods, and nothing would replace a pod without a
+        // controller.
+        let can_replace_all = pods
+            .iter()
+            .all(|pod| is_leaving(pod) || pod.controller().is_some());
+        can_replace_all && pods.iter().any(|pod| is_leaving(pod))
     }
 }
 
@@ -281,14 +320,10 @@ fn end_takeover(volume: &mut Volume, nodes: &Nodes) {
         volume.record.takeover.take(),
         Some(Takeover::Failover | Takeover::Forced)
     );
-    if let Some(failover) = volume
-        .record
-        .last_failover
-        .as_mut()
-        .filter(|_| has_lost_writes)
-    {
+    if has_lost_writes && let Some(failover) = &mut volume.record.last_failover {
         failover.lost_since = promoted_cut;
     }
+
     volume
         .request
         .take_if(|request| request.to == volume.record.primary);

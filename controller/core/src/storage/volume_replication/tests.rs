@@ -13,7 +13,8 @@ use crate::fake_cluster::FakeCluster;
 const CLAIMS: &str = "persistentvolumeclaims";
 const VOLUMES: &str = "persistentvolumes";
 
-/// Cluster with the nodes `a`, `b` and `c`, of which `b` has the most space. The test plays the nodes.
+/// Cluster with the nodes `a`, `b` and `c`, of which `b` has the most space. The test plays the
+/// nodes.
 struct Fixture {
     cluster: FakeCluster,
     volumes: &'static [&'static str],
@@ -31,7 +32,10 @@ impl Fixture {
             let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
             cluster.put(
                 "nodes",
-                json!({"metadata": {"name": name, "annotations": {SPACE: space}}, "status": status}),
+                json!({"metadata": {
+                    "name": name,
+                    "annotations": {SPACE: space},
+                }, "status": status}),
             );
         }
         for name in volumes {
@@ -48,13 +52,20 @@ impl Fixture {
             });
             cluster.put(
                 VOLUMES,
-                json!({"metadata": {"name": name, "annotations": {PROVISIONED_BY: DRIVER}}, "spec": spec}),
+                json!({"metadata": {
+                    "name": name,
+                    "annotations": {PROVISIONED_BY: DRIVER},
+                }, "spec": spec}),
             );
         }
         let claims = volumes
             .iter()
-            .map(|it| json!({"name": it, "persistentVolumeClaim": {"claimName": it}}));
-        let spec = json!({"nodeName": "a", "containers": [{"name": "db"}], "volumes": Vec::from_iter(claims)});
+            .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+        let spec = json!({
+            "nodeName": "a",
+            "containers": [{"name": "db"}],
+            "volumes": Vec::from_iter(claims),
+        });
         cluster.put("pods", json!({"metadata": {"name": "db"}, "spec": spec}));
         cluster.settle();
 
@@ -156,108 +167,116 @@ impl Fixture {
 
 #[test]
 fn standby_takes_over_after_the_delay_on_the_monotonic_clock() {
-    let mut it = Fixture::new(&["v", "w"]);
-    it.set_ready("a", "False");
-    assert_eq!(it.wait(100), "a b standby");
+    let mut fixture = Fixture::new(&["v", "w"]);
+    fixture.set_ready("a", "False");
+    assert_eq!(fixture.wait(100), "a b standby");
 
-    it.set_ready("a", "Unknown");
-    it.cluster.step_wall_clock(3600);
-    assert_eq!(it.wait(49), "a b standby");
-    assert_eq!(it.wait(1), "b - (a) Failover");
-    assert_eq!(it.cluster.names("pods"), "");
+    fixture.set_ready("a", "Unknown");
+    fixture.cluster.step_wall_clock(3600);
+    assert_eq!(fixture.wait(49), "a b standby");
+    assert_eq!(fixture.wait(1), "b - (a) Failover");
+    assert_eq!(fixture.cluster.names("pods"), "");
 
-    it.report("b", File::Volume, Fence::Off);
-    assert_eq!(it.state(), "b c (a)");
-    assert!(it.last_event().starts_with("FailedOver") && it.last_event().contains("since 2023-"));
+    fixture.report("b", File::Volume, Fence::Off);
+    assert_eq!(fixture.state(), "b c (a)");
+    assert!(
+        fixture.last_event().starts_with("FailedOver")
+            && fixture.last_event().contains("since 2023-")
+    );
 
-    it.report("a", File::Missing, Fence::Off);
+    fixture.report("a", File::Missing, Fence::Off);
     assert_eq!(
-        (it.state().as_str(), it.assignment("a", "v")),
+        (fixture.state().as_str(), fixture.assignment("a", "v")),
         ("b c", None)
     );
 }
 
 #[test]
 fn new_leader_counts_from_the_last_heartbeat_and_finishes_an_interrupted_failover() {
-    let mut it = Fixture::new(&["v", "w"]);
-    it.set_ready("a", "Unknown");
-    it.cluster.restart();
+    let mut fixture = Fixture::new(&["v", "w"]);
+    fixture.set_ready("a", "Unknown");
+    fixture.cluster.restart();
     let silence_millis = BTreeMap::from([("a".to_owned(), 50_000)]);
-    it.cluster
+    fixture
+        .cluster
         .poll_heartbeats(&HeartbeatPoll::Report(SilenceReport {
             silence_millis,
             ..SilenceReport::default()
         }));
-    it.cluster
-        .restart_after::<VolumeReplicationController>(&keys(true)[0], 1);
-    assert_eq!(it.state(), "a b standby / b - (a) Failover");
+    fixture
+        .cluster
+        .restart_after::<VolumeReplicationController>(&keys_if(true)[0], 1);
+    assert_eq!(fixture.state(), "a b standby / b - (a) Failover");
 
-    it.set_ready("a", "True");
-    assert_eq!(it.state(), "b - (a) Failover");
+    fixture.set_ready("a", "True");
+    assert_eq!(fixture.state(), "b - (a) Failover");
 }
 
 #[test]
 fn nodes_see_the_takeover_of_a_group_at_once() {
-    let mut it = Fixture::new(&["v", "w"]);
+    let mut fixture = Fixture::new(&["v", "w"]);
     let request = encode(&json!({"to": "b", "abandon": "a"}));
-    it.cluster.patch(
+    fixture.cluster.patch(
         VOLUMES,
         "v",
         json!({"metadata": {"annotations": {MOVE_REQUEST: request}}}),
     );
 
     for _ in 0..4 {
-        it.cluster
-            .restart_after::<VolumeReplicationController>(&keys(true)[0], 1);
+        fixture
+            .cluster
+            .restart_after::<VolumeReplicationController>(&keys_if(true)[0], 1);
         for node in ["a", "b"] {
             let [v, w] =
-                ["v", "w"].map(|volume| it.assignment(node, volume).unwrap().record.takeover);
+                ["v", "w"].map(|volume| fixture.assignment(node, volume).unwrap().record.takeover);
             assert_eq!(v, w, "{node}");
         }
     }
-    assert_eq!(it.state(), "b - (a) Failover");
+    assert_eq!(fixture.state(), "b - (a) Failover");
 }
 
 #[test]
 fn replica_that_is_no_standby_takes_over_only_on_request() {
-    let mut it = Fixture::new(&["v"]);
-    it.report("a", File::Volume, Fence::Releasing);
-    it.report("b", File::Replica, Fence::Off);
-    it.set_ready("a", "Unknown");
-    assert_eq!(it.wait(1000), "a b");
+    let mut fixture = Fixture::new(&["v"]);
+    fixture.report("a", File::Volume, Fence::Releasing);
+    fixture.report("b", File::Replica, Fence::Off);
+    fixture.set_ready("a", "Unknown");
+    assert_eq!(fixture.wait(1000), "a b");
 
     for refused in [
         json!({"to": "b"}),
         json!({"to": "b", "abandon": "c"}),
         json!({"to": "c", "abandon": "a"}),
     ] {
-        it.request(refused);
+        fixture.request(refused);
         assert!(
-            it.state() == "a b" && !it.has_request() && it.last_event().starts_with("MoveFailed")
+            fixture.state() == "a b"
+                && !fixture.has_request()
+                && fixture.last_event().starts_with("MoveFailed")
         );
     }
-    it.request(json!({"to": "b", "abandon": "a"}));
-    assert!(it.state() == "b - (a) Forced" && it.has_request());
-    it.report("b", File::Volume, Fence::Off);
-    assert!(!it.has_request());
+    fixture.request(json!({"to": "b", "abandon": "a"}));
+    assert!(fixture.state() == "b - (a) Forced" && fixture.has_request());
+    fixture.report("b", File::Volume, Fence::Off);
+    assert!(!fixture.has_request());
 }
 
 #[test]
 fn switchover_moves_the_replica_first_and_waits_for_the_last_cut() {
-    let mut it = Fixture::new(&["v", "w"]);
-    it.request(json!({"to": "c"}));
-    assert_eq!(it.state(), "a c (b)");
-    it.report("c", File::Replica, Fence::Off);
-    it.report("b", File::Missing, Fence::Off);
-    it.report("a", File::Volume, Fence::Off);
-    assert_eq!(it.state(), "c a Switchover");
-    assert!(it.cluster.get("pods", "db")["metadata"]["deletionTimestamp"].is_string());
+    let mut fixture = Fixture::new(&["v", "w"]);
+    fixture.request(json!({"to": "c"}));
+    assert_eq!(fixture.state(), "a c (b)");
+    fixture.report("c", File::Replica, Fence::Off);
+    fixture.report("b", File::Missing, Fence::Off);
+    fixture.report("a", File::Volume, Fence::Off);
+    assert_eq!(fixture.state(), "c a Switchover");
+    assert!(fixture.cluster.get("pods", "db")["metadata"]["deletionTimestamp"].is_string());
 
-    it.report("c", File::Replica, Fence::Off);
-    it.report("a", File::Replica, Fence::Off);
-    assert!(it.state() == "c a Released" && it.last_event().starts_with("SwitchedOver"));
-    it.report("c", File::Volume, Fence::Off);
-    assert!(it.state() == "c a" && !it.has_request());
+    fixture.report("c", File::Replica, Fence::Off);
+    fixture.report("a", File::Replica, Fence::Off);
+    assert!(fixture.state() == "c a Released" && fixture.last_event().starts_with("SwitchedOver"));
+    fixture.report("c", File::Volume, Fence::Off);
+    assert!(fixture.state() == "c a" && !fixture.has_request());
 }
 
 #[test]
@@ -270,168 +289,191 @@ fn refusal_tells_a_full_node_from_one_whose_space_is_unknown() {
         (full, "has no room"),
         (Value::Null, "has not reported its free space"),
     ] {
-        let mut it = Fixture::new(&["v"]);
-        it.patch(
+        let mut fixture = Fixture::new(&["v"]);
+        fixture.patch(
             "nodes",
             "c",
             json!({"metadata": {"annotations": {SPACE: space}}}),
         );
-        it.request(json!({"to": "c"}));
-        assert!(it.last_event().contains(reason), "{}", it.last_event());
+        fixture.request(json!({"to": "c"}));
+        assert!(
+            fixture.last_event().contains(reason),
+            "{}",
+            fixture.last_event()
+        );
     }
 }
 
 #[test]
 fn drain_switches_over_and_a_failed_target_gives_the_volume_back() {
-    let mut it = Fixture::new(&["v"]);
-    it.patch("nodes", "a", json!({"spec": {"unschedulable": true}}));
-    assert_eq!(it.state(), "a b standby");
-    it.patch("pods", "db", json!({"spec": {"nodeName": null}}));
-    assert_eq!(it.state(), "b a Switchover");
-    it.patch("pods", "db", json!({"spec": {"nodeName": "b"}}));
-    it.set_ready("b", "Unknown");
-    assert_eq!(it.state(), "a b Released");
-    assert_eq!(it.cluster.names("pods"), "");
+    let mut fixture = Fixture::new(&["v"]);
+    fixture.patch("nodes", "a", json!({"spec": {"unschedulable": true}}));
+    assert_eq!(fixture.state(), "a b standby");
+    fixture.patch("pods", "db", json!({"spec": {"nodeName": null}}));
+    assert_eq!(fixture.state(), "b a Switchover");
+    fixture.patch("pods", "db", json!({"spec": {"nodeName": "b"}}));
+    fixture.set_ready("b", "Unknown");
+    assert_eq!(fixture.state(), "a b Released");
+    assert_eq!(fixture.cluster.names("pods"), "");
 }
 
 #[test]
 fn volume_that_was_given_back_follows_one_that_was_released() {
-    let mut it = Fixture::new(&["v", "w"]);
-    it.request(json!({"to": "b"}));
-    it.report("b", File::Replica, Fence::Off);
+    let mut fixture = Fixture::new(&["v", "w"]);
+    fixture.request(json!({"to": "b"}));
+    fixture.report("b", File::Replica, Fence::Off);
 
-    let [mut released, mut given_back] = ["v", "w"].map(|name| it.record(name).unwrap());
+    let [mut released, mut given_back] = ["v", "w"].map(|name| fixture.record(name).unwrap());
     transition::set_primary(&mut released, "b", Some(Takeover::Released));
     transition::set_primary(&mut given_back, "a", Some(Takeover::Released));
     for (name, record) in [("v", released), ("w", given_back)] {
         let spec = json!({"csi": {"volumeAttributes": {"node": record.primary}}});
-        it.cluster.patch(
+        fixture.cluster.patch(
             VOLUMES,
             name,
             json!({"metadata": {"annotations": {RECORD: encode(&record)}}, "spec": spec}),
         );
     }
-    it.cluster.settle();
-    assert_eq!(it.state(), "b a Released");
+    fixture.cluster.settle();
+    assert_eq!(fixture.state(), "b a Released");
 }
 
 #[test]
 fn group_outlives_its_pods_and_splits_for_a_request() {
-    let mut it = Fixture::new(&["v", "w"]);
-    it.cluster.remove("pods", &Key::new("default", "db"));
-    it.cluster.settle();
-    assert_eq!(it.record("v").unwrap().group, it.record("w").unwrap().group);
-    it.request(json!({"to": "b"}));
-    assert_eq!(it.state(), "a b standby / b a Switchover");
+    let mut fixture = Fixture::new(&["v", "w"]);
+    fixture.cluster.remove("pods", &Key::new("default", "db"));
+    fixture.cluster.settle();
+    assert_eq!(
+        fixture.record("v").unwrap().group,
+        fixture.record("w").unwrap().group
+    );
+    fixture.request(json!({"to": "b"}));
+    assert_eq!(fixture.state(), "a b standby / b a Switchover");
 }
 
 #[test]
 fn replica_is_replaced_only_while_the_primary_has_the_volume() {
-    let mut it = Fixture::new(&["v"]);
-    it.report("a", File::Missing, Fence::On);
-    it.set_ready("b", "Unknown");
-    assert_eq!(it.wait(600), "a b standby");
-    it.report("a", File::Volume, Fence::On);
-    assert_eq!(it.state(), "a c (b)");
+    let mut fixture = Fixture::new(&["v"]);
+    fixture.report("a", File::Missing, Fence::On);
+    fixture.set_ready("b", "Unknown");
+    assert_eq!(fixture.wait(600), "a b standby");
+    fixture.report("a", File::Volume, Fence::On);
+    assert_eq!(fixture.state(), "a c (b)");
 
     // The node never reports, and no other one is left.
-    it.report("a", File::Volume, Fence::Off);
-    assert_eq!(it.wait(120), "a c (b)");
-    it.set_ready("b", "True");
-    assert_eq!(it.state(), "a b (c)");
+    fixture.report("a", File::Volume, Fence::Off);
+    assert_eq!(fixture.wait(120), "a c (b)");
+    fixture.set_ready("b", "True");
+    assert_eq!(fixture.state(), "a b (c)");
 }
 
 #[test]
 fn replaced_replica_is_not_deleted_while_the_primary_is_lost() {
-    let mut it = Fixture::new(&["v"]);
-    it.set_ready("b", "Unknown");
-    assert_eq!(it.wait(600), "a c (b)");
-    it.report("c", File::Replica, Fence::Off);
-    it.set_ready("a", "Unknown");
-    it.set_ready("b", "True");
-    assert_eq!(it.assignment("b", "v").unwrap().record.target(), Some("b"));
+    let mut fixture = Fixture::new(&["v"]);
+    fixture.set_ready("b", "Unknown");
+    assert_eq!(fixture.wait(600), "a c (b)");
+    fixture.report("c", File::Replica, Fence::Off);
+    fixture.set_ready("a", "Unknown");
+    fixture.set_ready("b", "True");
+    assert_eq!(
+        fixture.assignment("b", "v").unwrap().record.target(),
+        Some("b")
+    );
 
-    it.set_ready("a", "True");
-    assert_eq!(it.assignment("b", "v").unwrap().record.target(), Some("c"));
+    fixture.set_ready("a", "True");
+    assert_eq!(
+        fixture.assignment("b", "v").unwrap().record.target(),
+        Some("c")
+    );
 }
 
 #[test]
 fn replaced_replica_stays_until_the_next_one_is_complete_or_none_is_wanted() {
     for is_turned_off in [false, true] {
-        let mut it = Fixture::new(&["v"]);
-        it.patch("nodes", "b", json!({"spec": {"unschedulable": true}}));
-        it.report("a", File::Volume, Fence::Off);
-        it.report("c", File::Partial, Fence::Off);
-        assert_eq!(it.state(), "a c (b)");
-        assert_eq!(it.assignment("b", "v").unwrap().record.target(), Some("b"));
+        let mut fixture = Fixture::new(&["v"]);
+        fixture.patch("nodes", "b", json!({"spec": {"unschedulable": true}}));
+        fixture.report("a", File::Volume, Fence::Off);
+        fixture.report("c", File::Partial, Fence::Off);
+        assert_eq!(fixture.state(), "a c (b)");
+        assert_eq!(
+            fixture.assignment("b", "v").unwrap().record.target(),
+            Some("b")
+        );
 
         if is_turned_off {
-            it.annotate(CLAIMS, REPLICATE, json!("false"));
-            it.report("a", File::Volume, Fence::Off);
+            fixture.annotate(CLAIMS, REPLICATE, json!("false"));
+            fixture.report("a", File::Volume, Fence::Off);
         } else {
-            it.report("c", File::Replica, Fence::Off);
+            fixture.report("c", File::Replica, Fence::Off);
         }
-        assert!(it.assignment("b", "v").unwrap().record.former.contains("b"));
+        assert!(
+            fixture
+                .assignment("b", "v")
+                .unwrap()
+                .record
+                .former
+                .contains("b")
+        );
     }
 }
 
 #[test]
 fn previous_replica_can_take_over_during_the_first_copy_to_the_next_one() {
-    let mut it = Fixture::new(&["v", "w"]);
-    it.request(json!({"to": "c"}));
-    it.report("c", File::Partial, Fence::Off);
-    it.set_ready("a", "Unknown");
-    it.request(json!({"to": "b", "abandon": "a"}));
-    assert_eq!(it.state(), "b c (a) Forced");
-    assert_eq!(it.assignment("b", "w").unwrap().record.primary, "b");
+    let mut fixture = Fixture::new(&["v", "w"]);
+    fixture.request(json!({"to": "c"}));
+    fixture.report("c", File::Partial, Fence::Off);
+    fixture.set_ready("a", "Unknown");
+    fixture.request(json!({"to": "b", "abandon": "a"}));
+    assert_eq!(fixture.state(), "b c (a) Forced");
+    assert_eq!(fixture.assignment("b", "w").unwrap().record.primary, "b");
 }
 
 #[test]
 fn replica_may_grow_to_the_request_of_its_claim() {
-    let mut it = Fixture::new(&["v"]);
-    assert_eq!(it.assignment("b", "v").unwrap().max_bytes, 1 << 30);
-    it.patch(
+    let mut fixture = Fixture::new(&["v"]);
+    assert_eq!(fixture.assignment("b", "v").unwrap().max_bytes, 1 << 30);
+    fixture.patch(
         CLAIMS,
         "v",
         json!({"spec": {"resources": {"requests": {"storage": "2G"}}}}),
     );
-    assert_eq!(it.assignment("b", "v").unwrap().max_bytes, 1908 << 20);
+    assert_eq!(fixture.assignment("b", "v").unwrap().max_bytes, 1908 << 20);
 }
 
 #[test]
 fn pod_that_cannot_follow_ends_the_standby() {
-    let mut it = Fixture::new(&["v"]);
-    it.patch("pods", "db", json!({"spec": {"hostNetwork": true}}));
+    let mut fixture = Fixture::new(&["v"]);
+    fixture.patch("pods", "db", json!({"spec": {"hostNetwork": true}}));
     assert!(
-        it.state() == "a b"
+        fixture.state() == "a b"
             && matches!(
-                it.record("v").unwrap().obstacle,
+                fixture.record("v").unwrap().obstacle,
                 Some(Obstacle::NotAutomatic(_))
             )
     );
-    it.patch(
+    fixture.patch(
         "pods",
         "db",
         json!({"spec": {"nodeSelector": {"disk": "fast"}}}),
     );
     assert!(matches!(
-        it.record("v").unwrap().obstacle,
+        fixture.record("v").unwrap().obstacle,
         Some(Obstacle::Immovable(_))
     ));
 }
 
 #[test]
 fn record_goes_when_all_nodes_have_seen_that_replication_is_off() {
-    let mut it = Fixture::new(&["v"]);
-    it.annotate(CLAIMS, REPLICATE, json!("no"));
-    assert_eq!(it.state(), "a b standby");
-    it.annotate(CLAIMS, REPLICATE, json!("false"));
-    it.report("b", File::Missing, Fence::Off);
-    assert_eq!(it.state(), "a -");
-    it.report("a", File::Volume, Fence::Off);
-    assert_eq!(it.record("v"), None);
+    let mut fixture = Fixture::new(&["v"]);
+    fixture.annotate(CLAIMS, REPLICATE, json!("no"));
+    assert_eq!(fixture.state(), "a b standby");
+    fixture.annotate(CLAIMS, REPLICATE, json!("false"));
+    fixture.report("b", File::Missing, Fence::Off);
+    assert_eq!(fixture.state(), "a -");
+    fixture.report("a", File::Volume, Fence::Off);
+    assert_eq!(fixture.record("v"), None);
     assert!(
-        !json!(it.cluster.list("nodes"))
+        !json!(fixture.cluster.list("nodes"))
             .to_string()
             .contains(ASSIGNMENT_PREFIX)
     );
@@ -439,28 +481,42 @@ fn record_goes_when_all_nodes_have_seen_that_replication_is_off() {
 
 #[test]
 fn replica_of_a_deleted_volume_is_deleted_after_a_live_read() {
-    let mut it = Fixture::new(&["v"]);
-    it.cluster.server_available = false;
-    it.cluster.remove(VOLUMES, &Key::cluster("v"));
-    it.cluster.settle();
-    assert!(it.assignment("b", "v").unwrap().record.former.is_empty());
+    let mut fixture = Fixture::new(&["v"]);
+    fixture.cluster.server_available = false;
+    fixture.cluster.remove(VOLUMES, &Key::cluster("v"));
+    fixture.cluster.settle();
+    assert!(
+        fixture
+            .assignment("b", "v")
+            .unwrap()
+            .record
+            .former
+            .is_empty()
+    );
 
-    it.cluster.server_available = true;
-    it.cluster.advance(1);
-    it.cluster.settle();
-    assert!(it.assignment("b", "v").unwrap().record.former.contains("b"));
-    it.report("b", File::Missing, Fence::Off);
+    fixture.cluster.server_available = true;
+    fixture.cluster.advance(1);
+    fixture.cluster.settle();
+    assert!(
+        fixture
+            .assignment("b", "v")
+            .unwrap()
+            .record
+            .former
+            .contains("b")
+    );
+    fixture.report("b", File::Missing, Fence::Off);
     assert_eq!(
-        [it.assignment("a", "v"), it.assignment("b", "v")],
+        [fixture.assignment("a", "v"), fixture.assignment("b", "v")],
         [None, None]
     );
 }
 
 #[test]
 fn record_follows_a_restore_and_a_copy_of_the_file() {
-    let mut it = Fixture::new(&["v"]);
-    let record = it.record("v").unwrap();
-    it.annotate(
+    let mut fixture = Fixture::new(&["v"]);
+    let record = fixture.record("v").unwrap();
+    fixture.annotate(
         VOLUMES,
         RECORD,
         encode(&Record {
@@ -468,47 +524,48 @@ fn record_follows_a_restore_and_a_copy_of_the_file() {
             ..record.clone()
         }),
     );
-    assert_eq!(it.record("v").unwrap().epoch, record.epoch + 1);
+    assert_eq!(fixture.record("v").unwrap().epoch, record.epoch + 1);
 
     let spec = json!({"csi": {"volumeAttributes": {"node": "c"}}});
-    it.patch(
+    fixture.patch(
         VOLUMES,
         "v",
         json!({"metadata": {"annotations": {MOVING_FROM: "a"}}, "spec": spec}),
     );
     assert_eq!(
-        (it.state().as_str(), it.assignment("a", "v")),
+        (fixture.state().as_str(), fixture.assignment("a", "v")),
         ("c b", None)
     );
 }
 
 #[test]
 fn volume_that_exceeds_the_limit_of_its_node_is_not_assigned() {
-    let mut it = Fixture::new(&["v"]);
+    let mut fixture = Fixture::new(&["v"]);
     let names = Vec::from_iter((0..nodes::MAX_VOLUMES).map(|index| format!("x{index}")));
     for name in &names {
         let metadata = json!({"name": name, "uid": name, "annotations": {REPLICATE: "true"}});
-        it.cluster.put(
+        fixture.cluster.put(
             CLAIMS,
             json!({"metadata": metadata, "spec": {"volumeName": name}}),
         );
-        let mut spec = it.cluster.get(VOLUMES, "v")["spec"].clone();
+        let mut spec = fixture.cluster.get(VOLUMES, "v")["spec"].clone();
         spec["claimRef"] = json!({"namespace": "default", "name": name, "uid": name});
         spec["csi"]["volumeHandle"] = json!(name);
         let metadata = json!({"name": name, "annotations": {PROVISIONED_BY: DRIVER}});
-        it.cluster
+        fixture
+            .cluster
             .put(VOLUMES, json!({"metadata": metadata, "spec": spec}));
     }
-    it.cluster.settle();
+    fixture.cluster.settle();
 
     let unassigned = Vec::from_iter(
         names
             .iter()
-            .filter(|name| it.assignment("a", name).is_none()),
+            .filter(|name| fixture.assignment("a", name).is_none()),
     );
     assert_eq!(unassigned.len(), 1);
     assert!(matches!(
-        it.record(unassigned[0]).unwrap().obstacle,
+        fixture.record(unassigned[0]).unwrap().obstacle,
         Some(Obstacle::Unplaced(_))
     ));
 }
@@ -516,15 +573,15 @@ fn volume_that_exceeds_the_limit_of_its_node_is_not_assigned() {
 #[test]
 fn pods_end_as_disrupted_and_on_a_lost_node_also_as_failed() {
     for (abandon, is_failed) in [(None, false), (Some("a"), true)] {
-        let mut it = Fixture::new(&["v"]);
-        it.patch(
+        let mut fixture = Fixture::new(&["v"]);
+        fixture.patch(
             "pods",
             "db",
             json!({"metadata": {"finalizers": ["example.com/keep"]}}),
         );
-        it.request(json!({"to": "b", "abandon": abandon}));
+        fixture.request(json!({"to": "b", "abandon": abandon}));
 
-        let pod = it.cluster.get("pods", "db");
+        let pod = fixture.cluster.get("pods", "db");
         assert!(pod["metadata"]["deletionTimestamp"].is_string());
         assert!(
             pod["status"]["conditions"]
@@ -537,47 +594,48 @@ fn pods_end_as_disrupted_and_on_a_lost_node_also_as_failed() {
 
 #[test]
 fn anti_affinity_moves_the_replica_and_keeps_the_volume_in_a_drain() {
-    let mut it = Fixture::new(&["v"]);
+    let mut fixture = Fixture::new(&["v"]);
     let term = json!({"topologyKey": "host", "labelSelector": {"matchLabels": {"app": "db"}}});
     let affinity =
         json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
-    it.patch("pods", "db", json!({"spec": {"affinity": affinity}}));
+    fixture.patch("pods", "db", json!({"spec": {"affinity": affinity}}));
     for node in ["b", "c"] {
         let metadata = json!({"name": node, "labels": {"app": "db"}});
         let spec = json!({"nodeName": node, "containers": [{"name": "db"}]});
-        it.cluster
+        fixture
+            .cluster
             .put("pods", json!({"metadata": metadata, "spec": spec}));
-        it.patch(
+        fixture.patch(
             "nodes",
             node,
             json!({"metadata": {"labels": {"host": node}}}),
         );
-        assert_eq!(it.record("v").unwrap().replica.as_deref(), Some("c"));
+        assert_eq!(fixture.record("v").unwrap().replica.as_deref(), Some("c"));
     }
 
-    it.report("c", File::Replica, Fence::Off);
-    it.report("a", File::Volume, Fence::Off);
-    it.patch("nodes", "a", json!({"spec": {"unschedulable": true}}));
-    it.patch("pods", "db", json!({"spec": {"nodeName": null}}));
-    let record = it.record("v").unwrap();
+    fixture.report("c", File::Replica, Fence::Off);
+    fixture.report("a", File::Volume, Fence::Off);
+    fixture.patch("nodes", "a", json!({"spec": {"unschedulable": true}}));
+    fixture.patch("pods", "db", json!({"spec": {"nodeName": null}}));
+    let record = fixture.record("v").unwrap();
     assert!(record.primary == "a" && matches!(record.obstacle, Some(Obstacle::Immovable(_))));
 }
 
 #[test]
 fn failover_is_not_offered_if_a_pod_needs_a_claim_without_a_replica() {
-    let mut it = Fixture::new(&["v", "w"]);
-    it.patch(
+    let mut fixture = Fixture::new(&["v", "w"]);
+    fixture.patch(
         CLAIMS,
         "w",
         json!({"metadata": {"annotations": {REPLICATE: "false", FAILOVER: null}}}),
     );
     assert_eq!(
-        it.record("v").unwrap().unreplicated_claim.as_deref(),
+        fixture.record("v").unwrap().unreplicated_claim.as_deref(),
         Some("w")
     );
 
-    let volume = serde_json::from_value(it.cluster.get(VOLUMES, "v").clone()).unwrap();
-    let replica = serde_json::from_value(it.cluster.get("nodes", "b").clone()).unwrap();
+    let volume = serde_json::from_value(fixture.cluster.get(VOLUMES, "v").clone()).unwrap();
+    let replica = serde_json::from_value(fixture.cluster.get("nodes", "b").clone()).unwrap();
     assert_eq!(
         api_typed::replication::MoveRequest::failover(&volume, "a", &replica),
         None

@@ -1,8 +1,9 @@
-//! Changes of a [`Record`].
+//! State transitions of a [`Record`]. The parent module defines the terms.
 
 use api_typed::replication::{Failover, Fence, Record, Takeover};
 
-/// Begins the next epoch, which ends the promise of the primary.
+/// Begins the next epoch. The primary's promise to fence itself holds for one epoch, so this also
+/// ends a standby.
 pub(super) fn next_epoch(record: &mut Record) {
     record.epoch = record.epoch.saturating_add(1);
     record.is_standby = false;
@@ -10,17 +11,21 @@ pub(super) fn next_epoch(record: &mut Record) {
 
 /// Moves the replica to another node, or drops it.
 pub(super) fn set_replica(record: &mut Record, replica: Option<&str>) {
-    if record.replica.as_deref() != replica {
-        record.former.extend(std::mem::replace(
-            &mut record.replica,
-            replica.map(str::to_owned),
-        ));
-        record.former.retain(|node| Some(node.as_str()) != replica);
-        next_epoch(record);
+    if record.replica.as_deref() == replica {
+        return;
     }
+
+    if let Some(previous) = record.replica.take() {
+        record.former.insert(previous);
+    }
+    if let Some(node) = replica {
+        record.former.remove(node);
+        record.replica = Some(node.to_owned());
+    }
+    next_epoch(record);
 }
 
-/// Makes `node` the primary. The previous one becomes the replica if it hands over all writes.
+/// Makes `node` the primary. The previous primary becomes the replica if it transfers all writes.
 pub(super) fn set_primary(record: &mut Record, node: &str, takeover: Option<Takeover>) {
     let source = record.source().to_owned();
     let previous = std::mem::replace(&mut record.primary, node.to_owned());
@@ -45,6 +50,7 @@ pub(super) fn set_primary(record: &mut Record, node: &str, takeover: Option<Take
             record.former.insert(previous);
         }
     }
+
     record.former.remove(node);
     next_epoch(record);
 }

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::nodes::Nodes;
 use super::transition::{next_epoch, set_primary, set_replica};
-use crate::framework::cache::{Cache, Key};
+use crate::framework::cache::Cache;
 use crate::framework::plan::{EventInfo, InvolvedObject, PlannedWrite, merge_patch_at_revision};
 use crate::storage::binding::claim_of;
 
@@ -24,11 +24,13 @@ pub(super) struct Volume<'a> {
     pub object: &'a PersistentVolume,
     /// Pods of its claim that have not finished.
     pub pods: Vec<&'a Pod>,
+    /// Record on the cached PersistentVolume.
     pub stored: Option<Record>,
     /// Next record.
     pub record: Record,
     /// Request that stays on the volume.
     pub request: Option<MoveRequest>,
+    /// Whether the settings ask for automatic failover.
     pub wants_automatic: bool,
     pub invalid_setting: Option<InvalidSetting>,
     wants_replica: bool,
@@ -38,41 +40,62 @@ pub(super) struct Volume<'a> {
     has_ended: bool,
 }
 
+/// Deletion of a pod that must follow its volume to another node.
+pub(super) struct PodDeletion<'a> {
+    pub pod: &'a Pod,
+    /// `None` uses the grace period of the pod, and 0 deletes the pod by force.
+    pub grace_seconds: Option<i64>,
+}
+
 /// Returns the settings of a volume. `None` if the claim or class that had them is gone.
 fn settings(cache: &Cache, volume: &PersistentVolume) -> Option<Result<Settings, InvalidSetting>> {
     let claim = claim_of(cache, volume)?;
     let classes = cache.all::<StorageClass>().map(AsRef::as_ref);
     let class = storage::find_class(storage::volume_class(volume), classes);
     let settings = Settings::of(claim, class);
-    (class.is_some()
-        || claim.annotation(REPLICATE).is_some()
-        || settings != Ok(Settings::default()))
-    .then_some(settings)
+
+    // Without the class, default settings only count if the claim asks for them.
+    if class.is_none()
+        && claim.annotation(REPLICATE).is_none()
+        && settings == Ok(Settings::default())
+    {
+        return None;
+    }
+    Some(settings)
 }
 
 /// Returns whether the controller has anything to do with a volume.
 pub(super) fn is_relevant(cache: &Cache, volume: &PersistentVolume) -> bool {
-    node_of(volume).is_some()
-        && (volume
-            .annotation(RECORD)
-            .or(volume.annotation(MOVE_REQUEST))
-            .is_some()
-            || matches!(settings(cache, volume), Some(Ok(it)) if it.replicate != Replicate::No))
+    if node_of(volume).is_none() {
+        return false;
+    }
+    if volume.annotation(RECORD).is_some() || volume.annotation(MOVE_REQUEST).is_some() {
+        return true;
+    }
+    matches!(settings(cache, volume), Some(Ok(settings)) if settings.replicate != Replicate::No)
 }
 
 // === impl Volume ===
 
 impl<'a> Volume<'a> {
-    /// Reads a volume, and adapts its record to what others have changed. `None` if it is not local.
+    /// Reads a volume, and adapts its record to what others have changed. `None` if it is not
+    /// local.
     pub fn read(object: &'a PersistentVolume, nodes: &Nodes<'a>) -> Option<Self> {
         let cache = &nodes.cache;
         let stored = Record::of(object);
         let settings = settings(cache, object);
-        let valid = settings.as_ref().and_then(|it| it.as_ref().ok());
+
+        // Missing or invalid settings leave the replication as it is.
+        let (wants_replica, wants_automatic) = match (&settings, &stored) {
+            (Some(Ok(settings)), _) => (settings.replicate != Replicate::No, settings.is_automatic),
+            (_, Some(record)) => (true, record.is_automatic),
+            (_, None) => (false, false),
+        };
+
         let pods = claim_of(cache, object)
             .into_iter()
-            .flat_map(|it| cache.referring_to::<Pod>(&it.key()));
-        let mut this = Self {
+            .flat_map(|claim| cache.referring_to::<Pod>(&claim.key()));
+        let mut volume = Self {
             object,
             pods: pods
                 .map(AsRef::as_ref)
@@ -80,11 +103,8 @@ impl<'a> Volume<'a> {
                 .collect(),
             record: stored.clone().unwrap_or_default(),
             request: MoveRequest::of(object),
-            wants_replica: valid.map_or(stored.is_some(), |it| it.replicate != Replicate::No),
-            wants_automatic: valid
-                .map_or(stored.as_ref().is_some_and(|it| it.is_automatic), |it| {
-                    it.is_automatic
-                }),
+            wants_replica,
+            wants_automatic,
             invalid_setting: settings.and_then(Result::err),
             stored,
             refusal: None,
@@ -93,35 +113,38 @@ impl<'a> Volume<'a> {
 
         // The record is new, or a restore or a copy of the file has moved the volume.
         let node = node_of(object)?;
-        if this.record.primary != node {
-            set_primary(&mut this.record, node, None);
-            this.record.group = this.unique_group();
+        if volume.record.primary != node {
+            set_primary(&mut volume.record, node, None);
+            volume.record.group = volume.unique_group();
         }
 
-        // A former node would rename the file that is still being copied.
-        let mut former = std::mem::take(&mut this.record.former);
+        // Forget the former nodes that are gone or have cleaned up. Also forget a node from which
+        // the file is still being copied, because a former node would rename that file.
+        let mut former = std::mem::take(&mut volume.record.former);
         former.retain(|name| {
             nodes.get(name).is_some() && object.annotation(MOVING_FROM) != Some(name.as_str())
         });
-        former.retain(|name| this.file(nodes, name) != Some(File::Missing));
-        this.record.former = former;
+        former.retain(|name| volume.file(nodes, name) != Some(File::Missing));
+        volume.record.former = former;
 
-        // A record from a backup is older than what its nodes know.
-        let assignments = this
+        // A record from a backup is older than what its nodes know, so continue after their epoch.
+        let assignments = volume
             .record
             .nodes()
             .filter_map(|name| Assignment::of(nodes.get(name)?, object.name()));
-        let known = assignments.map(|assignment| assignment.record.epoch).max();
-        if let Some(epoch) =
-            known.filter(|epoch| *epoch > this.stored.as_ref().map_or(0, |it| it.epoch))
+        let assigned_epoch = assignments.map(|assignment| assignment.record.epoch).max();
+        let stored_epoch = volume.stored.as_ref().map_or(0, |record| record.epoch);
+        if let Some(epoch) = assigned_epoch
+            && epoch > stored_epoch
         {
-            this.record.epoch = epoch;
-            next_epoch(&mut this.record);
+            volume.record.epoch = epoch;
+            next_epoch(&mut volume.record);
         }
-        Some(this)
+        Some(volume)
     }
 
-    /// Returns the maximum size of the file. In an expansion, it grows to the request before the capacity does.
+    /// Returns the maximum size of the file. In an expansion, it grows to the request before the
+    /// capacity does.
     pub fn max_bytes(&self, nodes: &Nodes) -> u64 {
         let requested = claim_of(&nodes.cache, self.object).map_or(0, storage::requested_bytes);
         // Files have whole MiB.
@@ -146,19 +169,22 @@ impl<'a> Volume<'a> {
         self.report(nodes, node).map(|report| report.file)
     }
 
-    /// Returns whether a former node has not been told to delete its replica, and that is complete.
+    /// Returns whether a former node has a complete replica that it has not been told to delete.
     pub fn has_previous_replica(&self, nodes: &Nodes, name: &str) -> bool {
-        let Some(node) = nodes
-            .get(name)
-            .filter(|_| self.record.former.contains(name))
-        else {
+        if !self.record.former.contains(name) {
+            return false;
+        }
+        let Some(node) = nodes.get(name) else {
             return false;
         };
+
         let volume = self.object.name();
-        Assignment::of(node, volume).is_some_and(|it| it.record.has_usable_replica(node, volume))
+        Assignment::of(node, volume)
+            .is_some_and(|assignment| assignment.record.has_usable_replica(node, volume))
     }
 
-    /// Returns whether the primary is known to have the data. Otherwise a replica may be the only copy.
+    /// Returns whether the primary is known to have the data. Otherwise a replica may be the only
+    /// copy.
     pub fn is_intact(&self, nodes: &Nodes) -> bool {
         let primary = &self.record.primary;
         self.record.takeover.is_none()
@@ -182,7 +208,7 @@ impl<'a> Volume<'a> {
             && storage::claim_uid(self.object).is_some()
             && storage::reclaim_policy(self.object) == "Delete";
         let is_alone = self.record.replica.is_none() && self.record.takeover.is_none();
-        is_deleted || !self.wants_replica && (is_alone || self.is_intact(nodes))
+        is_deleted || (!self.wants_replica && (is_alone || self.is_intact(nodes)))
     }
 
     /// Drops the replica, and then the record.
@@ -193,19 +219,20 @@ impl<'a> Volume<'a> {
         self.record.obstacle = None;
         self.record.unreplicated_claim = None;
 
-        // The primary of a deleted volume must promote its replica, because it only deletes volumes.
+        // The primary of a deleted volume must promote its replica, because it only deletes
+        // volumes.
         let file = self.file(nodes, &self.record.primary);
         let is_gone = nodes.get(&self.record.primary).is_none();
         let is_settled = is_gone || file.is_some_and(|file| file != File::Replica);
-        self.record.takeover = self
-            .record
-            .takeover
-            .filter(|_| !is_settled)
-            .map(|_| Takeover::Forced);
+        if is_settled {
+            self.record.takeover = None;
+        } else if self.record.takeover.is_some() {
+            self.record.takeover = Some(Takeover::Forced);
+        }
 
         let is_acknowledged = (is_gone || file.is_some()) && self.record.takeover.is_none();
         let is_unassigned = self.stored.is_none() || !self.record.is_assigned();
-        self.has_ended = is_unassigned || is_acknowledged && self.record.former.is_empty();
+        self.has_ended = is_unassigned || (is_acknowledged && self.record.former.is_empty());
     }
 
     /// Returns the write that stores the record, together with the node of the volume.
@@ -216,20 +243,24 @@ impl<'a> Volume<'a> {
             encode(&self.record)
         };
         let request = self.object.annotation(MOVE_REQUEST);
-        let kept_request = request.filter(|_| self.request.is_some());
-        if record.as_str() == self.object.annotation(RECORD) && request == kept_request {
+        let next_request = if self.request.is_some() {
+            request
+        } else {
+            None
+        };
+        if record.as_str() == self.object.annotation(RECORD) && request == next_request {
             return None;
         }
 
         let mut body =
-            json!({"metadata": {"annotations": {RECORD: record, MOVE_REQUEST: kept_request}}});
+            json!({"metadata": {"annotations": {RECORD: record, MOVE_REQUEST: next_request}}});
         if node_of(self.object) != Some(self.record.primary.as_str()) {
             set_node(&mut body["spec"], nodes.get(&self.record.primary)?);
         }
         let mut write =
             merge_patch_at_revision::<PersistentVolume>(&self.object.metadata, None, body);
-        write.succeeded =
-            claim_of(&nodes.cache, self.object).and_then(|it| self.event(&InvolvedObject::of(it)));
+        write.succeeded = claim_of(&nodes.cache, self.object)
+            .and_then(|claim| self.event(&InvolvedObject::new(claim)));
         Some(write)
     }
 
@@ -259,9 +290,10 @@ impl<'a> Volume<'a> {
                 moved(stored.source()),
             )),
             (Takeover::Failover | Takeover::Forced, None, Some(failover)) => {
-                let since = failover
-                    .lost_since
-                    .map_or("the last copy".to_owned(), |time| format!("{time:.0}"));
+                let since = match failover.lost_since {
+                    Some(time) => format!("{time:.0}"),
+                    None => "the last copy".to_owned(),
+                };
                 let message = format!(
                     "{}; writes since {since} may be missing",
                     moved(&failover.from)
@@ -272,20 +304,27 @@ impl<'a> Volume<'a> {
         }
     }
 
-    /// Returns the pods to delete on the previous primary and their grace periods, by their keys.
-    pub fn pod_deletions(&self, nodes: &Nodes<'a>) -> Vec<(Key, (&'a Pod, Option<i64>))> {
+    /// Returns the pods to delete on the previous primary.
+    pub fn pod_deletions(&self, nodes: &Nodes<'a>) -> Vec<PodDeletion<'a>> {
         let Some(stored) = &self.stored else {
             return Vec::new();
         };
-        // A lost node confirms no deletion, and StatefulSets would wait for that.
-        let (previous, grace) = match (stored.takeover, &stored.last_failover) {
+
+        // Pods on a lost node are deleted by force: the node cannot confirm a deletion, and a
+        // StatefulSet would wait for that confirmation.
+        let (previous, grace_seconds) = match (stored.takeover, &stored.last_failover) {
             (Some(Takeover::Switchover), _) => (stored.source(), None),
-            // If the volume was given back, pods wait for it on the node that has failed to take it.
+            // If the volume was given back, pods wait for it on the node that has failed to take
+            // it.
             (Some(Takeover::Released), _) if !is_shared(self.object) => {
                 let Some(replica) = stored.replica.as_deref() else {
                     return Vec::new();
                 };
-                (replica, (!nodes.is_ready(replica)).then_some(0))
+                if nodes.is_ready(replica) {
+                    (replica, None)
+                } else {
+                    (replica, Some(0))
+                }
             }
             (Some(Takeover::Failover | Takeover::Forced), Some(failover)) => {
                 (failover.from.as_str(), Some(0))
@@ -294,17 +333,22 @@ impl<'a> Volume<'a> {
         };
 
         // A pod that was marked as failed may still wait for its grace period.
-        let is_due = |pod: &Pod| match grace {
-            Some(_) => !is_terminal(pod) || pod.is_terminating() && !is_shut_down(pod),
+        let is_due = |pod: &Pod| match grace_seconds {
+            Some(_) => !is_terminal(pod) || (pod.is_terminating() && !is_shut_down(pod)),
             None => !is_terminal(pod) && !pod.is_terminating(),
         };
-        let is_moved = node_of(self.object) != Some(previous);
+        if node_of(self.object) == Some(previous) {
+            return Vec::new();
+        }
         let Some(claim) = claim_of(&nodes.cache, self.object) else {
             return Vec::new();
         };
-        let key = claim.key();
-        let pods = nodes.cache.referring_to::<Pod>(&key).map(|pod| &**pod);
-        let due = pods.filter(|pod| is_moved && node_name(pod) == Some(previous) && is_due(pod));
-        due.map(|pod| (pod.key(), (pod, grace))).collect()
+
+        nodes
+            .cache
+            .referring_to::<Pod>(&claim.key())
+            .filter(|pod| node_name(pod) == Some(previous) && is_due(pod))
+            .map(|pod| PodDeletion { pod, grace_seconds })
+            .collect()
     }
 }

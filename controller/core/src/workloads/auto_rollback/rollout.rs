@@ -1,4 +1,8 @@
-//! Decides whether the rollout of a Deployment goes on, has succeeded or has failed, and where it returns to.
+//! State machine of the rollout of a Deployment with automatic rollbacks.
+//!
+//! A rollout is *progressing* until only updated pods are left and all are available. It is then
+//! *observed* for [`OBSERVATION_SECONDS`]. Crashes, errors at the gateway or a missed deadline fail
+//! the rollout. Otherwise it succeeds, and its ReplicaSet is *good*: a target for later rollbacks.
 
 use api_typed::auto_rollback::{
     Failure, OBSERVING, PROGRESSING, RECORD, Record, SUCCEEDED_WITH_WARNING, State,
@@ -16,7 +20,7 @@ use super::{AutoRollbackController, Report, revision, routes};
 use crate::framework::cache::Cache;
 use crate::framework::controller::Context;
 use crate::framework::plan::Plan;
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::workloads::deployment::annotations::REVISION_HISTORY;
 use crate::workloads::release_health::{
     CRASHED, GATEWAY_ERRORS, Release, RouteVerdict, check_routes, have_recovered,
@@ -24,10 +28,24 @@ use crate::workloads::release_health::{
 
 /// Seconds for which a finished rollout is observed.
 const OBSERVATION_SECONDS: i64 = 60;
-/// Maximum number of rollbacks from one template. A tool that keeps applying it would otherwise never stop.
+/// Maximum number of rollbacks from one template. A tool that keeps applying it would otherwise
+/// never stop.
 const MAX_ROLLBACKS: u32 = 3;
 /// Reason of the condition `Progressing`, and of a failure.
 const TIMED_OUT: &str = "ProgressDeadlineExceeded";
+/// Kubernetes' default for `spec.progressDeadlineSeconds`.
+const DEFAULT_DEADLINE_SECONDS: i32 = 600;
+
+/// Suitability of a ReplicaSet as the target of a rollback, from worst to best.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum TargetRank {
+    /// The ReplicaSet was replaced before its observation ended.
+    PartlyObserved,
+    /// The ReplicaSet is good, or was rolled out before automatic rollbacks were enabled.
+    Good,
+    /// Like `Good`, and the ReplicaSet still has available pods.
+    Serving,
+}
 
 /// Deployment whose current template has a ReplicaSet with the highest revision.
 pub(super) struct Rollout<'a> {
@@ -40,7 +58,7 @@ pub(super) struct Rollout<'a> {
 }
 
 impl Rollout<'_> {
-    /// Returns the stored record, or the first one of a new rollout.
+    /// Returns the stored record, or an initial record if the rollout is new.
     pub(super) fn current_record(&self, now: Timestamp) -> Record {
         let stored = Record::of(self.set);
         let revision = revision(self.set);
@@ -49,14 +67,14 @@ impl Rollout<'_> {
             Some(ref record) => (record.is_good, record.rollbacks),
             None => (false, 0),
         };
-        let is_first = self.set.annotation(REVISION_HISTORY).is_none();
-        let created = self
-            .set
-            .metadata
-            .creation_timestamp
-            .clone()
-            .filter(|_| is_first);
-        let began = created.unwrap_or_else(|| to_api_time(now));
+
+        // A ReplicaSet that served an earlier revision is older than this rollout.
+        let is_reused = self.set.annotation(REVISION_HISTORY).is_some();
+        let began = match &self.set.metadata.creation_timestamp {
+            Some(created) if !is_reused => created.clone(),
+            _ => to_api_time(now),
+        };
+
         let (state, is_good) = match self.failure_to_undo() {
             Some(failure) => (State::Restored(failure), true),
             None if stored.is_none() && self.has_finished_long_ago(now) => {
@@ -87,28 +105,29 @@ impl Rollout<'_> {
     /// Returns when the last rollback because of errors at the gateway began.
     fn last_rollback_for_errors(&self) -> Option<Timestamp> {
         let records = self.earlier.iter().filter_map(|set| Record::of(set));
-        let rollbacks = records.filter(
-            |it| matches!(&it.state, State::Restored(failure) if failure.reason == GATEWAY_ERRORS),
-        );
+        let rollbacks = records.filter(|record| match &record.state {
+            State::Restored(failure) => failure.reason == GATEWAY_ERRORS,
+            _ => false,
+        });
         rollbacks.map(|record| record.began.0).max()
     }
 
     fn has_finished_long_ago(&self, now: Timestamp) -> bool {
-        // With the strategy Recreate, the condition is that of the previous rollout when the ReplicaSet appears.
+        // With the strategy Recreate, the condition still describes the previous rollout when the
+        // ReplicaSet appears, so an older condition is ignored.
         let finished = self.progress_since("NewReplicaSetAvailable");
         let finished = finished.filter(|time| *time >= self.set.creation_timestamp());
         self.earlier.iter().all(|set| replicas(set) == 0)
-            && finished.is_some_and(|time| after(time, OBSERVATION_SECONDS) < now)
+            && finished.is_some_and(|time| add_seconds(time, OBSERVATION_SECONDS) < now)
     }
 
-    /// Returns since when the condition `Progressing` has this reason, if it has.
+    /// Returns when the condition `Progressing` was last updated. `None` if it has another reason.
     fn progress_since(&self, reason: &str) -> Option<Timestamp> {
         let condition = self.deployment.condition("Progressing")?;
-        condition
-            .last_update_time
-            .as_ref()
-            .filter(|_| condition.reason.as_deref() == Some(reason))
-            .map(|it| it.0)
+        if condition.reason.as_deref() != Some(reason) {
+            return None;
+        }
+        condition.last_update_time.as_ref().map(|time| time.0)
     }
 
     /// Returns the reason for which the rollout can be neither observed nor undone now.
@@ -116,10 +135,11 @@ impl Rollout<'_> {
         let spec = &self.deployment.spec;
         if spec.paused == Some(true) {
             Some("Paused")
+        } else if spec.replicas == Some(0) && !is_scaled_to_zero(self.deployment) {
+            // An idle Deployment is still observed, because the next request starts its pods again.
+            Some("NoReplicas")
         } else {
-            // An idle one had all its pods, and gets them back for a request.
-            (spec.replicas == Some(0) && !is_scaled_to_zero(self.deployment))
-                .then_some("NoReplicas")
+            None
         }
     }
 
@@ -130,7 +150,8 @@ impl Rollout<'_> {
             && self.earlier.iter().all(|set| replicas(set) == 0)
     }
 
-    /// Moves an unfinished rollout to its next state. Adds the live reads that it needs, or the time of the next check.
+    /// Moves an unfinished rollout to its next state. Adds the live reads that it needs, or the
+    /// time of the next check.
     pub(super) fn advance(&self, record: &mut Record, cx: &Context, plan: &mut Plan) {
         if self.has_recovered(record, cx.now, plan) {
             record.began = to_api_time(cx.now);
@@ -143,36 +164,42 @@ impl Rollout<'_> {
             record.state = State::Progressing;
             return;
         }
+
         if record.state == State::Progressing && self.is_complete() {
             record.state = State::Observing(to_api_time(cx.now));
         }
         match self.check(record, cx, plan) {
             Ok(None) => {}
-            Ok(Some(state)) => (record.state, record.is_good, record.rollbacks) = (state, true, 0),
-            Err((reason, message)) => {
-                let target = self
-                    .last_good()
-                    .filter(|_| record.rollbacks < MAX_ROLLBACKS);
-                let (return_to, replica_set) = target
-                    .map(|set| (revision(set), set.name().to_owned()))
-                    .unzip();
-                let revision = record.revision;
-                let reason = reason.to_owned();
-                let pod = FailedPod::among(&self.pods(), cx.now);
-                record.state = State::Failed(Failure {
-                    revision,
-                    reason,
-                    message,
-                    return_to,
-                    replica_set,
-                    pod,
-                });
-                (record.is_good, record.rollbacks) = (false, record.rollbacks.saturating_add(1));
+            Ok(Some(state)) => {
+                record.state = state;
+                record.is_good = true;
+                record.rollbacks = 0;
             }
+            Err((reason, message)) => self.record_failure(record, reason, message, cx.now),
         }
     }
 
-    /// Returns whether the pods have failed a rollout that stays, and work by now.
+    /// Marks the rollout as failed, and chooses the ReplicaSet to roll back to.
+    fn record_failure(&self, record: &mut Record, reason: &str, message: String, now: Timestamp) {
+        let target = if record.rollbacks < MAX_ROLLBACKS {
+            self.last_good()
+        } else {
+            None
+        };
+
+        record.state = State::Failed(Failure {
+            revision: record.revision,
+            reason: reason.to_owned(),
+            message,
+            return_to: target.map(revision),
+            replica_set: target.map(|set| set.name().to_owned()),
+            pod: FailedPod::among(&self.pods(), now),
+        });
+        record.is_good = false;
+        record.rollbacks = record.rollbacks.saturating_add(1);
+    }
+
+    /// Returns whether the rollout failed because of its pods, was not rolled back, and works now.
     fn has_recovered(&self, record: &Record, now: Timestamp, plan: &mut Plan) -> bool {
         let State::Failed(failure) = &record.state else {
             return false;
@@ -190,7 +217,8 @@ impl Rollout<'_> {
             .collect()
     }
 
-    /// Returns the final state after a success, and reason and message as the error after a failure.
+    /// Returns the final state if the rollout succeeded, or `None` if it is undecided. If the
+    /// rollout failed, the error holds the reason and the message.
     fn check(
         &self,
         record: &Record,
@@ -204,13 +232,14 @@ impl Rollout<'_> {
         {
             return Err((CRASHED, message));
         }
+
         let adjust = |time: Timestamp| self.controller.clock_steps.adjust(time, cx.now);
         let began = adjust(record.began.0);
         let deadline = i64::from(
             self.deployment
                 .spec
                 .progress_deadline_seconds
-                .unwrap_or(600),
+                .unwrap_or(DEFAULT_DEADLINE_SECONDS),
         );
         let timed_out = || {
             let available = available(self.set);
@@ -218,28 +247,33 @@ impl Rollout<'_> {
             (
                 TIMED_OUT,
                 format!(
-                    "only {available} of {desired} updated pods were available after {deadline} seconds"
+                    "only {available} of {desired} updated pods were available after {deadline} \
+                     seconds"
                 ),
             )
         };
+
+        // Choose the period in which errors at the gateway count against the release.
         let (observed_from, observed_until) = match &record.state {
-            State::Observing(ready) => {
-                (adjust(ready.0), after(adjust(ready.0), OBSERVATION_SECONDS))
-            }
-            // The condition can still be that of the previous rollout.
+            State::Observing(ready) => (
+                adjust(ready.0),
+                add_seconds(adjust(ready.0), OBSERVATION_SECONDS),
+            ),
+            // The condition may still describe the previous rollout, so check the deadline too.
             _ if self.progress_since(TIMED_OUT).is_some()
-                && plan.is_due(after(began, deadline), cx.now) =>
+                && plan.is_due(add_seconds(began, deadline), cx.now) =>
             {
                 return Err(timed_out());
             }
-            // While pods of both revisions serve, there was no time without any, in which requests had to fail.
+            // Pods of both revisions serve, so no downtime excuses errors: count them all.
             _ if available(self.set) > 0 && self.earlier.iter().any(|set| available(set) > 0) => {
                 (began, Timestamp::MAX)
             }
             _ => return Ok(None),
         };
+
         let Some(routes) = routes::leading_to(self.cache, self.deployment) else {
-            plan.requeue_at(after(cx.now, 1));
+            plan.requeue_at(add_seconds(cx.now, 1));
             return Ok(None);
         };
         let namespace = self.deployment.namespace();
@@ -255,14 +289,16 @@ impl Rollout<'_> {
         match check_routes(&release, cx.now, cx.live_reads) {
             RouteVerdict::Read(read) => plan.live_reads.push(read),
             RouteVerdict::Observing(next) => {
-                plan.requeue_at(next.min(after(cx.now, OBSERVATION_SECONDS)))
+                plan.requeue_at(next.min(add_seconds(cx.now, OBSERVATION_SECONDS)))
             }
             RouteVerdict::Failed(message) => return Err((GATEWAY_ERRORS, message)),
             RouteVerdict::Passed(warning) if self.is_complete() => {
                 return Ok(Some(State::Succeeded(warning)));
             }
             // The Deployment controller has no deadline for pods that were available once.
-            RouteVerdict::Passed(_) if plan.is_due(after(observed_until, deadline), cx.now) => {
+            RouteVerdict::Passed(_)
+                if plan.is_due(add_seconds(observed_until, deadline), cx.now) =>
+            {
                 return Err(timed_out());
             }
             RouteVerdict::Passed(_) => {}
@@ -270,45 +306,37 @@ impl Rollout<'_> {
         Ok(None)
     }
 
-    /// Returns the ReplicaSet to return to: one that is good, or from before the annotation; preferably one that still
-    /// serves. Otherwise one that was replaced during its observation.
+    /// Returns the ReplicaSet to roll back to: the newest ReplicaSet with the best [`TargetRank`].
     fn last_good(&self) -> Option<&ReplicaSet> {
-        let rank = |set: &ReplicaSet| match Record::of(set) {
-            // A record that cannot be decoded may be that of a failure.
-            None if set.annotation(RECORD).is_some() => None,
-            None | Some(Record { is_good: true, .. }) => Some(1 + u8::from(available(set) > 0)),
-            Some(Record {
-                state: State::Observing(_),
-                ..
-            }) => Some(0),
-            Some(_) => None,
-        };
         let candidates = self.earlier.iter().filter(|set| !set.is_terminating());
         candidates
-            .filter_map(|set| Some((rank(set)?, *set)))
+            .filter_map(|set| Some((target_rank(set)?, *set)))
             .max_by_key(|(rank, _)| *rank)
             .map(|(_, set)| set)
     }
 
-    /// Returns the condition for a record. `can_return`: whether the ReplicaSet that a failure names still exists.
+    /// Returns the condition for a record. `can_return`: whether the ReplicaSet that a failure
+    /// names still exists.
     pub(super) fn report(&self, record: &Record, can_return: bool) -> Report {
-        let of = |text: &str| format!("revision {} {text}", record.revision);
+        let describe = |text: &str| format!("revision {} {text}", record.revision);
         let (status, reason, message) = match (&record.state, self.suspension()) {
             (State::Progressing | State::Observing(_), Some(reason)) => {
-                ("Unknown", reason, of("is not observed now"))
+                ("Unknown", reason, describe("is not observed now"))
             }
-            (State::Progressing, _) => ("Unknown", PROGRESSING, of("is being rolled out")),
+            (State::Progressing, _) => ("Unknown", PROGRESSING, describe("is being rolled out")),
             (State::Observing(_), _) => (
                 "Unknown",
                 OBSERVING,
-                of("is observed for crashes and errors"),
+                describe("is observed for crashes and errors"),
             ),
             (State::NotObserved, _) => (
                 "Unknown",
                 "NotObserved",
-                of("was rolled out before the annotation was set"),
+                describe("was rolled out before the annotation was set"),
             ),
-            (State::Succeeded(None), _) => ("True", "Succeeded", of("was rolled out and observed")),
+            (State::Succeeded(None), _) => {
+                ("True", "Succeeded", describe("was rolled out and observed"))
+            }
             (State::Succeeded(Some(warning)), _) => {
                 ("True", SUCCEEDED_WITH_WARNING, warning.clone())
             }
@@ -318,7 +346,8 @@ impl Rollout<'_> {
                     Some(target) if is_undone => format!("was rolled back to revision {target}"),
                     _ if record.rollbacks > MAX_ROLLBACKS => {
                         format!(
-                            "stays, because its template was applied again after {MAX_ROLLBACKS} rollbacks"
+                            "stays, because its template was applied again after {MAX_ROLLBACKS} \
+                             rollbacks"
                         )
                     }
                     _ => "stays, because there is no good ReplicaSet to return to".to_owned(),
@@ -330,7 +359,31 @@ impl Rollout<'_> {
                 ("False", failure.reason.as_str(), message)
             }
         };
-        (status, reason.to_owned(), message)
+        Report {
+            status,
+            reason: reason.to_owned(),
+            message,
+        }
+    }
+}
+
+/// Ranks a ReplicaSet as the target of a rollback. `None` means that it must not be used.
+fn target_rank(set: &ReplicaSet) -> Option<TargetRank> {
+    match Record::of(set) {
+        // A record that cannot be decoded may describe a failure.
+        None if set.annotation(RECORD).is_some() => None,
+        None | Some(Record { is_good: true, .. }) => {
+            if available(set) > 0 {
+                Some(TargetRank::Serving)
+            } else {
+                Some(TargetRank::Good)
+            }
+        }
+        Some(Record {
+            state: State::Observing(_),
+            ..
+        }) => Some(TargetRank::PartlyObserved),
+        Some(_) => None,
     }
 }
 

@@ -12,11 +12,13 @@ use crate::framework::cache::Cache;
 use crate::framework::selector;
 use crate::workloads::release_health::route_name;
 
-/// Returns the routes of its namespace that have one of its Services as a backend. `None` while they are being listed.
+/// Returns the routes in the Deployment's namespace with a backend that selects its pods.
+/// Returns `None` while the cache is still listing the routes.
 pub(super) fn leading_to(cache: &Cache, deployment: &Deployment) -> Option<Vec<String>> {
     if cache.is_listing::<HttpRoute>() || cache.is_listing::<GrpcRoute>() {
         return None;
     }
+
     let namespace = deployment.namespace();
     let labels = deployment
         .spec
@@ -24,7 +26,7 @@ pub(super) fn leading_to(cache: &Cache, deployment: &Deployment) -> Option<Vec<S
         .metadata
         .as_ref()
         .and_then(|meta| meta.labels.as_ref());
-    let selects = |service: &Service| {
+    let selects_pods = |service: &Service| {
         let wanted = service
             .spec
             .as_ref()
@@ -33,35 +35,38 @@ pub(super) fn leading_to(cache: &Cache, deployment: &Deployment) -> Option<Vec<S
     };
     let services: BTreeSet<&str> = cache
         .in_namespace::<Service>(namespace)
-        .filter(|it| selects(it))
-        .map(|it| it.name())
+        .filter(|service| selects_pods(service))
+        .map(|service| service.name())
         .collect();
-    let uses = |spec: &RouteSpec| {
-        let mut backends = spec
-            .rules
-            .iter()
-            .flat_map(|rule| &rule.backend_refs)
-            .map(|it| &it.reference);
-        backends.any(|it| {
-            it.is("", "Service")
-                && it.namespace_or(namespace) == namespace
-                && services.contains(&*it.name)
-        })
-    };
-    let ingresses = cache
-        .in_namespace::<Ingress>(namespace)
-        .filter(|it| backends(it).any(|name| services.contains(name)));
-    let http = cache
-        .in_namespace::<HttpRoute>(namespace)
-        .filter(|route| uses(&route.spec.0));
-    let grpc = cache
-        .in_namespace::<GrpcRoute>(namespace)
-        .filter(|route| uses(&route.spec.0));
-    let routes = ingresses
-        .filter_map(|it| route_name("Ingress", it.name()))
-        .chain(http.filter_map(|it| route_name("HTTPRoute", it.name())))
-        .chain(grpc.filter_map(|it| route_name("GRPCRoute", it.name())));
-    Some(routes.collect())
+
+    let mut routes = Vec::new();
+    for ingress in cache.in_namespace::<Ingress>(namespace) {
+        if backends(ingress).any(|name| services.contains(name)) {
+            routes.extend(route_name("Ingress", ingress.name()));
+        }
+    }
+    for route in cache.in_namespace::<HttpRoute>(namespace) {
+        if uses_any_service(&route.spec.0, namespace, &services) {
+            routes.extend(route_name("HTTPRoute", route.name()));
+        }
+    }
+    for route in cache.in_namespace::<GrpcRoute>(namespace) {
+        if uses_any_service(&route.spec.0, namespace, &services) {
+            routes.extend(route_name("GRPCRoute", route.name()));
+        }
+    }
+    Some(routes)
+}
+
+/// Returns whether a route has one of these Services in its own namespace as a backend.
+fn uses_any_service(spec: &RouteSpec, namespace: &str, services: &BTreeSet<&str>) -> bool {
+    let mut backends = spec.rules.iter().flat_map(|rule| &rule.backend_refs);
+    backends.any(|backend| {
+        let target = &backend.reference;
+        target.is("", "Service")
+            && target.namespace_or(namespace) == namespace
+            && services.contains(&*target.name)
+    })
 }
 
 /// Returns the names of the Services of an Ingress.

@@ -23,7 +23,10 @@ fn cluster_with(image: &str, is_enabled: bool) -> FakeCluster {
     let labels = json!({"app": "web"});
     let strategy =
         json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}});
-    let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": image}]}});
+    let template = json!({
+        "metadata": {"labels": labels},
+        "spec": {"containers": [{"name": "c", "image": image}]},
+    });
     let spec = json!({"replicas": 2, "selector": {"matchLabels": labels}, "strategy": strategy,
         "progressDeadlineSeconds": 30, "revisionHistoryLimit": 10, "template": template});
     let annotations = json!({AUTO_ROLLBACK: is_enabled.to_string()});
@@ -44,7 +47,7 @@ fn image_of(pod: &Value) -> String {
     text(&pod["spec"]["containers"][0]["image"])
 }
 
-/// Pods of the image `crash` crash three times, and those of `stuck` never get ready.
+/// Pods of the image `crash` crash three times, and pods of `stuck` never get ready.
 fn run(cluster: &mut FakeCluster, seconds: usize) {
     for _ in 0..seconds {
         cluster.settle();
@@ -70,7 +73,7 @@ fn state(cluster: &FakeCluster) -> String {
     let conditions = deployment["status"]["conditions"].as_array().unwrap();
     let condition = conditions
         .iter()
-        .find(|it| it["type"] == CONDITION)
+        .find(|condition| condition["type"] == CONDITION)
         .unwrap_or(&Value::Null);
     let [status, reason, message] =
         ["status", "reason", "message"].map(|field| text(&condition[field]));
@@ -226,7 +229,13 @@ fn annotation_can_come_with_the_release_or_later_and_can_go() {
 
 #[test]
 fn paused_deployment_and_that_of_an_app_are_left_alone() {
-    let owner = json!({"apiVersion": "orlop.dev/v1", "kind": "App", "name": "a", "uid": "u", "controller": true});
+    let owner = json!({
+        "apiVersion": "orlop.dev/v1",
+        "kind": "App",
+        "name": "a",
+        "uid": "u",
+        "controller": true,
+    });
     for (patch, expected) in [
         (json!({"spec": {"paused": true}}), "crash Unknown Paused"),
         (

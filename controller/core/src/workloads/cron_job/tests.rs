@@ -13,7 +13,9 @@ fn start(spec: Value) -> FakeCluster {
     cluster.now = "2025-01-01T00:00:00Z".parse().unwrap();
     cluster.put(
         "cronjobs",
-        json!({"metadata": {"name": "c"}, "spec": {"schedule": "@hourly", "jobTemplate": {"spec": {}}}}),
+        json!({"metadata": {
+            "name": "c",
+        }, "spec": {"schedule": "@hourly", "jobTemplate": {"spec": {}}}}),
     );
     cluster.patch("cronjobs", "c", json!({"spec": spec}));
     cluster.settle();
@@ -147,12 +149,14 @@ fn history_keeps_the_latest_jobs() {
     );
 }
 
-/// The clock jumps to the time that the controller asks for. In each zone, it restarts at 100 random points between
-/// its writes. Finished Jobs are deleted at once, so their names do not prevent a second run.
+/// The clock jumps to the time that the controller asks for. In each zone, it restarts at 100
+/// random points between its writes. Finished Jobs are deleted at once, so their names do not
+/// prevent a second run.
 #[test]
 fn no_run_is_lost_or_doubled_in_a_year_with_restarts() {
     let key = Key::new("default", "c");
-    // Clocks change in these hours: by 30 minutes on Lord Howe, at midnight in Santiago, and never in Kathmandu.
+    // Clocks change in these hours: by 30 minutes on Lord Howe, at midnight in Santiago, and never
+    // in Kathmandu.
     let zones = [
         ("Europe/Berlin", 2),
         ("America/New_York", 1),
@@ -162,13 +166,15 @@ fn no_run_is_lost_or_doubled_in_a_year_with_restarts() {
     ];
     let mut rng = FakeCluster::new(7, &[]).rng;
     for (zone, hour) in zones {
-        let mut cluster = start(
-            json!({"schedule": format!("30 {hour} * * *"), "timeZone": zone, "successfulJobsHistoryLimit": 0}),
-        );
+        let mut cluster = start(json!({
+            "schedule": format!("30 {hour} * * *"),
+            "timeZone": zone,
+            "successfulJobsHistoryLimit": 0,
+        }));
         let zone = time_zone(zone).unwrap();
-        let end = after(cluster.now, 365 * 24 * HOUR);
+        let end = add_seconds(cluster.now, 365 * 24 * HOUR);
         let expected: Vec<String> = (1..365 * 24 * 4)
-            .map(|quarter| after(cluster.now, quarter * 900))
+            .map(|quarter| add_seconds(cluster.now, quarter * 900))
             .filter(|time| zone.to_datetime(*time).time() == jiff::civil::time(hour, 30, 0, 0))
             .map(|time| format!("SuccessfulCreate: Created job c-{}", time.as_second() / 60))
             .collect();

@@ -11,8 +11,8 @@ use k8s_openapi::api::core::v1::Pod;
 use crate::framework::plan::Plan;
 use crate::workloads::controller_revision::{History, truncate};
 
-/// Finds or creates the revision of the current template. Returns its hash, or `None` if another revision has taken
-/// its name.
+/// Finds or creates the revision of the current template. Returns its hash, or `None` if another
+/// revision has taken its name.
 pub fn sync(
     set: &DaemonSet,
     revisions: &[Arc<ControllerRevision>],
@@ -28,6 +28,7 @@ pub fn sync(
         hash_label: CONTROLLER_REVISION_HASH,
         collision_count,
     };
+
     let is_taken = |wanted: &str| revisions.iter().any(|revision| revision.name() == wanted);
     history
         .sync(&set.spec.template, is_taken, plan)
@@ -47,6 +48,7 @@ pub fn delete_old_revisions(
         .filter_map(|pod| pod.label(CONTROLLER_REVISION_HASH))
         .collect();
     used_hashes.insert(current);
+
     let is_used = |revision: &ControllerRevision| {
         revision
             .label(CONTROLLER_REVISION_HASH)

@@ -31,7 +31,7 @@ pub struct NodeRequirements {
 
 impl NodeRequirements {
     /// Returns the requirements of a pod template.
-    pub fn of(spec: &PodSpec) -> Self {
+    pub fn new(spec: &PodSpec) -> Self {
         Self {
             node_name: spec.node_name.clone().unwrap_or_default(),
             affinity: required_node_affinity(spec),
@@ -48,6 +48,7 @@ impl NodeRequirements {
                 should_continue_running: false,
             };
         }
+
         let tolerates =
             |effects: &[&str]| untolerated_taint(node, &self.tolerations, effects).is_none();
         NodeEligibility {
@@ -57,9 +58,10 @@ impl NodeRequirements {
     }
 }
 
-/// Returns the tolerations of the template and those that every daemon pod gets, so that it survives node problems.
+/// Returns the template's tolerations, plus the defaults that let a daemon pod survive node
+/// problems.
 pub fn tolerations(spec: &PodSpec) -> Vec<Toleration> {
-    let mut all = spec.tolerations.clone().unwrap_or_default();
+    let mut tolerations = spec.tolerations.clone().unwrap_or_default();
     let mut defaults = vec![
         ("node.kubernetes.io/not-ready", "NoExecute"),
         ("node.kubernetes.io/unreachable", "NoExecute"),
@@ -71,6 +73,7 @@ pub fn tolerations(spec: &PodSpec) -> Vec<Toleration> {
     if spec.host_network == Some(true) {
         defaults.push(("node.kubernetes.io/network-unavailable", "NoSchedule"));
     }
+
     for (key, effect) in defaults {
         let toleration = Toleration {
             key: Some(key.into()),
@@ -78,14 +81,15 @@ pub fn tolerations(spec: &PodSpec) -> Vec<Toleration> {
             effect: Some(effect.into()),
             ..Toleration::default()
         };
-        if !all.contains(&toleration) {
-            all.push(toleration);
+        if !tolerations.contains(&toleration) {
+            tolerations.push(toleration);
         }
     }
-    all
+    tolerations
 }
 
-/// Sets the required node affinity of a pod to one node. Everything else of the affinity is unchanged.
+/// Sets the required node affinity of a pod to one node. Everything else of the affinity is
+/// unchanged.
 pub fn set_node_affinity(spec: &mut PodSpec, node: &str) {
     let affinity = spec.affinity.get_or_insert_with(Affinity::default);
     let node_affinity = affinity
@@ -105,11 +109,12 @@ pub fn set_node_affinity(spec: &mut PodSpec, node: &str) {
     });
 }
 
-/// Returns the node of a daemon pod: the one it is bound to, or the one in its node affinity.
+/// Returns the node that a daemon pod is bound to, or else the node that its affinity names.
 pub fn target_node(pod: &Pod) -> Option<&str> {
     if let Some(bound) = node_name(pod) {
         return Some(bound);
     }
+
     let affinity = pod
         .spec
         .as_ref()?
@@ -121,13 +126,14 @@ pub fn target_node(pod: &Pod) -> Option<&str> {
         .required_during_scheduling_ignored_during_execution
         .as_ref()?
         .node_selector_terms;
+
     terms
         .iter()
         .flat_map(|term| term.match_fields.iter().flatten())
         .find_map(|field| {
             let is_node_name = field.key == "metadata.name" && field.operator == "In";
             match field.values.as_deref() {
-                Some([only]) if is_node_name => Some(only.as_str()),
+                Some([name]) if is_node_name => Some(name.as_str()),
                 _ => None,
             }
         })

@@ -43,6 +43,7 @@ pub fn by_node(pods: &[Arc<Pod>]) -> ByNode {
                 .push(Arc::clone(pod));
         }
     }
+
     for pods in by_node.values_mut() {
         pods.sort_by(|a, b| {
             a.creation_timestamp()
@@ -60,11 +61,11 @@ pub(super) fn plan_pod_changes(
     plan: &mut Plan,
 ) -> PodChanges {
     let mut changes = PodChanges::default();
-    for &(node, eligible) in &state.nodes {
+    for &(node, eligibility) in &state.nodes {
         match state.pods_on(node) {
-            [] if eligible.should_run => changes.create.push(node.to_owned()),
+            [] if eligibility.should_run => changes.create.push(node.to_owned()),
             [] => {}
-            _ if eligible.should_continue_running => {
+            _ if eligibility.should_continue_running => {
                 check_node_pods(state, node, backoffs, &mut changes, plan)
             }
             pods => changes
@@ -72,13 +73,13 @@ pub(super) fn plan_pod_changes(
                 .extend(pods.iter().filter(|pod| !pod.is_terminating()).cloned()),
         }
     }
+
     // Pods with an affinity for a deleted node can never be scheduled.
     let names: BTreeSet<&str> = state.nodes.iter().map(|(name, _)| *name).collect();
-    for (_, pods) in state
-        .by_node
-        .iter()
-        .filter(|(node, _)| !names.contains(node.as_str()))
-    {
+    for (node, pods) in &state.by_node {
+        if names.contains(node.as_str()) {
+            continue;
+        }
         let is_unschedulable = |pod: &&Arc<Pod>| node_name(pod).is_none() && !pod.is_terminating();
         changes
             .delete
@@ -87,6 +88,7 @@ pub(super) fn plan_pod_changes(
     changes
 }
 
+/// Deletes the finished and surplus pods of a node on which the DaemonSet may keep running.
 fn check_node_pods(
     state: &SetState,
     node: &str,
@@ -126,7 +128,8 @@ fn check_node_pods(
             _ => running.push(pod),
         }
     }
-    // Scheduled pods before unscheduled ones, then older before younger.
+
+    // Prefer to keep scheduled pods, and among them the oldest pod.
     running.sort_by_key(|pod| (node_name(pod).is_none(), pod.creation_timestamp()));
     if !update::surges(state) {
         changes.delete.extend(running.into_iter().skip(1).cloned());
@@ -135,21 +138,25 @@ fn check_node_pods(
     if running.len() < 2 {
         return;
     }
-    let newest = running.iter().copied().find(|pod| state.is_updated(pod));
-    let oldest = running.iter().copied().find(|pod| !state.is_updated(pod));
+
+    // During a surge, the node keeps one updated and one outdated pod until the update is
+    // available.
+    let updated = running.iter().copied().find(|pod| state.is_updated(pod));
+    let outdated = running.iter().copied().find(|pod| !state.is_updated(pod));
     let is_kept = |pod: &Arc<Pod>| {
-        [newest, oldest]
+        [updated, outdated]
             .into_iter()
             .flatten()
-            .any(|each| Arc::ptr_eq(each, pod))
+            .any(|survivor| Arc::ptr_eq(survivor, pod))
     };
     changes
         .delete
         .extend(running.iter().copied().filter(|pod| !is_kept(pod)).cloned());
-    if let (Some(newest), Some(oldest)) = (newest, oldest)
-        && (!is_ready(oldest) || state.is_available(newest))
+
+    if let (Some(updated), Some(outdated)) = (updated, outdated)
+        && (!is_ready(outdated) || state.is_available(updated))
     {
-        changes.delete.push(Arc::clone(oldest));
+        changes.delete.push(Arc::clone(outdated));
     }
 }
 
@@ -158,7 +165,7 @@ fn check_node_pods(
 impl PodChanges {
     /// Adds the writes for these changes to the plan.
     pub fn write_into(self, set: &DaemonSet, hash: &str, rng: &mut dyn RngCore, plan: &mut Plan) {
-        let subject = InvolvedObject::of(set);
+        let subject = InvolvedObject::new(set);
         let mut template = set.spec.template.clone();
         let meta = template.metadata.get_or_insert_default();
         meta.labels
@@ -179,6 +186,7 @@ impl PodChanges {
             create_pod(document, &subject, format!("Created pod: {pod_name}"))
         });
         plan.push_slow_start(creations.collect());
+
         let deletions = self
             .delete
             .iter()

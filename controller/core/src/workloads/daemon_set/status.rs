@@ -16,22 +16,31 @@ pub(super) fn write(state: &SetState, plan: &mut Plan) {
     let mut ready = 0;
     let mut available = 0;
     let mut updated = 0;
-    for (node, eligible) in &state.nodes {
+
+    for (node, eligibility) in &state.nodes {
         let pods = state.pods_on(node);
-        if !eligible.should_run {
-            misscheduled += i32::from(!pods.is_empty());
+        if !eligibility.should_run {
+            if !pods.is_empty() {
+                misscheduled += 1;
+            }
             continue;
         }
         desired += 1;
+
         // The oldest pod represents the node: a surge pod has not replaced it yet.
         let Some(oldest) = pods.first() else { continue };
         current += 1;
         if is_ready(oldest) {
             ready += 1;
-            available += i32::from(state.is_available(oldest));
+            if state.is_available(oldest) {
+                available += 1;
+            }
         }
-        updated += i32::from(state.is_updated(oldest));
+        if state.is_updated(oldest) {
+            updated += 1;
+        }
     }
+
     let mut next: DaemonSetStatus = set.status.clone().unwrap_or_default();
     next.observed_generation = set
         .metadata

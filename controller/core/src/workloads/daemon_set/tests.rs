@@ -22,7 +22,10 @@ fn set(image: &str, strategy: Value) -> Value {
             "updateStrategy": strategy,
             "template": {
                 "metadata": {"labels": {"app": "agent"}},
-                "spec": {"nodeSelector": {"kind": "worker"}, "containers": [{"name": "c", "image": image}]},
+                "spec": {
+                    "nodeSelector": {"kind": "worker"},
+                    "containers": [{"name": "c", "image": image}],
+                },
             },
         },
     })
@@ -62,7 +65,7 @@ fn images(cluster: &FakeCluster) -> Vec<String> {
         .collect()
 }
 
-fn nodes_of_pods(cluster: &FakeCluster) -> Vec<String> {
+fn pod_nodes(cluster: &FakeCluster) -> Vec<String> {
     let mut nodes: Vec<String> = cluster
         .list("pods")
         .iter()
@@ -99,7 +102,7 @@ fn runs_one_pod_on_each_eligible_node() {
     );
     cluster.put("daemonsets", set("v1", json!({"type": "RollingUpdate"})));
     run_rounds(&mut cluster, 6, 100);
-    assert_eq!(nodes_of_pods(&cluster), ["cordoned", "n0", "n1"]);
+    assert_eq!(pod_nodes(&cluster), ["cordoned", "n0", "n1"]);
     let status = &cluster.list("daemonsets")[0]["status"];
     assert_eq!(
         (
@@ -111,13 +114,13 @@ fn runs_one_pod_on_each_eligible_node() {
 
     cluster.put("nodes", node("late", json!({"kind": "worker"}), json!([])));
     run_rounds(&mut cluster, 6, 100);
-    assert_eq!(nodes_of_pods(&cluster), ["cordoned", "late", "n0", "n1"]);
+    assert_eq!(pod_nodes(&cluster), ["cordoned", "late", "n0", "n1"]);
 
     let mut moved = node("n0", json!({}), json!([]));
     moved["metadata"]["uid"] = json!("same");
     cluster.put("nodes", moved);
     run_rounds(&mut cluster, 6, 100);
-    assert_eq!(nodes_of_pods(&cluster), ["cordoned", "late", "n1"]);
+    assert_eq!(pod_nodes(&cluster), ["cordoned", "late", "n1"]);
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! Rolling update of a DaemonSet: replaces old pods within `maxUnavailable`, or starts new pods beside them within
-//! `maxSurge`.
+//! Rolling update of a DaemonSet: replaces old pods within `maxUnavailable`, or starts new pods
+//! beside them within `maxSurge`.
 
 use std::sync::Arc;
 
@@ -19,19 +19,20 @@ fn limits(state: &SetState, total: i32) -> (i32, i32) {
         .spec
         .update_strategy
         .as_ref()
-        .and_then(|it| it.rolling_update.as_ref());
+        .and_then(|strategy| strategy.rolling_update.as_ref());
     let scaled = |value: &IntOrString| scaled_value(value, total, Round::Up);
     let surge = rolling
-        .and_then(|it| it.max_surge.as_ref())
+        .and_then(|rolling| rolling.max_surge.as_ref())
         .map_or(0, scaled);
     let unavailable = rolling
-        .and_then(|it| it.max_unavailable.as_ref())
+        .and_then(|rolling| rolling.max_unavailable.as_ref())
         .map_or(1, scaled);
     (surge, unavailable)
 }
 
 /// Returns whether new pods may run beside old ones (`maxSurge`).
 pub(super) fn surges(state: &SetState) -> bool {
+    // Percentages are rounded up, so any positive number of nodes gives the same answer.
     let (surge, _) = limits(state, 100);
     state.is_rolling() && surge > 0
 }
@@ -40,7 +41,7 @@ pub(super) fn surges(state: &SetState) -> bool {
 struct NodePods<'a> {
     new: Option<&'a Arc<Pod>>,
     old: Option<&'a Arc<Pod>>,
-    /// Several pods of one kind: the surplus must be deleted first.
+    /// Whether the node has several new or several old pods. The surplus must be deleted first.
     has_surplus: bool,
 }
 
@@ -51,8 +52,10 @@ fn find_pods<'a>(state: &'a SetState, node: &str, to_delete: &[Arc<Pod>]) -> Nod
         old: None,
         has_surplus: false,
     };
-    let is_deleted =
-        |pod: &Arc<Pod>| pod.is_terminating() || to_delete.iter().any(|it| Arc::ptr_eq(it, pod));
+    let is_deleted = |pod: &Arc<Pod>| {
+        pod.is_terminating() || to_delete.iter().any(|deleted| Arc::ptr_eq(deleted, pod))
+    };
+
     for pod in state.pods_on(node).iter().filter(|pod| !is_deleted(pod)) {
         let slot = if state.is_updated(pod) {
             &mut node_pods.new
@@ -73,6 +76,7 @@ pub(super) fn rolling_update(state: &SetState, changes: &mut PodChanges) {
         .filter(|(_, eligibility)| eligibility.should_run);
     let desired: Vec<&str> = eligible.map(|(node, _)| *node).collect();
     let total = i32::try_from(desired.len()).unwrap_or(i32::MAX);
+
     let (surge, unavailable) = limits(state, total);
     if surge > 0 {
         update_with_surge(state, &desired, surge, changes);
@@ -81,30 +85,33 @@ pub(super) fn rolling_update(state: &SetState, changes: &mut PodChanges) {
     }
 }
 
+/// Deletes old pods, as long as at most `limit` nodes are left without an available pod.
 fn update_by_replacing(state: &SetState, nodes: &[&str], limit: i32, changes: &mut PodChanges) {
-    let mut missing = 0;
+    let mut unavailable = 0;
     let mut candidates = Vec::new();
     let to_delete = changes.delete.clone();
     for node in nodes {
         let node_pods = find_pods(state, node, &to_delete);
         match (node_pods.new, node_pods.old) {
-            _ if node_pods.has_surplus => missing += 1,
-            (None, None) => missing += 1,
-            (Some(new), _) => missing += i32::from(!state.is_available(new)),
+            _ if node_pods.has_surplus => unavailable += 1,
+            (None, None) => unavailable += 1,
+            (Some(new), _) => unavailable += i32::from(!state.is_available(new)),
             (None, Some(old)) if state.is_available(old) => candidates.push(old),
             (None, Some(old)) => {
                 // The pod is unavailable anyway.
-                missing += 1;
+                unavailable += 1;
                 changes.delete.push(Arc::clone(old));
             }
         }
     }
-    let available = usize::try_from(limit - missing).unwrap_or(0);
+
+    let budget = usize::try_from(limit - unavailable).unwrap_or(0);
     changes
         .delete
-        .extend(candidates.into_iter().take(available).cloned());
+        .extend(candidates.into_iter().take(budget).cloned());
 }
 
+/// Starts new pods beside available old pods, on at most `limit` nodes at a time.
 fn update_with_surge(state: &SetState, nodes: &[&str], limit: i32, changes: &mut PodChanges) {
     let mut surging = 0;
     let mut candidates = Vec::new();
@@ -127,8 +134,9 @@ fn update_with_surge(state: &SetState, nodes: &[&str], limit: i32, changes: &mut
             (Some(_), Some(_)) => surging += 1,
         }
     }
-    let available = usize::try_from(limit - surging).unwrap_or(0);
+
+    let budget = usize::try_from(limit - surging).unwrap_or(0);
     changes
         .create
-        .extend(candidates.into_iter().take(available).map(str::to_owned));
+        .extend(candidates.into_iter().take(budget).map(str::to_owned));
 }

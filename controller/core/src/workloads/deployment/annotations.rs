@@ -41,22 +41,27 @@ pub fn copy(from: &ObjectMeta, to: &mut BTreeMap<String, String>) {
     }
 }
 
-/// Raises the revision of a ReplicaSet to `to`, and adds the previous one to its history.
-pub fn raise_revision(annotations: &mut BTreeMap<String, String>, to: i64) {
-    let old = annotations.get(REVISION).cloned().unwrap_or_default();
-    if revision(annotations) >= to {
+/// Raises the revision of a ReplicaSet to `target`, and adds the previous revision to its history.
+pub fn raise_revision(annotations: &mut BTreeMap<String, String>, target: i64) {
+    if revision(annotations) >= target {
         return;
     }
-    annotations.insert(REVISION.into(), to.to_string());
-    if !old.is_empty() {
-        let history = annotations.entry(REVISION_HISTORY.into()).or_default();
-        if !history.split(',').any(|entry| entry == old) {
-            if !history.is_empty() {
-                history.push(',');
-            }
-            history.push_str(&old);
-        }
+
+    let previous = annotations
+        .insert(REVISION.into(), target.to_string())
+        .unwrap_or_default();
+    if previous.is_empty() {
+        return;
     }
+
+    let history = annotations.entry(REVISION_HISTORY.into()).or_default();
+    if history.split(',').any(|entry| entry == previous) {
+        return;
+    }
+    if !history.is_empty() {
+        history.push(',');
+    }
+    history.push_str(&previous);
 }
 
 /// Records the sizes that the ReplicaSet was scaled for.

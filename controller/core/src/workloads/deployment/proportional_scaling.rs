@@ -1,4 +1,5 @@
-//! Proportional scaling during a rollout: old and new ReplicaSets are scaled in proportion to their sizes.
+//! Proportional scaling during a rollout: old and new ReplicaSets are scaled in proportion to their
+//! sizes.
 
 use super::annotations::{DESIRED_REPLICAS, MAX_REPLICAS};
 use super::replica_sets::{PlannedReplicaSet, PlannedReplicaSets};
@@ -18,6 +19,7 @@ pub fn scale(sets: &mut PlannedReplicaSets) {
         sets.scale(index, sets.desired_replicas());
         return;
     }
+
     if is_saturated(sets) {
         for index in sets.old_indices() {
             if sets.at(index).replicas > 0 {
@@ -26,19 +28,20 @@ pub fn scale(sets: &mut PlannedReplicaSets) {
         }
         return;
     }
+
     if sets.is_rolling() {
         scale_proportionally(sets);
     }
 }
 
-/// Returns the only ReplicaSet with pods. If none has pods, returns the new or the youngest one. `None` if several have
-/// pods.
+/// Returns the only ReplicaSet with pods. If none has pods, returns the new or the youngest one.
+/// `None` if several have pods.
 fn only_active(sets: &PlannedReplicaSets) -> Option<usize> {
     match active_indices(sets).as_slice() {
         [] => sets
             .new_index()
             .or_else(|| sets.old_indices().last().copied()),
-        [one] => Some(*one),
+        [index] => Some(*index),
         _ => None,
     }
 }
@@ -69,8 +72,10 @@ fn scale_proportionally(sets: &mut PlannedReplicaSets) {
         0
     };
     let change = allowed - sets.total();
+
     let mut active = active_indices(sets);
-    // Largest first. Of equal ones, the younger grows and the older shrinks first.
+    // Sort the largest ReplicaSets first. At equal size, the younger ReplicaSet grows first and the
+    // older ReplicaSet shrinks first.
     active.sort_by_key(|index| {
         let age_rank = if change > 0 {
             usize::MAX - index
@@ -79,21 +84,26 @@ fn scale_proportionally(sets: &mut PlannedReplicaSets) {
         };
         (std::cmp::Reverse(sets.at(*index).replicas), age_rank)
     });
+
     let mut sizes = Vec::with_capacity(active.len());
     let mut distributed = 0;
     for index in &active {
-        let change_of_set = proportion(sets, sets.at(*index), change, distributed);
-        sizes.push(sets.at(*index).replicas + change_of_set);
-        distributed += change_of_set;
+        let share = proportion(sets, sets.at(*index), change, distributed);
+        sizes.push(sets.at(*index).replicas + share);
+        distributed += share;
     }
+
+    // The largest ReplicaSet absorbs the rounding error.
     if let Some(first) = sizes.first_mut() {
         *first = (*first + change - distributed).max(0);
     }
+
     for (index, size) in active.into_iter().zip(sizes) {
         sets.scale(index, size.max(0));
     }
 }
 
+/// Returns a ReplicaSet's share of `change`, limited to the part that is not `distributed` yet.
 fn proportion(
     sets: &PlannedReplicaSets,
     set: &PlannedReplicaSet,
@@ -117,6 +127,7 @@ fn fraction(sets: &PlannedReplicaSets, set: &PlannedReplicaSet) -> i32 {
     if sets.desired_replicas() == 0 {
         return -set.replicas;
     }
+
     let max_now = i64::from(sets.max_total_replicas());
     let old_max = set.recorded_size(MAX_REPLICAS).filter(|size| *size != 0);
     let old_max = old_max
@@ -125,6 +136,7 @@ fn fraction(sets: &PlannedReplicaSets, set: &PlannedReplicaSet) -> i32 {
     let Some(old_max) = old_max.map(i64::from) else {
         return 0;
     };
+
     // Round to the nearest integer.
     let doubled = i64::from(set.replicas) * max_now * 2;
     let size = (doubled + old_max).div_euclid(2 * old_max);

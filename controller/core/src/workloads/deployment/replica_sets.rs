@@ -1,4 +1,7 @@
 //! ReplicaSets of a Deployment during planning, with their planned sizes and annotations.
+//!
+//! The *new* ReplicaSet has the Deployment's current template; all others are *old*. Each change
+//! updates the planned state and records a write, so later steps see the effect of earlier steps.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,11 +21,14 @@ use crate::framework::plan::{EventInfo, Plan, PlannedWrite, create, delete, patc
 use crate::framework::write::PatchType;
 use crate::workloads::int_or_percent::{Round, scaled_value};
 
+/// Kubernetes' default for `spec.revisionHistoryLimit`.
+const DEFAULT_HISTORY_LIMIT: i32 = 10;
+
 /// ReplicaSet with planned changes.
 pub struct PlannedReplicaSet {
     /// Existing object; `None` if it is only planned.
     pub object: Option<Arc<ReplicaSet>>,
-    /// Name.
+    /// Name of the ReplicaSet.
     pub name: String,
     /// Planned size.
     pub replicas: i32,
@@ -32,7 +38,7 @@ pub struct PlannedReplicaSet {
 
 /// All ReplicaSets of a Deployment, with planned changes.
 pub struct PlannedReplicaSets<'a> {
-    /// Deployment.
+    /// Deployment that owns the ReplicaSets.
     pub deployment: &'a Deployment,
     /// ReplicaSets, oldest first.
     all: Vec<PlannedReplicaSet>,
@@ -46,7 +52,7 @@ pub struct PlannedReplicaSets<'a> {
 // === impl PlannedReplicaSet ===
 
 impl PlannedReplicaSet {
-    fn of(object: Arc<ReplicaSet>) -> PlannedReplicaSet {
+    fn from_object(object: Arc<ReplicaSet>) -> PlannedReplicaSet {
         let spec = &object.spec;
         PlannedReplicaSet {
             name: object.name().to_owned(),
@@ -107,7 +113,10 @@ impl<'a> PlannedReplicaSets<'a> {
         let new = owned
             .iter()
             .position(|set| same_template(set, &deployment.spec.template));
-        let all = owned.into_iter().map(PlannedReplicaSet::of).collect();
+        let all = owned
+            .into_iter()
+            .map(PlannedReplicaSet::from_object)
+            .collect();
         PlannedReplicaSets {
             deployment,
             all,
@@ -129,12 +138,14 @@ impl<'a> PlannedReplicaSets<'a> {
 
     /// Returns the resolved `maxSurge`.
     pub fn max_surge(&self) -> i32 {
-        self.resolve_fenceposts().0
+        let (surge, _) = self.surge_and_unavailable();
+        surge
     }
 
     /// Returns the resolved `maxUnavailable`.
     pub fn max_unavailable(&self) -> i32 {
-        self.resolve_fenceposts().1.min(self.desired_replicas())
+        let (_, unavailable) = self.surge_and_unavailable();
+        unavailable.min(self.desired_replicas())
     }
 
     /// Returns whether the strategy is `RollingUpdate`.
@@ -143,22 +154,26 @@ impl<'a> PlannedReplicaSets<'a> {
         strategy.and_then(|strategy| strategy.type_.as_deref()) != Some("Recreate")
     }
 
-    fn resolve_fenceposts(&self) -> (i32, i32) {
+    /// Returns `maxSurge` and `maxUnavailable` as numbers of pods.
+    fn surge_and_unavailable(&self) -> (i32, i32) {
         if !self.is_rolling() {
             return (0, 0);
         }
-        let quarter = IntOrString::String("25%".into());
+
+        let default_limit = IntOrString::String("25%".into());
         let strategy = self.deployment.spec.strategy.as_ref();
         let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
         let surge = rolling
             .and_then(|rolling| rolling.max_surge.as_ref())
-            .unwrap_or(&quarter);
+            .unwrap_or(&default_limit);
         let unavailable = rolling
             .and_then(|rolling| rolling.max_unavailable.as_ref())
-            .unwrap_or(&quarter);
+            .unwrap_or(&default_limit);
+
         let surge = scaled_value(surge, self.desired_replicas(), Round::Up).max(0);
         let unavailable = scaled_value(unavailable, self.desired_replicas(), Round::Down).max(0);
         if surge == 0 && unavailable == 0 {
+            // With both limits at zero, no pod could ever be replaced.
             (0, 1)
         } else {
             (surge, unavailable)
@@ -242,11 +257,13 @@ impl<'a> PlannedReplicaSets<'a> {
         let Some(object) = self.all[index].object.clone() else {
             return;
         };
+
         let wanted_min_ready = self.deployment.spec.min_ready_seconds.unwrap_or(0);
         let set = &mut self.all[index];
         let old = set.annotations.clone();
         annotations::copy(&self.deployment.metadata, &mut set.annotations);
         annotations::raise_revision(&mut set.annotations, revision);
+
         let mut body = serde_json::Map::new();
         if let Some(change) = diff(&to_json(&old), &to_json(&set.annotations)) {
             body.insert("metadata".into(), json!({ "annotations": change }));
@@ -274,6 +291,7 @@ impl<'a> PlannedReplicaSets<'a> {
         if self.new.is_some() {
             return self.sync_revision();
         }
+
         let spec = &self.deployment.spec;
         let collisions = self
             .deployment
@@ -289,6 +307,7 @@ impl<'a> PlannedReplicaSets<'a> {
             self.collided = true;
             return;
         }
+
         let mut annotations = BTreeMap::new();
         annotations::copy(&self.deployment.metadata, &mut annotations);
         annotations::raise_revision(&mut annotations, self.next_revision());
@@ -297,9 +316,10 @@ impl<'a> PlannedReplicaSets<'a> {
             self.desired_replicas(),
             self.max_total_replicas(),
         );
+
         let replicas = self.new_replica_set_size();
         let new_set_document = self.new_set_document(&set_name, &hash, replicas, &annotations);
-        let mut action = create::<ReplicaSet>(Some(self.deployment.namespace()), new_set_document)
+        let mut write = create::<ReplicaSet>(Some(self.deployment.namespace()), new_set_document)
             .on_failure(EventInfo::warning(
                 self.deployment,
                 "ReplicaSetCreateError",
@@ -307,13 +327,14 @@ impl<'a> PlannedReplicaSets<'a> {
             ));
         if replicas > 0 {
             let message = format!("Scaled up replica set {set_name} from 0 to {replicas}");
-            action = action.on_success(EventInfo::normal(
+            write = write.on_success(EventInfo::normal(
                 self.deployment,
                 "ScalingReplicaSet",
                 message,
             ));
         }
-        self.writes.push(action);
+        self.writes.push(write);
+
         let min_ready_seconds = spec.min_ready_seconds.unwrap_or(0);
         self.new = Some(self.all.len());
         self.all.push(PlannedReplicaSet {
@@ -362,7 +383,8 @@ impl<'a> PlannedReplicaSets<'a> {
         })
     }
 
-    /// Records a changed `maxSurge` outside of a rollout. The ReplicaSet controller reads it during a drain.
+    /// Records a changed `maxSurge` outside of a rollout. The ReplicaSet controller reads it during
+    /// a drain.
     pub fn sync_max_surge(&mut self) {
         let Some(index) = self.new else { return };
         let set = &self.all[index];
@@ -389,6 +411,7 @@ impl<'a> PlannedReplicaSets<'a> {
             return false;
         }
         set.replicas = to;
+
         let mut body = Vec::new();
         if from != to {
             body.push(json!({"op": "test", "path": "/spec/replicas", "value": from}));
@@ -397,7 +420,9 @@ impl<'a> PlannedReplicaSets<'a> {
         if annotations_changed {
             body.extend(patch_annotations(&old, &set.annotations));
         }
-        // A ReplicaSet that this plan creates has no uid yet. Its name and the tested size are sufficient.
+
+        // A ReplicaSet that this plan creates has no uid yet. Its name and the tested size are
+        // sufficient.
         let planned_meta = ObjectMeta {
             name: Some(set.name.clone()),
             namespace: self.deployment.metadata.namespace.clone(),
@@ -407,7 +432,7 @@ impl<'a> PlannedReplicaSets<'a> {
             .object
             .as_ref()
             .map_or(&planned_meta, |object| &object.metadata);
-        let mut action =
+        let mut write =
             patch_with_uid::<ReplicaSet>(meta, None, PatchType::Json, Value::Array(body));
         if from != to {
             let direction = if from < to { "up" } else { "down" };
@@ -415,22 +440,27 @@ impl<'a> PlannedReplicaSets<'a> {
                 "Scaled {direction} replica set {} from {from} to {to}",
                 set.name
             );
-            action = action.on_success(EventInfo::normal(
+            write = write.on_success(EventInfo::normal(
                 self.deployment,
                 "ScalingReplicaSet",
                 message,
             ));
         }
-        self.writes.push(action);
+        self.writes.push(write);
         from != to
     }
 
     /// Deletes the oldest empty ReplicaSets beyond `revisionHistoryLimit`.
     pub fn delete_old_sets(&mut self) {
-        let limit = self.deployment.spec.revision_history_limit.unwrap_or(10);
+        let limit = self
+            .deployment
+            .spec
+            .revision_history_limit
+            .unwrap_or(DEFAULT_HISTORY_LIMIT);
         if limit == i32::MAX {
             return;
         }
+
         let mut old: Vec<&PlannedReplicaSet> = self
             .old_indices()
             .into_iter()
@@ -445,6 +475,7 @@ impl<'a> PlannedReplicaSets<'a> {
             .len()
             .saturating_sub(usize::try_from(limit).unwrap_or(0));
         old.sort_by_key(|set| set.revision());
+
         let mut deletions = Vec::new();
         for set in old.into_iter().take(surplus) {
             let Some(object) = &set.object else { continue };
@@ -465,13 +496,14 @@ impl<'a> PlannedReplicaSets<'a> {
 
     /// Moves the recorded writes to the plan, in order.
     pub fn write_into(&mut self, plan: &mut Plan) {
-        for action in self.writes.drain(..) {
-            plan.push_sequential(action);
+        for write in self.writes.drain(..) {
+            plan.push_sequential(write);
         }
     }
 }
 
-/// Returns a JSON patch for the changed annotations. Creates the map of annotations if it is missing.
+/// Returns a JSON patch for the changed annotations. Creates the map of annotations if it is
+/// missing.
 fn patch_annotations(old: &BTreeMap<String, String>, new: &BTreeMap<String, String>) -> Vec<Value> {
     if old.is_empty() {
         return vec![json!({"op": "add", "path": "/metadata/annotations", "value": new})];
@@ -495,21 +527,25 @@ pub fn same_template(set: &ReplicaSet, template: &PodTemplateSpec) -> bool {
     let Some(current) = set.spec.template.as_ref() else {
         return false;
     };
-    // Most revisions have other images, which is cheap to see.
-    let images = |template: &PodTemplateSpec| -> Vec<_> {
-        template
-            .spec
-            .iter()
-            .flat_map(|spec| &spec.containers)
-            .map(|container| container.image.clone())
-            .collect()
-    };
-    let spec = |template: &PodTemplateSpec| {
-        api::defaults::comparable_template(to_json(template))["spec"].take()
-    };
-    normalized_meta(current) == normalized_meta(template)
-        && (current.spec == template.spec
-            || (images(current) == images(template) && spec(current) == spec(template)))
+
+    if normalized_meta(current) != normalized_meta(template) {
+        return false;
+    }
+    if current.spec == template.spec {
+        return true;
+    }
+
+    // Normalizing the specs is expensive, and most revisions already differ in their images.
+    images(current).eq(images(template)) && normalized_spec(current) == normalized_spec(template)
+}
+
+fn images(template: &PodTemplateSpec) -> impl Iterator<Item = Option<&str>> {
+    let containers = template.spec.iter().flat_map(|spec| &spec.containers);
+    containers.map(|container| container.image.as_deref())
+}
+
+fn normalized_spec(template: &PodTemplateSpec) -> Value {
+    api::defaults::comparable_template(to_json(template))["spec"].take()
 }
 
 fn normalized_meta(template: &PodTemplateSpec) -> ObjectMeta {

@@ -11,7 +11,7 @@ use k8s_openapi::api::apps::v1::{
 use super::replica_sets::{PlannedReplicaSet, PlannedReplicaSets};
 use crate::framework::merge_patch::non_zero;
 use crate::framework::plan::{Plan, ReconcileFailure};
-use crate::framework::time::{ClockSteps, after};
+use crate::framework::time::{ClockSteps, add_seconds};
 
 const PROGRESSING: &str = "Progressing";
 const AVAILABLE: &str = "Available";
@@ -51,15 +51,14 @@ impl<'a> StatusBuilder<'a> {
     fn remove(&mut self, kind: &str) {
         if let Some(conditions) = &mut self.status.conditions {
             condition::remove(conditions, kind);
+            if conditions.is_empty() {
+                self.status.conditions = None;
+            }
         }
-        self.status.conditions = self
-            .status
-            .conditions
-            .take()
-            .filter(|conditions| !conditions.is_empty());
     }
 
-    /// Sets a condition. If status and reason are unchanged, the condition keeps its message and times.
+    /// Sets a condition. If status and reason are unchanged, the condition keeps its message and
+    /// times.
     fn set(&mut self, kind: &str, status: &str, reason: &str, message: String, now: Timestamp) {
         let current = self.condition(kind);
         if current.is_some_and(|current| {
@@ -70,7 +69,8 @@ impl<'a> StatusBuilder<'a> {
         self.replace(kind, status, reason, message, now);
     }
 
-    /// Sets a condition with its message and its update time, also if status and reason are unchanged.
+    /// Sets a condition with its message and its update time, also if status and reason are
+    /// unchanged.
     fn replace(&mut self, kind: &str, status: &str, reason: &str, message: String, now: Timestamp) {
         let new = DeploymentCondition {
             type_: Some(kind.into()),
@@ -83,12 +83,13 @@ impl<'a> StatusBuilder<'a> {
         condition::set_last(self.status.conditions.get_or_insert_default(), new, now);
     }
 
-    /// Updates the condition `Progressing` when the Deployment is paused or resumed. The progress deadline does not
-    /// apply while it is paused.
+    /// Updates the condition `Progressing` when the Deployment is paused or resumed. The progress
+    /// deadline does not apply while it is paused.
     pub fn pause_or_resume(&mut self, now: Timestamp) {
         if self.deadline_seconds.is_none() {
             return;
         }
+
         let reason = self
             .condition(PROGRESSING)
             .and_then(|condition| condition.reason.as_deref());
@@ -98,6 +99,7 @@ impl<'a> StatusBuilder<'a> {
         if timed_out || paused == was_paused {
             return;
         }
+
         if paused {
             self.set(
                 PROGRESSING,
@@ -117,16 +119,21 @@ impl<'a> StatusBuilder<'a> {
         }
     }
 
-    /// Increments the collision count, because the name of the new ReplicaSet is taken. The next hash will differ.
+    /// Increments the collision count, because the name of the new ReplicaSet is taken. The next
+    /// hash will differ.
     pub fn increment_collision_count(&mut self) {
         self.status.collision_count = Some(self.status.collision_count.unwrap_or(0) + 1);
     }
 
     /// Sets the condition `Progressing` when the new ReplicaSet is created or found.
     pub fn record_new_set(&mut self, sets: &PlannedReplicaSets, now: Timestamp) {
-        let Some(set) = sets.new_set().filter(|_| self.deadline_seconds.is_some()) else {
+        if self.deadline_seconds.is_none() {
+            return;
+        }
+        let Some(set) = sets.new_set() else {
             return;
         };
+
         if sets.is_creating() {
             let message = format!("Created new replica set \"{}\"", set.name);
             self.set(PROGRESSING, "True", "NewReplicaSetCreated", message, now);
@@ -156,11 +163,17 @@ impl<'a> StatusBuilder<'a> {
         status.ready_replicas = non_zero(sum(PlannedReplicaSet::ready));
         status.available_replicas = non_zero(available);
         status.unavailable_replicas = non_zero((sets.total() - available).max(0));
+
         let terminating: Vec<i32> = sets
             .iter()
             .filter_map(|set| set.object.as_ref()?.status.as_ref()?.terminating_replicas)
             .collect();
-        status.terminating_replicas = (!terminating.is_empty()).then(|| terminating.iter().sum());
+        status.terminating_replicas = if terminating.is_empty() {
+            None
+        } else {
+            Some(terminating.iter().sum())
+        };
+
         if available >= sets.desired_replicas() - sets.max_unavailable() {
             let message = "Deployment has minimum availability.".into();
             self.set(AVAILABLE, "True", "MinimumReplicasAvailable", message, now);
@@ -205,11 +218,12 @@ impl<'a> StatusBuilder<'a> {
                 now,
             );
         }
+
         match replica_failure(sets) {
-            Some(found) => {
-                let reason = found.reason.clone().unwrap_or_default();
-                let message = found.message.clone().unwrap_or_default();
-                let status = found.status.clone().unwrap_or_default();
+            Some(condition) => {
+                let reason = condition.reason.clone().unwrap_or_default();
+                let message = condition.message.clone().unwrap_or_default();
+                let status = condition.status.clone().unwrap_or_default();
                 self.set(REPLICA_FAILURE, &status, &reason, message, now);
             }
             None => self.remove(REPLICA_FAILURE),
@@ -225,6 +239,7 @@ impl<'a> StatusBuilder<'a> {
         if all_updated && reason == Some(NEW_SET_AVAILABLE) {
             return;
         }
+
         let subject = match sets.new_set() {
             Some(set) => format!("ReplicaSet \"{}\"", set.name),
             None => format!("Deployment \"{}\"", self.deployment.name()),
@@ -250,8 +265,8 @@ impl<'a> StatusBuilder<'a> {
     }
 
     fn has_progressed(&self) -> bool {
-        let none = DeploymentStatus::default();
-        let old = self.deployment.status.as_ref().unwrap_or(&none);
+        let empty_status = DeploymentStatus::default();
+        let old = self.deployment.status.as_ref().unwrap_or(&empty_status);
         let new = &self.status;
         let number = |value: Option<i32>| value.unwrap_or(0);
         let outdated =
@@ -269,10 +284,12 @@ impl<'a> StatusBuilder<'a> {
         if matches!(reason, NEW_SET_AVAILABLE | TIMED_OUT | PAUSED) {
             return None;
         }
+
         let since = self
             .clock_steps
             .adjust(current.last_update_time.as_ref()?.0, now);
-        Some(after(since, self.deadline_seconds?.saturating_add(1))).filter(|at| *at > now)
+        let deadline = add_seconds(since, self.deadline_seconds?.saturating_add(1));
+        if deadline > now { Some(deadline) } else { None }
     }
 
     /// Adds a write for the status if it has changed.
@@ -293,11 +310,11 @@ fn timed_out(
         _ => current
             .last_update_time
             .as_ref()
-            .is_some_and(|since| after(steps.adjust(since.0, now), seconds) < now),
+            .is_some_and(|since| add_seconds(steps.adjust(since.0, now), seconds) < now),
     }
 }
 
-/// Returns the `ReplicaFailure` condition of a ReplicaSet; that of the new one has priority.
+/// Returns the `ReplicaFailure` condition of the new ReplicaSet, or else of any old ReplicaSet.
 fn replica_failure<'s>(sets: &'s PlannedReplicaSets) -> Option<&'s ReplicaSetCondition> {
     let find = |set: &'s PlannedReplicaSet| set.object.as_ref()?.condition(REPLICA_FAILURE);
     sets.new_set()

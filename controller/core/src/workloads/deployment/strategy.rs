@@ -7,17 +7,25 @@ use k8s_openapi::api::core::v1::Pod;
 use super::replica_sets::PlannedReplicaSets;
 use crate::framework::cache::Cache;
 
-/// Scales the ReplicaSets within `maxSurge` and `maxUnavailable`, as far as possible without further progress of the
-/// pods.
+/// Scales the ReplicaSets within `maxSurge` and `maxUnavailable`, as far as possible without
+/// further progress of the pods.
 pub fn rolling_update(cache: &Cache, sets: &mut PlannedReplicaSets) {
     sets.ensure_new(cache);
     if sets.collided {
         return;
     }
+
     // Each iteration moves a size towards its goal, or ends the loop.
-    while scale_up_new(sets) | scale_down_old(sets) {}
+    loop {
+        let scaled_up = scale_up_new(sets);
+        let scaled_down = scale_down_old(sets);
+        if !scaled_up && !scaled_down {
+            break;
+        }
+    }
 }
 
+/// Scales the new ReplicaSet as far as `maxSurge` allows. Returns whether its size changed.
 fn scale_up_new(sets: &mut PlannedReplicaSets) -> bool {
     let Some(index) = sets.new_index() else {
         return false;
@@ -32,11 +40,13 @@ fn scale_up_new(sets: &mut PlannedReplicaSets) -> bool {
     current != size && sets.scale(index, size)
 }
 
+/// Shrinks the old ReplicaSets as far as `maxUnavailable` allows. Returns whether a size changed.
 fn scale_down_old(sets: &mut PlannedReplicaSets) -> bool {
     let old = sets.old_indices();
     if old.iter().all(|index| sets.at(*index).replicas == 0) {
         return false;
     }
+
     let min_available = sets.desired_replicas() - sets.max_unavailable();
     let unavailable_new = sets
         .new_set()
@@ -45,6 +55,7 @@ fn scale_down_old(sets: &mut PlannedReplicaSets) -> bool {
     if max_scaled_down <= 0 {
         return false;
     }
+
     let mut changed = false;
     // First remove unavailable pods: a bad release is rolled back before healthy pods are touched.
     for index in &old {
@@ -55,6 +66,7 @@ fn scale_down_old(sets: &mut PlannedReplicaSets) -> bool {
             changed |= sets.scale(*index, sets.at(*index).replicas - count);
         }
     }
+
     // Pods above the planned size are being deleted and do not count as available.
     let available = sets.iter().fold(0i32, |sum, set| {
         sum.saturating_add(set.available_after_scale())
@@ -80,6 +92,7 @@ pub fn recreate(cache: &Cache, sets: &mut PlannedReplicaSets) {
             stopped |= sets.scale(*index, 0);
         }
     }
+
     let running = old.iter().any(|index| {
         let set = sets.at(*index);
         let mut pods = set
@@ -91,13 +104,13 @@ pub fn recreate(cache: &Cache, sets: &mut PlannedReplicaSets) {
     if stopped || running {
         return;
     }
+
     if sets.new_set().is_none() {
         sets.ensure_new(cache);
     }
     let desired = sets.desired_replicas();
-    if let Some(index) = sets
-        .new_index()
-        .filter(|index| sets.at(*index).replicas != desired)
+    if let Some(index) = sets.new_index()
+        && sets.at(index).replicas != desired
     {
         sets.scale(index, desired);
     }

@@ -33,7 +33,10 @@ fn deployment(replicas: i64, image: &str, strategy: Value) -> Value {
 }
 
 fn rolling(surge: Value, unavailable: Value) -> Value {
-    json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}})
+    json!({
+        "type": "RollingUpdate",
+        "rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable},
+    })
 }
 
 /// Edits the Deployment as a user would.

@@ -1,4 +1,8 @@
 //! `spec.behavior`: tolerance, stabilization windows and rate limits.
+//!
+//! The metrics *propose* a number of replicas, which is remembered as a *recommendation*.
+//! *Stabilization* limits the proposal by the recommendations of a recent window, to avoid
+//! flapping. The rate limits, `minReplicas` and `maxReplicas` are applied to the result.
 
 use std::cmp::Ordering;
 use std::ops::RangeInclusive;
@@ -11,7 +15,7 @@ use k8s_openapi::api::autoscaling::v2::{
 };
 
 use super::status::{ABLE_TO_SCALE, SCALING_LIMITED, StatusUpdate};
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 
 /// Relative deviation from the target that causes no scaling.
 const DEFAULT_TOLERANCE: f64 = 0.1;
@@ -20,38 +24,49 @@ const DEFAULT_DOWN_WINDOW_SECONDS: i32 = 300;
 /// Longest period that a policy can have.
 const MAX_PERIOD_SECONDS: i32 = 1800;
 
-/// Recent decisions of one autoscaler. A new leader starts with the current replicas as the only recommendation, so it
-/// waits for a whole window before it scales down.
+/// Recent decisions of one autoscaler. A new leader starts with the current replicas as the only
+/// recommendation, so it waits for a whole window before it scales down.
 #[derive(Default)]
 pub struct History {
     uid: String,
     recommendations: Vec<(Timestamp, i32)>,
     /// Numbers of added or (negative) removed replicas.
     changes: Vec<(Timestamp, i32)>,
-    /// Replicas before the last change, until the next evaluation shows whether its write has succeeded.
+    /// Replicas before the last change, until the next evaluation shows whether its write has
+    /// succeeded.
     unconfirmed_from: Option<i32>,
 }
 
 /// Returns the rules for scaling up and down.
 fn rules(spec: &HorizontalPodAutoscalerSpec) -> [Option<&HPAScalingRules>; 2] {
-    spec.behavior.as_ref().map_or([None; 2], |each| {
-        [each.scale_up.as_ref(), each.scale_down.as_ref()]
-    })
+    match &spec.behavior {
+        Some(behavior) => [behavior.scale_up.as_ref(), behavior.scale_down.as_ref()],
+        None => [None, None],
+    }
 }
 
 /// Returns the ratios of usage to target that cause no scaling.
 pub fn tolerated_ratios(spec: &HorizontalPodAutoscalerSpec) -> RangeInclusive<f64> {
-    let tolerances = rules(spec).map(|rules| rules?.tolerance.as_ref()?.0.parse::<Quantity>().ok());
-    let [up, down] =
-        tolerances.map(|tolerance| tolerance.map_or(DEFAULT_TOLERANCE, |each| each.as_f64()));
-    1.0 - down..=1.0 + up
+    let [up, down] = rules(spec);
+    (1.0 - tolerance(down))..=(1.0 + tolerance(up))
+}
+
+/// Returns the tolerance for one direction, such as 0.1 for 10%.
+fn tolerance(rules: Option<&HPAScalingRules>) -> f64 {
+    if let Some(rules) = rules
+        && let Some(text) = &rules.tolerance
+        && let Ok(tolerance) = text.0.parse::<Quantity>()
+    {
+        return tolerance.as_f64();
+    }
+    DEFAULT_TOLERANCE
 }
 
 /// Returns the values of the last `seconds`.
 fn recent(values: &[(Timestamp, i32)], seconds: i32, now: Timestamp) -> impl Iterator<Item = i32> {
     values
         .iter()
-        .filter(move |(at, _)| now < after(*at, seconds.into()))
+        .filter(move |(at, _)| now < add_seconds(*at, seconds.into()))
         .map(|(_, value)| *value)
 }
 
@@ -59,7 +74,7 @@ fn recent(values: &[(Timestamp, i32)], seconds: i32, now: Timestamp) -> impl Ite
 
 impl History {
     /// Forgets the decisions of an earlier autoscaler with the same name.
-    pub fn reset_unless_of(&mut self, uid: &str) {
+    pub fn reset_if_recreated(&mut self, uid: &str) {
         if self.uid != uid {
             *self = History {
                 uid: uid.to_owned(),
@@ -70,10 +85,9 @@ impl History {
 
     /// Keeps the age of all decisions after a step of the clock.
     pub fn shift(&mut self, step: ClockStep) {
-        self.recommendations
-            .iter_mut()
-            .chain(&mut self.changes)
-            .for_each(|(time, _)| step.shift(time));
+        for (time, _) in self.recommendations.iter_mut().chain(&mut self.changes) {
+            step.shift(time);
+        }
     }
 
     /// Records the current replicas. A write that had no effect does not count for rate limits.
@@ -89,13 +103,13 @@ impl History {
     /// Records a planned change of the replicas.
     pub fn record_scaling(&mut self, from: i32, to: i32, now: Timestamp) {
         self.changes
-            .retain(|(at, _)| now < after(*at, MAX_PERIOD_SECONDS.into()));
+            .retain(|(at, _)| now < add_seconds(*at, MAX_PERIOD_SECONDS.into()));
         self.changes.push((now, to.saturating_sub(from)));
         self.unconfirmed_from = Some(from);
     }
 
-    /// Applies windows, rate limits and bounds to the proposed replicas, and explains the result in conditions.
-    /// `current` must be within the bounds.
+    /// Applies windows, rate limits and bounds to the proposed replicas, and explains the result in
+    /// conditions. `current` must be within the bounds.
     pub fn normalize(
         &mut self,
         spec: &HorizontalPodAutoscalerSpec,
@@ -109,22 +123,28 @@ impl History {
             Ordering::Equal => ("ReadyForNewScale", "recommended size matches current size"),
             Ordering::Less => (
                 "ScaleUpStabilized",
-                "recent recommendations were lower than current one, applying the lowest recent recommendation",
+                "recent recommendations were lower than current one, applying the lowest recent \
+                 recommendation",
             ),
             Ordering::Greater => (
                 "ScaleDownStabilized",
-                "recent recommendations were higher than current one, applying the highest recent recommendation",
+                "recent recommendations were higher than current one, applying the highest \
+                 recent recommendation",
             ),
         };
         status.set(ABLE_TO_SCALE, true, reason, message);
 
         let [up, down] = rules(spec);
-        let highest = up.map_or(current.saturating_mul(2).max(4), |up| {
-            current.saturating_add(self.allowed_change(up, 1, current, now))
-        });
-        let lowest = down.map_or(0, |down| {
-            current - self.allowed_change(down, -1, current, now)
-        });
+        let highest = match up {
+            Some(rules) => current.saturating_add(self.allowed_change(rules, 1, current, now)),
+            // Without rules, one step may double the replicas, or raise them to 4.
+            None => current.saturating_mul(2).max(4),
+        };
+        let lowest = match down {
+            Some(rules) => current - self.allowed_change(rules, -1, current, now),
+            None => 0,
+        };
+
         let min = spec.min_replicas.unwrap_or(1);
         let max = spec.max_replicas;
         let (desired, reason, problem) = match stabilized {
@@ -159,7 +179,8 @@ impl History {
         desired
     }
 
-    /// Scales up to the lowest recommendation of one window, and down to the highest one of the other.
+    /// Limits scaling up to the lowest recommendation in the scale-up window, and scaling down to
+    /// the highest recommendation in the scale-down window.
     fn stabilize(
         &mut self,
         spec: &HorizontalPodAutoscalerSpec,
@@ -170,10 +191,12 @@ impl History {
         let [up, down] = rules(spec).map(|rules| rules?.stabilization_window_seconds);
         let up = up.unwrap_or(0);
         let down = down.unwrap_or(DEFAULT_DOWN_WINDOW_SECONDS);
+
         let lowest = recent(&self.recommendations, up, now).fold(proposed, i32::min);
         let highest = recent(&self.recommendations, down, now).fold(proposed, i32::max);
+
         self.recommendations
-            .retain(|(at, _)| now < after(*at, up.max(down).into()));
+            .retain(|(at, _)| now < add_seconds(*at, up.max(down).into()));
         self.recommendations.push((now, proposed));
         if spec.behavior.is_some() {
             current.clamp(lowest, highest)
@@ -206,6 +229,7 @@ impl History {
             };
             i32::try_from((per_period - direction * changed).max(0)).unwrap_or(i32::MAX)
         };
+
         let allowed = rules.policies.iter().flatten().map(allowed);
         match rules.select_policy.as_deref() {
             Some("Disabled") => 0,

@@ -1,4 +1,5 @@
-//! The types of metrics: their paths in the metrics APIs (`k8s.io/metrics`), their responses and their status.
+//! The types of metrics: their paths in the metrics APIs (`k8s.io/metrics`), their responses and
+//! their status.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -54,6 +55,10 @@ pub struct Proposal {
 }
 
 /// Returns the resource of a referenced object.
+///
+/// # Errors
+///
+/// Fails if the API server does not serve the kind.
 pub fn resource_of<'r>(
     reference: &CrossVersionObjectReference,
     resources: &'r ApiResources,
@@ -72,30 +77,37 @@ pub fn resource_of<'r>(
 
 impl<'a> Metric<'a> {
     /// Returns the metric; `None` if the source of its type is missing.
-    pub fn of(spec: &'a MetricSpec) -> Option<Metric<'a>> {
+    pub fn from_spec(spec: &'a MetricSpec) -> Option<Metric<'a>> {
         let (source, target) = match spec.type_.as_str() {
-            "Resource" => spec
-                .resource
-                .as_ref()
-                .map(|it| (Source::Resource(&it.name, None), &it.target)),
-            "ContainerResource" => spec
-                .container_resource
-                .as_ref()
-                .map(|it| (Source::Resource(&it.name, Some(&it.container)), &it.target)),
-            "Pods" => spec
-                .pods
-                .as_ref()
-                .map(|it| (Source::Pods(&it.metric), &it.target)),
-            "Object" => spec
-                .object
-                .as_ref()
-                .map(|it| (Source::Object(&it.metric, &it.described_object), &it.target)),
-            "External" => spec
-                .external
-                .as_ref()
-                .map(|it| (Source::External(&it.metric), &it.target)),
-            _ => None,
-        }?;
+            "Resource" => {
+                let source = spec.resource.as_ref()?;
+                (Source::Resource(&source.name, None), &source.target)
+            }
+            "ContainerResource" => {
+                let source = spec.container_resource.as_ref()?;
+                (
+                    Source::Resource(&source.name, Some(&source.container)),
+                    &source.target,
+                )
+            }
+            "Pods" => {
+                let source = spec.pods.as_ref()?;
+                (Source::Pods(&source.metric), &source.target)
+            }
+            "Object" => {
+                let source = spec.object.as_ref()?;
+                (
+                    Source::Object(&source.metric, &source.described_object),
+                    &source.target,
+                )
+            }
+            "External" => {
+                let source = spec.external.as_ref()?;
+                (Source::External(&source.metric), &source.target)
+            }
+            _ => return None,
+        };
+
         Some(Metric {
             type_name: &spec.type_,
             source,
@@ -115,6 +127,10 @@ impl<'a> Metric<'a> {
     }
 
     /// Returns path and query of the metric's values.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the metric's selector is invalid, or its API group or object kind is not served.
     pub fn path(
         &self,
         resources: &ApiResources,
@@ -151,6 +167,7 @@ impl<'a> Metric<'a> {
             }
             Source::External(metric) => (EXTERNAL_GROUP, name_and_query(metric, "labelSelector")?),
         };
+
         match resources.preferred_versions.get(group) {
             Some(version) => Ok(format!(
                 "/apis/{group}/{version}/namespaces/{namespace}/{rest}"
@@ -160,6 +177,11 @@ impl<'a> Metric<'a> {
     }
 
     /// Computes the replicas from the response for [`Self::path`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the response has no usable values, the target is not positive, or the pods or their
+    /// requests are missing.
     pub fn propose(
         &self,
         response: &Value,
@@ -169,6 +191,7 @@ impl<'a> Metric<'a> {
             .as_array()
             .filter(|items| !items.is_empty());
         let items = items.ok_or(MetricError::NoMetrics)?;
+
         let (replicas, current) = match self.source {
             Source::Resource(resource, container) => {
                 let samples = items
@@ -205,6 +228,7 @@ impl<'a> Metric<'a> {
             },
             _ => PodTarget::Average(target_value(self.target.average_value.as_ref())?),
         };
+
         let (replicas, totals) = calculator.for_pod_samples(samples, target)?;
         let average_value = Some(self.quantity(totals.average()));
         Ok((
@@ -226,6 +250,7 @@ impl<'a> Metric<'a> {
             Source::Object(..) => self.target.type_ == "AverageValue",
             _ => self.target.average_value.is_some(),
         };
+
         let mut current = MetricValueStatus::default();
         if is_average {
             let target = target_value(self.target.average_value.as_ref())?;
@@ -233,17 +258,18 @@ impl<'a> Metric<'a> {
             current.average_value = Some(self.quantity(average));
             return Ok((replicas, current));
         }
+
         current.value = Some(self.quantity(value));
-        Ok((
-            calculator.for_value(value, target_value(self.target.value.as_ref())?)?,
-            current,
-        ))
+        let target = target_value(self.target.value.as_ref())?;
+        let replicas = calculator.for_value(value, target)?;
+        Ok((replicas, current))
     }
 
     fn utilization_target(&self) -> Option<i32> {
-        self.target
-            .average_utilization
-            .filter(|_| self.target.average_value.is_none())
+        if self.target.average_value.is_some() {
+            return None;
+        }
+        self.target.average_utilization
     }
 
     fn quantity(&self, milli: i64) -> ApiQuantity {
@@ -350,11 +376,15 @@ fn target_value(target: Option<&ApiQuantity>) -> Result<i64, MetricError> {
 
 /// Adds quantities; `None` if there are none, or one is invalid.
 fn sum<'v>(quantities: impl Iterator<Item = &'v Value>) -> Option<i64> {
-    let values = quantities.map(|each| {
-        each.as_str()
-            .map_or_else(|| milli(&each.to_string()), milli)
-    });
-    values.reduce(|total, value| Some(total?.saturating_add(value?)))?
+    let mut total = None;
+    for quantity in quantities {
+        let value = match quantity.as_str() {
+            Some(text) => milli(text)?,
+            None => milli(&quantity.to_string())?,
+        };
+        total = Some(value.saturating_add(total.unwrap_or(0)));
+    }
+    total
 }
 
 /// Returns pod name and sample of a `PodMetrics`.
@@ -364,11 +394,16 @@ fn resource_sample<'v>(
     container: Option<&str>,
 ) -> Option<(&'v str, Sample)> {
     let containers = item["containers"].as_array()?.iter();
-    let selected = containers.filter(|each| container.is_none_or(|name| each["name"] == name));
-    let value = sum(selected.map(|each| &each["usage"][resource]))?;
+    let selected = containers.filter(|entry| container.is_none_or(|name| entry["name"] == name));
+    let value = sum(selected.map(|entry| &entry["usage"][resource]))?;
+
     let end: Timestamp = item["timestamp"].as_str()?.parse().ok()?;
     let window = formats::units::parse_signed_duration(item["window"].as_str()?)?;
-    let cpu_since = end.checked_sub(window).ok().filter(|_| resource == "cpu");
+    let cpu_since = if resource == "cpu" {
+        end.checked_sub(window).ok()
+    } else {
+        None
+    };
     Some((
         item["metadata"]["name"].as_str()?,
         Sample { value, cpu_since },

@@ -1,6 +1,7 @@
 //! Computes the replicas at which a metric reaches its target. Values are in thousandths.
 //!
-//! See <https://kubernetes.io/docs/tasks/run-application/horizontal-pod-autoscale/#algorithm-details>.
+//! See
+//! <https://kubernetes.io/docs/tasks/run-application/horizontal-pod-autoscale/#algorithm-details>.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -14,11 +15,13 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::error::MetricError;
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 
-/// Seconds after the start of a pod in which CPU usage counts only if the pod was ready during the whole measurement.
+/// Seconds after the start of a pod in which CPU usage counts only if the pod was ready during the
+/// whole measurement.
 const CPU_INITIALIZATION_SECONDS: i64 = 300;
-/// A pod whose readiness last changed to false within this many seconds after its start has never been ready.
+/// A pod whose readiness last changed to false within this many seconds after its start has never
+/// been ready.
 const INITIAL_READINESS_SECONDS: i64 = 30;
 
 /// State of a workload.
@@ -130,6 +133,10 @@ impl PodTarget<'_> {
 }
 
 /// Returns the request of a pod, or of one of its containers, to which a utilization refers.
+///
+/// # Errors
+///
+/// Fails if the container does not exist, or a request for the resource is missing.
 pub fn request_of(pod: &Pod, resource: &str, container: Option<&str>) -> Result<i64, MetricError> {
     let requests = pod_resources(pod, ResourceKind::Requests);
     let pod_name = pod.name();
@@ -143,25 +150,28 @@ pub fn request_of(pod: &Pod, resource: &str, container: Option<&str>) -> Result<
             pod: pod_name.into(),
         });
     }
+
     let running = pod.spec.iter().flat_map(|spec| {
         spec.containers.iter().chain(
             spec.init_containers
                 .iter()
                 .flatten()
-                .filter(|each| is_sidecar(each)),
+                .filter(|candidate| is_sidecar(candidate)),
         )
     });
     let mut total = None;
-    for each in running.filter(|each| container.is_none_or(|name| each.name == name)) {
+    for candidate in running.filter(|candidate| container.is_none_or(|name| candidate.name == name))
+    {
         let requests = amounts(
-            each.resources
+            candidate
+                .resources
                 .as_ref()
                 .and_then(|resources| resources.requests.as_ref()),
         );
         let Some(request) = requests.get(resource) else {
             return Err(MetricError::NoContainerRequest {
                 resource: resource.into(),
-                container: each.name.clone(),
+                container: candidate.name.clone(),
                 pod: pod_name.into(),
             });
         };
@@ -176,7 +186,12 @@ pub fn request_of(pod: &Pod, resource: &str, container: Option<&str>) -> Result<
 // === impl ReplicaCalculator ===
 
 impl ReplicaCalculator<'_> {
-    /// Returns the replicas for samples by pod name, and the totals of the pods whose samples count.
+    /// Returns the replicas for samples by pod name, and the totals of the pods whose samples
+    /// count.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no pod has a usable sample, or a utilization refers to missing or zero requests.
     pub fn for_pod_samples(
         &self,
         samples: &BTreeMap<&str, Sample>,
@@ -185,6 +200,7 @@ impl ReplicaCalculator<'_> {
         if self.pods.is_empty() {
             return Err(MetricError::NoPods);
         }
+
         let [mut measured, mut unready, mut missing] = [Totals::default(); 3];
         for &pod in self
             .pods
@@ -212,27 +228,27 @@ impl ReplicaCalculator<'_> {
         if measured.pods == 0 {
             return Err(MetricError::NoPodMetrics);
         }
+
         // The other pods are assumed to have the usage that results in the smallest change.
         let direction = target.ratio(measured)?.total_cmp(&1.0);
-        let assumed = match direction.is_gt() {
-            true => measured.plus(unready).plus(missing),
-            false => measured.plus(Totals {
+        let assumed = if direction.is_gt() {
+            measured.plus(unready).plus(missing)
+        } else {
+            measured.plus(Totals {
                 usage: target.full_usage(missing),
                 ..missing
-            }),
+            })
         };
         let ratio = target.ratio(assumed)?;
         let replicas = round_up(ratio * f64::from(assumed.pods));
+
+        // Do not scale if these assumptions alone change the direction.
         let is_reversed = assumed.pods > measured.pods
             && (ratio.total_cmp(&1.0) != direction || replicas.cmp(&self.replicas) != direction);
-        Ok((
-            if is_reversed || self.tolerated.contains(&ratio) {
-                self.replicas
-            } else {
-                replicas
-            },
-            measured,
-        ))
+        if is_reversed || self.tolerated.contains(&ratio) {
+            return Ok((self.replicas, measured));
+        }
+        Ok((replicas, measured))
     }
 
     /// Whether the CPU usage that was measured from `since` on includes the start of the pod.
@@ -244,16 +260,21 @@ impl ReplicaCalculator<'_> {
         let (Some(started), Some(ready)) = (started, pod.condition("Ready")) else {
             return true;
         };
+
         let changed = ready.transition_time().unwrap_or(Timestamp::MIN);
-        match self.now < after(started.0, CPU_INITIALIZATION_SECONDS) {
-            true => ready.status == "False" || since < changed,
-            false => {
-                ready.status == "False" && changed < after(started.0, INITIAL_READINESS_SECONDS)
-            }
+        let is_unready = ready.status == "False";
+        if self.now < add_seconds(started.0, CPU_INITIALIZATION_SECONDS) {
+            is_unready || since < changed
+        } else {
+            is_unready && changed < add_seconds(started.0, INITIAL_READINESS_SECONDS)
         }
     }
 
     /// Returns the replicas at which a value of the whole workload reaches `target`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a workload with replicas must be scaled, but its selector matches no pods.
     pub fn for_value(&self, value: i64, target: i64) -> Result<i32, MetricError> {
         let ratio = value as f64 / target as f64;
         let ready = self
@@ -268,7 +289,8 @@ impl ReplicaCalculator<'_> {
         }
     }
 
-    /// Returns the replicas at which each one's share of `value` reaches `target`, and the current share.
+    /// Returns the replicas at which each one's share of `value` reaches `target`, and the current
+    /// share.
     pub fn for_average_value(&self, value: i64, target: i64) -> (i32, i64) {
         let needed = value as f64 / target as f64;
         let existing = f64::from(self.status_replicas);

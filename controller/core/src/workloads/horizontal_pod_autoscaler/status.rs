@@ -51,7 +51,7 @@ impl<'a> StatusUpdate<'a> {
     /// Whether a condition is true.
     pub fn is_true(&self, kind: &str) -> bool {
         condition::find(self.next.conditions.as_deref().unwrap_or_default(), kind)
-            .is_some_and(|it| it.is_true())
+            .is_some_and(|condition| condition.is_true())
     }
 
     /// Sets a condition.
@@ -65,20 +65,25 @@ impl<'a> StatusUpdate<'a> {
             message: Some(message.to_owned()),
             ..HorizontalPodAutoscalerCondition::default()
         };
-        // A reconcile can set a condition several times. Only a status that is written counts as a transition.
+
+        // A reconcile can set a condition several times. Only a status that is written counts as a
+        // transition.
         let written = condition::find(self.written.conditions.as_deref().unwrap_or_default(), kind);
         let conditions = self.next.conditions.get_or_insert_default();
         condition::insert(conditions, condition.replacing(written, self.now));
     }
 
-    /// Adds a write of the changes so far, which runs only if the previous steps of the plan succeed.
+    /// Adds a write of the changes so far, which runs only if the previous steps of the plan
+    /// succeed.
     pub fn write(&mut self, plan: &mut Plan) {
         let Some(mut body) = diff_field("status", &self.written, &self.next) else {
             return;
         };
         // The field is required, also if it is zero.
         body["status"]["desiredReplicas"] = self.next.desired_replicas.into();
-        // No resourceVersion: nobody else writes the status, and a plan can write it more than once.
+
+        // No resourceVersion: nobody else writes the status, and a plan can write it more than
+        // once.
         plan.push_sequential(patch_with_uid::<HorizontalPodAutoscaler>(
             self.metadata,
             Some("status"),

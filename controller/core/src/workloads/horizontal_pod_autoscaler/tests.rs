@@ -23,17 +23,28 @@ struct Workload {
 }
 
 fn cpu() -> Value {
-    json!({"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 50}}})
+    json!({
+        "type": "Resource",
+        "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 50}},
+    })
 }
 
 fn queue() -> Value {
-    json!({"type": "External", "external": {"metric": {"name": "queue", "selector": {"matchLabels": {"a": "b"}}},
-        "target": {"type": "AverageValue", "averageValue": "1"}}})
+    json!({
+        "type": "External",
+        "external": {
+            "metric": {"name": "queue", "selector": {"matchLabels": {"a": "b"}}},
+            "target": {"type": "AverageValue", "averageValue": "1"},
+        },
+    })
 }
 
 /// Returns a behavior without windows and rate limits.
 fn immediate() -> Value {
-    let rules = json!({"stabilizationWindowSeconds": 0, "policies": [{"type": "Pods", "value": 99, "periodSeconds": 1}]});
+    let rules = json!({
+        "stabilizationWindowSeconds": 0,
+        "policies": [{"type": "Pods", "value": 99, "periodSeconds": 1}],
+    });
     json!({"scaleUp": rules, "scaleDown": rules})
 }
 
@@ -76,7 +87,7 @@ impl Workload {
         let now = self.cluster.now;
         for (index, state) in pods.iter().enumerate() {
             let metadata = json!({"name": format!("p{index}"), "labels": {"app": "web"}});
-            let since = after(
+            let since = add_seconds(
                 now,
                 if matches!(state, Starting(_)) {
                     -2
@@ -85,10 +96,21 @@ impl Workload {
                 },
             )
             .to_string();
-            let pod = json!({"metadata": metadata,
-                "spec": {"containers": [{"name": "main", "resources": {"requests": {"cpu": "100m"}}}]},
-                "status": {"phase": "Running", "startTime": since,
-                    "conditions": [{"type": "Ready", "status": "True", "lastTransitionTime": since}]}});
+            let pod = json!({
+                "metadata": metadata,
+                "spec": {
+                    "containers": [{"name": "main", "resources": {"requests": {"cpu": "100m"}}}],
+                },
+                "status": {
+                    "phase": "Running",
+                    "startTime": since,
+                    "conditions": [{
+                        "type": "Ready",
+                        "status": "True",
+                        "lastTransitionTime": since,
+                    }],
+                },
+            });
             self.cluster.put("pods", pod);
             if let Ready(usage) | Starting(usage) = state {
                 items.push(
@@ -111,7 +133,10 @@ impl Workload {
 
     /// Evaluates once, advances to the time of the next evaluation, and returns the replicas.
     fn sync(&mut self) -> i64 {
-        let scale = json!({"spec": {"replicas": self.replicas}, "status": {"replicas": self.replicas, "selector": "app=web"}});
+        let scale = json!({
+            "spec": {"replicas": self.replicas},
+            "status": {"replicas": self.replicas, "selector": "app=web"},
+        });
         self.cluster.documents.insert(
             "/apis/apps/v1/namespaces/default/deployments/web/scale".into(),
             scale,
@@ -181,7 +206,7 @@ fn step_in_load_settles_without_oscillation() {
         pods[0] = Ready(1000);
         workload.set_pods(&pods);
     }
-    assert!(workload.cluster.now < after(start, 30));
+    assert!(workload.cluster.now < add_seconds(start, 30));
     workload.set_pods(&[Ready(5); 20]);
     assert_eq!(
         (workload.sync(), &*workload.reason(ABLE_TO_SCALE)),

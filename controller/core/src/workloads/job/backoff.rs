@@ -1,4 +1,5 @@
-//! Delay before a failed pod is replaced: 10 seconds, doubled with each further failure, at most 10 minutes.
+//! Delay before a failed pod is replaced: 10 seconds, doubled with each further failure, at most 10
+//! minutes.
 
 use std::collections::BTreeMap;
 
@@ -10,17 +11,18 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::progress::Progress;
 use crate::framework::pod::count;
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 
 /// Annotation with the number of earlier failures of a pod's index.
 pub const FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-failure-count";
-/// The same for failures that the pod failure policy ignores.
+/// Like [`FAILURE_COUNT`], for the failures that the pod failure policy ignores.
 pub const IGNORED_FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 
 /// Delay in seconds after the first, second, … failure.
 const DELAYS: [i64; 7] = [10, 20, 40, 80, 160, 320, 600];
 
-/// Failures of a Job since its latest success. They are remembered because failed pods can be deleted.
+/// Failures of a Job since its latest success. They are remembered because failed pods can be
+/// deleted.
 #[derive(Clone, Default)]
 pub struct Backoff {
     last_success: Option<Timestamp>,
@@ -45,6 +47,7 @@ impl Backoff {
         let known: BTreeMap<String, Timestamp> = self.failures.iter().cloned().collect();
         let mut failures: BTreeMap<String, Timestamp> =
             self.failures.drain(..).rev().take(DELAYS.len()).collect();
+
         // Surplus pods, which the controller has deleted, have neither failed nor succeeded.
         for pod in progress
             .pods
@@ -61,10 +64,11 @@ impl Backoff {
                 );
             }
         }
+
         // A clock that is ahead must not extend the delay.
-        failures
-            .values_mut()
-            .for_each(|time| *time = now.min(*time));
+        for time in failures.values_mut() {
+            *time = now.min(*time);
+        }
         self.failures = failures
             .into_iter()
             .filter(|(_, time)| Some(*time) > self.last_success)
@@ -72,10 +76,12 @@ impl Backoff {
         self.failures.sort_by_key(|(_, time)| *time);
     }
 
-    /// Returns the name of the latest failed pod, and the time from which pods may be created again.
+    /// Returns the name of the latest failed pod, and the time from which pods may be created
+    /// again.
     pub fn end(&self) -> Option<(&str, Timestamp)> {
         let (pod, time) = self.failures.last()?;
-        Some((pod, after(*time, delay(count(self.failures.iter()) - 1))))
+        let earlier_failures = count(self.failures.iter()) - 1;
+        Some((pod, add_seconds(*time, delay(earlier_failures))))
     }
 }
 
@@ -104,42 +110,40 @@ impl IndexFailures {
 
 /// Returns the time from which a failed pod of a Job with `backoffLimitPerIndex` may be replaced.
 pub fn index_backoff_end(pod: &Pod) -> Timestamp {
-    after(finish_time(pod), delay(IndexFailures::before(pod).total()))
+    add_seconds(finish_time(pod), delay(IndexFailures::before(pod).total()))
 }
 
 fn delay(earlier_failures: i32) -> i64 {
-    DELAYS[usize::try_from(earlier_failures)
-        .unwrap_or(0)
-        .min(DELAYS.len() - 1)]
+    let index = usize::try_from(earlier_failures).unwrap_or(0);
+    DELAYS[index.min(DELAYS.len() - 1)]
 }
 
 /// Returns when a pod has finished, or the best estimate if its containers do not tell.
 pub fn finish_time(pod: &Pod) -> Timestamp {
-    let ends: Option<Vec<Timestamp>> = container_statuses(pod)
-        .map(|container| {
-            Some(
-                container
-                    .state
-                    .as_ref()?
-                    .terminated
-                    .as_ref()?
-                    .finished_at
-                    .as_ref()?
-                    .0,
-            )
-        })
-        .collect();
-    let unready = pod
-        .condition("Ready")
-        .filter(|ready| ready.status == "False");
-    let grace = pod.metadata.deletion_grace_period_seconds.unwrap_or(0);
-    ends.and_then(|ends| ends.into_iter().max())
-        .or_else(|| unready?.transition_time())
-        .or_else(|| {
-            Some(after(
-                pod.metadata.deletion_timestamp.as_ref()?.0,
-                grace.saturating_neg(),
-            ))
-        })
-        .unwrap_or_else(|| pod.creation_timestamp())
+    if let Some(time) = last_container_exit(pod) {
+        return time;
+    }
+    if let Some(ready) = pod.condition("Ready")
+        && ready.status == "False"
+        && let Some(time) = ready.transition_time()
+    {
+        return time;
+    }
+
+    // The deletion timestamp is the end of the grace period, which began with the deletion.
+    if let Some(deletion) = &pod.metadata.deletion_timestamp {
+        let grace_seconds = pod.metadata.deletion_grace_period_seconds.unwrap_or(0);
+        return add_seconds(deletion.0, grace_seconds.saturating_neg());
+    }
+    pod.creation_timestamp()
+}
+
+/// Returns when the last container of a pod exited. `None` unless all containers have exited.
+fn last_container_exit(pod: &Pod) -> Option<Timestamp> {
+    let mut latest = None;
+    for container in container_statuses(pod) {
+        let exit = container.state.as_ref()?.terminated.as_ref()?;
+        latest = latest.max(Some(exit.finished_at.as_ref()?.0));
+    }
+    latest
 }

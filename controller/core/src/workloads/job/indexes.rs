@@ -8,15 +8,19 @@ use std::ops::Range;
 pub struct Indexes(Vec<Range<i32>>);
 
 impl Indexes {
-    /// Parses a set. Skips invalid intervals, and indexes from `completions` on: a Job can be scaled down.
+    /// Parses a set. Skips invalid intervals, and indexes from `completions` on: a Job can be
+    /// scaled down.
     pub fn parse(text: Option<&str>, completions: i32) -> Self {
-        Self::of_intervals(text.unwrap_or_default().split(',').filter_map(|interval| {
+        Self::from_intervals(text.unwrap_or_default().split(',').filter_map(|interval| {
             let (first, last) = interval.split_once('-').unwrap_or((interval, interval));
-            Some(first.parse().ok()?..last.parse::<i32>().ok()?.saturating_add(1).min(completions))
+            let first: i32 = first.parse().ok()?;
+            let last: i32 = last.parse().ok()?;
+            Some(first..last.saturating_add(1).min(completions))
         }))
     }
 
-    fn of_intervals(intervals: impl Iterator<Item = Range<i32>>) -> Self {
+    /// Sorts the intervals, and merges intervals that overlap or touch.
+    fn from_intervals(intervals: impl Iterator<Item = Range<i32>>) -> Self {
         let mut intervals: Vec<_> = intervals.filter(|interval| !interval.is_empty()).collect();
         intervals.sort_by_key(|interval| interval.start);
         intervals.dedup_by(|next, previous| {
@@ -31,7 +35,7 @@ impl Indexes {
 
     /// Returns the set with further indexes.
     pub fn with(&self, indexes: impl Iterator<Item = i32>) -> Self {
-        Self::of_intervals(
+        Self::from_intervals(
             self.0
                 .iter()
                 .cloned()
@@ -41,7 +45,7 @@ impl Indexes {
 
     /// Returns the indexes that are in either set.
     pub fn union(&self, other: &Self) -> Self {
-        Self::of_intervals(self.0.iter().chain(&other.0).cloned())
+        Self::from_intervals(self.0.iter().chain(&other.0).cloned())
     }
 
     /// Returns the number of indexes.
@@ -67,6 +71,7 @@ impl Indexes {
 
     /// Returns the indexes below `completions` that are not in the set, in ascending order.
     pub fn missing(&self, completions: i32) -> impl Iterator<Item = i32> {
+        // Each gap reaches from the end of an interval to the start of the next interval.
         let starts = [0]
             .into_iter()
             .chain(self.0.iter().map(|interval| interval.end));
@@ -82,7 +87,10 @@ impl Indexes {
 impl fmt::Display for Indexes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (position, Range { start, end }) in self.0.iter().enumerate() {
-            write!(f, "{}{start}", if position == 0 { "" } else { "," })?;
+            if position > 0 {
+                f.write_str(",")?;
+            }
+            write!(f, "{start}")?;
             match end - start {
                 1 => {}
                 2 => write!(f, ",{}", end - 1)?,

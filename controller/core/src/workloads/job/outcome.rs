@@ -7,12 +7,14 @@ use jiff::Timestamp;
 use super::indexes::Indexes;
 use super::progress::{FailureAction, Progress};
 use crate::framework::plan::Plan;
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 
 /// Condition of a Job that will be `Complete` when its pods have stopped.
 pub const SUCCESS_CRITERIA_MET: &str = "SuccessCriteriaMet";
 /// Condition of a Job that will be `Failed` when its pods have stopped.
 pub const FAILURE_TARGET: &str = "FailureTarget";
+/// Kubernetes' default for `spec.backoffLimit`.
+const DEFAULT_BACKOFF_LIMIT: i32 = 6;
 
 /// How a Job ends.
 pub struct Outcome {
@@ -24,7 +26,8 @@ pub struct Outcome {
     pub message: String,
 }
 
-/// Returns the outcome, or `None` if the Job continues. A stored outcome never changes, and failure comes before success.
+/// Returns the outcome, or `None` if the Job continues. A stored outcome never changes, and failure
+/// comes before success.
 pub fn decide(
     progress: &Progress,
     start: Option<Timestamp>,
@@ -42,11 +45,15 @@ pub fn decide(
             message: stored.message.clone().unwrap_or_default(),
         });
     }
-    let deadline = start
-        .zip(progress.spec.active_deadline_seconds)
-        .filter(|_| !progress.is_suspended());
-    let is_late = deadline.is_some_and(|(start, seconds)| plan.is_due(after(start, seconds), now));
-    let failure = failure(progress, is_late);
+
+    let is_past_deadline = match (start, progress.spec.active_deadline_seconds) {
+        (Some(start), Some(seconds)) if !progress.is_suspended() => {
+            plan.is_due(add_seconds(start, seconds), now)
+        }
+        _ => false,
+    };
+
+    let failure = failure(progress, is_past_deadline);
     let is_success = failure.is_none();
     let (reason, message) = failure.or_else(|| success(progress))?;
     Some(Outcome {
@@ -56,7 +63,8 @@ pub fn decide(
     })
 }
 
-fn failure(progress: &Progress, is_late: bool) -> Option<(&'static str, String)> {
+/// Returns the reason and the message if the Job has failed.
+fn failure(progress: &Progress, is_past_deadline: bool) -> Option<(&'static str, String)> {
     let spec = progress.spec;
     for pod in progress
         .pods
@@ -67,14 +75,15 @@ fn failure(progress: &Progress, is_late: bool) -> Option<(&'static str, String)>
             return Some(("PodFailurePolicy", message));
         }
     }
-    let limit = spec.backoff_limit.unwrap_or(6);
+
+    let limit = spec.backoff_limit.unwrap_or(DEFAULT_BACKOFF_LIMIT);
     let failed_indexes = progress.failed_indexes.count();
     let (reason, message) = if progress.failed > limit || restarts(progress) >= limit.max(1) {
         (
             "BackoffLimitExceeded",
             "Job has reached the specified backoff limit",
         )
-    } else if is_late {
+    } else if is_past_deadline {
         (
             "DeadlineExceeded",
             "Job was active longer than specified deadline",
@@ -106,6 +115,7 @@ fn restarts(progress: &Progress) -> i32 {
     if policy != Some("OnFailure") {
         return 0;
     }
+
     let running = progress
         .pods
         .iter()
@@ -116,36 +126,37 @@ fn restarts(progress: &Progress) -> i32 {
         .fold(0, i32::saturating_add)
 }
 
+/// Returns the reason and the message if the Job has succeeded.
 fn success(progress: &Progress) -> Option<(&'static str, String)> {
     let completions = progress.spec.completions.unwrap_or(1);
     let succeeded = &progress.succeeded_indexes;
-    // KEP-3998.
-    let matching_rule = progress
+
+    // A rule of the success policy can end the Job before all indexes have succeeded (KEP-3998).
+    let rules = progress
         .spec
         .success_policy
         .iter()
-        .flat_map(|policy| &policy.rules)
-        .position(|rule| {
-            let required = rule
-                .succeeded_indexes
-                .as_deref()
-                .map(|text| Indexes::parse(Some(text), completions));
-            let found = required.as_ref().map_or(succeeded.count(), |required| {
-                required.count_common(succeeded)
-            });
-            let has_all = required.is_some_and(|required| required.count() == found);
-            found > 0 && (has_all || rule.succeeded_count.is_some_and(|count| found >= count))
-        });
-    if let Some(position) = matching_rule {
-        return Some((
-            "SuccessPolicy",
-            format!("Matched rules at index {position}"),
-        ));
+        .flat_map(|policy| &policy.rules);
+    for (position, rule) in rules.enumerate() {
+        let required = rule
+            .succeeded_indexes
+            .as_deref()
+            .map(|text| Indexes::parse(Some(text), completions));
+        let successes = match &required {
+            Some(required) => required.count_common(succeeded),
+            None => succeeded.count(),
+        };
+        let has_all = required.is_some_and(|required| required.count() == successes);
+        let has_enough = rule.succeeded_count.is_some_and(|count| successes >= count);
+        if successes > 0 && (has_all || has_enough) {
+            let message = format!("Matched rules at index {position}");
+            return Some(("SuccessPolicy", message));
+        }
     }
-    (progress.succeeded >= completions && progress.active.is_empty()).then(|| {
-        (
-            "CompletionsReached",
-            "Reached expected number of succeeded pods".to_owned(),
-        )
-    })
+
+    if progress.succeeded >= completions && progress.active.is_empty() {
+        let message = "Reached expected number of succeeded pods".to_owned();
+        return Some(("CompletionsReached", message));
+    }
+    None
 }

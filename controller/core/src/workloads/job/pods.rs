@@ -50,6 +50,8 @@ pub fn plan_changes(
     if !changes.delete.is_empty() {
         return changes;
     }
+
+    // Find the missing pods. A pod whose termination the Job awaits still occupies its place.
     let awaited = if progress.waits_for_termination() {
         progress.terminating.as_slice()
     } else {
@@ -70,23 +72,22 @@ pub fn plan_changes(
     } else {
         vec![None; missing]
     };
+
     for index in indexes {
-        let end = match index.filter(|_| progress.spec.backoff_limit_per_index.is_some()) {
-            Some(index) => progress
+        let backoff_end = match index {
+            Some(index) if progress.spec.backoff_limit_per_index.is_some() => progress
                 .awaiting_replacement
                 .get(&index)
                 .map(|pod| (pod.name(), index_backoff_end(pod))),
-            None => backoff.end(),
+            _ => backoff.end(),
         };
-        match end {
+        match backoff_end {
             Some((pod, end)) if !plan.is_due(end, cx.now) => {
-                let blocker = || {
-                    Blocker::normal(
-                        "BackOff",
-                        format!("Pod {pod} has failed: the next pod is created at {end:.0}"),
-                    )
-                };
-                changes.blocker.get_or_insert_with(blocker);
+                if changes.blocker.is_none() {
+                    let message =
+                        format!("Pod {pod} has failed: the next pod is created at {end:.0}");
+                    changes.blocker = Some(Blocker::normal("BackOff", message));
+                }
             }
             _ => changes.create.push(create_pod(progress, index, cx)),
         }
@@ -106,28 +107,37 @@ fn desired_active(progress: &Progress) -> usize {
     usize::try_from(desired).unwrap_or(0)
 }
 
-/// Returns the active pods with an invalid or duplicate index, or else those beyond the desired number.
+/// Returns the active pods with an invalid or duplicate index. If there are none, returns the pods
+/// that exceed the desired number.
 fn surplus(progress: &Progress, desired: usize, now: Timestamp) -> Vec<Arc<Pod>> {
-    let beyond = |pods: &[Arc<Pod>], keep: usize| match pods.len().saturating_sub(keep) {
-        0 => Vec::new(),
-        count => pods_to_delete(pods, &[], count, now),
-    };
-    let mut by_index = BTreeMap::<_, Vec<_>>::new();
-    for pod in progress.active.iter().filter(|_| progress.is_indexed()) {
-        by_index
-            .entry(progress.index(pod))
-            .or_default()
-            .push(Arc::clone(pod));
+    let mut surplus = Vec::new();
+    if progress.is_indexed() {
+        let mut by_index = BTreeMap::<_, Vec<_>>::new();
+        for pod in &progress.active {
+            by_index
+                .entry(progress.index(pod))
+                .or_default()
+                .push(Arc::clone(pod));
+        }
+        for (index, pods) in &by_index {
+            let limit = if index.is_some() { 1 } else { 0 };
+            surplus.extend(pods_over_limit(pods, limit, now));
+        }
     }
-    let mut surplus: Vec<_> = by_index
-        .iter()
-        .flat_map(|(index, pods)| beyond(pods, usize::from(index.is_some())))
-        .collect();
+
     if surplus.is_empty() {
-        surplus = beyond(&progress.active, desired);
+        surplus = pods_over_limit(&progress.active, desired, now);
     }
     surplus.truncate(MAX_PODS_PER_PLAN);
     surplus
+}
+
+/// Returns the pods to delete so that at most `limit` pods remain.
+fn pods_over_limit(pods: &[Arc<Pod>], limit: usize, now: Timestamp) -> Vec<Arc<Pod>> {
+    if pods.len() <= limit {
+        return Vec::new();
+    }
+    pods_to_delete(pods, &[], pods.len() - limit, now)
 }
 
 fn create_pod(progress: &Progress, index: Option<i32>, cx: &mut Context) -> PlannedWrite {
@@ -140,6 +150,7 @@ fn create_pod(progress: &Progress, index: Option<i32>, cx: &mut Context) -> Plan
         .get_or_insert_default();
     finalizers.retain(|finalizer| finalizer != TRACKING_FINALIZER);
     finalizers.push(TRACKING_FINALIZER.into());
+
     let mut prefix = format!("{}-", job.name());
     if let Some(index) = index {
         set_index(progress, index, &mut template);
@@ -151,12 +162,13 @@ fn create_pod(progress: &Progress, index: Option<i32>, cx: &mut Context) -> Plan
             .chain(suffix.chars())
             .collect();
     }
+
     let pod_name = generate_name(&prefix, cx.rng);
     let mut document = pod_from_template(job, Some(&template), &pod_name);
     document["metadata"]["generateName"] = prefix.into();
     replica_set::create_pod(
         document,
-        &InvolvedObject::of(job),
+        &InvolvedObject::new(job),
         format!("Created pod: {pod_name}"),
     )
 }
@@ -169,6 +181,8 @@ fn set_index(progress: &Progress, index: i32, template: &mut PodTemplateSpec) {
         .insert(COMPLETION_INDEX.into(), index.to_string());
     let annotations = meta.annotations.get_or_insert_default();
     annotations.insert(COMPLETION_INDEX.into(), index.to_string());
+
+    // The new pod carries the failure counts of its index, including the pod that it replaces.
     if progress.spec.backoff_limit_per_index.is_some() {
         let mut failures = IndexFailures::default();
         if let Some(replaced) = progress.awaiting_replacement.get(&index) {
@@ -186,6 +200,7 @@ fn set_index(progress: &Progress, index: i32, template: &mut PodTemplateSpec) {
             annotations.insert(IGNORED_FAILURE_COUNT.into(), failures.ignored.to_string());
         }
     }
+
     let spec = template.spec.get_or_insert_default();
     spec.hostname = Some(format!("{}-{index}", progress.job.name()));
     for container in spec

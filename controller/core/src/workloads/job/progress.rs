@@ -41,8 +41,8 @@ pub struct Progress<'a> {
     pub succeeded_indexes: Indexes,
     /// Indexes that have failed and are not tried again.
     pub failed_indexes: Indexes,
-    /// With `backoffLimitPerIndex`, the latest failed pod of each index that needs another one. It holds the failure
-    /// count of the index, so it keeps its finalizer until the next pod exists.
+    /// With `backoffLimitPerIndex`, the latest failed pod of each index that needs another one. It
+    /// holds the failure count of the index, so it keeps its finalizer until the next pod exists.
     pub awaiting_replacement: BTreeMap<i32, &'a Pod>,
 }
 
@@ -91,9 +91,11 @@ impl<'a> Progress<'a> {
             awaiting_replacement: BTreeMap::new(),
             status,
         };
+
+        // Add the finished pods that the stored status does not include yet.
         let to_count = || {
             pods.iter()
-                .map(|pod| &**pod)
+                .map(AsRef::as_ref)
                 .filter(|pod| progress.needs_counting(pod))
         };
         let succeeded: Vec<&Pod> = to_count().filter(|pod| phase(pod) == "Succeeded").collect();
@@ -111,12 +113,14 @@ impl<'a> Progress<'a> {
         progress
     }
 
+    /// Updates the succeeded and failed indexes with the pods that are not counted yet.
     fn add_indexes(&mut self, succeeded: &[&Pod], mut failed: Vec<&'a Pod>) {
         let indexes = succeeded.iter().filter_map(|pod| self.index(pod));
         self.succeeded_indexes = self
             .succeeded_indexes
             .with(indexes.filter(|index| !self.failed_indexes.contains(*index)));
         self.succeeded = self.succeeded_indexes.count();
+
         let Some(limit) = self.spec.backoff_limit_per_index else {
             return;
         };
@@ -131,6 +135,8 @@ impl<'a> Progress<'a> {
         self.failed_indexes = self
             .failed_indexes
             .with(indexes.filter(|index| !self.succeeded_indexes.contains(*index)));
+
+        // The latest failure of each index is inserted last, so it replaces the earlier failures.
         let covered = self.covered_indexes();
         failed.sort_by_key(|pod| (IndexFailures::before(pod).total(), finish_time(pod)));
         for pod in failed {
@@ -185,24 +191,26 @@ impl<'a> Progress<'a> {
 
     /// Returns the action of the first rule of the pod failure policy that matches a failed pod.
     pub fn failure_action(&self, pod: &Pod) -> FailureAction {
-        let mut rules = self
+        let rules = self
             .spec
             .pod_failure_policy
             .iter()
             .flat_map(|policy| &policy.rules)
             .enumerate();
-        let action = rules.find_map(|(position, rule)| {
-            let cause = match_rule(rule, pod)?;
-            Some(match rule.action.as_str() {
+        for (position, rule) in rules {
+            let Some(cause) = match_rule(rule, pod) else {
+                continue;
+            };
+            return match rule.action.as_str() {
                 "Ignore" => FailureAction::Ignore,
                 "FailIndex" => FailureAction::FailIndex,
                 "FailJob" => FailureAction::FailJob(format!(
                     "{cause} matching FailJob rule at index {position}"
                 )),
                 _ => FailureAction::Count,
-            })
-        });
-        action.unwrap_or(FailureAction::Count)
+            };
+        }
+        FailureAction::Count
     }
 }
 
@@ -219,17 +227,20 @@ fn match_rule(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
                     .as_ref()
                     .is_none_or(|name| *name == container.name)
                 && codes.values.contains(&code) == (codes.operator == "In");
+            if !is_match {
+                return None;
+            }
             let container = &container.name;
-            is_match.then(|| {
-                format!(
-                    "Container {container} for pod {namespace}/{name} failed with exit code {code}"
-                )
-            })
+            Some(format!(
+                "Container {container} for pod {namespace}/{name} failed with exit code {code}"
+            ))
         });
     }
+
     let pattern = rule.on_pod_conditions.iter().flatten().find(|pattern| {
-        pod.condition(&pattern.type_)
-            .is_some_and(|found| found.status == pattern.status.as_deref().unwrap_or("True"))
+        pod.condition(&pattern.type_).is_some_and(|condition| {
+            condition.status == pattern.status.as_deref().unwrap_or("True")
+        })
     })?;
     Some(format!(
         "Pod {namespace}/{name} has condition {}",

@@ -20,7 +20,7 @@ use crate::framework::plan::{EventInfo, InvolvedObject, PlannedWrite, status_pat
 use crate::framework::pod::count;
 
 const SUSPENDED: &str = "Suspended";
-/// Reasons of failed Jobs, which are also those of their events.
+/// Reasons for which a Job fails. Its condition and its event use the same reason.
 const FAILURE_REASONS: [&str; 5] = [
     "BackoffLimitExceeded",
     "DeadlineExceeded",
@@ -62,13 +62,16 @@ impl<'a> StatusUpdate<'a> {
         self.next.start_time.as_ref().map(|time| time.0)
     }
 
-    /// Records finished pods. Returns those whose finalizer can be removed once this status is stored.
+    /// Records finished pods. Returns those whose finalizer can be removed once this status is
+    /// stored.
     pub fn count_pods(&mut self, outcome: Option<&Outcome>) -> Vec<Arc<Pod>> {
         let progress = self.progress;
         let next = &mut self.next;
         let mut tracked: Vec<&Arc<Pod>> =
             progress.pods.iter().filter(|pod| is_tracked(pod)).collect();
         let tracked_uids: BTreeSet<&str> = tracked.iter().map(|pod| pod.uid()).collect();
+
+        // Move the listed pods whose finalizer is gone to the counters.
         let uncounted = next.uncounted_terminated_pods.get_or_insert_default();
         for (uids, counter) in [
             (&mut uncounted.succeeded, &mut next.succeeded),
@@ -83,6 +86,7 @@ impl<'a> StatusUpdate<'a> {
             *uids = Some(waiting).filter(|uids| !uids.is_empty());
         }
 
+        // Select the pods whose finalizer can be removed, and list them as uncounted.
         let is_ending = outcome.is_some() || progress.job.is_terminating();
         let is_failing = outcome.is_some_and(|outcome| !outcome.is_success);
         let awaiting: BTreeSet<&str> = progress
@@ -107,6 +111,7 @@ impl<'a> StatusUpdate<'a> {
             };
             uids.get_or_insert_default().push(pod.uid().to_owned());
         }
+
         if progress.is_indexed() {
             next.succeeded = non_zero(progress.succeeded);
             next.completed_indexes = next
@@ -135,6 +140,7 @@ impl<'a> StatusUpdate<'a> {
         if self.progress.job.true_condition(interim).is_none() {
             self.set_condition(interim, "True", reason, message);
         }
+
         if self
             .progress
             .pods
@@ -143,13 +149,14 @@ impl<'a> StatusUpdate<'a> {
         {
             return;
         }
+
         self.set_condition(terminal, "True", reason, message);
         let start = self
             .next
             .start_time
             .get_or_insert_with(|| self.now.clone())
             .0;
-        let subject = InvolvedObject::of(self.progress.job);
+        let subject = InvolvedObject::new(self.progress.job);
         self.event = Some(if *is_success {
             // The start time can be from a server whose clock is ahead.
             self.next.completion_time = Some(Time(start.max(self.now.0)));
@@ -163,24 +170,24 @@ impl<'a> StatusUpdate<'a> {
         });
     }
 
-    /// Records that the Job was suspended or resumed. The active deadline starts again when it is resumed.
+    /// Records that the Job was suspended or resumed. The active deadline starts again when it is
+    /// resumed.
     pub fn set_suspended(&mut self) {
         let job = self.progress.job;
-        let (status, reason, event, message, start) =
-            match (job.true_condition(SUSPENDED), self.progress.is_suspended()) {
-                (None, true) => ("True", "JobSuspended", "Suspended", "Job suspended", None),
-                (Some(_), false) => (
-                    "False",
-                    "JobResumed",
-                    "Resumed",
-                    "Job resumed",
-                    Some(self.now.clone()),
-                ),
-                _ => return,
-            };
-        self.set_condition(SUSPENDED, status, reason, message);
-        self.next.start_time = start;
-        self.event = Some(EventInfo::normal(job, event, message));
+        let was_suspended = job.true_condition(SUSPENDED).is_some();
+        if was_suspended == self.progress.is_suspended() {
+            return;
+        }
+
+        if was_suspended {
+            self.set_condition(SUSPENDED, "False", "JobResumed", "Job resumed");
+            self.next.start_time = Some(self.now.clone());
+            self.event = Some(EventInfo::normal(job, "Resumed", "Job resumed"));
+        } else {
+            self.set_condition(SUSPENDED, "True", "JobSuspended", "Job suspended");
+            self.next.start_time = None;
+            self.event = Some(EventInfo::normal(job, "Suspended", "Job suspended"));
+        }
     }
 
     fn set_condition(&mut self, kind: &str, status: &str, reason: &str, message: &str) {

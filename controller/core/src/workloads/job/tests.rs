@@ -224,9 +224,12 @@ fn indexes_fail_independently() {
         ["1", "0,2"]
     );
 
-    let mut cluster = start(
-        json!({"completionMode": "Indexed", "completions": 3, "backoffLimitPerIndex": 0, "maxFailedIndexes": 0}),
-    );
+    let mut cluster = start(json!({
+        "completionMode": "Indexed",
+        "completions": 3,
+        "backoffLimitPerIndex": 0,
+        "maxFailedIndexes": 0,
+    }));
     exit(&mut cluster, 1);
     check(&cluster, [0, 0, 1], "Failed MaxFailedIndexesExceeded");
 }
@@ -238,9 +241,12 @@ fn success_policy_stops_the_other_pods() {
         json!({"succeededCount": 2}),
         json!({"succeededIndexes": "1-3", "succeededCount": 1}),
     ] {
-        let mut cluster = start(
-            json!({"completionMode": "Indexed", "completions": 4, "parallelism": 4, "successPolicy": {"rules": [rule]}}),
-        );
+        let mut cluster = start(json!({
+            "completionMode": "Indexed",
+            "completions": 4,
+            "parallelism": 4,
+            "successPolicy": {"rules": [rule]},
+        }));
         exit(&mut cluster, 0);
         check(&cluster, [3, 1, 0], "");
         exit(&mut cluster, 0);

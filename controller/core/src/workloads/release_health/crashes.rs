@@ -1,7 +1,8 @@
 //! Counts how often a container has crashed since a release began.
 //!
-//! The status of a pod has the number of all restarts, but the cause of at most two. That number is used if all of them
-//! must be crashes of this release. Otherwise only the crashes count that this process has seen.
+//! The status of a pod counts all restarts, but gives the cause of at most two. The restart count
+//! is used if every restart must be a crash of this release. Otherwise, only the crashes that this
+//! process observed are counted.
 
 use std::collections::BTreeMap;
 
@@ -12,40 +13,43 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, Pod};
 
 use crate::framework::controller::ControllerState;
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 
-/// Number of crashes of one container that fail a release. The first restart is immediate and the second follows after
-/// 10 seconds, so a program that exits at once reaches it in about that time.
+/// Number of crashes of one container that fail a release. The first restart is immediate and the
+/// second follows after 10 seconds, so a program that exits at once reaches it in about that time.
 const MAX_CRASHES: usize = 3;
 /// Seconds after the start of a pod from which its sandbox may be a second one, after a reboot.
 const FIRST_SANDBOX_SECONDS: i64 = 10;
 /// Seconds after which a container that is no longer checked is forgotten.
-const KEPT_SECONDS: i64 = 900;
+const RETENTION_SECONDS: i64 = 900;
 
-/// Crashes that were seen, by the uid of the pod and the name of the container. A field of a controller.
+/// Crashes that were seen, by the uid of the pod and the name of the container. A field of a
+/// controller.
 #[derive(Debug, Default)]
-pub struct CrashCounter(ControllerState<BTreeMap<(String, String), Seen>>);
+pub struct CrashCounter(ControllerState<BTreeMap<(String, String), CrashHistory>>);
 
 #[derive(Debug, Default)]
-struct Seen {
+struct CrashHistory {
     /// Times of the last crashes, by the number of restarts before each.
     crashes: BTreeMap<i32, Timestamp>,
-    /// Whether an exit was no crash.
+    /// Whether the container also exited for a reason other than a crash.
     has_other_exit: bool,
     checked: Timestamp,
 }
 
 impl CrashCounter {
-    /// Returns the message of the failure if a container of these pods has crashed three times since `began`. Must be
-    /// called for each change of their status. Crashes of different containers are not added up.
+    /// Returns the message of the failure if a container of these pods has crashed three times
+    /// since `began`. Must be called for each change of their status. Crashes of different
+    /// containers are not added up.
     pub fn check<'a>(
         &self,
         pods: impl IntoIterator<Item = &'a Pod>,
         began: Timestamp,
         now: Timestamp,
     ) -> Option<String> {
-        let mut all = self.0.lock();
-        all.retain(|_, seen| now < after(seen.checked, KEPT_SECONDS));
+        let mut histories = self.0.lock();
+        histories.retain(|_, history| now < add_seconds(history.checked, RETENTION_SECONDS));
+
         for pod in pods.into_iter().filter(|pod| !is_being_stopped(pod)) {
             let Some(status) = &pod.status else { continue };
             let is_new = pod
@@ -58,30 +62,34 @@ impl CrashCounter {
                 .iter()
                 .chain(&status.container_statuses)
                 .flatten();
+
             for container in containers {
                 let exits = exits(container);
-                let Some(&(restarts, last)) = exits.last() else {
+                let Some(&(restarts, last_exit)) = exits.last() else {
                     continue;
                 };
-                let seen = all
+                let history = histories
                     .entry((pod.uid().to_owned(), container.name.clone()))
                     .or_default();
-                seen.record(pod, &container.name, &exits, now);
-                let crashes = if is_new && !seen.has_other_exit && has_first_sandbox(pod) {
+                history.record(pod, &container.name, &exits, now);
+
+                let crashes = if is_new && !history.has_other_exit && has_first_sandbox(pod) {
                     usize::try_from(restarts).map_or(0, |restarts| restarts + 1)
                 } else {
-                    seen.crashes
+                    history
+                        .crashes
                         .values()
                         .filter(|at| is_new || **at >= began)
                         .count()
                 };
                 if crashes >= MAX_CRASHES {
-                    let reason = last.reason.as_deref().unwrap_or("Error");
+                    let reason = last_exit.reason.as_deref().unwrap_or("Error");
                     return Some(format!(
-                        "container {} of pod {} has crashed {crashes} times, last with exit code {} ({reason})",
+                        "container {} of pod {} has crashed {crashes} times, last with exit code \
+                         {} ({reason})",
                         container.name,
                         pod.name(),
-                        last.exit_code
+                        last_exit.exit_code
                     ));
                 }
             }
@@ -90,7 +98,7 @@ impl CrashCounter {
     }
 }
 
-impl Seen {
+impl CrashHistory {
     fn record(
         &mut self,
         pod: &Pod,
@@ -108,12 +116,14 @@ impl Seen {
                 self.has_other_exit = true;
             }
         }
+
         while self.crashes.len() > MAX_CRASHES {
             self.crashes.pop_first();
         }
     }
 }
 
+/// Returns whether a pod still runs in its first sandbox, so that no restart is due to a reboot.
 fn has_first_sandbox(pod: &Pod) -> bool {
     let started = pod
         .status
@@ -121,8 +131,9 @@ fn has_first_sandbox(pod: &Pod) -> bool {
         .and_then(|status| status.start_time.as_ref());
     let changed = pod
         .condition("PodReadyToStartContainers")
-        .and_then(|it| it.transition_time());
-    started
-        .zip(changed)
-        .is_none_or(|(started, changed)| changed <= after(started.0, FIRST_SANDBOX_SECONDS))
+        .and_then(|condition| condition.transition_time());
+    let (Some(started), Some(changed)) = (started, changed) else {
+        return true;
+    };
+    changed <= add_seconds(started.0, FIRST_SANDBOX_SECONDS)
 }

@@ -48,8 +48,9 @@ fn one_client(per_second: (f64, f64), error_share: (f64, f64)) -> Load {
     }
 }
 
-/// Observes a release through the gateway's log. Probes fail with the probability `probes`; `None`: they are impossible.
-/// Returns the verdict, its time after the release was ready, and the number of probes.
+/// Observes a release through the gateway's log. Probes fail with the probability `probes`; `None`:
+/// they are impossible. Returns the verdict, its time after the release was ready, and the number
+/// of probes.
 fn observe(seed: u64, loads: &[Load], probes: Option<f64>) -> (RouteVerdict, u64, u64) {
     observe_after(None, seed, loads, probes)
 }
@@ -94,11 +95,13 @@ fn observe_after(
                     let LiveRead::Path(path) = &read else {
                         panic!("{read:?}")
                     };
-                    for share in (0..PROBES_PER_ROUND)
-                        .filter_map(|_| probes.filter(|_| path.contains(PROBES_RESOURCE)))
+                    if let Some(share) = probes
+                        && path.contains(PROBES_RESOURCE)
                     {
-                        log.record_probe(now, rng.random_bool(share));
-                        sent += 1;
+                        for _ in 0..PROBES_PER_ROUND {
+                            log.record_probe(now, rng.random_bool(share));
+                            sent += 1;
+                        }
                     }
                     let summary = Summary {
                         routes: [(ROUTE.into(), log.query(now, &query(path)))].into(),
@@ -120,7 +123,7 @@ fn observe_after(
 fn query(path: &str) -> Query {
     let seconds = |name: &str| {
         path.split('&')
-            .find_map(|it| it.strip_prefix(name))
+            .find_map(|pair| pair.strip_prefix(name))
             .unwrap()
             .parse()
             .unwrap()
@@ -240,7 +243,7 @@ fn second_broken_release_is_not_excused_by_the_probes_of_the_first() {
 
     assert!(matches!(verdict(at(BEGAN - 60)), RouteVerdict::Failed(_)));
     assert!(matches!(
-        verdict(after(at(BEGAN), -601)),
+        verdict(add_seconds(at(BEGAN), -601)),
         RouteVerdict::Passed(Some(_))
     ));
 }
@@ -339,9 +342,19 @@ fn incomplete_observation_is_extended_and_then_reported() {
 
 /// Returns a pod in the backoff after an exit.
 fn crashed_pod(created: u64, restarts: i32, (finished, code, reason): (u64, i32, &str)) -> Value {
-    let exit = json!({"containerID": restarts.to_string(), "exitCode": code, "reason": reason, "finishedAt": at(finished).to_string()});
-    let container = json!({"name": "c", "containerID": restarts.to_string(), "restartCount": restarts,
-        "state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": {"terminated": exit}});
+    let exit = json!({
+        "containerID": restarts.to_string(),
+        "exitCode": code,
+        "reason": reason,
+        "finishedAt": at(finished).to_string(),
+    });
+    let container = json!({
+        "name": "c",
+        "containerID": restarts.to_string(),
+        "restartCount": restarts,
+        "state": {"waiting": {"reason": "CrashLoopBackOff"}},
+        "lastState": {"terminated": exit},
+    });
     json!({
         "metadata": {"name": "web", "uid": "u", "creationTimestamp": at(created).to_string()},
         "status": {"startTime": at(created).to_string(), "containerStatuses": [container]},
@@ -386,7 +399,13 @@ fn third_crash_since_the_release_fails_it() {
         pod["status"]["conditions"] = json!([condition]);
         first_failure(&[pod])
     };
-    let sandbox = |second| json!({"type": "PodReadyToStartContainers", "status": "True", "lastTransitionTime": at(second).to_string()});
+    let sandbox = |second| {
+        json!({
+            "type": "PodReadyToStartContainers",
+            "status": "True",
+            "lastTransitionTime": at(second).to_string(),
+        })
+    };
     assert_eq!(
         (with_condition(sandbox(601)), with_condition(sandbox(640))),
         (Some(0), None)

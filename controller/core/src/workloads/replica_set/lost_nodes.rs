@@ -1,4 +1,7 @@
-//! Nodes that are unreachable or not ready, and which of their pods get a replacement before they are evicted.
+//! Tracks *lost* nodes: nodes with a taint for being unreachable or not ready.
+//!
+//! A pod on a lost node is replaced before it is evicted, unless it is *exempt*
+//! ([`LostNode::exemption`]), for example because two copies of the pod must not run at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +25,8 @@ use crate::framework::controller::ControllerState;
 use crate::framework::watches::Change;
 use crate::workloads::deployment::annotations::max_surge;
 
-/// Time for which a node must be not ready before its pods get replacements. A starting agent is briefly not ready.
+/// Time for which a node must be not ready before its pods get replacements. A starting agent is
+/// briefly not ready.
 const NOT_READY_DELAY: Duration = Duration::from_secs(10);
 
 /// State of a lost node.
@@ -30,8 +34,8 @@ const NOT_READY_DELAY: Duration = Duration::from_secs(10);
 pub struct LostNode {
     /// Key of its taints: [`UNREACHABLE`] or [`NOT_READY`].
     pub taint: &'static str,
-    /// Time until its pods get replacements. `None` without a NoExecute taint: then no replacement is created, but
-    /// those that exist stay.
+    /// Time until its pods get replacements. `None` without a NoExecute taint: then no replacement
+    /// is created, but those that exist stay.
     pub replace_in: Option<Duration>,
 }
 
@@ -48,12 +52,14 @@ pub struct LostNodeTracker {
 // === impl LostNodeTracker ===
 
 impl LostNodeTracker {
-    /// Returns the owners of kind `O` of the pods on a node that was lost, has returned, or was deleted.
+    /// Returns the owners of kind `O` of the pods on a node that was lost, has returned, or was
+    /// deleted.
     pub fn node_changed<O: TypedObject>(&self, change: &Change<Node>) -> Vec<Key> {
         if !change.differs(health_taint) {
             return Vec::new();
         }
         self.not_ready_since.lock().remove(change.object.name());
+
         let owners = change
             .cache
             .on_node::<Pod>(change.object.name())
@@ -78,35 +84,36 @@ impl LostNodeTracker {
                 *has_replaced_pod.entry(node).or_default() |= replaced.contains(pod.name());
             }
         }
-        let lost = has_replaced_pod
-            .into_iter()
-            .filter_map(|(name, has_replaced_pod)| {
-                let state = match cache.named::<Node>("", name) {
-                    Some(node) => self.state(node, now),
-                    // Deleting a lost node does not bring its pods back.
-                    None => has_replaced_pod.then_some(LostNode {
-                        taint: UNREACHABLE,
-                        replace_in: None,
-                    }),
-                };
-                Some((name.to_owned(), state?))
-            });
-        lost.collect()
+
+        let mut lost_nodes = LostNodes::new();
+        for (name, has_replaced_pod) in has_replaced_pod {
+            let state = match cache.named::<Node>("", name) {
+                Some(node) => self.state(node, now),
+                // Deleting a lost node does not bring its pods back, so their replacements stay.
+                None if has_replaced_pod => Some(LostNode {
+                    taint: UNREACHABLE,
+                    replace_in: None,
+                }),
+                None => None,
+            };
+            if let Some(state) = state {
+                lost_nodes.insert(name.to_owned(), state);
+            }
+        }
+        lost_nodes
     }
 
     fn state(&self, node: &Node, now: MonotonicTime) -> Option<LostNode> {
         let (is_no_execute, taint) = health_taint(node)?;
-        let replace_in = is_no_execute.then(|| {
-            if taint == UNREACHABLE {
-                return Duration::ZERO;
-            }
-            let since = *self
-                .not_ready_since
-                .lock()
-                .entry(node.name().to_owned())
-                .or_insert(now);
-            (since + NOT_READY_DELAY).saturating_sub(now)
-        });
+        let replace_in = if !is_no_execute {
+            None
+        } else if taint == UNREACHABLE {
+            Some(Duration::ZERO)
+        } else {
+            let mut not_ready_since = self.not_ready_since.lock();
+            let since = *not_ready_since.entry(node.name().to_owned()).or_insert(now);
+            Some((since + NOT_READY_DELAY).saturating_sub(now))
+        };
         Some(LostNode { taint, replace_in })
     }
 }
@@ -128,7 +135,8 @@ impl LostNode {
         }
     }
 
-    /// Returns why a pod of this node must not get a replacement while it exists, or `None` if it may.
+    /// Returns why a pod of this node must not get a replacement while it exists, or `None` if it
+    /// may.
     pub fn exemption(self, set: &ReplicaSet, pod: &Pod) -> Option<&'static str> {
         if has_networks(pod) {
             return Some("it has an address on the LAN");
@@ -139,7 +147,8 @@ impl LostNode {
             .template
             .as_ref()
             .and_then(|template| template.spec.as_ref());
-        // Admission adds a toleration to every pod. One that is longer than the default was somebody's choice.
+        // Admission adds a toleration to every pod. One that is longer than the default was
+        // somebody's choice.
         let is_longer = |toleration: &Toleration| {
             toleration
                 .toleration_seconds
@@ -177,20 +186,21 @@ impl LostNode {
             value: "",
             effect,
         };
-        let all = spec
+        let tolerations = spec
             .into_iter()
             .flat_map(|spec| spec.tolerations.iter().flatten());
-        all.filter(move |one| toleration(one).tolerates(&taint))
+        tolerations.filter(move |entry| toleration(entry).tolerates(&taint))
     }
 }
 
-/// Returns the most severe taint for a node that is not `Ready`: whether its effect is NoExecute, and its key.
+/// Returns the most severe taint for a node that is not `Ready`: whether its effect is NoExecute,
+/// and its key.
 fn health_taint(node: &Node) -> Option<(bool, &'static str)> {
-    let found = taints(node).iter().filter_map(|taint| {
+    let health_taints = taints(node).iter().filter_map(|taint| {
         let key = [NOT_READY, UNREACHABLE]
             .into_iter()
             .find(|key| taint.key == *key)?;
         Some((taint.effect == NO_EXECUTE, key))
     });
-    found.max_by_key(|(is_no_execute, key)| (*is_no_execute, *key == UNREACHABLE))
+    health_taints.max_by_key(|(is_no_execute, key)| (*is_no_execute, *key == UNREACHABLE))
 }

@@ -15,8 +15,8 @@ const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
 /// Returns the `count` pods to delete first.
 ///
-/// Ages are compared by their logarithm, so that among pods of similar age the choice is arbitrary (by uid) instead of
-/// always the newest. Ties are broken by restarts, then by uid.
+/// Ages are compared by their logarithm, so that among pods of similar age the choice is arbitrary
+/// (by uid) instead of always the newest. Ties are broken by restarts, then by uid.
 pub fn pods_to_delete(
     pods: &[Arc<Pod>],
     related: &[Arc<Pod>],
@@ -26,7 +26,7 @@ pub fn pods_to_delete(
     let mut selected: Vec<Arc<Pod>> = pods.to_vec();
     if count < pods.len() {
         let pods_by_node = count_pods_by_node(related);
-        selected.sort_by_cached_key(|pod| DeletionRank::of(pod, &pods_by_node, now));
+        selected.sort_by_cached_key(|pod| DeletionRank::new(pod, &pods_by_node, now));
         selected.truncate(count);
     }
     selected
@@ -40,7 +40,7 @@ struct DeletionRank {
     ready: bool,
     deletion_cost: i32,
     colocated: Reverse<usize>,
-    /// Unknown comes first.
+    /// Time for which the pod has been ready. Pods without this time are deleted first.
     ready_age: Option<LogAge>,
     restarts: Reverse<i32>,
     age: LogAge,
@@ -51,7 +51,7 @@ struct DeletionRank {
 type LogAge = Option<u32>;
 
 impl DeletionRank {
-    fn of(pod: &Pod, pods_by_node: &BTreeMap<&str, usize>, now: Timestamp) -> DeletionRank {
+    fn new(pod: &Pod, pods_by_node: &BTreeMap<&str, usize>, now: Timestamp) -> DeletionRank {
         DeletionRank {
             assigned: node_name(pod).is_some(),
             phase: match phase(pod) {

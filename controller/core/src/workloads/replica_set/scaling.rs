@@ -1,7 +1,8 @@
 //! Decides which pods a ReplicaSet creates and deletes.
 //!
-//! A pod that is being drained, or whose node is lost, does not count as a replica, so its replacement starts first.
-//! An eviction then deletes the drained pod. The pod of a lost node is deleted here, when enough others are available.
+//! A pod that is being drained, or whose node is lost, does not count as a replica, so its
+//! replacement starts first. An eviction then deletes the drained pod. The pod of a lost node is
+//! deleted here, when enough others are available.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,9 +19,9 @@ use super::lost_nodes::{LostNode, LostNodes};
 use super::rank::pods_to_delete;
 use crate::workloads::deployment::annotations::max_surge;
 
-/// Input of [`Scaling::of`].
+/// Input of [`Scaling::new`].
 pub struct ScalingInput<'a> {
-    /// ReplicaSet.
+    /// ReplicaSet to scale.
     pub set: &'a ReplicaSet,
     /// Its active pods.
     pub active: &'a [Arc<Pod>],
@@ -39,7 +40,8 @@ pub struct Scaling {
     pub desired: usize,
     /// Number of pods to create.
     pub missing: usize,
-    /// Pods on lost nodes that need a replacement. The first of the missing pods are created for them.
+    /// Pods on lost nodes that need a replacement. The first of the missing pods are created for
+    /// them.
     pub to_replace: Vec<Arc<Pod>>,
     /// Pods on lost nodes that are no longer needed.
     pub replaced: Vec<Arc<Pod>>,
@@ -55,25 +57,32 @@ pub struct Scaling {
 
 impl Scaling {
     /// Returns the changes that a ReplicaSet needs.
-    pub fn of(input: &ScalingInput) -> Scaling {
+    pub fn new(input: &ScalingInput) -> Scaling {
         let ScalingInput { set, now, .. } = *input;
         let mut scaling = Scaling::default();
+
+        // Separate the pods that count as replicas from the pods on lost nodes.
         let mut counted = Vec::new();
         let mut lost = Vec::new();
         for pod in input.active {
-            match input.lost_node(pod).map(|node| input.exemption(pod, node)) {
-                None => counted.push(pod.clone()),
-                Some(None) => lost.push(pod.clone()),
-                Some(Some(reason)) => {
+            let Some(node) = input.lost_node(pod) else {
+                counted.push(pod.clone());
+                continue;
+            };
+            match input.exemption(pod, node) {
+                None => lost.push(pod.clone()),
+                Some(reason) => {
                     counted.push(pod.clone());
                     scaling.exempt.push((pod.clone(), reason));
                 }
             }
         }
+
         let replicas = usize::try_from(set.spec.replicas.unwrap_or(1)).unwrap_or(0);
         let surges = drain_surges(set, &counted, now);
         scaling.desired = replicas + surges.len().min(replicas);
 
+        // Delete as many lost pods as the available pods make unnecessary.
         let min_ready = set.spec.min_ready_seconds.unwrap_or(0);
         let available: Vec<&Arc<Pod>> = counted
             .iter()
@@ -83,12 +92,14 @@ impl Scaling {
         let has_available_replacement = replaced_by(available);
         let is_due = |pod: &Pod| input.lost_node(pod).is_some_and(LostNode::is_due);
         scaling.replaced = input.select(&lost, lost.len().saturating_sub(needed), |pod| {
+            // `false` sorts first, so pods with an available replacement are deleted first.
             (
                 !has_available_replacement.contains(pod.name()),
                 !replaces_one_of(pod, input.active),
                 !is_due(pod),
             )
         });
+
         // If the node returns first, its pod stays and the replacement goes.
         scaling.surplus = input.select(
             &counted,
@@ -96,16 +107,21 @@ impl Scaling {
             |pod| is_ready(pod) || !replaces_one_of(pod, &counted),
         );
 
+        // A lost pod whose replacement is not due yet still fills its place.
         let has_replacement = replaced_by(&counted);
         lost.retain(|pod| {
             !has_replacement.contains(pod.name())
-                && !scaling.replaced.iter().any(|it| Arc::ptr_eq(it, pod))
+                && !scaling
+                    .replaced
+                    .iter()
+                    .any(|replaced| Arc::ptr_eq(replaced, pod))
         });
         let (due, waiting): (Vec<_>, Vec<_>) = lost.into_iter().partition(|pod| is_due(pod));
         scaling.missing = scaling
             .desired
             .saturating_sub(counted.len() + waiting.len());
         scaling.to_replace = due;
+
         let delays = waiting
             .iter()
             .filter_map(|pod| input.lost_node(pod)?.replace_in);
@@ -131,20 +147,25 @@ impl ScalingInput<'_> {
     }
 
     fn exemption(&self, pod: &Pod, node: LostNode) -> Option<&'static str> {
-        node.exemption(self.set, pod).or_else(|| {
-            // Each further replacement could be scheduled on the same node.
-            let may_repeat = node
-                .tolerations(pod.spec.as_ref(), NO_SCHEDULE)
-                .next()
-                .is_some()
-                && replaces_one_of(pod, self.active);
-            may_repeat.then_some(
+        if let Some(reason) = node.exemption(self.set, pod) {
+            return Some(reason);
+        }
+
+        // Each further replacement could be scheduled on the same node, without end.
+        let tolerates_node = node
+            .tolerations(pod.spec.as_ref(), NO_SCHEDULE)
+            .next()
+            .is_some();
+        if tolerates_node && replaces_one_of(pod, self.active) {
+            return Some(
                 "it is a replacement itself, and tolerates the NoSchedule taint of that node",
-            )
-        })
+            );
+        }
+        None
     }
 
-    /// Returns `count` pods to delete: those with the lowest `priority`, and among equal ones by rank.
+    /// Returns `count` pods to delete: those with the lowest `priority`, and among equal ones by
+    /// rank.
     fn select<P: Ord>(
         &self,
         pods: &[Arc<Pod>],
@@ -155,6 +176,7 @@ impl ScalingInput<'_> {
         if count == 0 {
             return selected;
         }
+
         let mut groups: BTreeMap<P, Vec<Arc<Pod>>> = BTreeMap::new();
         for pod in pods {
             groups.entry(priority(pod)).or_default().push(pod.clone());
@@ -184,8 +206,9 @@ fn replaces_one_of(pod: &Pod, others: &[Arc<Pod>]) -> bool {
         .is_some_and(|name| others.iter().any(|other| other.name() == name))
 }
 
-/// Returns the end time of each additional pod that a drain has requested. As in a rolling update, `maxSurge` limits
-/// their number. A pod with state gets none, because both pods would write to its volume.
+/// Returns the end time of each additional pod that a drain has requested. As in a rolling update,
+/// `maxSurge` limits their number. A pod with state gets none, because both pods would write to its
+/// volume.
 fn drain_surges(set: &ReplicaSet, active: &[Arc<Pod>], now: Timestamp) -> Vec<Timestamp> {
     let stateless = active.iter().filter(|pod| is_stateless(pod));
     let ends = stateless.filter_map(|pod| api::time::parse(pod.annotation(SURGE_UNTIL)?).ok());

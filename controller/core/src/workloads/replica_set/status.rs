@@ -28,13 +28,14 @@ pub fn next(
     let template_labels = spec
         .template
         .as_ref()
-        .and_then(|it| it.metadata.as_ref()?.labels.as_ref());
+        .and_then(|template| template.metadata.as_ref()?.labels.as_ref());
     let fully_labeled = |pod: &Pod| {
         template_labels
             .into_iter()
             .flatten()
             .all(|(key, value)| pod.label(key) == Some(value.as_str()))
     };
+
     let mut status = set.status.clone().unwrap_or_default();
     status.replicas = count(active.iter());
     status.fully_labeled_replicas = non_zero(count(active.iter().filter(|pod| fully_labeled(pod))));
@@ -49,11 +50,15 @@ pub fn next(
         .metadata
         .generation
         .filter(|generation| *generation != 0);
-    condition(&mut status, failure, now);
+    update_failure_condition(&mut status, failure, now);
     status
 }
 
-fn condition(status: &mut ReplicaSetStatus, failure: Option<&ReconcileFailure>, now: Timestamp) {
+fn update_failure_condition(
+    status: &mut ReplicaSetStatus,
+    failure: Option<&ReconcileFailure>,
+    now: Timestamp,
+) {
     let mut conditions = status.conditions.take().unwrap_or_default();
     match failure {
         // As in Kubernetes, the condition keeps the reason and the message of the first failure.
@@ -68,7 +73,12 @@ fn condition(status: &mut ReplicaSetStatus, failure: Option<&ReconcileFailure>, 
             };
             condition::set(&mut conditions, failed, now);
         }
-        None => drop(condition::remove(&mut conditions, REPLICA_FAILURE)),
+        None => {
+            condition::remove(&mut conditions, REPLICA_FAILURE);
+        }
     }
-    status.conditions = Some(conditions).filter(|conditions| !conditions.is_empty());
+
+    if !conditions.is_empty() {
+        status.conditions = Some(conditions);
+    }
 }

@@ -16,7 +16,8 @@ use crate::fake_cluster::FakeCluster;
 use crate::framework::controller::Controller;
 use crate::framework::plan::ReconcileFailure;
 
-/// Checks which pods are deleted when a ReplicaSet is scaled down to `keep`. Pods are `name[:property]…`.
+/// Checks which pods are deleted when a ReplicaSet is scaled down to `keep`. Pods are
+/// `name[:property]…`.
 fn check(pods: &[&str], keep: usize, expected: &[&str]) {
     let now = Timestamp::from_second(1_700_000_000).unwrap();
     let parse = |text: &&str| {
@@ -24,7 +25,14 @@ fn check(pods: &[&str], keep: usize, expected: &[&str]) {
         let mut pod = json!({
             "metadata": {"name": words.next(), "uid": text, "annotations": {}},
             "spec": {"nodeName": "n1", "containers": []},
-            "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True", "lastTransitionTime": "2023-01-01T00:00:00Z"}]},
+            "status": {
+                "phase": "Running",
+                "conditions": [{
+                    "type": "Ready",
+                    "status": "True",
+                    "lastTransitionTime": "2023-01-01T00:00:00Z",
+                }],
+            },
         });
         for word in words {
             match word {
@@ -120,9 +128,20 @@ fn large_set_writes_its_status_while_it_replaces_pods() {
             "spec": {"replicas": pods + 1, "selector": {"matchLabels": {"app": "web"}}},
         }))
         .unwrap();
-        let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "uid": "u", "controller": true});
+        let owner = json!({
+            "apiVersion": "apps/v1",
+            "kind": "ReplicaSet",
+            "name": "web",
+            "uid": "u",
+            "controller": true,
+        });
         let pod = |number| {
-            let metadata = json!({"name": format!("p{number}"), "namespace": "default", "labels": {"app": "web"}, "ownerReferences": [owner]});
+            let metadata = json!({
+                "name": format!("p{number}"),
+                "namespace": "default",
+                "labels": {"app": "web"},
+                "ownerReferences": [owner],
+            });
             std::sync::Arc::new(
                 serde_json::from_value::<Pod>(json!({"metadata": metadata})).unwrap(),
             )
@@ -150,7 +169,11 @@ fn adopts_matching_pods_and_releases_others() {
         "replicasets",
         json!({
             "metadata": {"name": "web"},
-            "spec": {"replicas": 2, "selector": {"matchLabels": {"app": "web"}}, "template": {"metadata": {"labels": {"app": "web"}}}},
+            "spec": {
+                "replicas": 2,
+                "selector": {"matchLabels": {"app": "web"}},
+                "template": {"metadata": {"labels": {"app": "web"}}},
+            },
         }),
     );
     cluster.put(

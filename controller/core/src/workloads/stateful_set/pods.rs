@@ -19,7 +19,8 @@ use crate::workloads::replica_set::pod_from_template;
 const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 const POD_INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 
-/// Returns the write that creates the pod of an ordinal, with the current revision or else the update revision.
+/// Returns the write that creates the pod of an ordinal. The pod uses the current revision if
+/// `is_current` is true, and the update revision otherwise.
 pub(super) fn create_pod(
     state: &SetState,
     ordinal: i64,
@@ -32,21 +33,16 @@ pub(super) fn create_pod(
         let stored = state
             .cache
             .named::<ControllerRevision>(set.namespace(), revision);
-        let invalid = || {
-            Blocker::warning(
-                "InvalidRevision",
-                format!("ControllerRevision {revision} has no valid pod template"),
-            )
+        let Some(template) = stored.and_then(|stored| template_of(stored)) else {
+            let message = format!("ControllerRevision {revision} has no valid pod template");
+            return Err(Blocker::warning("InvalidRevision", message));
         };
-        (
-            revision,
-            stored
-                .and_then(|stored| template_of(stored))
-                .ok_or_else(invalid)?,
-        )
+        (revision, template)
     } else {
         (state.update_revision, set.spec.template.clone())
     };
+
+    // Give the pod its stable identity.
     template
         .metadata
         .get_or_insert_default()
@@ -64,7 +60,9 @@ pub(super) fn create_pod(
         .service_name
         .clone()
         .filter(|service| !service.is_empty());
-    for claim in claims::of_ordinal(state, ordinal).into_iter().rev() {
+
+    // The volumes of the claims come first, and replace template volumes with the same name.
+    for claim in claims::for_ordinal(state, ordinal).into_iter().rev() {
         let volumes = spec.volumes.get_or_insert_default();
         let name = claim.template.name().to_owned();
         volumes.retain(|volume| volume.name != name);
@@ -81,6 +79,7 @@ pub(super) fn create_pod(
             },
         );
     }
+
     let action = format!("Create Pod {pod_name} in StatefulSet {}", set.name());
     Ok(create::<Pod>(
         Some(set.namespace()),
@@ -100,7 +99,7 @@ pub(super) fn create_pod(
 
 /// Returns the write that deletes a pod gracefully.
 pub(super) fn delete_pod(state: &SetState, pod: &Pod) -> PlannedWrite {
-    let subject = InvolvedObject::of(state.set);
+    let subject = InvolvedObject::new(state.set);
     let action = format!("Delete Pod {} in StatefulSet {}", pod.name(), subject.name);
     delete::<Pod>(&pod.metadata)
         .on_success(EventInfo::normal(
@@ -117,8 +116,16 @@ pub(super) fn delete_pod(state: &SetState, pod: &Pod) -> PlannedWrite {
 
 /// Returns the write that sets the labels with a pod's identity, if they are missing.
 pub(super) fn restore_labels(ordinal: i64, pod: &Pod) -> Option<PlannedWrite> {
-    (is_active(pod) && pod.label(POD_NAME_LABEL) != Some(pod.name())).then(|| {
-        let body = json!({"metadata": {"labels": {POD_NAME_LABEL: pod.name(), POD_INDEX_LABEL: ordinal.to_string()}}});
-        patch_with_uid::<Pod>(&pod.metadata, None, PatchType::Merge, body)
-    })
+    if !is_active(pod) || pod.label(POD_NAME_LABEL) == Some(pod.name()) {
+        return None;
+    }
+
+    let labels = json!({POD_NAME_LABEL: pod.name(), POD_INDEX_LABEL: ordinal.to_string()});
+    let body = json!({"metadata": {"labels": labels}});
+    Some(patch_with_uid::<Pod>(
+        &pod.metadata,
+        None,
+        PatchType::Merge,
+        body,
+    ))
 }

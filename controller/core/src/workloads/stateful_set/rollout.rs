@@ -7,12 +7,13 @@ use k8s_openapi::api::core::v1::Pod;
 use super::{SetState, claims, health, pods, revision_of};
 use crate::framework::plan::{Plan, PlannedWrite};
 use crate::framework::pod::count;
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::workloads::blocker::Blocker;
 
 /// Maximum number of pods to create in one plan.
 const MAX_CREATES: usize = 500;
 
+/// Changes to pods and claims, collected while one reconcile walks through the ordinals.
 struct Rollout<'a> {
     state: &'a SetState<'a>,
     plan: &'a mut Plan,
@@ -35,6 +36,7 @@ pub(super) fn plan(state: &SetState, plan: &mut Plan) -> Option<Blocker> {
             .filter_map(|(ordinal, pod)| pods::restore_labels(*ordinal, pod))
             .collect(),
     );
+
     let mut rollout = Rollout {
         state,
         plan,
@@ -49,6 +51,7 @@ pub(super) fn plan(state: &SetState, plan: &mut Plan) -> Option<Blocker> {
     } else {
         rollout.ordered()
     }
+
     let Rollout {
         plan,
         create_claims,
@@ -71,8 +74,8 @@ pub(super) fn plan(state: &SetState, plan: &mut Plan) -> Option<Blocker> {
 }
 
 impl<'a> Rollout<'a> {
-    /// Creates pods in ascending order, then scales down and updates in descending order. Each step waits for the
-    /// previous one.
+    /// Creates pods in ascending order, then scales down and updates in descending order. Each step
+    /// waits for the previous one.
     fn ordered(&mut self) {
         let state = self.state;
         for ordinal in state.ordinals() {
@@ -85,6 +88,7 @@ impl<'a> Rollout<'a> {
                 Some(pod) => return self.repair(ordinal, pod),
             }
         }
+
         let surplus = self.surplus();
         let Some((last, lower)) = surplus.split_last() else {
             return self.update();
@@ -109,6 +113,7 @@ impl<'a> Rollout<'a> {
                 Some(pod) => self.repair(ordinal, pod),
             }
         }
+
         for pod in self.surplus() {
             if pod.is_terminating() {
                 self.wait_for(pod)
@@ -127,8 +132,9 @@ impl<'a> Rollout<'a> {
             .pods
             .range(state.ordinals())
             .filter(|(_, pod)| state.is_available(pod));
-        let budget =
-            usize::try_from(max - (state.replicas() - count(available.clone()))).unwrap_or(0);
+        let unavailable = state.replicas() - count(available.clone());
+        let budget = usize::try_from(max - unavailable).unwrap_or(0);
+
         let outdated = available
             .rev()
             .filter(|(ordinal, pod)| self.needs_update(**ordinal, pod));
@@ -156,40 +162,49 @@ impl<'a> Rollout<'a> {
             .collect()
     }
 
+    /// Creates the pod of an ordinal and its missing claims, or records what prevents that.
     fn create_replica(&mut self, ordinal: i64) {
-        let state = self.state;
-        let pod_name = state.pod_name(ordinal);
-        let conflict = state
-            .cache
-            .named::<Pod>(state.set.namespace(), &pod_name)
-            .map(|_| {
-                Blocker::warning(
-                    "PodNameInUse",
-                    format!("Pod {pod_name} exists, but does not belong to this StatefulSet"),
-                )
-            });
-        let is_current = self.is_update_stuck || state.is_below_partition(ordinal);
-        match conflict
-            .or_else(|| claims::blocker(state, ordinal))
-            .map_or_else(|| pods::create_pod(state, ordinal, is_current), Err)
-        {
+        match self.pod_creation(ordinal) {
             Ok(write) => {
                 self.create_claims
-                    .extend(claims::create_missing(state, ordinal));
+                    .extend(claims::create_missing(self.state, ordinal));
                 self.create.push(write);
             }
-            Err(blocker) => self.blocker = self.blocker.take().or(Some(blocker)),
+            Err(blocker) => {
+                self.blocker.get_or_insert(blocker);
+            }
         }
     }
 
-    /// Handles an unavailable pod: deletes it if it has ended, and creates the claims that it may be waiting for.
+    fn pod_creation(&self, ordinal: i64) -> Result<PlannedWrite, Blocker> {
+        let state = self.state;
+        let pod_name = state.pod_name(ordinal);
+        if state
+            .cache
+            .named::<Pod>(state.set.namespace(), &pod_name)
+            .is_some()
+        {
+            let message = format!("Pod {pod_name} exists, but does not belong to this StatefulSet");
+            return Err(Blocker::warning("PodNameInUse", message));
+        }
+        if let Some(blocker) = claims::blocker(state, ordinal) {
+            return Err(blocker);
+        }
+
+        let is_current = self.is_update_stuck || state.is_below_partition(ordinal);
+        pods::create_pod(state, ordinal, is_current)
+    }
+
+    /// Handles an unavailable pod: deletes it if it has ended, and creates the claims that it may
+    /// be waiting for.
     fn repair(&mut self, ordinal: i64, pod: &'a Pod) {
         let created = pod.creation_timestamp();
         let now = self.state.now;
-        // The minimum age limits the rate of writes if a node rejects every new pod. It is unknown if clocks differ.
+        // The minimum age limits the rate of writes if a node rejects every new pod. It is unknown
+        // if clocks differ.
         if is_terminal(pod)
             && !pod.is_terminating()
-            && (created > now || self.plan.is_due(after(created, 1), now))
+            && (created > now || self.plan.is_due(add_seconds(created, 1), now))
         {
             self.delete.push(pod);
         } else if is_active(pod) && phase(pod) == "Pending" {

@@ -21,8 +21,10 @@ pub(super) fn write(state: &SetState, blocker: Option<&Blocker>, plan: &mut Plan
     let at_revision = |revision: &str| {
         count(pods().filter(|pod| !pod.is_terminating() && revision_of(pod) == revision))
     };
+
     let updated = at_revision(state.update_revision);
-    let is_complete = [count(pods()), count(ready()), updated] == [state.replicas(); 3];
+    let desired = state.replicas();
+    let is_complete = count(pods()) == desired && count(ready()) == desired && updated == desired;
     let current = if is_complete {
         state.update_revision
     } else {
@@ -34,14 +36,17 @@ pub(super) fn write(state: &SetState, blocker: Option<&Blocker>, plan: &mut Plan
     let stored = state.set.status.clone().unwrap_or_default();
     let mut conditions = stored.conditions.unwrap_or_default();
     let previous = condition::remove(&mut conditions, BLOCKED);
-    let blocked = blocker.map(|blocker| StatefulSetCondition {
-        type_: Some(BLOCKED.into()),
-        status: Some("True".into()),
-        reason: Some(blocker.reason.into()),
-        message: Some(blocker.message.clone()),
-        ..StatefulSetCondition::default()
-    });
-    conditions.extend(blocked.map(|blocked| blocked.replacing(previous.as_ref(), state.now)));
+    if let Some(blocker) = blocker {
+        let blocked = StatefulSetCondition {
+            type_: Some(BLOCKED.into()),
+            status: Some("True".into()),
+            reason: Some(blocker.reason.into()),
+            message: Some(blocker.message.clone()),
+            ..StatefulSetCondition::default()
+        };
+        conditions.push(blocked.replacing(previous.as_ref(), state.now));
+    }
+
     let next = StatefulSetStatus {
         observed_generation: state.set.metadata.generation,
         replicas: count(pods()),

@@ -8,12 +8,20 @@ use crate::fake_cluster::{FakeCluster, text};
 const CLAIMS: &str = "persistentvolumeclaims";
 
 fn image(image: &str) -> Value {
-    json!({"template": {"metadata": {"labels": {"app": "s"}}, "spec": {"containers": [{"name": "c", "image": image}]}}})
+    json!({"template": {
+        "metadata": {"labels": {"app": "s"}},
+        "spec": {"containers": [{"name": "c", "image": image}]},
+    }})
 }
 
 fn start(spec: Value) -> FakeCluster {
     let mut cluster = FakeCluster::new(1, &[StatefulSetController::NAME]);
-    let base = json!({"replicas": 3, "serviceName": "peers", "selector": {"matchLabels": {"app": "s"}}, "template": image("a")["template"]});
+    let base = json!({
+        "replicas": 3,
+        "serviceName": "peers",
+        "selector": {"matchLabels": {"app": "s"}},
+        "template": image("a")["template"],
+    });
     cluster.put(
         "statefulsets",
         json!({"metadata": {"name": "s"}, "spec": base}),
@@ -27,8 +35,8 @@ fn change(cluster: &mut FakeCluster, spec: Value) -> String {
     run(cluster)
 }
 
-/// Runs controller and kubelets. Returns the created (+) and deleted (-) ordinals, with a space wherever the
-/// controller has waited. Pods with the image `bad` never become ready.
+/// Runs controller and kubelets. Returns the created (+) and deleted (-) ordinals, with a space
+/// wherever the controller has waited. Pods with the image `bad` never become ready.
 fn run(cluster: &mut FakeCluster) -> String {
     let mut rounds = Vec::new();
     for _ in 0..16 {
@@ -109,9 +117,11 @@ fn updates_within_max_unavailable() {
         ("Parallel", json!("90%"), "-2-1 +1+2 -0 +0"),
     ] {
         let strategy = json!({"rollingUpdate": {"maxUnavailable": max}});
-        let mut cluster = start(
-            json!({"podManagementPolicy": policy, "updateStrategy": strategy, "revisionHistoryLimit": 0}),
-        );
+        let mut cluster = start(json!({
+            "podManagementPolicy": policy,
+            "updateStrategy": strategy,
+            "revisionHistoryLimit": 0,
+        }));
         assert_eq!(change(&mut cluster, image("b")), expected);
         assert_eq!(
             cluster.get("statefulsets", "s")["status"]["currentRevision"],
@@ -253,10 +263,14 @@ fn retention_policy_selects_the_owners_of_claims() {
         ("Retain", "Delete", ["", "s-1"]),
         ("Delete", "Delete", ["s", "s-1"]),
     ] {
-        let mut cluster = start(
-            json!({"replicas": 2, "volumeClaimTemplates": [{"metadata": {"name": "data"}}],
-            "persistentVolumeClaimRetentionPolicy": {"whenDeleted": deleted, "whenScaled": scaled}}),
-        );
+        let mut cluster = start(json!({
+            "replicas": 2,
+            "volumeClaimTemplates": [{"metadata": {"name": "data"}}],
+            "persistentVolumeClaimRetentionPolicy": {
+                "whenDeleted": deleted,
+                "whenScaled": scaled,
+            },
+        }));
         assert_eq!(
             cluster.get("pods", "s-1")["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"],
             "data-s-1"

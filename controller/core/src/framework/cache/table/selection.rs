@@ -1,5 +1,6 @@
-//! Finds the objects that a selector may select, and the objects whose selector may select some labels, without reading
-//! the whole namespace. The results are candidates: callers check the selector.
+//! Finds the objects that a selector may select, and the objects whose selector may select some
+//! labels, without reading the whole namespace. The results are candidates: callers check the
+//! selector.
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -30,7 +31,8 @@ type Keys<'a> = Box<dyn Iterator<Item = &'a Key> + 'a>;
 // === impl Table ===
 
 impl Table {
-    /// Returns the objects of a namespace that have the rarest of these labels; all if there is none.
+    /// Returns the objects of a namespace that have the rarest of these labels; all if there is
+    /// none.
     pub(crate) fn with_rarest_label<'q>(
         &self,
         namespace: &str,
@@ -42,7 +44,8 @@ impl Table {
         }
     }
 
-    /// Returns the objects of a namespace without a controller that the selector of `owner` may select.
+    /// Returns the objects of a namespace without a controller that the selector of `owner` may
+    /// select.
     pub(crate) fn adoptable_by(&self, namespace: &str, owner: &dyn Any) -> Vec<&dyn SharedObject> {
         let labels = selector_labels(owner).unwrap_or(&NO_LABELS).iter();
         let mut lists = vec![Box::new(self.orphan_keys(namespace)) as Keys];
@@ -50,6 +53,7 @@ impl Table {
             namespace,
             labels.map(|(name, value)| (name.as_str(), value.as_str())),
         ));
+
         let objects = shortest(lists)
             .into_iter()
             .flatten()
@@ -59,8 +63,8 @@ impl Table {
             .collect()
     }
 
-    /// Returns the objects of a namespace whose selector may select these labels. The table must be of a kind of
-    /// [`selector_labels`].
+    /// Returns the objects of a namespace whose selector may select these labels. The table must be
+    /// of a kind of [`selector_labels`].
     pub(crate) fn selecting(
         &self,
         namespace: &str,
@@ -69,6 +73,7 @@ impl Table {
         if self.by_selector.is_empty() {
             return Vec::new();
         }
+
         let hashes = labels
             .into_iter()
             .flatten()
@@ -82,8 +87,8 @@ impl Table {
             .collect()
     }
 
-    /// Files an object under that label of its selector which has the fewest others. Many selectors share a label such
-    /// as `app.kubernetes.io/instance`.
+    /// Indexes an object under the label of its selector that the fewest other selectors use. This
+    /// avoids labels that many selectors share, such as `app.kubernetes.io/instance`.
     pub(super) fn update_selector_index(
         &mut self,
         key: &Key,
@@ -95,6 +100,7 @@ impl Table {
         if old == new {
             return;
         }
+
         for hash in old
             .into_iter()
             .flatten()
@@ -103,8 +109,9 @@ impl Table {
         {
             self.by_selector.remove(&(hash, key.clone()));
         }
+
         if let Some(labels) = new {
-            let others = |hash: &u64| {
+            let count_selectors = |hash: &u64| {
                 keys_in(&self.by_selector, *hash, &key.namespace)
                     .take(MAX_COUNTED_SELECTORS)
                     .count()
@@ -112,7 +119,7 @@ impl Table {
             let hash = labels
                 .iter()
                 .map(|(name, value)| label_hash(name, value))
-                .min_by_key(others);
+                .min_by_key(count_selectors);
             self.by_selector
                 .insert((hash.unwrap_or(ANY_LABELS), key.clone()));
         }
@@ -131,32 +138,28 @@ impl Table {
 
 /// Returns the labels that the selector of an object requires. `None` if it has no selector.
 fn selector_labels(object: &dyn Any) -> Option<&Labels> {
-    fn of<T: Any>(object: &dyn Any, selector: fn(&T) -> Option<&LabelSelector>) -> Option<&Labels> {
-        Some(
-            selector(object.downcast_ref()?)?
-                .match_labels
-                .as_ref()
-                .unwrap_or(&NO_LABELS),
-        )
+    if let Some(service) = object.downcast_ref::<Service>() {
+        return service.spec.as_ref()?.selector.as_ref();
     }
-    let service = object
-        .downcast_ref::<Service>()
-        .and_then(|it| it.spec.as_ref()?.selector.as_ref());
-    service
-        .or_else(|| {
-            object
-                .downcast_ref::<ReplicationController>()?
-                .spec
-                .as_ref()?
-                .selector
-                .as_ref()
-        })
-        .or_else(|| of::<ReplicaSet>(object, |it| Some(&it.spec.selector)))
-        .or_else(|| of::<Deployment>(object, |it| Some(&it.spec.selector)))
-        .or_else(|| of::<DaemonSet>(object, |it| Some(&it.spec.selector)))
-        .or_else(|| of::<StatefulSet>(object, |it| Some(&it.spec.selector)))
-        .or_else(|| of::<Job>(object, |it| it.spec.as_ref()?.selector.as_ref()))
-        .or_else(|| of::<PodDisruptionBudget>(object, |it| it.spec.as_ref()?.selector.as_ref()))
+    if let Some(controller) = object.downcast_ref::<ReplicationController>() {
+        return controller.spec.as_ref()?.selector.as_ref();
+    }
+
+    let selector: &LabelSelector = if let Some(set) = object.downcast_ref::<ReplicaSet>() {
+        &set.spec.selector
+    } else if let Some(deployment) = object.downcast_ref::<Deployment>() {
+        &deployment.spec.selector
+    } else if let Some(set) = object.downcast_ref::<DaemonSet>() {
+        &set.spec.selector
+    } else if let Some(set) = object.downcast_ref::<StatefulSet>() {
+        &set.spec.selector
+    } else if let Some(job) = object.downcast_ref::<Job>() {
+        job.spec.as_ref()?.selector.as_ref()?
+    } else {
+        let budget = object.downcast_ref::<PodDisruptionBudget>()?;
+        budget.spec.as_ref()?.selector.as_ref()?
+    };
+    Some(selector.match_labels.as_ref().unwrap_or(&NO_LABELS))
 }
 
 /// Returns the keys of a namespace that an index has under a hash.
@@ -169,11 +172,12 @@ pub(super) fn keys_in<'a>(
     let namespace = Arc::clone(&first.namespace);
     let entries = index.range((hash, first)..);
     entries
-        .take_while(move |(each, key)| *each == hash && key.namespace == namespace)
+        .take_while(move |(indexed, key)| *indexed == hash && key.namespace == namespace)
         .map(|(_, key)| key)
 }
 
-/// Returns the shortest list, without reading any other one further than that. `None` if there is no list.
+/// Returns the shortest list, or `None` if there is no list. Reads one key of each list in turn, so
+/// the cost does not depend on the longer lists.
 fn shortest(lists: Vec<Keys<'_>>) -> Option<Vec<&Key>> {
     let mut lists: Vec<_> = lists
         .into_iter()

@@ -6,12 +6,17 @@ use serde_json::json;
 use super::*;
 
 fn object(uid: &str, revision: u64) -> Arc<ConfigMap> {
-    let metadata = json!({"namespace": "ns", "name": "a", "uid": uid, "resourceVersion": revision.to_string()});
+    let metadata = json!({
+        "namespace": "ns",
+        "name": "a",
+        "uid": uid,
+        "resourceVersion": revision.to_string(),
+    });
     Arc::new(serde_json::from_value(json!({"metadata": metadata})).unwrap())
 }
 
-/// Steps: `w` response to a write, `a` applied, `d` deleted, each followed by `uid@revision`. `l@revision` is a
-/// relist, and `x` the response to a deletion.
+/// Steps: `w` response to a write, `a` applied, `d` deleted, each followed by `uid@revision`.
+/// `l@revision` is a relist, and `x` the response to a deletion.
 fn check(steps: &str, expected: &str) {
     let mut table = Table::default();
     for step in steps.split_whitespace() {
@@ -87,11 +92,22 @@ fn pod(text: &str, revision: usize) -> Entry {
     let words: Vec<&str> = text.split_whitespace().collect();
     let (namespace, name) = words[0].split_once('/').unwrap();
     let mut pod = json!({
-        "metadata": {"namespace": namespace, "name": name, "uid": name, "resourceVersion": revision.to_string()},
+        "metadata": {
+            "namespace": namespace,
+            "name": name,
+            "uid": name,
+            "resourceVersion": revision.to_string(),
+        },
         "spec": {"containers": []},
     });
     if words[1] != "-" {
-        let owner = json!({"apiVersion": "v1", "kind": "X", "name": "x", "uid": words[1], "controller": true});
+        let owner = json!({
+            "apiVersion": "v1",
+            "kind": "X",
+            "name": "x",
+            "uid": words[1],
+            "controller": true,
+        });
         pod["metadata"]["ownerReferences"] = json!([owner]);
     }
     if words[2] != "-" {

@@ -11,8 +11,8 @@ use super::{FilterBuilder, isolation};
 use crate::framework::cache::Key;
 use crate::network::gateway::service_port::{self, PortRef};
 
-/// Label of the namespaces whose routes and protected Services may be the authentication server of other namespaces, with
-/// the value `true`. Users of a namespace cannot change its labels.
+/// Label of the namespaces whose routes and protected Services may be the authentication server of
+/// other namespaces, with the value `true`. Users of a namespace cannot change its labels.
 pub const SERVER_LABEL: &str = "orlop.dev/authentication-server";
 
 /// Returns the host and the port of an absolute URL.
@@ -25,9 +25,11 @@ pub fn authority(url: &str) -> (&str, Option<i32>) {
         .next()
         .filter(|start| !start.is_empty())
         .unwrap_or(rest);
-    rest.split_once(':').map_or((rest, None), |(host, port)| {
-        (host, Some(port.parse().unwrap_or(0)))
-    })
+
+    match rest.split_once(':') {
+        Some((host, port)) => (host, Some(port.parse().unwrap_or(0))),
+        None => (rest, None),
+    }
 }
 
 /// Returns the location to sign in, with the URL of the request as ingress-nginx adds it.
@@ -36,10 +38,11 @@ fn sign_in(location: &str, parameter: &str) -> Template {
     if query.is_some_and(|query| {
         query
             .split('&')
-            .any(|it| it.split('=').next() == Some(parameter))
+            .any(|pair| pair.split('=').next() == Some(parameter))
     }) {
         return location.into();
     }
+
     let separator = if query.is_some() { '&' } else { '?' };
     Template(format!(
         "{location}{separator}{parameter}=$scheme://$http_host$escaped_request_uri"
@@ -62,6 +65,7 @@ impl FilterBuilder<'_> {
         } else {
             self.references.secret_value(secret, "auth")
         };
+
         let realm = settings.realm.clone().unwrap_or_default();
         let auth = htpasswd.map(|htpasswd| BasicAuth {
             realm,
@@ -84,7 +88,7 @@ impl FilterBuilder<'_> {
         url: &str,
         settings: &settings::ForwardAuth,
     ) -> Result<Filter, ReferenceError> {
-        // Snippets that set it are accepted without being executed.
+        // Always set this header, because snippets that set it are accepted without being executed.
         let mut set_headers = vec![(
             "X-Forwarded-Method".to_owned(),
             Template::from("$request_method"),
@@ -103,6 +107,7 @@ impl FilterBuilder<'_> {
                     .map(|(name, value)| (name, Template(value))),
             );
         }
+
         let parameter = settings.sign_in_parameter.as_deref().unwrap_or("rd");
         let relays_refusal = settings.relays_refusal && settings.sign_in.is_none();
         let service = self.auth_service(url, true)?;
@@ -131,19 +136,20 @@ impl FilterBuilder<'_> {
         })))
     }
 
-    /// Returns the namespaces whose routes may serve the URL of an authentication server: that which names it, and those
-    /// with [`SERVER_LABEL`].
+    /// Returns the namespaces whose routes may serve the URL of an authentication server: the
+    /// namespace that names the URL, and all namespaces with [`SERVER_LABEL`].
     pub(super) fn server_namespaces(&self) -> Vec<String> {
-        let all = self.references.cache.all::<Namespace>();
-        let labelled = all.filter(|it| it.label(SERVER_LABEL) == Some("true"));
+        let namespaces = self.references.cache.all::<Namespace>();
+        let labelled = namespaces.filter(|namespace| namespace.label(SERVER_LABEL) == Some("true"));
         labelled
-            .map(|it| it.name())
+            .map(|namespace| namespace.name())
             .chain([self.references.namespace])
             .map(str::to_owned)
             .collect()
     }
 
-    /// Adds the Service that a URL names to the fragment, and returns its key. Returns `None` for other hosts.
+    /// Adds the Service that a URL names to the fragment, and returns its key. Returns `None` for
+    /// other hosts.
     pub(super) fn auth_service(
         &mut self,
         url: &str,
@@ -165,6 +171,7 @@ impl FilterBuilder<'_> {
             }
             _ => return Ok(None),
         };
+
         let uses_tls = url.starts_with("https:");
         let number = port.unwrap_or(if uses_tls { 443 } else { 80 });
         let mut port = service_port::find(&cache, &key, PortRef::Number(number))?;
@@ -182,6 +189,7 @@ impl FilterBuilder<'_> {
                 command,
             });
         }
+
         if uses_tls && !may_skip_verification {
             return Err(
                 Invalid("the certificate of a Service cannot be verified; use http://").into(),

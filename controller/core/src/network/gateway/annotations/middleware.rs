@@ -1,4 +1,5 @@
-//! Translates Traefik's Middleware objects into filters. An unknown type or option blocks the Ingress.
+//! Translates Traefik's Middleware objects into filters. An unknown type or option blocks the
+//! Ingress.
 
 mod options;
 
@@ -20,7 +21,7 @@ use serde_json::Value;
 use super::references::{ReferenceError, References};
 use super::{FilterBuilder, MIN_COMPRESSED_BYTES, blocked, ignored, refuses_clients};
 
-/// Maximum number of Middleware objects of a route, including those of chains.
+/// Maximum number of Middleware objects of a route, including the members of chains.
 const MAX_MIDDLEWARES: usize = 64;
 /// Types that are not supported, and restrict nothing.
 const IGNORED_TYPES: [&str; 5] = [
@@ -79,52 +80,8 @@ fn self_contained(kind: &str, options: &Value, zone: String) -> Translated {
                 deny: Vec::new(),
             })
         }
-        "rateLimit" => {
-            let options::RateLimit {
-                average,
-                period,
-                burst,
-                source_criterion,
-            } = parse(options)?;
-            source_criterion.ip_strategy.check()?;
-            let period = match &period {
-                Value::Null => Duration::from_secs(1),
-                Value::String(text) => duration(text)?,
-                other => duration(&other.to_string())?,
-            };
-            if average == 0 {
-                return Ok(Vec::new());
-            }
-            let quota = Quota::Rate {
-                requests: average,
-                period,
-                burst: burst.max(1),
-            };
-            Filter::Limit(Limit {
-                zone,
-                quota,
-                exempt: Vec::new(),
-                status: 429,
-            })
-        }
-        "redirectScheme" => {
-            let options::RedirectScheme {
-                scheme,
-                port,
-                permanent,
-            } = parse(options)?;
-            let is_default = matches!(
-                (&*scheme, &*port),
-                (_, "") | ("http", "80") | ("https", "443")
-            );
-            let port = if is_default {
-                String::new()
-            } else {
-                format!(":{port}")
-            };
-            let location = format!("{scheme}://${{host}}{port}$request_uri");
-            redirect(RedirectCondition::SchemeIsNot(scheme), location, permanent)
-        }
+        "rateLimit" => return rate_limit(parse(options)?, zone),
+        "redirectScheme" => redirect_scheme(parse(options)?),
         "redirectRegex" => {
             let options::Replacement {
                 regex,
@@ -169,7 +126,47 @@ fn self_contained(kind: &str, options: &Value, zone: String) -> Translated {
     Ok(vec![filter])
 }
 
-/// Translates `basicAuth`. `references` are those of the Middleware's namespace.
+/// Translates `rateLimit`. An average of 0 means that there is no limit.
+fn rate_limit(options: options::RateLimit, zone: String) -> Translated {
+    options.source_criterion.ip_strategy.check()?;
+    let period = match &options.period {
+        Value::Null => Duration::from_secs(1),
+        Value::String(text) => duration(text)?,
+        other => duration(&other.to_string())?,
+    };
+    if options.average == 0 {
+        return Ok(Vec::new());
+    }
+
+    let quota = Quota::Rate {
+        requests: options.average,
+        period,
+        burst: options.burst.max(1),
+    };
+    Ok(vec![Filter::Limit(Limit {
+        zone,
+        quota,
+        exempt: Vec::new(),
+        status: 429,
+    })])
+}
+
+fn redirect_scheme(options: options::RedirectScheme) -> Filter {
+    let options::RedirectScheme {
+        scheme,
+        port,
+        permanent,
+    } = options;
+    let port = match (scheme.as_str(), port.as_str()) {
+        (_, "") | ("http", "80") | ("https", "443") => String::new(),
+        _ => format!(":{port}"),
+    };
+
+    let location = format!("{scheme}://${{host}}{port}$request_uri");
+    redirect(RedirectCondition::SchemeIsNot(scheme), location, permanent)
+}
+
+/// Translates `basicAuth`. `references` must resolve names in the Middleware's namespace.
 fn basic_auth(references: References<'_>, options: options::BasicAuth) -> Translated {
     let data = references.secret(&options.secret)?;
     let htpasswd = match (
@@ -187,6 +184,7 @@ fn basic_auth(references: References<'_>, options: options::BasicAuth) -> Transl
             );
         }
     };
+
     Ok(vec![Filter::BasicAuth(BasicAuth {
         realm: options.realm.unwrap_or_else(|| "traefik".to_owned()),
         htpasswd,
@@ -195,13 +193,14 @@ fn basic_auth(references: References<'_>, options: options::BasicAuth) -> Transl
     })])
 }
 
-/// Returns whether annotations, or the Middleware objects that they name, keep some clients out or cannot be enforced.
-/// Client certificates do not count: they belong to the hostname.
+/// Returns whether annotations, or the Middleware objects that they name, keep some clients out or
+/// cannot be enforced. Client certificates do not count: they belong to the hostname.
 pub fn refuse_clients(references: References<'_>, reading: &Reading) -> bool {
     let access = &reading.settings.access;
     if access.mechanisms() > 0 || reading.block().is_some() {
         return true;
     }
+
     let mut fragment = Fragment::default();
     let mut findings = Vec::new();
     let mut builder = FilterBuilder::new(references, "", &mut fragment, &mut findings);
@@ -228,6 +227,7 @@ impl<'a> FilterBuilder<'a> {
                 self.findings.push(blocked(subject, problem));
             }
         }
+
         if !pending.is_empty() {
             let reason =
                 format!("it has more than {MAX_MIDDLEWARES} members, or a chain contains itself");
@@ -236,26 +236,36 @@ impl<'a> FilterBuilder<'a> {
         }
     }
 
-    /// Returns the Middleware with a qualified name. Such names are ambiguous, so the preferred namespace comes first.
+    /// Returns the Middleware with a qualified name. Such names are ambiguous, so the preferred
+    /// namespace comes first.
     fn find_middleware(
         &self,
         name: &str,
         preferred: &str,
     ) -> Result<&'a Middleware, ReferenceError> {
         let name = name.replace('.', "-");
-        let all = self.references.cache.all::<Middleware>().map(AsRef::as_ref);
-        let mut found: Vec<&Middleware> = all
-            .filter(|it: &&Middleware| qualified_name(it.namespace(), it.name()) == name)
+        let middlewares = self.references.cache.all::<Middleware>().map(AsRef::as_ref);
+        let mut candidates: Vec<&Middleware> = middlewares
+            .filter(|middleware: &&Middleware| {
+                qualified_name(middleware.namespace(), middleware.name()) == name
+            })
             .collect();
-        if found.iter().any(|it| it.namespace() == preferred) {
-            found.retain(|it| it.namespace() == preferred);
+        if candidates
+            .iter()
+            .any(|middleware| middleware.namespace() == preferred)
+        {
+            candidates.retain(|middleware| middleware.namespace() == preferred);
         }
-        match found[..] {
+
+        match candidates[..] {
             [] => Err(ReferenceError::NoMiddleware),
             [only] => Ok(only),
-            // The older one could be that of a namespace which has taken the name to lift a restriction.
+            // Do not pick the older Middleware: its namespace may have taken the name to lift a
+            // restriction.
             [first, second, ..] => {
-                let name = |it: &Middleware| format!("{}/{}", it.namespace(), it.name());
+                let name = |middleware: &Middleware| {
+                    format!("{}/{}", middleware.namespace(), middleware.name())
+                };
                 Err(ReferenceError::AmbiguousMiddleware(
                     name(first),
                     name(second),
@@ -274,10 +284,11 @@ impl<'a> FilterBuilder<'a> {
         let middleware = self.find_middleware(name, preferred_namespace)?;
         let namespace = middleware.namespace();
         let types = &middleware.spec.options;
-        let (kind, options) = types
-            .first_key_value()
-            .filter(|_| types.len() == 1)
-            .ok_or(Invalid("it must have one type"))?;
+        let (kind, options) = match types.first_key_value() {
+            Some(entry) if types.len() == 1 => entry,
+            _ => return Err(Invalid("it must have one type").into()),
+        };
+
         let filters = match kind.as_str() {
             "chain" => {
                 for member in parse::<options::Chain>(options)?
@@ -285,14 +296,11 @@ impl<'a> FilterBuilder<'a> {
                     .into_iter()
                     .rev()
                 {
-                    let own = qualified_name(
-                        member.namespace.as_deref().unwrap_or(namespace),
-                        &member.name,
-                    );
-                    let name = member
-                        .name
-                        .strip_suffix("@kubernetescrd")
-                        .map_or(own, str::to_owned);
+                    let member_namespace = member.namespace.as_deref().unwrap_or(namespace);
+                    let name = match member.name.strip_suffix("@kubernetescrd") {
+                        Some(qualified) => qualified.to_owned(),
+                        None => qualified_name(member_namespace, &member.name),
+                    };
                     pending.push((name, namespace));
                 }
                 Vec::new()
@@ -306,27 +314,26 @@ impl<'a> FilterBuilder<'a> {
             )?,
             "forwardAuth" => {
                 // A short name of a Service must not depend on the namespace of the Ingress.
-                let own = std::mem::replace(&mut self.references.namespace, namespace);
+                let ingress_namespace =
+                    std::mem::replace(&mut self.references.namespace, namespace);
                 let filters = parse(options).and_then(|options| self.traefik_forward_auth(options));
-                self.references.namespace = own;
+                self.references.namespace = ingress_namespace;
                 filters?
             }
             "inFlightReq" => self.in_flight(subject, name, parse(options)?)?,
             "buffering" => {
                 self.buffers_requests = true;
                 let limit = parse::<options::Buffering>(options)?.max_request_body_bytes;
-                self.max_body_bytes = self
-                    .max_body_bytes
-                    .into_iter()
-                    .chain((limit > 0).then_some(limit))
-                    .min();
+                if limit > 0 && self.max_body_bytes.is_none_or(|current| limit < current) {
+                    self.max_body_bytes = Some(limit);
+                }
                 Vec::new()
             }
             kind if IGNORED_TYPES.contains(&kind) => {
-                let errors = parse::<options::Errors>(options)
-                    .ok()
-                    .filter(|_| kind == "errors");
-                if let Some(location) = errors.and_then(|it| it.sign_in()) {
+                if kind == "errors"
+                    && let Ok(errors) = parse::<options::Errors>(options)
+                    && let Some(location) = errors.sign_in()
+                {
                     self.sign_in = Some((location, subject.to_owned()));
                 }
                 self.findings.push(ignored(
@@ -337,9 +344,10 @@ impl<'a> FilterBuilder<'a> {
             }
             kind => self_contained(kind, options, format!("{}/{name}", self.name))?,
         };
-        filters
-            .into_iter()
-            .for_each(|filter| self.enforce(subject, Ok(filter)));
+
+        for filter in filters {
+            self.enforce(subject, Ok(filter));
+        }
         Ok(())
     }
 
@@ -351,6 +359,7 @@ impl<'a> FilterBuilder<'a> {
             self.findings
                 .push(ignored(format!("the total limit of {subject}"), reason));
         }
+
         let zone = format!("{}/{name}", self.name);
         let quota = Quota::InFlight(options.amount);
         Ok(vec![Filter::Limit(Limit {
@@ -367,20 +376,28 @@ impl<'a> FilterBuilder<'a> {
             let start = pattern
                 .strip_prefix('^')
                 .map(|rest| rest.trim_end_matches(".*"));
-            let start =
-                start.filter(|it| it.chars().all(|c| c.is_ascii_alphanumeric() || c == '-'));
+            let start = start.filter(|prefix| {
+                prefix
+                    .chars()
+                    .all(|c| c.is_ascii_alphanumeric() || c == '-')
+            });
             let start = start.ok_or(Invalid(
                 "authResponseHeadersRegex must be a prefix, such as ^X-Auth-",
             ))?;
             response_headers.push(format!("{start}*"));
         }
+
         let service = self.auth_service(&options.address, options.tls.insecure_skip_verify)?;
         let mut sign_in = options.auth_signin_url.as_deref().map(Template::literal);
-        if let Some((location, subject)) = self.sign_in.take().filter(|_| sign_in.is_none()) {
+        if let Some((location, subject)) = self.sign_in.take()
+            && sign_in.is_none()
+        {
+            // The Middleware `errors` has an effect after all, so withdraw its finding.
             self.findings
                 .retain(|finding| finding.blocks() || finding.subject != subject);
             sign_in = Some(location);
         }
+
         Ok(vec![Filter::ForwardAuth(Box::new(ForwardAuth {
             dialect: AuthDialect::Traefik,
             server_namespaces: if service.is_none() {

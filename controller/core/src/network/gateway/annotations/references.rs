@@ -33,8 +33,8 @@ pub enum ReferenceError {
     #[error("{0} restricts access, and is not enforced for these requests")]
     Restricted(String),
     #[error(
-        "Service {service} is in another namespace, and {protection}; to let all namespaces send requests to the \
-         Services there, run `{command}`"
+        "Service {service} is in another namespace, and {protection}; to let all namespaces send \
+         requests to the Services there, run `{command}`"
     )]
     ProtectedServer {
         service: Key,
@@ -44,7 +44,8 @@ pub enum ReferenceError {
     #[error("it does not exist")]
     NoMiddleware,
     #[error(
-        "its name stands for both {0} and {1}; rename one, or copy it to the namespace of the Ingress"
+        "its name stands for both {0} and {1}; rename one, or copy it to the namespace of the \
+         Ingress"
     )]
     AmbiguousMiddleware(String, String),
     #[error("its type {0} is not supported")]
@@ -69,15 +70,18 @@ pub fn set_protocol(port: &mut ServicePort, protocol: Protocol) {
     } else {
         BackendProtocol::Http1
     };
-    let unverified = BackendTls {
-        skip_verification: true,
-        ..BackendTls::default()
+    port.service.tls = match protocol {
+        Protocol::Https | Protocol::Grpcs => Some(BackendTls {
+            skip_verification: true,
+            ..BackendTls::default()
+        }),
+        _ => None,
     };
-    port.service.tls = matches!(protocol, Protocol::Https | Protocol::Grpcs).then_some(unverified);
 }
 
 impl<'a> References<'a> {
-    /// Returns the key for `NAME` or `NAMESPACE/NAME`. Like ingress-nginx, it refuses other namespaces.
+    /// Returns the key for `NAME` or `NAMESPACE/NAME`. Like ingress-nginx, it refuses other
+    /// namespaces.
     fn key(&self, reference: &str) -> Result<Key, ReferenceError> {
         let (namespace, name) = reference
             .split_once('/')
@@ -85,6 +89,7 @@ impl<'a> References<'a> {
         if namespace != self.namespace {
             return Err(ReferenceError::OtherNamespace(reference.to_owned()));
         }
+
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '.';
         // The name becomes part of the path of a request.
         if !name.starts_with(char::is_alphanumeric)
@@ -97,6 +102,11 @@ impl<'a> References<'a> {
     }
 
     /// Returns the data of a Secret.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the reference is invalid or names another namespace, or if the Secret is missing or
+    /// has not been read yet.
     pub fn secret(&self, reference: &str) -> Result<&'a Data, ReferenceError> {
         Ok(self
             .tls
@@ -104,6 +114,10 @@ impl<'a> References<'a> {
     }
 
     /// Returns one value of a Secret.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::secret`], or if the key is missing.
     pub fn secret_value(
         &self,
         reference: &str,
@@ -114,13 +128,21 @@ impl<'a> References<'a> {
     }
 
     /// Returns the data of a ConfigMap.
+    ///
+    /// # Errors
+    ///
+    /// Fails in the same cases as [`Self::secret`].
     pub fn config_map(&self, reference: &str) -> Result<&'a Data, ReferenceError> {
         Ok(self
             .tls
             .data(ObjectRef::of::<ConfigMap>(self.key(reference)?))?)
     }
 
-    /// Adds the first port of a Service to a fragment, and returns its key. It refuses a Service that restricts access.
+    /// Adds the first port of a Service to a fragment, and returns its key.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the reference is invalid, or the Service restricts access or cannot be a backend.
     pub fn first_port(
         &self,
         reference: &str,
@@ -128,10 +150,13 @@ impl<'a> References<'a> {
     ) -> Result<String, ReferenceError> {
         let key = self.key(reference)?;
         let service = self.cache.get::<Service>(&key);
-        if let Some(finding) = service.and_then(|it| super::restriction_of(it, |_, _| false)) {
+        if let Some(finding) =
+            service.and_then(|service| super::restriction_of(service, |_, _| false))
+        {
             return Err(ReferenceError::Restricted(finding.subject));
         }
-        let ports = service.and_then(|it| it.spec.as_ref()?.ports.as_ref());
+
+        let ports = service.and_then(|service| service.spec.as_ref()?.ports.as_ref());
         let number = ports
             .and_then(|ports| ports.first())
             .map_or(0, |port| port.port);
@@ -142,13 +167,21 @@ impl<'a> References<'a> {
     }
 
     /// Returns the policy for client certificates, if there is one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the Secret has no valid CA certificate, or the resulting policy is invalid.
     pub fn client_certificate(
         &self,
         settings: &settings::ClientCertificate,
     ) -> Result<Option<ClientCertificate>, ReferenceError> {
-        let Some(secret) = settings.secret.as_deref().filter(|_| settings.is_enabled()) else {
+        if !settings.is_enabled() {
+            return Ok(None);
+        }
+        let Some(secret) = &settings.secret else {
             return Ok(None);
         };
+
         let policy = ClientCertificate {
             ca_pem: self.tls.secret_ca_pem(&self.key(secret)?)?,
             crl_pem: self
@@ -171,6 +204,10 @@ impl<'a> References<'a> {
     }
 
     /// Completes the settings for TLS to a backend, and adds its client certificate to a fragment.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the Secret is unavailable, or a certificate that is needed from it is invalid.
     pub fn complete_tls(
         &self,
         tls: &mut BackendTls,
@@ -181,9 +218,11 @@ impl<'a> References<'a> {
         let Some(secret) = &settings.tls_secret else {
             return Ok(());
         };
+
         let key = self.key(secret)?;
         if settings.verifies {
-            (tls.ca_pem, tls.skip_verification) = (self.tls.secret_ca_pem(&key)?, false);
+            tls.ca_pem = self.tls.secret_ca_pem(&key)?;
+            tls.skip_verification = false;
         }
         if self.secret(secret)?.contains_key("tls.crt") {
             fragment

@@ -1,4 +1,5 @@
-//! Tests of the owners of hostnames and ports, and of certificates, by requests to the resulting configuration.
+//! Tests of the owners of hostnames and ports, and of certificates, by requests to the resulting
+//! configuration.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -52,7 +53,12 @@ fn ingress(host: &str, path: &str) -> Value {
 
 /// Stores the Gateway `edge` with a listener without a hostname.
 fn put_gateway(cluster: &mut FakeCluster, namespace: &str, protocol: &str, port: u16) {
-    let listener = json!({"name": "l", "port": port, "protocol": protocol, "allowedRoutes": {"namespaces": {"from": "All"}}});
+    let listener = json!({
+        "name": "l",
+        "port": port,
+        "protocol": protocol,
+        "allowedRoutes": {"namespaces": {"from": "All"}},
+    });
     put(
         cluster,
         "gateways",
@@ -68,7 +74,8 @@ fn route(gateway_namespace: &str, hostnames: &[&str]) -> Value {
     json!({"parentRefs": [parent], "hostnames": hostnames, "rules": [{"backendRefs": [backend]}]})
 }
 
-/// Returns the namespace of the backend, the status of a redirect, or `none`. A trusted proxy sends `forwarded`.
+/// Returns the namespace of the backend, the status of a redirect, or `none`. A trusted proxy sends
+/// `forwarded`.
 fn request(cluster: &mut FakeCluster, url: &str, forwarded: Option<&str>) -> String {
     let config = config(cluster);
     let url = url.parse::<http::Uri>().unwrap();
@@ -76,7 +83,10 @@ fn request(cluster: &mut FakeCluster, url: &str, forwarded: Option<&str>) -> Str
     let name = url.host().unwrap();
     let is_tls = url.scheme_str() == Some("https");
     let listener = SocketAddr::new(NODE.parse().unwrap(), if is_tls { 443 } else { 80 });
-    let Some(host) = router.listener(listener).and_then(|it| it.host(name)) else {
+    let Some(host) = router
+        .listener(listener)
+        .and_then(|listener| listener.host(name))
+    else {
         return "none".into();
     };
     let tls = is_tls.then(|| Handshake {
@@ -560,8 +570,18 @@ fn first_of_an_ingress_and_a_route_in_one_namespace_has_the_hostname() {
 #[test]
 fn owner_keeps_its_hostnames_while_it_cannot_serve_them() {
     let mut cluster = cluster();
-    let listener = |port: u16, hostname: &str| json!({"name": port.to_string(), "port": port, "protocol": "HTTP", "hostname": hostname});
-    let gateway = json!({"gatewayClassName": "orlop", "listeners": [listener(80, ""), listener(81, "b.example")]});
+    let listener = |port: u16, hostname: &str| {
+        json!({
+            "name": port.to_string(),
+            "port": port,
+            "protocol": "HTTP",
+            "hostname": hostname,
+        })
+    };
+    let gateway = json!({
+        "gatewayClassName": "orlop",
+        "listeners": [listener(80, ""), listener(81, "b.example")],
+    });
     put(&mut cluster, "gateways", "default/edge", gateway);
     put(
         &mut cluster,
@@ -594,7 +614,7 @@ fn owner_keeps_its_hostnames_while_it_cannot_serve_them() {
         json!({"spec": {"rules": vec![json!({"host": "c.example"}); 1001]}}),
     );
     let outcomes = |cluster: &mut FakeCluster| {
-        ["a", "b", "c"].map(|it| get(cluster, &format!("http://{it}.example/")))
+        ["a", "b", "c"].map(|name| get(cluster, &format!("http://{name}.example/")))
     };
     assert_eq!(outcomes(&mut cluster), ["none"; 3]);
     cluster.delete("gateways", "edge");
@@ -756,8 +776,13 @@ fn shared_gateway_passes_no_other_hostname_of_its_namespace_to_guests() {
         "default/admin",
         ingress("a.example", "/"),
     );
-    let listener = json!({"name": "l", "port": 443, "protocol": "HTTPS", "allowedRoutes": {"namespaces": {"from": "All"}},
-        "tls": {"certificateRefs": [{"kind": "Secret", "name": "tls"}]}});
+    let listener = json!({
+        "name": "l",
+        "port": 443,
+        "protocol": "HTTPS",
+        "allowedRoutes": {"namespaces": {"from": "All"}},
+        "tls": {"certificateRefs": [{"kind": "Secret", "name": "tls"}]},
+    });
     put(
         &mut cluster,
         "gateways",

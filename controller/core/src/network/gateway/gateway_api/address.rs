@@ -1,7 +1,7 @@
-//! Address of a Gateway: that of a LoadBalancer Service which the Gateway owns.
+//! Finds the address of a Gateway, which comes from a LoadBalancer Service that the Gateway owns.
 //!
-//! The Service has no endpoints and no node ports. Its address is allocated and announced like any other, but the sockets
-//! of the gateway serve it.
+//! The Service has no endpoints and no node ports. Its address is allocated and announced like any
+//! other, but the sockets of the gateway serve it.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -34,25 +34,30 @@ pub struct Assignment {
     pub ips: Vec<IpAddr>,
     /// Ports that it may use on these addresses.
     pub ports: BTreeSet<i32>,
-    /// Networks of the clients that its sockets must admit. `None` also if the service rules do that.
+    /// Networks of the clients that its sockets must admit. `None` also if the service rules do
+    /// that.
     pub source_ranges: Option<Vec<IpNet>>,
 }
 
 /// Returns why the requested addresses of a Gateway are not accepted.
 pub fn unsupported(gateway: &Gateway) -> Option<Problem> {
-    let other = gateway
+    let address = gateway
         .spec
         .addresses
         .iter()
         .find(|address| address.r#type != "IPAddress")?;
     let message = format!(
         "addresses of the type {} are not supported; use IPAddress",
-        other.r#type
+        address.r#type
     );
     Some(Problem::new("UnsupportedAddress", message))
 }
 
-/// Returns the address of a Gateway, or why it has none.
+/// Returns the address of a Gateway.
+///
+/// # Errors
+///
+/// Fails if no address is assigned yet, or the Gateway requests an address that it cannot have.
 pub fn assignment(cache: &Cache, gateway: &Gateway) -> Result<Assignment, Problem> {
     let service = service(cache, gateway);
     let entries = service.map(load_balancer::ingress).unwrap_or_default();
@@ -60,6 +65,7 @@ pub fn assignment(cache: &Cache, gateway: &Gateway) -> Result<Assignment, Proble
         .iter()
         .filter_map(|entry| entry.ip.as_ref()?.parse().ok())
         .collect();
+
     let advice = format!("see the events of the Service {}", service_name(gateway));
     match requested(gateway).collect::<Vec<_>>()[..] {
         [] => {}
@@ -77,6 +83,7 @@ pub fn assignment(cache: &Cache, gateway: &Gateway) -> Result<Assignment, Proble
             ));
         }
     }
+
     let address = match (service.and_then(AddressSource::of), ips.first()) {
         (Some(AddressSource::Nodes), _) => Address::Node,
         (Some(AddressSource::Pool), Some(&ip)) => Address::Floating(ip),
@@ -87,12 +94,14 @@ pub fn assignment(cache: &Cache, gateway: &Gateway) -> Result<Assignment, Proble
             ));
         }
     };
+
     ips.truncate(MAX_ADDRESSES);
     let ports = service.into_iter().flat_map(load_balancer::assigned_ports);
     let ports = ports
-        .filter_map(|(protocol, port)| (protocol == "TCP").then_some(port))
+        .filter(|(protocol, _)| *protocol == "TCP")
+        .map(|(_, port)| port)
         .collect();
-    let source_ranges = service.and_then(|it| admitted_networks(gateway, it, address));
+    let source_ranges = service.and_then(|service| admitted_networks(gateway, service, address));
     Ok(Assignment {
         address,
         ips,
@@ -101,23 +110,26 @@ pub fn assignment(cache: &Cache, gateway: &Gateway) -> Result<Assignment, Proble
     })
 }
 
-/// Returns the source ranges for the sockets of a Gateway. On an address of the pool, the service rules apply those of its
-/// Service. The annotation is read from the Gateway first, because the API server keeps an invalid one from reaching the
-/// Service.
+/// Returns the source ranges that the sockets of a Gateway must enforce. On an address of the pool,
+/// the service rules already enforce the ranges of its Service. The annotation is read from the
+/// Gateway first, because the API server keeps an invalid annotation from reaching the Service.
 fn admitted_networks(gateway: &Gateway, service: &Service, address: Address) -> Option<Vec<IpNet>> {
     let field = service
         .spec
         .as_ref()
         .and_then(|spec| spec.load_balancer_source_ranges.as_deref());
-    let own = gateway
+    let annotated = gateway
         .spec
         .infrastructure
         .annotations
         .get(SOURCE_RANGES_ANNOTATION)
         .map(String::as_str);
     let stored = service.annotation(SOURCE_RANGES_ANNOTATION);
-    let wanted = own.or(stored);
-    source_ranges(field, wanted).filter(|_| address == Address::Node || wanted != stored)
+    let wanted = annotated.or(stored);
+    if address != Address::Node && wanted == stored {
+        return None;
+    }
+    source_ranges(field, wanted)
 }
 
 /// Returns the write that gives a Gateway a Service with these ports, unless it has one.
@@ -131,7 +143,15 @@ pub fn sync_service(
     let short_name = prefix(gateway.name(), 63);
     labels
         .extend([GATEWAY_LABEL, NAME_LABEL].map(|label| (label.to_owned(), short_name.to_owned())));
-    let port = |port: &u16| json!({"name": format!("tcp-{port}"), "protocol": "TCP", "port": port, "targetPort": port});
+    let port = |port: &u16| {
+        json!({
+            "name": format!("tcp-{port}"),
+            "protocol": "TCP",
+            "port": port,
+            "targetPort": port,
+        })
+    };
+
     let current = service(cache, gateway);
     let old = current.map_or(json!({"metadata": {}, "spec": {}}), to_json);
     let mut new = old.clone();
@@ -140,18 +160,21 @@ pub fn sync_service(
         ("labels", &labels),
         ("annotations", &infrastructure.annotations),
     ] {
-        entries
-            .iter()
-            .for_each(|(key, value)| new["metadata"][field][key] = json!(value));
+        for (key, value) in entries {
+            new["metadata"][field][key] = json!(value);
+        }
     }
+
     let spec = &mut new["spec"];
     spec["type"] = json!("LoadBalancer");
     spec["allocateLoadBalancerNodePorts"] = json!(false);
     spec["ports"] = ports.iter().map(port).collect::<Value>();
-    match (requested(gateway).next(), spec.as_object_mut()) {
-        (Some(ip), Some(spec)) => spec.insert("loadBalancerIP".into(), json!(ip)),
-        (_, spec) => spec.and_then(|spec| spec.remove("loadBalancerIP")),
-    };
+    if let Some(ip) = requested(gateway).next() {
+        spec["loadBalancerIP"] = json!(ip);
+    } else if let Some(spec) = spec.as_object_mut() {
+        spec.remove("loadBalancerIP");
+    }
+
     let write = match current {
         Some(current) => {
             merge_patch_at_revision::<Service>(&current.metadata, None, diff(&old, &new)?)
@@ -168,8 +191,8 @@ pub fn sync_service(
     Some(write.on_failure(EventInfo::warning(gateway, "FailedService", message)))
 }
 
-/// Returns the writes that delete the Services of Gateways that Orlop no longer serves. Those of deleted Gateways are
-/// left to the garbage collector.
+/// Returns the writes that delete the Services of Gateways that Orlop no longer serves. The
+/// Services of deleted Gateways are left to the garbage collector.
 pub fn delete_unused_services(cache: &Cache) -> Vec<PlannedWrite> {
     let others = cache
         .all::<Gateway>()
@@ -193,7 +216,10 @@ fn requested(gateway: &Gateway) -> impl Iterator<Item = &str> {
 fn service<'a>(cache: &Cache<'a>, gateway: &Gateway) -> Option<&'a Service> {
     let service = cache.named::<Service>(gateway.namespace(), &service_name(gateway))?;
     let owner = service.controller()?;
-    (owner.kind == Gateway::kind(&()) && owner.uid == gateway.uid()).then_some(&**service)
+    if owner.kind != Gateway::kind(&()) || owner.uid != gateway.uid() {
+        return None;
+    }
+    Some(service)
 }
 
 /// Returns the name of the Service. A part of the uid keeps it apart from the Services of users.

@@ -1,12 +1,13 @@
-//! Rules by which a listener serves a protocol and takes a route. They depend only on the specs of both.
+//! Rules by which a listener serves a protocol and takes a route. They depend only on the specs of
+//! both.
 
 use api_typed::gateway_api::{GROUP, ListenerSpec, Reference, RouteSpec};
 use gateway_core::model::{Protocol, ServerTls};
 
 use crate::network::gateway::hostname;
 
-/// Returns the protocol of a listener without certificates and routes, and the kinds of routes that it supports. `None`
-/// if the protocol is not supported.
+/// Returns the protocol of a listener without certificates and routes, and the kinds of routes that
+/// it supports. `None` if the protocol is not supported.
 pub fn listener_protocol(listener: &ListenerSpec) -> Option<(Protocol, &'static [&'static str])> {
     const HTTP_KINDS: &[&str] = &["HTTPRoute", "GRPCRoute"];
     match (&*listener.protocol, &*listener.tls.mode) {
@@ -28,7 +29,7 @@ pub fn listener_protocol(listener: &ListenerSpec) -> Option<(Protocol, &'static 
 /// Whether `allowedRoutes.kinds` of a listener permits a kind.
 pub fn allows_kind(listener: &ListenerSpec, kind: &str) -> bool {
     let allowed = &listener.allowed_routes.kinds;
-    allowed.is_empty() || allowed.iter().any(|each| each.is(GROUP, kind))
+    allowed.is_empty() || allowed.iter().any(|entry| entry.is(GROUP, kind))
 }
 
 /// Whether a reference to the parent of a listener includes the listener.
@@ -48,5 +49,5 @@ pub fn shares_hostname(route: &RouteSpec, listener: &ListenerSpec) -> bool {
         || route
             .hostnames
             .iter()
-            .any(|each| hostname::intersect(each, &listener.hostname))
+            .any(|name| hostname::intersect(name, &listener.hostname))
 }

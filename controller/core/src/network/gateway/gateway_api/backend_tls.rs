@@ -22,7 +22,8 @@ const MAX_ANCESTORS: usize = 16;
 /// All policies, and which Gateways use them.
 pub struct Policies<'a> {
     resolver: Resolver<'a>,
-    /// Policies by Service and name of the port (`None`: all ports), oldest first. Only the first one is in effect.
+    /// Policies by Service and name of the port (`None`: all ports), oldest first. Only the first
+    /// one is in effect.
     by_target: BTreeMap<(Key, Option<&'a str>), Vec<&'a BackendTlsPolicy>>,
     /// By policy and Gateway: the name of an older policy for a target that the Gateway uses.
     ancestors: RefCell<BTreeMap<Key, BTreeMap<Key, Option<&'a str>>>>,
@@ -36,9 +37,10 @@ impl<'a> Policies<'a> {
         let mut policies: Vec<&BackendTlsPolicy> = resolver
             .cache
             .all::<BackendTlsPolicy>()
-            .map(|each| &**each)
+            .map(AsRef::as_ref)
             .collect();
         policies.sort_by_cached_key(|policy| source(*policy));
+
         let mut by_target: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for policy in policies {
             for target in policy
@@ -61,8 +63,11 @@ impl<'a> Policies<'a> {
         }
     }
 
-    /// Returns the settings for TLS from a Gateway to a port, without a client certificate. After an error, the port must
-    /// not be used.
+    /// Returns the settings for TLS from a Gateway to a port, without a client certificate.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the policy for the port is invalid. The port must not be used then.
     pub fn tls(
         &self,
         gateway: &Gateway,
@@ -72,7 +77,8 @@ impl<'a> Policies<'a> {
         let targets = self
             .by_target
             .range((service.clone(), None)..)
-            .take_while(|((each, _), _)| *each == service);
+            .take_while(|((target, _), _)| *target == service);
+
         let mut effective = None;
         // The policy for the port comes after that for all ports, and replaces it.
         for (_, policies) in
@@ -81,25 +87,32 @@ impl<'a> Policies<'a> {
             effective = policies.first().copied();
             let mut ancestors = self.ancestors.borrow_mut();
             for (index, policy) in policies.iter().enumerate() {
-                let of_policy = ancestors.entry(Key::of_meta(&policy.metadata)).or_default();
-                let older = of_policy
-                    .entry(Key::of_meta(&gateway.metadata))
-                    .or_default();
-                *older = older.or(effective.filter(|_| index > 0).map(|it| it.name()));
+                let gateways = ancestors.entry(Key::of_meta(&policy.metadata)).or_default();
+                let older = gateways.entry(Key::of_meta(&gateway.metadata)).or_default();
+                if index > 0 && older.is_none() {
+                    *older = effective.map(|oldest| oldest.name());
+                }
             }
         }
-        effective.map(|policy| self.resolve(policy).0).transpose()
+
+        let Some(policy) = effective else {
+            return Ok(None);
+        };
+        let (settings, _) = self.resolve(policy);
+        settings.map(Some)
     }
 
-    /// Returns the settings of a policy or why it is not accepted, and the problem of its first invalid reference.
+    /// Returns the settings of a policy or why it is not accepted, and the problem of its first
+    /// invalid reference.
     fn resolve(&self, policy: &BackendTlsPolicy) -> (Result<BackendTls, Problem>, Option<Problem>) {
         let validation = &policy.spec.validation;
         if validation.ca_certificate_refs.is_empty() {
             let message = "wellKnownCACertificates is not supported; use caCertificateRefs";
             return (Err(Problem::new("Invalid", message)), None);
         }
+
         let (ca_pem, unresolved) = self.resolver.ca_pem(
-            &InvolvedObject::of(policy),
+            &InvolvedObject::new(policy),
             &validation.ca_certificate_refs,
             "InvalidKind",
         );
@@ -110,10 +123,11 @@ impl<'a> Policies<'a> {
                 unresolved,
             );
         }
+
         let names = validation
             .subject_alt_names
             .iter()
-            .filter_map(|each| each.hostname.clone().or(each.uri.clone()));
+            .filter_map(|name| name.hostname.clone().or(name.uri.clone()));
         let server_name = validation.hostname.clone();
         let subject_alt_names = names.collect();
         (
@@ -129,31 +143,44 @@ impl<'a> Policies<'a> {
 
     /// Returns the writes for the status of all policies. All routes must have been translated.
     pub fn statuses(&self, now: Timestamp) -> Vec<PlannedWrite> {
-        let ancestors = self.ancestors.borrow();
-        let status = |policy: &BackendTlsPolicy| {
-            let gateways = ancestors
-                .get(&Key::of_meta(&policy.metadata))
-                .into_iter()
-                .flatten()
-                .take(MAX_ANCESTORS);
-            let entries = gateways.map(|(gateway, older)| {
-                let (settings, unresolved) = self.resolve(policy);
-                let conflict = older
-                    .map(|older| Problem::new("Conflicted", format!("the older policy {older} has the same target")));
-                let reference =
-                    json!({"group": GROUP, "kind": "Gateway", "namespace": &*gateway.namespace, "name": &*gateway.name});
-                let accepted = Condition::unless(ACCEPTED, conflict.or(settings.err()).as_ref());
-                (reference, vec![accepted, Condition::unless(RESOLVED_REFS, unresolved.as_ref())])
-            });
-            let subject = Subject::of(policy);
-            let mut update = StatusUpdate::new(&subject, now);
-            update.set_entries("ancestors", "ancestorRef", entries.collect());
-            update.into_write()
-        };
         self.resolver
             .cache
             .all::<BackendTlsPolicy>()
-            .filter_map(|policy| status(policy))
+            .filter_map(|policy| self.status(policy, now))
             .collect()
+    }
+
+    /// Returns the write for the status of a policy, with an entry for each Gateway that uses it.
+    fn status(&self, policy: &BackendTlsPolicy, now: Timestamp) -> Option<PlannedWrite> {
+        let ancestors = self.ancestors.borrow();
+        let gateways = ancestors.get(&Key::of_meta(&policy.metadata));
+
+        let mut entries = Vec::new();
+        for (gateway, older) in gateways.into_iter().flatten().take(MAX_ANCESTORS) {
+            let (settings, unresolved) = self.resolve(policy);
+            let rejection = match older {
+                Some(older) => Some(Problem::new(
+                    "Conflicted",
+                    format!("the older policy {older} has the same target"),
+                )),
+                None => settings.err(),
+            };
+            let reference = json!({
+                "group": GROUP,
+                "kind": "Gateway",
+                "namespace": &*gateway.namespace,
+                "name": &*gateway.name,
+            });
+            let conditions = vec![
+                Condition::unless(ACCEPTED, rejection.as_ref()),
+                Condition::unless(RESOLVED_REFS, unresolved.as_ref()),
+            ];
+            entries.push((reference, conditions));
+        }
+
+        let subject = Subject::new(policy);
+        let mut update = StatusUpdate::new(&subject, now);
+        update.set_entries("ancestors", "ancestorRef", entries);
+        update.into_write()
     }
 }

@@ -64,18 +64,16 @@ const FEATURES: &[&str] = &[
 
 /// Returns why a class of Orlop is not accepted.
 pub fn problem(class: &GatewayClass) -> Option<Problem> {
-    let message = "Orlop has no parameters; remove spec.parametersRef from the GatewayClass";
-    let parameters = class
-        .spec
-        .parameters_ref
-        .as_ref()
-        .map(|_| Problem::new("InvalidParameters", message));
-    parameters.or_else(|| restriction(pairs(&class.metadata)))
+    if class.spec.parameters_ref.is_some() {
+        let message = "Orlop has no parameters; remove spec.parametersRef from the GatewayClass";
+        return Some(Problem::new("InvalidParameters", message));
+    }
+    restriction(pairs(&class.metadata))
 }
 
 /// Returns why a GatewayClass, Gateway or ListenerSet with these annotations is not accepted.
 pub fn restriction<'a>(annotations: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Problem> {
-    let found = misplaced(
+    let finding = misplaced(
         annotations,
         |_, _| false,
         "restrict access with the annotations of orlop.dev at each route",
@@ -84,14 +82,14 @@ pub fn restriction<'a>(annotations: impl Iterator<Item = (&'a str, &'a str)>) ->
         "Invalid",
         format!(
             "{} cannot be enforced on this kind; {}",
-            found.subject, found.reason
+            finding.subject, finding.reason
         ),
     ))
 }
 
 /// Returns the write for the status of a class of Orlop, unless it is up to date.
 pub fn status(class: &GatewayClass, now: Timestamp) -> Option<PlannedWrite> {
-    let subject = Subject::of(class);
+    let subject = Subject::new(class);
     let mut update = StatusUpdate::new(&subject, now);
     update.set_conditions(&[Condition::unless(ACCEPTED, problem(class).as_ref())]);
     update.set(

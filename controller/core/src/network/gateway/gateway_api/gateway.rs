@@ -60,7 +60,7 @@ fn listener_sets<'a>(cache: &Cache<'a>, gateway: &Gateway) -> Vec<&'a ListenerSe
     };
     let mut sets: Vec<&ListenerSet> = cache
         .all::<ListenerSet>()
-        .map(|set| &**set)
+        .map(AsRef::as_ref)
         .filter(is_child)
         .collect();
     sets.sort_by_cached_key(|set| source(*set));
@@ -74,10 +74,49 @@ fn no_valid_listener() -> Problem {
     )
 }
 
+/// Returns why a Gateway with these listeners is not accepted.
+fn gateway_rejection(
+    gateway: &Gateway,
+    class: &GatewayClass,
+    listeners: &[Listener<'_>],
+) -> Option<Problem> {
+    if let Some(problem) = class::problem(class) {
+        return Some(problem);
+    }
+
+    let infrastructure = &gateway.spec.infrastructure;
+    if infrastructure.parameters_ref.is_some() {
+        let message = "Orlop has no parameters; remove spec.infrastructure.parametersRef";
+        return Some(Problem::new("InvalidParameters", message));
+    }
+
+    let annotations = infrastructure
+        .annotations
+        .iter()
+        .map(|(key, value)| (key.as_str(), value.as_str()));
+    if let Some(problem) = class::restriction(pairs(&gateway.metadata).chain(annotations)) {
+        return Some(problem);
+    }
+    if let Some(problem) = address::unsupported(gateway) {
+        return Some(problem);
+    }
+
+    // A listener without a certificate is not rejected, because ACME needs the address to obtain
+    // one.
+    if listeners
+        .iter()
+        .all(|listener| listener.rejection.is_some())
+    {
+        return Some(no_valid_listener());
+    }
+    None
+}
+
 // === impl GatewayState ===
 
 impl<'a> GatewayState<'a> {
-    /// Resolves the references of a Gateway and its ListenerSets. The `older` Gateways have precedence.
+    /// Resolves the references of a Gateway and its ListenerSets. The `older` Gateways have
+    /// precedence.
     pub fn new(
         resolver: Resolver<'a>,
         gateway: &'a Gateway,
@@ -85,50 +124,27 @@ impl<'a> GatewayState<'a> {
         older: &[Self],
         claims: &mut Claims,
     ) -> Self {
-        let mut own = Parent::new(
+        let mut parent = Parent::new(
             resolver,
             gateway,
-            Subject::of(gateway),
+            Subject::new(gateway),
             &gateway.spec.listeners,
             &[],
         );
-        let parameters = gateway
-            .spec
-            .infrastructure
-            .parameters_ref
-            .as_ref()
-            .map(|_| {
-                Problem::new(
-                    "InvalidParameters",
-                    "Orlop has no parameters; remove spec.infrastructure.parametersRef",
-                )
-            });
-        // A listener without a certificate counts: ACME needs the address to get one.
-        let has_listener = own
-            .listeners
-            .iter()
-            .any(|listener| listener.rejection.is_none());
-        let infrastructure = gateway
-            .spec
-            .infrastructure
-            .annotations
-            .iter()
-            .map(|(key, value)| (key.as_str(), value.as_str()));
-        own.rejection = class::problem(class)
-            .or(parameters)
-            .or_else(|| class::restriction(pairs(&gateway.metadata).chain(infrastructure)))
-            .or_else(|| address::unsupported(gateway))
-            .or_else(|| (!has_listener).then(no_valid_listener));
+        parent.rejection = gateway_rejection(gateway, class, &parent.listeners);
+
         let reference = gateway.spec.tls.backend.client_certificate_ref.as_ref();
-        let client_certificate = reference
-            .map(|to| resolver.certificate(&own.subject.object, to, "InvalidClientCertificateRef"));
-        let assignment = match &own.rejection {
+        let client_certificate = reference.map(|to| {
+            resolver.certificate(&parent.subject.object, to, "InvalidClientCertificateRef")
+        });
+        let assignment = match &parent.rejection {
             Some(rejection) => Err(Problem::new("Invalid", &rejection.message)),
             None => address::assignment(&resolver.cache, gateway),
         };
+
         let mut state = Self {
             gateway,
-            parents: vec![own],
+            parents: vec![parent],
             client_certificate,
             assignment,
         };
@@ -161,6 +177,7 @@ impl<'a> GatewayState<'a> {
         let Ok(Assignment { address, ports, .. }) = &self.assignment else {
             return;
         };
+
         let gateway = Some(self.gateway.uid().to_owned());
         for Parent {
             subject, listeners, ..
@@ -168,7 +185,7 @@ impl<'a> GatewayState<'a> {
         {
             for listener in listeners
                 .iter_mut()
-                .filter(|each| ports.contains(&each.spec.port.into()))
+                .filter(|listener| ports.contains(&listener.spec.port.into()))
             {
                 let Some(protocol) = &listener.protocol else {
                     continue;
@@ -197,16 +214,19 @@ impl<'a> GatewayState<'a> {
         }
     }
 
-    /// Marks the listeners that cannot use their port. Gateways on the addresses of the nodes share ports, but not
-    /// hostnames.
+    /// Marks the listeners that cannot use their port. Gateways on the addresses of the nodes share
+    /// ports, but not hostnames.
     fn check_ports(&mut self, older: &[Self]) {
         let address = self.address();
         let mut neighbours = Vec::new();
         for other in older.iter().filter(|other| other.address() == address) {
             let is_foreign = other.gateway.namespace() != self.gateway.namespace();
-            let available = other.listeners().filter(|each| each.unavailable.is_none());
-            neighbours.extend(available.map(|each| (each, is_foreign)));
+            let available = other
+                .listeners()
+                .filter(|listener| listener.unavailable.is_none());
+            neighbours.extend(available.map(|listener| (listener, is_foreign)));
         }
+
         let listeners = self
             .parents
             .iter_mut()
@@ -224,8 +244,9 @@ impl<'a> GatewayState<'a> {
                     }) =>
                 {
                     format!(
-                        "an older Gateway has port {port} of the nodes, for these hostnames or with another protocol; \
-                     choose another hostname or port, or use a load balancer pool"
+                        "an older Gateway has port {port} of the nodes, for these hostnames or \
+                         with another protocol; choose another hostname or port, or use a load \
+                         balancer pool"
                     )
                 }
                 Ok(_) => continue,
@@ -247,18 +268,22 @@ impl<'a> GatewayState<'a> {
 
     fn add_listener_set(&mut self, resolver: Resolver<'a>, set: &'a ListenerSet) {
         let gateway = self.gateway;
-        let subject = Subject::of(set);
+        let subject = Subject::new(set);
         let allowed = &gateway.spec.allowed_listeners.namespaces;
         let rejection = if !resolver.allows(allowed, "None", gateway.namespace(), set.namespace()) {
             Some(Problem::new(
                 "NotAllowed",
                 "spec.allowedListeners of the Gateway does not allow this namespace",
             ))
+        } else if !self.is_accepted() {
+            Some(Problem::new(
+                "ParentNotAccepted",
+                "the Gateway is not accepted",
+            ))
         } else {
-            (!self.is_accepted())
-                .then(|| Problem::new("ParentNotAccepted", "the Gateway is not accepted"))
+            class::restriction(pairs(&set.metadata))
         };
-        let rejection = rejection.or_else(|| class::restriction(pairs(&set.metadata)));
+
         let parent = match rejection {
             Some(_) => Parent {
                 subject,
@@ -273,7 +298,9 @@ impl<'a> GatewayState<'a> {
                     &set.spec.listeners,
                     &self.parents,
                 );
-                parent.rejection = (!parent.has_valid_listener()).then(no_valid_listener);
+                if !parent.has_valid_listener() {
+                    parent.rejection = Some(no_valid_listener());
+                }
                 parent
             }
         };
@@ -283,7 +310,7 @@ impl<'a> GatewayState<'a> {
     fn is_accepted(&self) -> bool {
         self.parents
             .first()
-            .is_some_and(|own| own.rejection.is_none())
+            .is_some_and(|parent| parent.rejection.is_none())
     }
 
     /// Adds the fragments, the Service and the status of the Gateway and its ListenerSets.
@@ -295,13 +322,14 @@ impl<'a> GatewayState<'a> {
     ) {
         let ports: BTreeSet<u16> = self
             .listeners()
-            .filter(|each| each.protocol.is_some())
-            .map(|each| each.spec.port)
+            .filter(|listener| listener.protocol.is_some())
+            .map(|listener| listener.spec.port)
             .collect();
         // An invalid Gateway keeps its Service, and so its address.
         if self.is_accepted() {
             publication.write(address::sync_service(&resolver.cache, self.gateway, &ports));
         }
+
         for (index, parent) in self.parents.iter().enumerate() {
             let fragment = self
                 .assignment
@@ -316,10 +344,12 @@ impl<'a> GatewayState<'a> {
                     .err()
                     .map(|error| Problem::new("Invalid", error.to_string()));
             }
+
             let mut update = StatusUpdate::new(&parent.subject, now);
             let previous = &parent.subject.status["listeners"];
-            let status =
-                |each: &Listener<'_>| each.status(too_large.as_ref(), &mut update, previous);
+            let status = |listener: &Listener<'_>| {
+                listener.status(too_large.as_ref(), &mut update, previous)
+            };
             let listeners: Value = parent.listeners.iter().map(status).collect();
             update.set("listeners", listeners);
             if index == 0 {
@@ -330,7 +360,7 @@ impl<'a> GatewayState<'a> {
                     .assignment
                     .as_ref()
                     .err()
-                    .map(|it| Problem::new("Pending", &it.message));
+                    .map(|problem| Problem::new("Pending", &problem.message));
                 update.set_conditions(&[
                     Condition::unless(ACCEPTED, rejection),
                     Condition::unless(
@@ -345,26 +375,27 @@ impl<'a> GatewayState<'a> {
 
     fn set_gateway_status(
         &self,
-        own: &Parent<'_>,
+        parent: &Parent<'_>,
         too_large: Option<&Problem>,
         update: &mut StatusUpdate<'_>,
     ) {
         let names = |has_problem: fn(&Listener<'_>) -> bool| {
-            let names: Vec<&str> = own
+            let names: Vec<&str> = parent
                 .listeners
                 .iter()
-                .filter(|each| has_problem(each))
-                .map(|each| &*each.spec.name)
+                .filter(|listener| has_problem(listener))
+                .map(|listener| &*listener.spec.name)
                 .collect();
-            (!names.is_empty()).then(|| {
-                format!(
-                    "see the conditions of these listeners: {}",
-                    names.join(", ")
-                )
-            })
+            if names.is_empty() {
+                return None;
+            }
+            Some(format!(
+                "see the conditions of these listeners: {}",
+                names.join(", ")
+            ))
         };
         let accepted = match (
-            &own.rejection,
+            &parent.rejection,
             names(|listener| listener.rejection.is_some()),
         ) {
             (None, Some(message)) => {
@@ -372,13 +403,12 @@ impl<'a> GatewayState<'a> {
             }
             (rejection, _) => Condition::unless(ACCEPTED, rejection.as_ref()),
         };
-        let is_idle = !self.parents.iter().any(Parent::has_valid_listener);
-        let idle = is_idle.then(|| {
-            Problem::new(
-                "Invalid",
-                "no listener is served; see the conditions of the listeners",
-            )
-        });
+
+        let mut idle = None;
+        if !self.parents.iter().any(Parent::has_valid_listener) {
+            let message = "no listener is served; see the conditions of the listeners";
+            idle = Some(Problem::new("Invalid", message));
+        }
         let unresolved = self
             .client_certificate
             .clone()
@@ -399,6 +429,7 @@ impl<'a> GatewayState<'a> {
             ),
             Condition::unless(RESOLVED_REFS, unresolved.as_ref()),
         ];
+
         let frontend = &self.gateway.spec.tls.frontend;
         let settings = frontend
             .per_port
@@ -416,6 +447,7 @@ impl<'a> GatewayState<'a> {
             conditions.push(Condition::new(INSECURE_VALIDATION, true, &insecure));
         }
         update.set_conditions(&conditions);
+
         let ips = self.assignment.iter().flat_map(|assigned| &assigned.ips);
         update.set(
             "addresses",
@@ -434,7 +466,7 @@ impl<'a> GatewayState<'a> {
 // === impl Parent ===
 
 impl<'a> Parent<'a> {
-    /// Resolves the listeners of an object. Those of the `earlier` parents have precedence.
+    /// Resolves the listeners of an object. The listeners of the `earlier` parents have precedence.
     fn new(
         resolver: Resolver<'a>,
         gateway: &Gateway,
@@ -467,12 +499,16 @@ impl<'a> Parent<'a> {
     /// Returns the virtual hosts of the listeners that can use their port.
     fn fragment(&self, gateway: &Gateway, assigned: &Assignment) -> Fragment {
         let address = assigned.address;
-        let mut users = vec![
-            gateway.namespace().to_owned(),
-            hostname_users::gateway(gateway.uid()),
-        ];
-        // A Gateway shares its own address with nothing.
-        users.retain(|_| address == Address::Node);
+        // Only the addresses of the nodes are shared, so only their hosts need a list of users.
+        let users = if address == Address::Node {
+            vec![
+                gateway.namespace().to_owned(),
+                hostname_users::gateway(gateway.uid()),
+            ]
+        } else {
+            Vec::new()
+        };
+
         let mut hosts = Vec::new();
         let mut certificates = BTreeMap::new();
         for listener in self

@@ -29,8 +29,8 @@ pub struct Listener<'a> {
     pub spec: &'a ListenerSpec,
     /// Kinds of the routes that may attach.
     pub kinds: Vec<&'static str>,
-    /// Protocol of its virtual host; `None` if it has none. An invalid listener keeps its virtual host, so that a less
-    /// specific listener does not get its requests.
+    /// Protocol of its virtual host; `None` if it has none. An invalid listener keeps its virtual
+    /// host, so that a less specific listener does not get its requests.
     pub protocol: Option<Protocol>,
     /// Certificates of its virtual host.
     pub certificates: BTreeMap<String, Certificate>,
@@ -47,7 +47,8 @@ pub struct Listener<'a> {
     overlaps: Option<&'a str>,
 }
 
-/// Rejects the `listeners` of one object that conflict with the `earlier` ones of other objects, or with each other.
+/// Rejects the `listeners` of one object that conflict with the `earlier` ones of other objects, or
+/// with each other.
 pub fn reject_conflicts<'a>(listeners: &mut [Listener<'a>], earlier: &[&Listener<'a>]) {
     for listener in listeners.iter_mut() {
         let conflict = earlier
@@ -55,16 +56,17 @@ pub fn reject_conflicts<'a>(listeners: &mut [Listener<'a>], earlier: &[&Listener
             .find_map(|other| listener.conflict_with(other));
         listener.reject_for(conflict);
     }
+
+    // Find all conflicts within the object first, so that both sides of each conflict are rejected.
     let conflict = |listener: &Listener<'a>| {
         listeners
             .iter()
             .find_map(|other| listener.conflict_with(other))
     };
     let conflicts: Vec<_> = listeners.iter().map(conflict).collect();
-    listeners
-        .iter_mut()
-        .zip(conflicts)
-        .for_each(|(listener, conflict)| listener.reject_for(conflict));
+    for (listener, conflict) in listeners.iter_mut().zip(conflicts) {
+        listener.reject_for(conflict);
+    }
 }
 
 /// Marks the TLS listeners of one Gateway that share a port and some hostnames (GEP-3567).
@@ -87,9 +89,9 @@ pub fn mark_overlaps<'l, 'a: 'l>(listeners: impl Iterator<Item = &'l mut Listene
 /// Returns the validation of client certificates on a port of a Gateway.
 fn frontend_validation(gateway: &Gateway, port: u16) -> Option<&FrontendValidation> {
     let frontend = &gateway.spec.tls.frontend;
-    let per_port = frontend.per_port.iter().find(|each| each.port == port);
+    let per_port = frontend.per_port.iter().find(|entry| entry.port == port);
     per_port
-        .map_or(&frontend.default, |each| &each.tls)
+        .map_or(&frontend.default, |entry| &entry.tls)
         .validation
         .as_ref()
 }
@@ -117,6 +119,7 @@ impl<'a> Listener<'a> {
             is_conflicted: false,
             overlaps: None,
         };
+
         let Some((mut protocol, kinds)) = listener_protocol(spec) else {
             let message = format!(
                 "protocol {} is not supported; use HTTP, HTTPS, TLS or TCP",
@@ -125,12 +128,14 @@ impl<'a> Listener<'a> {
             listener.rejection = Some(Problem::new("UnsupportedProtocol", message));
             return listener;
         };
+
         if let Protocol::Https(tls, _) | Protocol::TlsTerminate(tls, _) = &mut protocol {
             *tls = listener.resolve_certificates(resolver, owner);
         }
         if let Protocol::Https(tls, _) = &mut protocol {
             listener.resolve_client_validation(resolver, gateway, tls);
         }
+
         listener.protocol = Some(protocol);
         listener.select_kinds(kinds);
         if spec.filters.is_some() {
@@ -155,13 +160,16 @@ impl<'a> Listener<'a> {
                 "tls.certificateRefs must name a Secret",
             ));
         }
+
         for reference in &spec.tls.certificate_refs {
             match resolver.certificate(owner, reference, "InvalidCertificateRef") {
                 Ok((key, certificate)) => {
                     tls.certificates.push(key.clone());
                     self.certificates.insert(key, certificate);
                 }
-                Err(problem) => self.unresolved = self.unresolved.take().or(Some(problem)),
+                Err(problem) => {
+                    self.unresolved.get_or_insert(problem);
+                }
             }
         }
         tls
@@ -177,11 +185,12 @@ impl<'a> Listener<'a> {
             return;
         };
         let (ca_pem, problem) = resolver.ca_pem(
-            &InvolvedObject::of(gateway),
+            &InvolvedObject::new(gateway),
             &validation.ca_certificate_refs,
             "InvalidCACertificateKind",
         );
         self.unresolved = self.unresolved.take().or(problem);
+
         if ca_pem.is_empty() {
             let message = "no CA certificate for clients is valid; see the condition ResolvedRefs";
             self.rejection = Some(Problem::new("NoValidCACertificate", message));
@@ -205,9 +214,10 @@ impl<'a> Listener<'a> {
             .copied()
             .filter(|kind| allows_kind(self.spec, kind))
             .collect();
+
         if let Some(other) = allowed
             .iter()
-            .find(|each| !supported.iter().any(|kind| each.is(GROUP, kind)))
+            .find(|entry| !supported.iter().any(|kind| entry.is(GROUP, kind)))
         {
             let protocol = &self.spec.protocol;
             let supported = supported.join(" or ");
@@ -227,12 +237,13 @@ impl<'a> Listener<'a> {
         if self.id == other.id || self.spec.port != other.spec.port {
             return None;
         }
-        let (reason, difference) = match self.transport()? == other.transport()? {
-            false => ("ProtocolConflict", "another protocol"),
-            true if self.spec.hostname == other.spec.hostname => {
-                ("HostnameConflict", "the same hostname")
-            }
-            true => return None,
+
+        let (reason, difference) = if self.transport()? != other.transport()? {
+            ("ProtocolConflict", "another protocol")
+        } else if self.spec.hostname == other.spec.hostname {
+            ("HostnameConflict", "the same hostname")
+        } else {
+            return None;
         };
         Some(Problem::new(
             reason,
@@ -245,7 +256,9 @@ impl<'a> Listener<'a> {
 
     fn reject_for(&mut self, conflict: Option<Problem>) {
         if conflict.is_some() {
-            (self.rejection, self.is_conflicted, self.protocol) = (conflict, true, None);
+            self.rejection = conflict;
+            self.is_conflicted = true;
+            self.protocol = None;
             self.certificates.clear();
         }
     }
@@ -267,19 +280,24 @@ impl<'a> Listener<'a> {
         }
     }
 
-    /// Whether the listener could take connections or requests from one of another Gateway on the same address.
-    /// If that is in another namespace, the owners of the hostnames have decided about wildcards already.
+    /// Whether the listener could take connections or requests from one of another Gateway on the
+    /// same address. If that is in another namespace, the owners of the hostnames have decided
+    /// about wildcards already.
     pub fn interferes_with(&self, other: &Listener<'_>, is_foreign: bool) -> bool {
-        let (Some(own), Some(theirs)) = (self.transport(), other.transport()) else {
+        let (Some(transport), Some(other_transport)) = (self.transport(), other.transport()) else {
             return false;
         };
-        let a = &self.spec.hostname;
-        let b = &other.spec.hostname;
-        self.spec.port == other.spec.port
-            && (own != theirs || a == b || !is_foreign && hostname::intersect(a, b))
+        if self.spec.port != other.spec.port {
+            return false;
+        }
+        if transport != other_transport || self.spec.hostname == other.spec.hostname {
+            return true;
+        }
+        !is_foreign && hostname::intersect(&self.spec.hostname, &other.spec.hostname)
     }
 
-    /// Returns the entry for the list `previous` in the status. `too_large` says why its parent is not served.
+    /// Returns the entry for the list `previous` in the status. `too_large` says why its parent is
+    /// not served.
     pub fn status(
         &self,
         too_large: Option<&Problem>,
@@ -290,9 +308,9 @@ impl<'a> Listener<'a> {
             Condition::unless(ACCEPTED, self.rejection.as_ref()),
             Condition::unless(PROGRAMMED, self.problem().as_ref().or(too_large)),
             Condition::unless(RESOLVED_REFS, self.unresolved.as_ref()),
-            match self.rejection.as_ref().filter(|_| self.is_conflicted) {
-                Some(conflict) => Condition::new(CONFLICTED, true, conflict),
-                None => Condition::new(CONFLICTED, false, &Problem::new("NoConflicts", "")),
+            match &self.rejection {
+                Some(conflict) if self.is_conflicted => Condition::new(CONFLICTED, true, conflict),
+                _ => Condition::new(CONFLICTED, false, &Problem::new("NoConflicts", "")),
             },
         ];
         if let Some(other) = self.overlaps {
@@ -302,14 +320,21 @@ impl<'a> Listener<'a> {
             );
             conditions.push(Condition::new(OVERLAPPING_TLS, true, &overlap));
         }
+
         let previous = items(previous)
             .iter()
             .find(|entry| entry["name"] == *self.spec.name);
+        let previous_conditions = previous.map_or(&Value::Null, |entry| &entry["conditions"]);
+        let kinds: Value = self
+            .kinds
+            .iter()
+            .map(|kind| json!({"group": GROUP, "kind": kind}))
+            .collect();
         json!({
             "name": self.spec.name,
-            "supportedKinds": self.kinds.iter().map(|kind| json!({"group": GROUP, "kind": kind})).collect::<Value>(),
+            "supportedKinds": kinds,
             "attachedRoutes": self.attached_routes.get(),
-            "conditions": update.merge(previous.map_or(&Value::Null, |entry| &entry["conditions"]), &conditions),
+            "conditions": update.merge(previous_conditions, &conditions),
         })
     }
 }

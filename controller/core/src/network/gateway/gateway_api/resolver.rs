@@ -1,4 +1,5 @@
-//! Resolves references between objects, as far as ReferenceGrants and the rules for namespaces permit them.
+//! Resolves references between objects, as far as ReferenceGrants and the rules for namespaces
+//! permit them.
 
 use api_typed::gateway_api::{AllowedNamespaces, GROUP, Reference, ReferenceGrant};
 use gateway_core::fragment::ServicePort;
@@ -45,6 +46,10 @@ pub fn allows_namespace(
 
 impl Resolver<'_> {
     /// Returns the port of a Service.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the reference is not permitted, or names no usable port of a Service.
     pub fn service(&self, from: &InvolvedObject, to: &Reference) -> Result<ServicePort, Problem> {
         let key = self.permit(from, to, "Service", "InvalidKind")?;
         let port = service_port::find(
@@ -55,8 +60,12 @@ impl Resolver<'_> {
         port.map_err(|error| Problem::new("BackendNotFound", error.to_string()))
     }
 
-    /// Returns the certificate in a Secret, with its key in the configuration. `invalid` is the reason of all problems
-    /// except a missing permission.
+    /// Returns the certificate in a Secret, with its key in the configuration.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the reference is not permitted, or with the reason `invalid` if it names no Secret
+    /// with a valid certificate.
     pub fn certificate(
         &self,
         from: &InvolvedObject,
@@ -71,8 +80,8 @@ impl Resolver<'_> {
         Ok((key.to_string(), certificate))
     }
 
-    /// Returns the CA certificates of all valid references to ConfigMaps as PEM, and the problem of the first other one.
-    /// `invalid_kind` is the reason for a reference to another kind.
+    /// Returns the CA certificates of all valid references to ConfigMaps as PEM, and the problem of
+    /// the first other one. `invalid_kind` is the reason for a reference to another kind.
     pub fn ca_pem(
         &self,
         from: &InvolvedObject,
@@ -96,7 +105,8 @@ impl Resolver<'_> {
         (pem, first_problem)
     }
 
-    /// Whether an object in `namespace` may attach to one in `parent_namespace`. `default` replaces a missing `from`.
+    /// Whether an object in `namespace` may attach to one in `parent_namespace`. `default` replaces
+    /// a missing `from`.
     pub fn allows(
         &self,
         allowed: &AllowedNamespaces,
@@ -111,8 +121,8 @@ impl Resolver<'_> {
         allows_namespace(allowed, default, namespace == parent_namespace, object)
     }
 
-    /// Returns the key of an object of the core group that `from` may refer to. The result does not depend on whether
-    /// the object exists, so it reveals nothing about other namespaces.
+    /// Returns the key of an object of the core group that `from` may refer to. The result does not
+    /// depend on whether the object exists, so it reveals nothing about other namespaces.
     fn permit(
         &self,
         from: &InvolvedObject,
@@ -128,11 +138,13 @@ impl Resolver<'_> {
             );
             return Err(Problem::new(invalid_kind, message));
         }
-        let is_from = |each: &Reference| {
-            each.is(GROUP, &from.kind) && each.namespace.as_ref() == Some(&from.namespace)
+
+        let is_from = |granted: &Reference| {
+            granted.is(GROUP, &from.kind) && granted.namespace.as_ref() == Some(&from.namespace)
         };
-        let is_to =
-            |each: &Reference| each.is("", kind) && (each.name.is_empty() || each.name == to.name);
+        let is_to = |granted: &Reference| {
+            granted.is("", kind) && (granted.name.is_empty() || granted.name == to.name)
+        };
         let mut grants = self.cache.in_namespace::<ReferenceGrant>(&key.namespace);
         if *key.namespace == *from.namespace
             || grants
@@ -140,8 +152,10 @@ impl Resolver<'_> {
         {
             return Ok(key);
         }
+
         let message = format!(
-            "{kind} {key} is in another namespace; create a ReferenceGrant there for the kind {} in {}",
+            "{kind} {key} is in another namespace; create a ReferenceGrant there for the kind {} \
+             in {}",
             from.kind, from.namespace
         );
         Err(Problem::new("RefNotPermitted", message))

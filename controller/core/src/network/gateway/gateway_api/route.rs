@@ -73,7 +73,8 @@ impl<'a> RouteTranslator<'a> {
         }
     }
 
-    /// Adds the fragments and the status of all routes of a kind, and counts them in their listeners.
+    /// Adds the fragments and the status of all routes of a kind, and counts them in their
+    /// listeners.
     pub fn translate_all<K: RouteKind>(&self, publication: &mut Publication<'_>) {
         let mut public = PublicRules::default();
         for route in by_age::<K>(&self.resolver.cache) {
@@ -87,7 +88,7 @@ impl<'a> RouteTranslator<'a> {
         public: &mut PublicRules,
         publication: &mut Publication<'_>,
     ) {
-        let route = &Subject::of(object);
+        let route = &Subject::new(object);
         let spec = object.spec();
         let mut bindings: Vec<Binding<'a>> = spec
             .parent_refs
@@ -102,6 +103,7 @@ impl<'a> RouteTranslator<'a> {
             &route.source,
             spec.hostnames.iter().map(String::as_str),
         );
+
         let mut rejection = None;
         let mut problems = RuleProblems::default();
         if !bindings.is_empty() {
@@ -118,6 +120,8 @@ impl<'a> RouteTranslator<'a> {
             }
             rejection = unsupported.map(|message| Problem::new("UnsupportedValue", message));
         }
+
+        // Each parent has an entry in the status. A listener counts the route only once.
         let mut entries = Vec::new();
         let mut counted = BTreeSet::new();
         for Binding {
@@ -146,13 +150,14 @@ impl<'a> RouteTranslator<'a> {
             }
             entries.push((to_json(reference), conditions));
         }
+
         let mut update = StatusUpdate::new(route, self.now);
         update.set_entries("parents", "parentRef", entries);
         publication.write(update.into_write());
     }
 
-    /// Claims the hostnames of a route that are more specific than those of its listeners. A route that gets none of
-    /// its hostnames is not accepted.
+    /// Claims the hostnames of a route that are more specific than its listeners' hostnames. A
+    /// route whose hostnames are all refused is not accepted.
     fn claim_hostnames(
         &self,
         route: &Subject<'_>,
@@ -165,23 +170,24 @@ impl<'a> RouteTranslator<'a> {
         else {
             return;
         };
+
         let mut last_refusal = None;
         let mut has_hostname = false;
         for name in spec.hostnames.iter().filter(|name| {
             listeners
                 .iter()
-                .any(|it| hostname::intersect(name, &it.spec.hostname))
+                .any(|listener| hostname::intersect(name, &listener.spec.hostname))
         }) {
-            let wider = listeners.iter().filter(|it| {
-                it.unavailable.is_none()
-                    && it.spec.hostname != *name
-                    && hostname::contains(&it.spec.hostname, name)
+            let wider = listeners.iter().filter(|listener| {
+                listener.unavailable.is_none()
+                    && listener.spec.hostname != *name
+                    && hostname::contains(&listener.spec.hostname, name)
             });
-            let ports: BTreeSet<u16> = wider.map(|it| it.spec.port).collect();
-            let mut all = ports
+            let ports: BTreeSet<u16> = wider.map(|listener| listener.spec.port).collect();
+            let mut port_claims = ports
                 .into_iter()
                 .filter_map(|port| gateway.claim(Name::Hostname(name.clone()), port));
-            match all.find_map(|claim| {
+            match port_claims.find_map(|claim| {
                 claims
                     .claim(&route.object, &route.source, route.meta, claim)
                     .err()
@@ -193,7 +199,8 @@ impl<'a> RouteTranslator<'a> {
                 None => has_hostname = true,
             }
         }
-        if let Some(refusal) = last_refusal.filter(|_| !has_hostname) {
+
+        if !has_hostname && let Some(refusal) = last_refusal {
             binding.listeners = Err(Problem::new("HostnameConflict", refusal.to_string()));
         }
     }
@@ -205,57 +212,58 @@ impl<'a> RouteTranslator<'a> {
         spec: &RouteSpec,
         reference: &'a Reference,
     ) -> Option<Binding<'a>> {
+        if reference.group != GROUP {
+            return None;
+        }
+        let parent_namespace = reference.namespace_or(&route.object.namespace);
+        let &(gateway, parent) =
+            self.parents
+                .get(&(&*reference.kind, parent_namespace, &*reference.name))?;
+
+        Some(Binding {
+            reference,
+            gateway,
+            listeners: self.accepting_listeners(route, spec, reference, parent),
+            refused: BTreeSet::new(),
+        })
+    }
+
+    /// Returns the listeners of a parent that accept a route, or why there are none.
+    fn accepting_listeners(
+        &self,
+        route: &Subject<'_>,
+        spec: &RouteSpec,
+        reference: &Reference,
+        parent: &'a Parent<'a>,
+    ) -> Result<Vec<&'a Listener<'a>>, Problem> {
+        let mut listeners: Vec<_> = parent.listeners.iter().collect();
+        listeners.retain(|listener| names_listener(reference, listener.spec));
+        if listeners.is_empty() {
+            let message = "the parent has no listener with this name and port";
+            return Err(Problem::new("NoMatchingParent", message));
+        }
+
         let kind = &*route.object.kind;
         let namespace = &*route.object.namespace;
         let parent_namespace = reference.namespace_or(namespace);
-        let found = self
-            .parents
-            .get(&(&*reference.kind, parent_namespace, &*reference.name));
-        let &(gateway, parent) = found.filter(|_| reference.group == GROUP)?;
-        let is_named = |listener: &Listener<'_>| names_listener(reference, listener.spec);
-        let allows = |listener: &Listener<'_>| {
+        listeners.retain(|listener| {
             let allowed = &listener.spec.allowed_routes.namespaces;
             listener.kinds.contains(&kind)
                 && self
                     .resolver
                     .allows(allowed, "Same", parent_namespace, namespace)
-        };
-        let has_hostname = |listener: &Listener<'_>| shares_hostname(spec, listener.spec);
+        });
+        if listeners.is_empty() {
+            let message = "no listener allows routes of this kind and namespace";
+            return Err(Problem::new("NotAllowedByListeners", message));
+        }
 
-        let mut listeners: Vec<&'a Listener<'a>> = parent.listeners.iter().collect();
-        let mut keep =
-            |is_kept: &dyn Fn(&Listener<'_>) -> bool, reason: &'static str, message: &str| {
-                listeners.retain(|listener| is_kept(listener));
-                if listeners.is_empty() {
-                    Err(Problem::new(reason, message))
-                } else {
-                    Ok(())
-                }
-            };
-        let mut select = || -> Result<(), Problem> {
-            keep(
-                &is_named,
-                "NoMatchingParent",
-                "the parent has no listener with this name and port",
-            )?;
-            keep(
-                &allows,
-                "NotAllowedByListeners",
-                "no listener allows routes of this kind and namespace",
-            )?;
-            keep(
-                &has_hostname,
-                "NoMatchingListenerHostname",
-                "no listener has a matching hostname",
-            )
-        };
-        let listeners = select().map(|()| listeners);
-        Some(Binding {
-            reference,
-            gateway,
-            listeners,
-            refused: BTreeSet::new(),
-        })
+        listeners.retain(|listener| shares_hostname(spec, listener.spec));
+        if listeners.is_empty() {
+            let message = "no listener has a matching hostname";
+            return Err(Problem::new("NoMatchingListenerHostname", message));
+        }
+        Ok(listeners)
     }
 
     /// Returns the routes for all listeners that are served.
@@ -265,7 +273,8 @@ impl<'a> RouteTranslator<'a> {
         spec: &'a RouteSpec,
         bindings: &[Binding<'a>],
     ) -> Fragment {
-        // TLS to backends depends on the Gateway, and is impossible if the listener only forwards bytes.
+        // TLS to backends depends on the Gateway, and is impossible if the listener only forwards
+        // bytes.
         let mut groups: BTreeMap<(usize, bool), BTreeSet<&str>> = BTreeMap::new();
         for binding in bindings {
             for listener in binding
@@ -284,24 +293,27 @@ impl<'a> RouteTranslator<'a> {
                     .insert(&listener.id);
             }
         }
+
         let mut fragment = Fragment {
             source: route.source.clone(),
             ..Fragment::default()
         };
         for ((gateway, forwards), hosts) in groups {
-            let own = bindings.iter().filter(|binding| binding.gateway == gateway);
-            let refused: BTreeSet<&str> = own
+            let gateway_bindings = bindings.iter().filter(|binding| binding.gateway == gateway);
+            let refused: BTreeSet<&str> = gateway_bindings
                 .flat_map(|binding| &binding.refused)
                 .map(String::as_str)
                 .collect();
             let Some(gateway) = self.gateways.get(gateway) else {
                 continue;
             };
-            let mut rules = RuleTranslator::new(
-                self.resolver,
-                route,
-                (!forwards).then_some((gateway, self.policies)),
-            );
+
+            let backend_tls = if forwards {
+                None
+            } else {
+                Some((gateway, self.policies))
+            };
+            let mut rules = RuleTranslator::new(self.resolver, route, backend_tls);
             let mut attachment = rules.translate(spec);
             remove_hostnames(&mut attachment, |hostname| refused.contains(hostname));
             fragment.attachments.push(Attachment {

@@ -27,7 +27,8 @@ use crate::network::gateway::annotations::references::References;
 use crate::network::gateway::annotations::{self, FilterBuilder};
 use crate::network::gateway::service_port;
 
-/// Maximum number of retries, whatever a rule asks for. Each one multiplies the load on a failing backend.
+/// Maximum number of retries, whatever a rule asks for. Each one multiplies the load on a failing
+/// backend.
 const MAX_RETRIES: u32 = 10;
 /// Delay before the first retry, unless the rule has one.
 const DEFAULT_BACKOFF: Duration = Duration::from_millis(25);
@@ -93,16 +94,17 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
         let hostnames = spec.hostnames.clone();
         let mut attachment = Attachment::default();
         let annotated = self.annotated_route(&name);
+
         if matches!(&*route.object.kind, "TLSRoute" | "TCPRoute") {
             let backends = spec
                 .rules
                 .iter()
                 .flat_map(|rule| &rule.backend_refs)
-                .map(|each| self.backend(each));
+                .map(|backend| self.backend(backend));
             let mut backends: Vec<Backend> = backends.collect();
-            backends
-                .iter_mut()
-                .for_each(|backend| backend.filters.extend_from_slice(&annotated.filters));
+            for backend in &mut backends {
+                backend.filters.extend_from_slice(&annotated.filters);
+            }
             attachment.stream_routes.push(StreamRoute {
                 name,
                 hostnames,
@@ -110,6 +112,7 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
             });
             return attachment;
         }
+
         let Route {
             max_body_bytes,
             streams_requests,
@@ -143,6 +146,7 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
                 }
             }
         }
+
         if attachment.routes.is_empty() && !self.problems.dropped.is_empty() {
             self.problems.rejection = Some(self.problems.dropped.join("; "));
         }
@@ -166,6 +170,7 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
         }
         FilterBuilder::new(references, name, &mut self.fragment, &mut reading.findings)
             .apply(&reading.settings, &mut route);
+
         if let Some(finding) = reading.block() {
             route.filters = vec![annotations::unavailable(finding)];
         }
@@ -192,7 +197,9 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
             ..template.clone()
         };
         route.matches.iter().try_for_each(Match::validate)?;
-        // Without backends, the rule responds with status 500.
+
+        // With an unsupported filter, the rule is left without backends, and responds with status
+        // 500.
         if let Some(filters) = self.filters(&rule.filters) {
             route.filters = filters;
             if let Some(spec) = &rule.session_persistence {
@@ -209,11 +216,10 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
 
     fn backend(&mut self, backend: &BackendRef) -> Backend {
         let filters = self.filters(&backend.filters);
-        let service = self
-            .service(&backend.reference)
-            .filter(|_| filters.is_some());
+        // Resolve the Service in any case, so that its problems are reported.
+        let service = self.service(&backend.reference);
         Backend {
-            service,
+            service: if filters.is_some() { service } else { None },
             weight: backend.weight.unwrap_or(1),
             filters: filters.unwrap_or_default(),
         }
@@ -221,14 +227,21 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
 
     /// Adds the port of a Service to the fragment. Returns its key, or `None` if it cannot be used.
     fn service(&mut self, reference: &Reference) -> Option<String> {
-        let found = self.resolver.service(&self.route.object, reference);
-        let mut port = found.map_err(|problem| self.report(problem)).ok()?;
+        let mut port = match self.resolver.service(&self.route.object, reference) {
+            Ok(port) => port,
+            Err(problem) => {
+                self.report(problem);
+                return None;
+            }
+        };
         let service = self
             .resolver
             .cache
             .named::<Service>(&port.namespace, &port.name)?;
+
         let meta = self.route.meta;
-        // Secrets and Services that an annotation names are those of its own namespace.
+        // An annotation names objects in its own namespace, so equal annotations only mean the same
+        // within one namespace.
         let is_local = port.namespace == self.route.object.namespace;
         let is_enforced =
             |key: &str, value: &str| is_local && annotations::has_pair(meta, key, value);
@@ -240,6 +253,7 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
             self.report(Problem::new("UnsupportedValue", message));
             return None;
         }
+
         if self.route.object.kind == "GRPCRoute" {
             port.service.protocol = BackendProtocol::Http2;
         }
@@ -247,8 +261,8 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
         Some(service_port::add(&mut self.fragment, port))
     }
 
-    /// Sets the TLS settings of a port. Returns `None` if it needs TLS, but they are invalid. The status of the policy or
-    /// of the Gateway has the reason.
+    /// Sets the TLS settings of a port. Returns `None` if it needs TLS, but they are invalid. The
+    /// status of the policy or of the Gateway has the reason.
     fn add_tls(&mut self, port: &mut ServicePort) -> Option<()> {
         let Some((gateway, policies)) = self.backend_tls else {
             return Some(());
@@ -266,7 +280,8 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
         Some(())
     }
 
-    /// Returns `None` if a filter is not supported. It might be one that authenticates, so it must not be skipped.
+    /// Returns `None` if a filter is not supported. It might be one that authenticates, so it must
+    /// not be skipped.
     fn filters(&mut self, specs: &[FilterSpec]) -> Option<Vec<Filter>> {
         let mut filters = Vec::new();
         for spec in specs {
@@ -352,7 +367,7 @@ fn header_modifier(filter: &HeaderFilter) -> HeaderModifier {
     let pairs = |headers: &[Header]| {
         headers
             .iter()
-            .map(|each| (each.name.clone(), each.value.clone()))
+            .map(|header| (header.name.clone(), header.value.clone()))
             .collect()
     };
     HeaderModifier {
@@ -363,16 +378,13 @@ fn header_modifier(filter: &HeaderFilter) -> HeaderModifier {
 }
 
 fn path_modifier(change: &PathChange) -> Option<PathModifier> {
-    let full = change
-        .replace_full_path
+    if let Some(path) = &change.replace_full_path {
+        return Some(PathModifier::ReplaceFull(path.clone()));
+    }
+    change
+        .replace_prefix_match
         .clone()
-        .map(PathModifier::ReplaceFull);
-    full.or_else(|| {
-        change
-            .replace_prefix_match
-            .clone()
-            .map(PathModifier::ReplacePrefix)
-    })
+        .map(PathModifier::ReplacePrefix)
 }
 
 /// Translates a match of a rule.
@@ -389,6 +401,7 @@ pub fn request_match(spec: &MatchSpec) -> Match {
             _ => PathMatch::Prefix(value.clone()),
         };
     }
+
     match &spec.method {
         Some(MethodMatch::Http(method)) => result.method = Some(method.clone()),
         Some(MethodMatch::Grpc {
@@ -417,7 +430,8 @@ fn grpc_path(r#type: Option<&str>, service: Option<&str>, method: Option<&str>) 
     }
 }
 
-/// Translates conditions for headers or query parameters. Of those whose normalized names are equal, the first counts.
+/// Translates conditions for headers or query parameters. Of those whose normalized names are
+/// equal, the first counts.
 fn value_matches(specs: &[TextMatch], normalize: fn(&str) -> String) -> Vec<(String, ValueMatch)> {
     let mut names = BTreeSet::new();
     let translate = |spec: &TextMatch| match spec.r#type.as_str() {
@@ -441,8 +455,11 @@ fn retry(spec: &RetrySpec) -> Result<Retry, RuleError> {
 }
 
 fn duration(text: Option<&str>) -> Result<Option<Duration>, RuleError> {
-    let parse = |text: &str| {
-        formats::units::parse_duration(text).ok_or_else(|| RuleError::Duration(text.to_owned()))
+    let Some(text) = text else {
+        return Ok(None);
     };
-    text.map(parse).transpose()
+    match formats::units::parse_duration(text) {
+        Some(duration) => Ok(Some(duration)),
+        None => Err(RuleError::Duration(text.to_owned())),
+    }
 }

@@ -1,4 +1,5 @@
-//! Finds rules that restrict access, but get no requests because an earlier rule without a restriction has the same match.
+//! Finds rules that restrict access, but get no requests because an earlier rule without a
+//! restriction has the same match.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -26,7 +27,7 @@ fn restricts(route: &Route) -> bool {
     route
         .filters
         .iter()
-        .chain(route.backends.iter().flat_map(|it| &it.filters))
+        .chain(route.backends.iter().flat_map(|backend| &backend.filters))
         .any(refuses_clients)
 }
 
@@ -36,17 +37,17 @@ fn key(conditions: &Match) -> String {
     if let PathMatch::Prefix(text) = &mut conditions.path {
         text.truncate(text.trim_end_matches('/').len());
     }
-    conditions
-        .headers
-        .iter_mut()
-        .for_each(|(name, _)| name.make_ascii_lowercase());
-    conditions.headers.sort_by(|a, b| a.0.cmp(&b.0));
-    conditions.query.sort_by(|a, b| a.0.cmp(&b.0));
+    for (name, _) in &mut conditions.headers {
+        name.make_ascii_lowercase();
+    }
+    conditions.headers.sort_by(|(a, _), (b, _)| a.cmp(b));
+    conditions.query.sort_by(|(a, _), (b, _)| a.cmp(b));
     format!("{conditions:?}")
 }
 
 impl PublicRules {
-    /// Adds the rules of a route, and returns its problems. Routes must be added in the order of their precedence.
+    /// Adds the rules of a route, and returns its problems. Routes must be added in the order of
+    /// their precedence.
     pub fn add(&mut self, fragment: &Fragment) -> Vec<String> {
         let mut problems = Vec::new();
         let all_requests = [Match::default()];
@@ -57,6 +58,7 @@ impl PublicRules {
                 } else {
                     &route.matches[..]
                 };
+
                 if !restricts(route) {
                     let rule = Rc::new(PublicRule {
                         name: route.name.clone(),
@@ -71,15 +73,16 @@ impl PublicRules {
                     }
                     continue;
                 }
+
                 for conditions in matches {
                     let mut earlier = self.0.get(&key(conditions)).into_iter().flatten();
-                    let Some(rule) = earlier.find(|it| it.precedes(route, &attachment.hosts))
+                    let Some(rule) = earlier.find(|rule| rule.precedes(route, &attachment.hosts))
                     else {
                         continue;
                     };
                     let problem = format!(
-                        "the rule for {:?} does not restrict access: {} has the same match without a restriction, and \
-                         comes first; remove that match",
+                        "the rule for {:?} does not restrict access: {} has the same match \
+                         without a restriction, and comes first; remove that match",
                         conditions.path, rule.name
                     );
                     if problems.len() < MAX_PROBLEMS && !problems.contains(&problem) {
@@ -93,9 +96,14 @@ impl PublicRules {
 }
 
 impl PublicRule {
-    /// Returns whether it comes before a later route for one of its hostnames, on one of these listeners.
+    /// Returns whether it comes before a later route for one of its hostnames, on one of these
+    /// listeners.
     fn precedes(&self, route: &Route, listeners: &[String]) -> bool {
-        (route.hostnames.is_empty() || route.hostnames.iter().any(|it| self.hostnames.contains(it)))
-            && listeners.iter().any(|it| self.listeners.contains(it))
+        (route.hostnames.is_empty()
+            || route
+                .hostnames
+                .iter()
+                .any(|name| self.hostnames.contains(name)))
+            && listeners.iter().any(|id| self.listeners.contains(id))
     }
 }

@@ -1,4 +1,5 @@
-//! Conditions in the status of Gateway API's objects. Entries of other controllers stay as they are.
+//! Conditions in the status of Gateway API's objects. Entries of other controllers stay as they
+//! are.
 
 use api::component::condition;
 use api::json::fields::items;
@@ -128,9 +129,9 @@ impl Condition {
 
 impl<'a> Subject<'a> {
     /// Returns the view of an object.
-    pub fn of<K: GatewayKind>(object: &'a K) -> Self {
+    pub fn new<K: GatewayKind>(object: &'a K) -> Self {
         Self {
-            object: InvolvedObject::of(object),
+            object: InvolvedObject::new(object),
             source: source(object),
             meta: object.metadata(),
             status: object.status(),
@@ -167,7 +168,8 @@ impl<'a> StatusUpdate<'a> {
         self.set("conditions", merged);
     }
 
-    /// Sets Orlop's entries in the list `field`, whose entries have a reference in the field `reference_field`.
+    /// Sets Orlop's entries in the list `field`, whose entries have a reference in the field
+    /// `reference_field`.
     pub fn set_entries(
         &mut self,
         field: &str,
@@ -177,7 +179,7 @@ impl<'a> StatusUpdate<'a> {
         let subject = self.subject;
         let previous = items(&subject.status[field]);
         let is_own = |entry: &Value| entry["controllerName"] == CONTROLLER_NAME;
-        let mut own = Vec::new();
+        let mut new_entries = Vec::new();
         for (reference, conditions) in entries {
             let old = previous
                 .iter()
@@ -186,20 +188,26 @@ impl<'a> StatusUpdate<'a> {
                 old.map_or(&Value::Null, |old| &old["conditions"]),
                 &conditions,
             );
-            own.push(json!({reference_field: reference, "controllerName": CONTROLLER_NAME, "conditions": conditions}));
+            new_entries.push(json!({
+                reference_field: reference,
+                "controllerName": CONTROLLER_NAME,
+                "conditions": conditions,
+            }));
         }
-        // Entries keep their positions: two controllers that each put theirs last would never stop writing.
-        let mut own = own.into_iter();
-        let kept = previous.iter().filter_map(|entry| {
+
+        // Entries keep their positions: two controllers that each put theirs last would never stop
+        // writing.
+        let mut new_entries = new_entries.into_iter();
+        let replaced = previous.iter().filter_map(|entry| {
             if is_own(entry) {
-                own.next()
+                new_entries.next()
             } else {
                 Some(entry.clone())
             }
         });
-        let mut all: Vec<Value> = kept.collect();
-        all.extend(own);
-        self.set(field, all.into());
+        let mut merged: Vec<Value> = replaced.collect();
+        merged.extend(new_entries);
+        self.set(field, merged.into());
     }
 
     /// Returns the list `previous` with these conditions instead of Orlop's earlier ones.
@@ -208,6 +216,7 @@ impl<'a> StatusUpdate<'a> {
         let is_obsolete =
             |kind: &str| OWN_TYPES.contains(&kind) && conditions.iter().all(|new| new.kind != kind);
         merged.retain(|old| !old["type"].as_str().is_some_and(is_obsolete));
+
         for condition in conditions {
             let Condition {
                 kind,

@@ -409,7 +409,7 @@ fn restricted_rule_behind_an_equal_public_one_is_reported() {
         let has_event = cluster
             .log
             .iter()
-            .any(|it| it.contains("HTTPRoute/default/older has the same match"));
+            .any(|event| event.contains("HTTPRoute/default/older has the same match"));
         assert_eq!(has_event, is_reported, "{:?}", cluster.log);
     }
 }
@@ -432,10 +432,10 @@ fn each_rule_has_its_own_session() {
     let sessions = http_routes(&mut cluster)
         .into_iter()
         .map(|route| match &route.filters[..] {
-            [Filter::Session(it)] => format!(
+            [Filter::Session(session)] => format!(
                 "{} {:?}",
-                it.name,
-                it.cookie.as_ref().map(|it| it.max_age_seconds)
+                session.name,
+                session.cookie.as_ref().map(|cookie| cookie.max_age_seconds)
             ),
             other => panic!("{other:?}"),
         });

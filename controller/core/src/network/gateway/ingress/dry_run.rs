@@ -1,4 +1,5 @@
-//! Translates Ingresses without publishing them, so that `orlop why` can ask the gateway's router about a request.
+//! Translates Ingresses without publishing them, so that `orlop why` can ask the gateway's router
+//! about a request.
 
 use std::any::TypeId;
 use std::sync::Arc;
@@ -21,10 +22,12 @@ use crate::framework::write::ObjectRef;
 use crate::network::gateway::annotations::references::References;
 use crate::network::gateway::tls_cache::{TlsCache, TlsReader};
 
-/// Work of one byte of a route, as [`api::work::charge`] measures it. This also bounds the memory of the fragments.
+/// Work of one byte of a route, as [`api::work::charge`] measures it. This also bounds the memory
+/// of the fragments.
 const WORK_PER_BYTE: usize = 64;
 
-/// Ingresses of one namespace, with the objects that they refer to. A missing one can block a route, but not remove it.
+/// Ingresses of one namespace, with the objects that they refer to. A missing one can block a
+/// route, but not remove it.
 pub struct IngressObjects<'a> {
     /// The Ingresses.
     pub ingresses: &'a [Arc<Ingress>],
@@ -39,8 +42,8 @@ pub struct IngressObjects<'a> {
 }
 
 impl IngressObjects<'_> {
-    /// Returns the fragments, as if the namespace owned all its hostnames and each had a certificate. They contain
-    /// values of Secrets.
+    /// Returns the fragments, as if the namespace owned all its hostnames and each had a
+    /// certificate. They contain values of Secrets.
     pub fn fragments(&self, now: Timestamp) -> Vec<Fragment> {
         let mut tables = (CacheSnapshot::default(), ReadableKinds::default());
         add_table(&mut tables, self.ingresses);
@@ -52,19 +55,23 @@ impl IngressObjects<'_> {
         add_table::<NetworkPolicy>(&mut tables, &[]);
         add_table::<HttpRoute>(&mut tables, &[]);
         add_table::<GrpcRoute>(&mut tables, &[]);
+        let (snapshot, readable) = tables;
+
+        // Repeat the translation until it asks for no further Secret or ConfigMap.
         let tls = TlsCache::default();
         let mut results = LiveReadResults::new();
         loop {
             let reader = tls.reader(&results, now);
-            let fragments = translate(&Cache::new(&tables.0, &tables.1), &reader);
+            let fragments = translate(&Cache::new(&snapshot, &readable), &reader);
             let known = results.len();
             for read in tls.end(reader) {
                 let LiveRead::GetObject(object) = &read else {
                     continue;
                 };
-                let result = (self.read)(object)
-                    .map(Box::new)
-                    .map_or(LiveReadResult::Absent, LiveReadResult::Document);
+                let result = match (self.read)(object) {
+                    Some(document) => LiveReadResult::Document(Box::new(document)),
+                    None => LiveReadResult::Absent,
+                };
                 results.insert(read, result);
             }
             if results.len() == known {
@@ -98,13 +105,14 @@ fn translate(cache: &Cache, tls: &TlsReader) -> Vec<Fragment> {
         hosts: vec![any_name],
         ..Fragment::default()
     }];
-    for each in served.iter().filter(|each| each.fits) {
+
+    for entry in served.iter().filter(|entry| entry.fits) {
         let references = References {
             cache: *cache,
             tls,
-            namespace: each.ingress.namespace(),
+            namespace: entry.ingress.namespace(),
         };
-        let mut translation = Translation::new(each, &hosts, references);
+        let mut translation = Translation::new(entry, &hosts, references);
         translation.add_routes(None);
         api::work::charge(translation.route_bytes.saturating_mul(WORK_PER_BYTE));
         fragments.push(translation.fragment);

@@ -11,7 +11,8 @@ use k8s_openapi::api::networking::v1::HTTPIngressPath;
 use super::served::{Served, path_dialect, path_text};
 use crate::network::gateway::annotations::redirect;
 
-/// Maximum number of `.*` that give an expression its precedence. Many more would exceed its size limit.
+/// Maximum number of `.*` that give an expression its precedence. Many more would exceed its size
+/// limit.
 const MAX_PADDING: usize = 128;
 
 pub fn matches(path: PathMatch) -> Vec<Match> {
@@ -21,12 +22,13 @@ pub fn matches(path: PathMatch) -> Vec<Match> {
     }]
 }
 
-/// Returns the match of a path. `uses_regex` is that of its hostname.
+/// Returns the match of a path. `uses_regex` says whether its hostname uses regular expressions.
 pub fn path_match(path: &HTTPIngressPath, served: &Served<'_>, uses_regex: bool) -> PathMatch {
     path_match_in(path, &served.reading, served.dialect, uses_regex)
 }
 
-/// Whether a path with these settings turns all paths of its hostname into regular expressions, as in ingress-nginx.
+/// Whether a path with these settings turns all paths of its hostname into regular expressions, as
+/// in ingress-nginx.
 pub fn has_regex_paths(routing: &Routing, path: &HTTPIngressPath) -> bool {
     routing.uses_regex
         || routing
@@ -44,11 +46,12 @@ pub fn path_match_in(
 ) -> PathMatch {
     let text = path_text(path).to_owned();
     let is_specific = path.path_type == "ImplementationSpecific";
-    let matcher = reading
-        .settings
-        .routing
-        .path_matcher
-        .filter(|_| is_specific);
+    let matcher = if is_specific {
+        reading.settings.routing.path_matcher
+    } else {
+        None
+    };
+
     match (path_dialect(reading, dialect), matcher) {
         (Dialect::Nginx, _) if uses_regex && text != "/" => PathMatch::RegexPrefix(text),
         _ if path.path_type == "Exact" => PathMatch::Exact(text),
@@ -79,15 +82,22 @@ pub fn literal_start(pattern: &str) -> &str {
     // A quantifier makes the last character optional.
     let is_optional = rest.starts_with(['*', '?', '{']);
     let start = &start[..start.len().saturating_sub(usize::from(is_optional))];
+
+    // An alternative outside of parentheses can begin with anything.
     let mut depth = 0_i32;
-    let has_alternatives = rest.chars().any(|c| {
-        depth += i32::from(c == '(') - i32::from(c == ')');
-        c == '|' && depth <= 0
-    });
-    if has_alternatives { "" } else { start }
+    for character in rest.chars() {
+        match character {
+            '(' => depth += 1,
+            ')' => depth -= 1,
+            '|' if depth <= 0 => return "",
+            _ => {}
+        }
+    }
+    start
 }
 
-/// Returns a match for all requests that a pattern in an unknown syntax may stand for, with the pattern's precedence.
+/// Returns a match for all requests that a pattern in an unknown syntax may stand for, with the
+/// pattern's precedence.
 pub fn widest_match(pattern: &str) -> PathMatch {
     let start = literal_start(pattern);
     // The precedence is the length of the expression, and `.*` changes nothing else.
@@ -104,6 +114,7 @@ pub fn rewrite(routing: &Routing, path: &str) -> Vec<Filter> {
     else {
         return Vec::new();
     };
+
     let pattern = format!("(?i){path}");
     if ["http://", "https://", "$scheme"]
         .iter()
@@ -116,28 +127,35 @@ pub fn rewrite(routing: &Routing, path: &str) -> Vec<Filter> {
         };
         return vec![redirect(RedirectCondition::Path(pattern), location, 302)];
     }
+
     let rewrite = RegexRewrite {
         pattern,
         replacement: Template(target.clone()),
         replaces_matches: false,
     };
-    let prefix = routing.forwarded_prefix.iter().map(|prefix| {
+    let mut filters = Vec::new();
+    if let Some(prefix) = &routing.forwarded_prefix {
         let set = vec![("X-Forwarded-Prefix".to_owned(), prefix.clone())];
-        Filter::RequestHeaders(HeaderModifier {
+        filters.push(Filter::RequestHeaders(HeaderModifier {
             set,
             ..HeaderModifier::default()
-        })
-    });
-    prefix.chain([Filter::RegexRewrite(rewrite)]).collect()
+        }));
+    }
+    filters.push(Filter::RegexRewrite(rewrite));
+    filters
 }
 
-/// Gives sticky cookies without a path that of their rule, as ingress-nginx does. Otherwise those of several Services
-/// would replace each other.
+/// Sets the path of sticky cookies that have none to the path of their rule, as ingress-nginx does.
+/// Otherwise the cookies of several Services would replace each other.
 pub fn scope_cookies(filters: &mut [Filter], path: &str) {
     let is_plain = path
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || "/-_.~".contains(c));
-    for filter in filters.iter_mut().filter(|_| is_plain) {
+    if !is_plain {
+        return;
+    }
+
+    for filter in filters {
         if let Filter::Session(Session {
             cookie: Some(cookie),
             ..

@@ -1,7 +1,8 @@
 //! Routes of an Ingress.
 //!
-//! A blocked Ingress keeps a route for each of its paths, which responds with status 503. Without them, its requests
-//! would go to a shorter path or a default backend, which may lead to the same pods without any restriction.
+//! A blocked Ingress keeps a route for each of its paths, which responds with status 503. Without
+//! them, its requests would go to a shorter path or a default backend, which may lead to the same
+//! pods without any restriction.
 
 use std::time::Duration;
 
@@ -39,8 +40,14 @@ fn https_redirect(served: &Served<'_>, host: &Host<'_>, has_certificate: bool) -
         || (served.dialect == Dialect::Orlop && served.reading.is_for_nginx);
     // A certificate in `spec.tls` can be for more hostnames than its entry lists.
     let has_tls = host.has_tls()
-        || (has_certificate && served.spec.tls.as_ref().is_some_and(|it| !it.is_empty()));
+        || (has_certificate
+            && served
+                .spec
+                .tls
+                .as_ref()
+                .is_some_and(|entries| !entries.is_empty()));
     let is_wanted = redirects.to_https.unwrap_or(is_nginx && has_tls);
+
     // The loss of a Secret must not make clients send their credentials without TLS.
     let needs_tls =
         served.refuses_clients || (served.reading.is_for_nginx && redirects.to_https == Some(true));
@@ -48,24 +55,34 @@ fn https_redirect(served: &Served<'_>, host: &Host<'_>, has_certificate: bool) -
     if redirects.forces_https || (is_wanted && omits_http) {
         return Some(Filter::RedirectTo(RedirectTo::to_https()));
     }
-    // The nodes skip this one while the hostname has no certificate.
-    is_wanted.then(|| Filter::Redirect(Redirect::to_https()))
+
+    // The nodes skip this conditional redirect while the hostname has no certificate.
+    if is_wanted {
+        Some(Filter::Redirect(Redirect::to_https()))
+    } else {
+        None
+    }
 }
 
 impl<'a> Translation<'a> {
-    /// Adds the routes, and reports the findings. `block` is a reason to block the Ingress that the caller knows.
+    /// Adds the routes, and reports the findings. `block` is a reason to block the Ingress that the
+    /// caller knows.
     pub(super) fn add_routes(&mut self, block: Option<Finding>) {
         self.findings
             .extend(self.served.reading.findings.iter().cloned().chain(block));
-        let hosts = self.hosts.of(self.served);
+        let hosts = self.hosts.for_ingress(self.served);
         if self.served.is_canary() {
-            hosts.iter().for_each(|host| self.add_canaries(host));
+            for host in &hosts {
+                self.add_canaries(host);
+            }
         } else {
             let template = self.template();
-            hosts
-                .iter()
-                .for_each(|host| self.add_host_routes(host, &template));
+            for host in &hosts {
+                self.add_host_routes(host, &template);
+            }
         }
+
+        // A blocking finding replaces all routes that were translated so far.
         if let Some(finding) = self
             .findings
             .iter()
@@ -77,30 +94,30 @@ impl<'a> Translation<'a> {
             if self.served.is_canary() {
                 self.report("this canary gets no requests; the primary Ingress is not affected");
             } else {
-                hosts
-                    .iter()
-                    .for_each(|host| self.add_blocked(host, &finding));
+                for host in &hosts {
+                    self.add_blocked(host, &finding);
+                }
             }
         }
+
         if self.served.is_canary() {
-            hosts
-                .iter()
-                .for_each(|host| self.block_paths_without_primary(host));
+            for host in &hosts {
+                self.block_paths_without_primary(host);
+            }
         }
         self.add_solver_routes();
+
         let mut findings = std::mem::take(&mut self.findings);
         findings.sort_by_key(|finding| !finding.blocks());
         // The findings come first, so that no limit omits the reason for a block.
         let others = std::mem::take(&mut self.problems);
-        findings
-            .iter()
-            .map(Finding::to_string)
-            .chain(others)
-            .for_each(|problem| self.report(problem));
+        for problem in findings.iter().map(Finding::to_string).chain(others) {
+            self.report(problem);
+        }
     }
 
-    /// Adds a route to the size of the Ingress. Each path has a copy of all filters, such as a large htpasswd file, so
-    /// the translation must end long before the fragment is complete.
+    /// Adds a route to the size of the Ingress. Each path has a copy of all filters, such as a
+    /// large htpasswd file, so the translation must end long before the fragment is complete.
     pub(super) fn count(&mut self, route: &Route) {
         self.route_bytes += serde_json::to_vec(route).map_or(0, |json| json.len());
         if self.is_too_large() {
@@ -132,15 +149,15 @@ impl<'a> Translation<'a> {
         let mut route = self.empty_route();
         route.streams_requests = served.dialect == Dialect::Traefik;
         if served.dialect == Dialect::Nginx {
-            (route.max_body_bytes, route.timeouts.read) =
-                (Some(NGINX_MAX_BODY_BYTES), Some(NGINX_READ_TIMEOUT));
+            route.max_body_bytes = Some(NGINX_MAX_BODY_BYTES);
+            route.timeouts.read = Some(NGINX_READ_TIMEOUT);
         }
-        route.filters.extend(
-            served
-                .client_certificate
-                .clone()
-                .map(Filter::ClientCertificate),
-        );
+
+        if let Some(policy) = &served.client_certificate {
+            route
+                .filters
+                .push(Filter::ClientCertificate(policy.clone()));
+        }
         FilterBuilder::new(
             self.references,
             &route.name.clone(),
@@ -148,6 +165,7 @@ impl<'a> Translation<'a> {
             &mut self.findings,
         )
         .apply(served.settings(), &mut route);
+
         for filter in &route.filters {
             let Filter::ForwardAuth(auth) = filter else {
                 continue;
@@ -156,12 +174,12 @@ impl<'a> Translation<'a> {
             let trusted = auth.server_namespaces.iter().map(String::as_str);
             let is_served = trusted
                 .chain([self.ingress.namespace()])
-                .any(|it| self.hosts.is_used_in(host, it));
+                .any(|namespace| self.hosts.is_used_in(host, namespace));
             if auth.service.is_none() && !host.starts_with('$') && !is_served {
                 self.report(format_args!(
-                    "requests get status 503 unless {host}, the host of the authentication server, is served by a \
-                     route of this namespace, or of one with the label {SERVER_LABEL}=true; or name a Service as \
-                     http://NAME.NAMESPACE.svc"
+                    "requests get status 503 unless {host}, the host of the authentication \
+                     server, is served by a route of this namespace, or of one with the label \
+                     {SERVER_LABEL}=true; or name a Service as http://NAME.NAMESPACE.svc"
                 ));
             }
         }
@@ -175,7 +193,9 @@ impl<'a> Translation<'a> {
         if self.is_too_large() {
             return;
         }
-        if let Some(finding) = host.block().filter(|_| served.reading.block().is_none()) {
+        if served.reading.block().is_none()
+            && let Some(finding) = host.block()
+        {
             // Only this hostname of the Ingress is blocked.
             self.add_blocked(host, &finding);
             return self.report(finding);
@@ -186,6 +206,7 @@ impl<'a> Translation<'a> {
                 "the hostname has regular expressions",
             ));
         }
+
         let template = &self.with_client_certificate_of(host, template);
         self.report_shadowed_paths(host);
         let mut routes = self.outranked_routes(host);
@@ -198,10 +219,12 @@ impl<'a> Translation<'a> {
         );
         let to_https = https_redirect(served, host, self.has_certificate(name));
         self.attach(routes, name, to_https.as_ref(), false);
+
         if let Some(backend) = &self.spec.default_backend {
             let mut route = template.clone();
             self.add_backend(&mut route, backend, served);
-            // For its own hostnames, it has precedence over the default backends of older Ingresses.
+            // For its own hostnames, it has precedence over the default backends of older
+            // Ingresses.
             self.attach(vec![route], name, to_https.as_ref(), true);
         } else if served.paths(name).is_empty() {
             self.add_redirect_without_paths(name, template);
@@ -209,14 +232,19 @@ impl<'a> Translation<'a> {
         self.add_www_redirect(name);
     }
 
-    /// Returns whether this Ingress, or another one of its namespace, gives a hostname a certificate.
+    /// Returns whether this Ingress, or another one of its namespace, gives a hostname a
+    /// certificate.
     fn has_certificate(&self, hostname: &str) -> bool {
         let namespace = self.ingress.namespace();
         let id = host_id(hostname, HTTPS_PORT);
-        let has_own = self.fragment.hosts.iter().any(|it| {
-            it.id == id
-                && matches!(&it.host.protocol, Protocol::Https(tls, _) if !tls.certificates.is_empty())
-        });
+        let has_own = self
+            .fragment
+            .hosts
+            .iter()
+            .any(|host| match &host.host.protocol {
+                Protocol::Https(tls, _) => host.id == id && !tls.certificates.is_empty(),
+                _ => false,
+            });
         let shared = self.hosts.secrets.get(namespace, hostname);
         has_own
             || shared.is_some_and(|name| {
@@ -227,20 +255,22 @@ impl<'a> Translation<'a> {
             })
     }
 
-    /// Returns a route that also requires the client certificate of its hostname. Port 80 has no other check for it.
+    /// Returns a route that also requires the client certificate of its hostname. Port 80 has no
+    /// other check for it.
     fn with_client_certificate_of(&mut self, host: &Host<'a>, template: &Route) -> Route {
-        let own = self.served.client_certificate.as_ref();
+        let own_policy = self.served.client_certificate.as_ref();
         let mut route = template.clone();
         if let Some((first, policy)) = host
             .client_certificate()
-            .filter(|(_, policy)| own != Some(*policy))
+            .filter(|(_, policy)| own_policy != Some(*policy))
         {
             route
                 .filters
                 .insert(0, Filter::ClientCertificate(policy.clone()));
-            if own.is_some() {
+            if own_policy.is_some() {
                 self.report(format_args!(
-                    "the older Ingress {} has other settings for the client certificates of {}; clients must meet both",
+                    "the older Ingress {} has other settings for the client certificates of {}; \
+                     clients must meet both",
                     first.ingress.name(),
                     host.hostname
                 ));
@@ -289,6 +319,7 @@ impl<'a> Translation<'a> {
         if self.is_too_large() {
             return None;
         }
+
         let served = self.served;
         let text = path_text(path);
         let matched = paths::path_match(path, served, host.uses_regex);
@@ -301,24 +332,31 @@ impl<'a> Translation<'a> {
             }
         };
         if paths::is_unused_pattern(path, &matched) {
-            let reason = "it looks like a pattern, but would match only this text; use a prefix or use-regex";
+            let reason = "it looks like a pattern, but would match only this text; use a prefix \
+                or use-regex";
             if served.restricts() {
                 self.findings.push(finding(reason.to_owned()));
             } else {
                 self.report(format_args!("{subject}: {reason}"));
             }
         }
+
         let mut route = Route {
             matches: paths::matches(matched),
             ..template.clone()
         };
-        if let Some(problem) = route.matches.iter().find_map(|it| it.validate().err()) {
+        if let Some(problem) = route
+            .matches
+            .iter()
+            .find_map(|conditions| conditions.validate().err())
+        {
             self.findings.push(finding(problem.to_string()));
             return None;
         }
         if !self.keeps_route(host, path) {
             return None;
         }
+
         let rewrite = paths::rewrite(&served.settings().routing, text);
         let problems = rewrite.iter().filter_map(|filter| filter.validate().err());
         self.findings
@@ -329,7 +367,8 @@ impl<'a> Translation<'a> {
         Some(route)
     }
 
-    /// Reports if another Ingress gets the requests for a path. Returns `false` if the path must have no route for that.
+    /// Reports if another Ingress gets the requests for a path. Returns `false` if the path must
+    /// have no route for that.
     fn keeps_route(&mut self, host: &Host<'a>, path: &'a HTTPIngressPath) -> bool {
         let served = self.served;
         let first = host
@@ -380,7 +419,8 @@ impl<'a> Translation<'a> {
         Some(self.redirect_route(PathMatch::Exact("/".to_owned()), location, 302))
     }
 
-    /// Adds the redirect of a rule that has only a hostname. ingress-nginx gives such a rule the path `/`.
+    /// Adds the redirect of a rule that has only a hostname. ingress-nginx gives such a rule the
+    /// path `/`.
     fn add_redirect_without_paths(&mut self, hostname: &str, template: &Route) {
         let mut route = template.clone();
         route
@@ -416,40 +456,44 @@ impl<'a> Translation<'a> {
         let id = host_id(name, HTTPS_PORT);
         let passthrough = host.passthrough();
         if passthrough.is_some() {
-            self.fragment.hosts.retain(|each| each.id != id);
+            self.fragment.hosts.retain(|existing| existing.id != id);
         }
-        if passthrough.is_some_and(|it| std::ptr::eq(it, served)) {
+        if passthrough.is_some_and(|owner| std::ptr::eq(owner, served)) {
             return self.add_passthrough(name, id);
         }
         if served.settings().backend.is_passthrough && passthrough.is_none() {
-            let reason = "it needs a hostname for which no Ingress restricts access, because it would bypass that";
+            let reason = "it needs a hostname for which no Ingress restricts access, because it \
+                would bypass that";
             self.findings
                 .push(blocked("annotation ssl-passthrough", reason));
         }
-        // All namespaces share the virtual host without a hostname. The routes there refuse clients by their own filter.
-        let Some(policy) = served
-            .client_certificate
-            .as_ref()
-            .filter(|_| !name.is_empty())
-        else {
+
+        // All namespaces share the virtual host without a hostname. The routes there refuse clients
+        // by their own filter.
+        if name.is_empty() {
+            return;
+        }
+        let Some(policy) = &served.client_certificate else {
             return;
         };
-        // A hostname that only a wildcard covers needs a virtual host of its own, with the same certificates.
+
+        // A hostname that only a wildcard covers needs a virtual host of its own, with the same
+        // certificates.
         let mut settings = ServerTls {
             client_validation: Some(policy.clone().into()),
             ..ServerTls::default()
         };
-        for each in self
+        for existing in self
             .fragment
             .hosts
             .iter()
-            .filter(|each| covers(&each.host.hostname, name))
+            .filter(|existing| covers(&existing.host.hostname, name))
         {
-            if let Protocol::Https(tls, _) = &each.host.protocol {
+            if let Protocol::Https(tls, _) = &existing.host.protocol {
                 settings.certificates.extend_from_slice(&tls.certificates);
             }
         }
-        self.fragment.hosts.retain(|each| each.id != id);
+        self.fragment.hosts.retain(|existing| existing.id != id);
         self.add_host(HTTPS_PORT, name, Protocol::Https(settings, Vec::new()));
     }
 
@@ -467,12 +511,14 @@ impl<'a> Translation<'a> {
                 .findings
                 .push(blocked("annotation ssl-passthrough", "it needs the path /"));
         };
+
         let settings = self.served.settings();
         if settings.limits != Limits::default() || settings.maintenance_page.is_some() {
             self.report(
                 "with ssl-passthrough, rate limits and the maintenance page apply only to port 80",
             );
         }
+
         let backends = self.passthrough_backends(backend);
         let route = StreamRoute {
             name: self.empty_route().name,
@@ -488,7 +534,8 @@ impl<'a> Translation<'a> {
         self.fragment.attachments.push(attachment);
     }
 
-    /// Adds the routes of a canary. They have the matches of their primary routes, and get all else from these.
+    /// Adds the routes of a canary. They have the matches of their primary routes, and get all else
+    /// from these.
     fn add_canaries(&mut self, host: &Host<'a>) {
         let served = self.served;
         let settings = &served.settings().canary;
@@ -500,17 +547,17 @@ impl<'a> Translation<'a> {
             weight: settings.weight,
             weight_total: settings.weight_total.max(100),
         };
-        self.findings.extend(
-            canary
-                .validate()
-                .err()
-                .map(|problem| blocked("the canary's condition", problem)),
-        );
+        if let Err(problem) = canary.validate() {
+            self.findings
+                .push(blocked("the canary's condition", problem));
+        }
+
         if host.passthrough().is_some() {
             self.fragment
                 .hosts
-                .retain(|each| each.id != host_id(host.hostname, HTTPS_PORT));
+                .retain(|existing| existing.id != host_id(host.hostname, HTTPS_PORT));
         }
+
         let mut routes = Vec::new();
         for path in served.paths(host.hostname) {
             let Some(primary) = host.first_with(path, served) else {
@@ -528,6 +575,7 @@ impl<'a> Translation<'a> {
                 self.findings
                     .push(blocked("its own restriction of access", reason));
             }
+
             let matches = paths::matches(paths::path_match(path, primary, host.uses_regex));
             let mut route = Route {
                 matches,
@@ -550,13 +598,15 @@ impl<'a> Translation<'a> {
                 return;
             }
         }
+
         if self.spec.default_backend.is_some() {
             self.report("the default backend of a canary is not used");
         }
         self.attach(routes, host.hostname, None, false);
     }
 
-    /// Keeps the requests for the restricted paths of a canary from shorter paths, if no primary Ingress has them.
+    /// Keeps the requests for the restricted paths of a canary from shorter paths, if no primary
+    /// Ingress has them.
     fn block_paths_without_primary(&mut self, host: &Host<'a>) {
         let served = self.served;
         let mut orphans = served.paths(host.hostname);
@@ -596,7 +646,11 @@ impl<'a> Translation<'a> {
                 (widest, _) => widest,
             };
             let mut matches = paths::matches(matched);
-            if is_pattern || matches.iter().any(|it| it.validate().is_err()) {
+            if is_pattern
+                || matches
+                    .iter()
+                    .any(|conditions| conditions.validate().is_err())
+            {
                 matches = paths::matches(widest);
             }
             Route {
@@ -617,10 +671,11 @@ impl<'a> Translation<'a> {
         is_fallback: bool,
     ) {
         if !hostname.is_empty() {
-            routes
-                .iter_mut()
-                .for_each(|route| route.hostnames = vec![hostname.to_owned()]);
+            for route in &mut routes {
+                route.hostnames = vec![hostname.to_owned()];
+            }
         }
+
         let served: &'a Served<'a> = self.served;
         let routing = &served.settings().routing;
         let mut attachment = Attachment {
@@ -628,6 +683,7 @@ impl<'a> Translation<'a> {
             is_fallback,
             ..Attachment::default()
         };
+
         if routing.omits_https {
             let content_type = "text/plain".to_owned();
             let body = "this path is not served over HTTPS\n".to_owned();
@@ -643,15 +699,15 @@ impl<'a> Translation<'a> {
         } else {
             attachment.route_tables.push(route_table(HTTPS_PORT));
         }
+
         if let Some(redirect) = to_https {
             let mut plain = Attachment {
                 route_tables: vec![route_table(HTTP_PORT)],
                 ..attachment.clone()
             };
-            plain
-                .routes
-                .iter_mut()
-                .for_each(|route| route.filters.insert(0, redirect.clone()));
+            for route in &mut plain.routes {
+                route.filters.insert(0, redirect.clone());
+            }
             self.fragment.attachments.push(plain);
         } else if routing.omits_http {
             self.close_port(
@@ -665,22 +721,24 @@ impl<'a> Translation<'a> {
         self.fragment.attachments.push(attachment);
     }
 
-    /// Keeps the requests for restricted routes from shorter paths, on a port that the Ingress omits. Another Ingress
-    /// with the same path still gets them.
+    /// Keeps the requests for restricted routes from shorter paths, on a port that the Ingress
+    /// omits. Another Ingress with the same path still gets them.
     fn close_port(&mut self, port: u16, attachment: &Attachment, response: &Filter) {
         let mut routes = attachment.routes.clone();
         routes.retain(|route| route.filters.iter().any(annotations::refuses_clients));
-        routes
-            .iter_mut()
-            .for_each(|route| route.filters.insert(0, response.clone()));
+        if routes.is_empty() {
+            return;
+        }
+
+        for route in &mut routes {
+            route.filters.insert(0, response.clone());
+        }
         let closed = Attachment {
             routes,
             route_tables: vec![route_table(port)],
             is_fallback: true,
             ..Attachment::default()
         };
-        self.fragment
-            .attachments
-            .extend(Some(closed).filter(|it| !it.routes.is_empty()));
+        self.fragment.attachments.push(closed);
     }
 }

@@ -1,4 +1,5 @@
-//! Ingresses that Orlop serves, and the settings that concern all Ingresses of a namespace with the same hostname.
+//! Ingresses that Orlop serves, and the settings that concern all Ingresses of a namespace with the
+//! same hostname.
 
 use std::cell::RefCell;
 use std::cmp::Reverse;
@@ -30,7 +31,8 @@ pub struct Served<'a> {
     pub client_certificate: Option<ClientCertificate>,
     /// Whether it is within the limits of its namespace. Otherwise it has no routes.
     pub fits: bool,
-    /// Whether its own paths refuse some clients. Unlike [`Self::restricts`], it looks into the Middleware objects.
+    /// Whether its own paths refuse some clients. Unlike [`Self::restricts`], it looks into the
+    /// Middleware objects.
     pub refuses_clients: bool,
 }
 
@@ -44,11 +46,13 @@ pub struct Hosts<'a> {
     pub secrets: Secrets<'a>,
     /// Work that the search for shadowed paths has taken.
     pub search_costs: Costs,
-    /// The same for priorities across hostnames. It is separate, because requests are refused at its limit.
+    /// Work that comparing priorities across hostnames has taken. It is counted separately, because
+    /// requests are refused at its limit.
     pub priority_costs: Costs,
 }
 
-/// Ingresses of a namespace with the same hostname. Canaries are omitted: their settings are those of another Ingress.
+/// Ingresses of a namespace with the same hostname. Canaries are omitted, because they use the
+/// settings of their primary Ingress.
 #[derive(Default)]
 pub struct Host<'a> {
     pub hostname: &'a str,
@@ -60,7 +64,7 @@ pub struct Host<'a> {
     pub has_traefik_regex: bool,
     /// Ingresses, the oldest first.
     ingresses: Vec<&'a Served<'a>>,
-    /// Those within the limits, by [`path_key`].
+    /// Ingresses within the limits, by [`path_key`].
     by_path: BTreeMap<(&'a str, bool), Vec<&'a Served<'a>>>,
 }
 
@@ -112,6 +116,7 @@ impl<'a> Served<'a> {
         reading
             .findings
             .extend(classes::restriction(&references.cache, ingress));
+
         let policy = references.client_certificate(&reading.settings.access.client);
         let client_certificate = policy.unwrap_or_else(|problem| {
             reading
@@ -121,13 +126,15 @@ impl<'a> Served<'a> {
         });
         let rules = spec.rules.as_deref().unwrap_or_default();
         if client_certificate.is_some()
-            && (rules.is_empty() || rules.iter().any(|it| rule_host(it).is_empty()))
+            && (rules.is_empty() || rules.iter().any(|rule| rule_host(rule).is_empty()))
         {
-            let reason = "each rule needs a host, because all namespaces share the handshakes for other names";
+            let reason = "each rule needs a host, because all namespaces share the handshakes \
+                for other names";
             reading
                 .findings
                 .push(blocks_hosts("the check of client certificates", reason));
         }
+
         let refuses_clients = middleware::refuse_clients(references, &reading);
         Self {
             ingress,
@@ -153,24 +160,25 @@ impl<'a> Served<'a> {
         self.settings().access.restricts() || self.reading.block().is_some()
     }
 
-    /// Returns the controller whose paths it has. Without the class of another controller, its annotations tell.
+    /// Returns the controller whose paths it has. Without the class of another controller, its
+    /// annotations tell.
     pub fn path_dialect(&self) -> Dialect {
         path_dialect(&self.reading, self.dialect)
     }
 
     /// Returns the hostnames that it has routes for. A default backend is for all names.
     pub fn hostnames(&self) -> BTreeSet<&'a str> {
-        let all = self.spec.default_backend.as_ref().map(|_| "");
+        let any_host = self.spec.default_backend.as_ref().map(|_| "");
         self.spec
             .rules
             .iter()
             .flatten()
             .map(rule_host)
-            .chain(all)
+            .chain(any_host)
             .collect()
     }
 
-    /// Returns its paths for a hostname, except those of cert-manager's solver.
+    /// Returns its paths for a hostname, except the paths of cert-manager's solver.
     pub fn paths(&self, hostname: &str) -> Vec<&'a HTTPIngressPath> {
         let rules = self
             .spec
@@ -187,9 +195,11 @@ impl<'a> Served<'a> {
 
     /// Returns whether there is a port on which both Ingresses have their paths.
     pub fn shares_port(&self, other: &Served<'_>) -> bool {
-        let own = &self.settings().routing;
-        let other = &other.settings().routing;
-        !(own.omits_http || other.omits_http) || !(own.omits_https || other.omits_https)
+        let routing = &self.settings().routing;
+        let other_routing = &other.settings().routing;
+        let share_http = !routing.omits_http && !other_routing.omits_http;
+        let share_https = !routing.omits_https && !other_routing.omits_https;
+        share_http || share_https
     }
 
     /// Returns the priority that Traefik gives to one of its paths.
@@ -221,7 +231,7 @@ impl<'a> Served<'a> {
             .tls
             .iter()
             .flatten()
-            .map(|it| it.hosts.as_deref().unwrap_or_default());
+            .map(|tls| tls.hosts.as_deref().unwrap_or_default());
         lists.any(|hosts| hosts.is_empty() || hosts.iter().any(|listed| covers(listed, hostname)))
     }
 }
@@ -233,19 +243,19 @@ impl<'a> Hosts<'a> {
     pub fn new(served: &'a [Served<'a>]) -> Self {
         let mut hosts = BTreeMap::<&str, BTreeMap<&str, Host<'a>>>::new();
         let mut secrets = Secrets::default();
-        for each in served {
-            if each.fits {
-                secrets.add(each.ingress, &each.hostnames());
+        for entry in served {
+            if entry.fits {
+                secrets.add(entry.ingress, &entry.hostnames());
             }
-            for hostname in each.hostnames() {
+            for hostname in entry.hostnames() {
                 let host = hosts
                     .entry(hostname)
                     .or_default()
-                    .entry(each.ingress.namespace())
+                    .entry(entry.ingress.namespace())
                     .or_default();
                 host.hostname = hostname;
-                if !each.is_canary() {
-                    host.add(each);
+                if !entry.is_canary() {
+                    host.add(entry);
                 }
             }
         }
@@ -258,7 +268,7 @@ impl<'a> Hosts<'a> {
     }
 
     /// Returns the hostnames of an Ingress.
-    pub fn of(&self, served: &Served<'a>) -> Vec<&Host<'a>> {
+    pub fn for_ingress(&self, served: &Served<'a>) -> Vec<&Host<'a>> {
         let namespace = served.ingress.namespace();
         served
             .hostnames()
@@ -267,7 +277,8 @@ impl<'a> Hosts<'a> {
             .collect()
     }
 
-    /// Returns the wildcard for a hostname and the rules without a host, as far as a namespace has them.
+    /// Returns the wildcard for a hostname and the rules without a host, as far as a namespace has
+    /// them.
     pub fn wider(&self, hostname: &str, namespace: &str) -> Vec<&Host<'a>> {
         let wildcard = hostname
             .split_once('.')
@@ -282,17 +293,22 @@ impl<'a> Hosts<'a> {
             .collect()
     }
 
-    /// Returns the name with or without `www.` that an Ingress redirects to one of its hostnames. Ingresses of other
-    /// namespaces do not matter here: the owner of the name gets it.
+    /// Returns the name with or without `www.` that an Ingress redirects to one of its hostnames.
+    /// Ingresses of other namespaces do not matter here: the owner of the name gets it.
     pub fn www_alias(&self, served: &Served<'_>, hostname: &str) -> Option<String> {
         if !served.settings().redirects.from_www || hostname.is_empty() || hostname.starts_with('*')
         {
             return None;
         }
-        let alias = hostname
-            .strip_prefix("www.")
-            .map_or_else(|| format!("www.{hostname}"), str::to_owned);
-        (!self.is_used_in(&alias, served.ingress.namespace())).then_some(alias)
+
+        let alias = match hostname.strip_prefix("www.") {
+            Some(domain) => domain.to_owned(),
+            None => format!("www.{hostname}"),
+        };
+        if self.is_used_in(&alias, served.ingress.namespace()) {
+            return None;
+        }
+        Some(alias)
     }
 
     /// Returns whether an Ingress of a namespace has exactly this hostname.
@@ -311,6 +327,7 @@ impl<'a> Host<'a> {
         if !served.fits {
             return;
         }
+
         let routing = &served.settings().routing;
         self.uses_regex |= routing.uses_regex;
         self.has_priorities |= routing.priority.is_some();
@@ -323,59 +340,70 @@ impl<'a> Host<'a> {
 
     /// Returns the paths of the Ingresses that are within the limits.
     pub fn paths(&self) -> Vec<(&'a Served<'a>, &'a HTTPIngressPath)> {
-        let mut all = Vec::new();
-        for each in self.ingresses.iter().copied().filter(|each| each.fits) {
-            all.extend(
-                each.paths(self.hostname)
+        let mut paths = Vec::new();
+        for entry in self.ingresses.iter().copied().filter(|entry| entry.fits) {
+            paths.extend(
+                entry
+                    .paths(self.hostname)
                     .into_iter()
-                    .map(|path| (each, path)),
+                    .map(|path| (entry, path)),
             );
         }
-        all
+        paths
     }
 
     pub fn has_tls(&self) -> bool {
         self.ingresses
             .iter()
-            .any(|each| each.has_tls(self.hostname))
+            .any(|entry| entry.has_tls(self.hostname))
     }
 
-    /// Returns the policy for client certificates, with the Ingress that it is from: the oldest that has one.
+    /// Returns the policy for client certificates, with the Ingress that it is from: the oldest
+    /// that has one.
     pub fn client_certificate(&self) -> Option<(&'a Served<'a>, &'a ClientCertificate)> {
         self.ingresses
             .iter()
             .copied()
-            .find_map(|each| Some((each, each.client_certificate.as_ref()?)))
+            .find_map(|entry| Some((entry, entry.client_certificate.as_ref()?)))
     }
 
-    /// Returns the Ingress whose backend terminates TLS. There is none if that would bypass a restriction.
+    /// Returns the Ingress whose backend terminates TLS. There is none if that would bypass a
+    /// restriction.
     pub fn passthrough(&self) -> Option<&'a Served<'a>> {
         let wanted = self
             .ingresses
             .iter()
             .copied()
-            .find(|each| each.fits && each.settings().backend.is_passthrough);
-        wanted.filter(|_| {
-            !self.hostname.is_empty() && !self.ingresses.iter().any(|each| each.restricts())
-        })
+            .find(|entry| entry.fits && entry.settings().backend.is_passthrough)?;
+        if self.hostname.is_empty() || self.ingresses.iter().any(|entry| entry.restricts()) {
+            return None;
+        }
+        Some(wanted)
     }
 
     /// Returns why all Ingresses of the hostname are blocked.
     pub fn block(&self) -> Option<Finding> {
-        self.ingresses.iter().find_map(|each| {
-            let name = each.ingress.name();
-            let reason = match each.reading.block() {
+        self.ingresses.iter().find_map(|entry| {
+            let name = entry.ingress.name();
+            let reason = match entry.reading.block() {
                 Some(finding) if finding.consequence == Consequence::BlocksHosts => {
-                    format!("Ingress {name} has it for the same hostname: {}", finding.reason)
-                }
-                // It has no routes, so its requests would go to the others.
-                _ if !each.fits && each.restricts() => {
                     format!(
-                        "Ingress {name} has it for the same hostname, and exceeds the limits of the namespace"
+                        "Ingress {name} has it for the same hostname: {}",
+                        finding.reason
                     )
                 }
-                _ if each.refuses_clients && self.ignores_priority_of(each) => {
-                    format!("Ingress {name} has it with a router.priority, which does not order regular expressions")
+                // It has no routes, so its requests would go to the others.
+                _ if !entry.fits && entry.restricts() => {
+                    format!(
+                        "Ingress {name} has it for the same hostname, and exceeds the limits of \
+                         the namespace"
+                    )
+                }
+                _ if entry.refuses_clients && self.ignores_priority_of(entry) => {
+                    format!(
+                        "Ingress {name} has it with a router.priority, which does not order \
+                         regular expressions"
+                    )
                 }
                 _ => return None,
             };
@@ -383,32 +411,35 @@ impl<'a> Host<'a> {
         })
     }
 
-    /// Returns whether the priority of an Ingress may have decided about requests that Orlop gives to another one.
+    /// Returns whether the priority of an Ingress may have decided about requests that Orlop gives
+    /// to another one.
     pub fn ignores_priority_of(&self, served: &Served<'_>) -> bool {
         served.settings().routing.priority.is_some()
             && (self.has_traefik_regex || self.uses_regex)
             && self.ingresses.len() > 1
     }
 
-    /// Returns the Ingress that gets this path, among those that have it on a port of `served`: one that refuses some
-    /// clients comes first, then the priority decides, and last the age.
+    /// Returns the Ingress that gets this path, among those that have it on a port of `served`: one
+    /// that refuses some clients comes first, then the priority decides, and last the age.
     pub fn first_with(
         &self,
         path: &'a HTTPIngressPath,
         served: &Served<'_>,
     ) -> Option<&'a Served<'a>> {
-        let all = self
+        let candidates = self
             .by_path
             .get(&path_key(path))?
             .iter()
             .copied()
-            .filter(|each| each.shares_port(served));
-        let rank = |each: &&Served<'_>| Reverse(each.priority(self.hostname, path_text(path)));
-        all.min_by_key(|each| (!each.refuses_clients, rank(each)))
+            .filter(|candidate| candidate.shares_port(served));
+        let rank =
+            |candidate: &&Served<'_>| Reverse(candidate.priority(self.hostname, path_text(path)));
+        candidates.min_by_key(|candidate| (!candidate.refuses_clients, rank(candidate)))
     }
 
-    /// Returns an Ingress that has a prefix of this path with a higher priority, so that Traefik gives it all requests.
-    /// It never takes them from an Ingress that refuses some clients, unless it does so too.
+    /// Returns an Ingress that has a prefix of this path with a higher priority, so that Traefik
+    /// gives it all requests. It never takes them from an Ingress that refuses some clients, unless
+    /// it does so too.
     pub fn outranking(
         &self,
         path: &'a HTTPIngressPath,
@@ -417,17 +448,24 @@ impl<'a> Host<'a> {
         if !self.has_priorities || self.has_traefik_regex || self.uses_regex {
             return None;
         }
+
         let text = path_text(path);
-        let own = served.priority(self.hostname, text);
+        let priority = served.priority(self.hostname, text);
         let prefixes = (1..=text.len()).filter_map(|length| Some((text.get(..length)?, false)));
-        prefixes.chain([path_key(path)]).find_map(|key| {
-            self.by_path.get(&key)?.iter().copied().find(|each| {
-                each.priority(self.hostname, key.0) > own
-                    && each.path_dialect() == Dialect::Traefik
-                    && each.settings().routing.path_matcher != Some(PathMatcher::Exact)
-                    && each.shares_port(served)
-                    && (each.refuses_clients || !served.refuses_clients)
+        prefixes
+            .chain([path_key(path)])
+            .find_map(|(prefix, is_exact)| {
+                self.by_path
+                    .get(&(prefix, is_exact))?
+                    .iter()
+                    .copied()
+                    .find(|candidate| {
+                        candidate.priority(self.hostname, prefix) > priority
+                            && candidate.path_dialect() == Dialect::Traefik
+                            && candidate.settings().routing.path_matcher != Some(PathMatcher::Exact)
+                            && candidate.shares_port(served)
+                            && (candidate.refuses_clients || !served.refuses_clients)
+                    })
             })
-        })
     }
 }

@@ -11,12 +11,13 @@ use super::paths;
 use super::served::{Costs, Host, Served, path_text};
 use crate::network::gateway::annotations::blocked;
 
-/// Maximum work of a search for a namespace in each reconcile: 1 for each pair of paths, and the cost of the expressions compiled.
+/// Maximum work of a search for a namespace in each reconcile: 1 for each pair of paths, and the
+/// cost of the expressions compiled.
 const MAX_SEARCH_COST: u64 = 20_000;
 
 impl<'a> Translation<'a> {
-    /// Reports the restricted paths whose requests go to an expression without a restriction. ingress-nginx has the same
-    /// order, so they are served.
+    /// Reports the restricted paths whose requests go to an expression without a restriction.
+    /// ingress-nginx has the same order, so they are served.
     pub(super) fn report_shadowed_paths(&mut self, host: &Host<'a>) {
         let served = self.served;
         let hosts = self.hosts;
@@ -27,6 +28,7 @@ impl<'a> Translation<'a> {
         {
             return;
         }
+
         let mut others = Vec::new();
         for (other, path) in host.paths() {
             let matched = paths::path_match(path, other, host.uses_regex);
@@ -38,10 +40,11 @@ impl<'a> Translation<'a> {
                 others.push((other.ingress.name(), path_text(path), matched));
             }
         }
+
         for path in served.paths(host.hostname) {
             let text = path_text(path);
-            let own = paths::path_match(path, served, host.uses_regex);
-            let start = if own.expression().is_some() {
+            let path_match = paths::path_match(path, served, host.uses_regex);
+            let start = if path_match.expression().is_some() {
                 paths::literal_start(text.trim_start_matches('^'))
             } else {
                 text
@@ -52,17 +55,23 @@ impl<'a> Translation<'a> {
                 let other_start = paths::literal_start(other_text).to_ascii_lowercase();
                 let may_shadow = other_text.len() >= text.len()
                     && (is_anywhere || below.to_ascii_lowercase().starts_with(&other_start));
-                let compiled = [&own, other]
-                    .into_iter()
-                    .filter(|_| may_shadow)
-                    .filter_map(PathMatch::expression);
-                if !self.may_spend(costs, 1 + compiled.map(pattern::cost).sum::<u64>()) {
+
+                // Comparing two paths compiles their expressions.
+                let mut cost = 1;
+                if may_shadow {
+                    let expressions = [&path_match, other]
+                        .into_iter()
+                        .filter_map(PathMatch::expression);
+                    cost += expressions.map(pattern::cost).sum::<u64>();
+                }
+                if !self.may_spend(costs, cost) {
                     return;
                 }
-                if may_shadow && own.is_shadowed_by(other, &[start, below.as_str()]) {
+                if may_shadow && path_match.is_shadowed_by(other, &[start, below.as_str()]) {
                     self.report(format_args!(
-                        "path {text} does not restrict access to {start}: the path {other_text} of Ingress {name} \
-                         matches too and comes first; make this path the longer one"
+                        "path {text} does not restrict access to {start}: the path {other_text} \
+                         of Ingress {name} matches too and comes first; make this path the \
+                         longer one"
                     ));
                     break;
                 }
@@ -70,6 +79,7 @@ impl<'a> Translation<'a> {
         }
     }
 
+    /// Adds `cost` to the work of the namespace. Returns whether the total is within the limit.
     fn may_spend(&self, costs: &Costs, cost: u64) -> bool {
         let mut costs = costs.borrow_mut();
         let spent = costs
@@ -79,8 +89,9 @@ impl<'a> Translation<'a> {
         *spent <= MAX_SEARCH_COST
     }
 
-    /// Reports the requests that Traefik gives to a rule with a wildcard or without a host because of a priority, while
-    /// the gateway prefers the more specific hostname. Returns routes that refuse them if that rule restricts access.
+    /// Reports the requests that Traefik gives to a rule with a wildcard or without a host because
+    /// of a priority, while the gateway prefers the more specific hostname. Returns routes that
+    /// refuse them if that rule restricts access.
     pub(super) fn outranked_routes(&mut self, host: &Host<'a>) -> Vec<Route> {
         let served = self.served;
         let hosts = self.hosts;
@@ -103,6 +114,7 @@ impl<'a> Translation<'a> {
                 {
                     continue;
                 }
+
                 let priority = other.priority(wider.hostname, other_text);
                 let name = other.ingress.name();
                 let is_closed =
@@ -110,8 +122,9 @@ impl<'a> Translation<'a> {
                 for path in own_paths.iter().copied() {
                     // A new route is compared with those so far.
                     if !self.may_spend(&hosts.priority_costs, 1 + routes.len() as u64 / 16) {
-                        let reason = "the namespace has too many paths to compare it across hostnames; give that \
-                                      Ingress exact hostnames, or move some Ingresses to another namespace";
+                        let reason = "the namespace has too many paths to compare it across \
+                            hostnames; give that Ingress exact hostnames, or move some Ingresses \
+                            to another namespace";
                         let subject = format!("the priority of Ingress {name}");
                         if is_closed {
                             self.findings.push(blocked(subject, reason));
@@ -120,6 +133,7 @@ impl<'a> Translation<'a> {
                         self.report(format_args!("{subject} is not checked: {reason}"));
                         break;
                     }
+
                     if self.is_too_large()
                         || priority <= served.priority(host.hostname, path_text(path))
                     {
@@ -128,19 +142,27 @@ impl<'a> Translation<'a> {
                     let Some(overlap) = overlap(host, (served, path), (other, other_path)) else {
                         continue;
                     };
+
                     let effect = if is_closed {
                         "get status 503"
                     } else {
                         "stay with this Ingress"
                     };
                     self.report(format_args!(
-                        "requests for {other_text} {effect}: Ingress {name} has a higher router.priority for them, \
-                         which does not apply across hostnames; add a rule for {} to it",
+                        "requests for {other_text} {effect}: Ingress {name} has a higher \
+                         router.priority for them, which does not apply across hostnames; add a \
+                         rule for {} to it",
                         host.hostname
                     ));
+
                     let matches = paths::matches(overlap);
-                    if is_closed && matches.iter().all(|it| it.validate().is_ok()) {
-                        let reason = "router.priority cannot be enforced; see `kubectl describe` for the reason";
+                    if is_closed
+                        && matches
+                            .iter()
+                            .all(|conditions| conditions.validate().is_ok())
+                    {
+                        let reason = "router.priority cannot be enforced; see `kubectl describe` \
+                            for the reason";
                         let filters = vec![Filter::Unavailable(reason.to_owned())];
                         let route = Route {
                             matches,
@@ -172,7 +194,8 @@ fn competes(served: &Served<'_>, other: &Served<'_>) -> bool {
             .is_some()
 }
 
-/// Returns a match for the requests of a path of `host` that a path of a wider hostname may match too.
+/// Returns a match for the requests of a path of `host` that a path of a wider hostname may match
+/// too.
 fn overlap<'a>(
     host: &Host<'a>,
     (served, path): (&Served<'_>, &HTTPIngressPath),
@@ -180,15 +203,18 @@ fn overlap<'a>(
 ) -> Option<PathMatch> {
     // If the hostname has the other path too, that one gets the requests.
     let is_taken = host.first_with(other_path, served).is_some();
-    let own = paths::path_match(path, served, host.uses_regex);
+    let path_match = paths::path_match(path, served, host.uses_regex);
     let wider = paths::path_match(other_path, other, false);
     let text = path_text(path);
     let other_text = path_text(other_path);
+
     let is_exact = |matched: &PathMatch| matches!(matched, PathMatch::Exact(_));
-    let has_expression = own.expression().or(wider.expression()).is_some();
+    let has_expression = path_match.expression().or(wider.expression()).is_some();
     if has_expression || text == other_text || (text.starts_with(other_text) && !is_exact(&wider)) {
-        Some(own)
+        Some(path_match)
+    } else if other_text.starts_with(text) && !is_exact(&path_match) && !is_taken {
+        Some(wider)
     } else {
-        (other_text.starts_with(text) && !is_exact(&own) && !is_taken).then_some(wider)
+        None
     }
 }

@@ -27,7 +27,10 @@ fn backend(service: &str) -> Value {
 
 /// Creates an Ingress of the class `orlop`, one second after the previous one.
 fn put_ingress(cluster: &mut FakeCluster, name: &str, host: &str, service: &str) {
-    let rule = json!({"host": host, "http": {"paths": [{"pathType": "Prefix", "path": "/", "backend": backend(service)}]}});
+    let rule = json!({
+        "host": host,
+        "http": {"paths": [{"pathType": "Prefix", "path": "/", "backend": backend(service)}]},
+    });
     cluster.advance(1);
     cluster.put(
         "ingresses",
@@ -70,7 +73,10 @@ fn ingresses_of_other_controllers_are_left_alone() {
     assert_eq!(served(&mut cluster).len(), 1);
 
     // Traefik serves Ingresses without a class even if its class is not the default.
-    let traefik = json!({"metadata": {"name": "traefik"}, "spec": {"controller": "traefik.io/ingress-controller"}});
+    let traefik = json!({
+        "metadata": {"name": "traefik"},
+        "spec": {"controller": "traefik.io/ingress-controller"},
+    });
     cluster.put("ingressclasses", traefik);
     assert_eq!(
         (served(&mut cluster).len(), addresses(&cluster, "shop")),
@@ -257,7 +263,9 @@ fn unusable_backend_is_reported_and_affects_only_its_path() {
     );
     cluster.put(
         "services",
-        json!({"metadata": {"name": "late"}, "spec": {"type": "ExternalName", "ports": [{"port": 80}]}}),
+        json!({"metadata": {
+            "name": "late",
+        }, "spec": {"type": "ExternalName", "ports": [{"port": 80}]}}),
     );
     assert_eq!(
         served(&mut cluster),
@@ -299,7 +307,11 @@ fn oversized_ingress_does_not_affect_others() {
     let rules: Vec<_> = (0..40)
         .map(|number| json!({"host": format!("h{number}.example")}))
         .collect();
-    let spec = json!({"ingressClassName": "orlop", "rules": rules, "tls": vec![json!({"secretName": "a"}); 40]});
+    let spec = json!({
+        "ingressClassName": "orlop",
+        "rules": rules,
+        "tls": vec![json!({"secretName": "a"}); 40],
+    });
     cluster.put(
         "ingresses",
         json!({"metadata": {"name": "large"}, "spec": spec}),

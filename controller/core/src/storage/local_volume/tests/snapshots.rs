@@ -123,8 +123,8 @@ fn snapshots_of_one_pod_are_requested_together() {
     fixture.claim("wal", "a", "1Gi");
     fixture.run();
     fixture.bind("wal");
-    let volumes =
-        ["data", "wal"].map(|it| json!({"name": it, "persistentVolumeClaim": {"claimName": it}}));
+    let volumes = ["data", "wal"]
+        .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
     let spec = json!({"nodeName": "a", "containers": [], "volumes": volumes});
     fixture.cluster.put(
         "pods",
@@ -142,7 +142,7 @@ fn snapshots_of_one_pod_are_requested_together() {
     let requests = fixture.requests("a").requests;
     let in_group = requests
         .values()
-        .filter(|it| matches!(it, Request::Snapshot(it) if it.group == "db"));
+        .filter(|request| matches!(request, Request::Snapshot(request) if request.group == "db"));
     assert_eq!(in_group.count(), 2);
 }
 
@@ -253,7 +253,7 @@ fn crashes_neither_lose_nor_leak_a_snapshot() {
         let contents = fixture.cluster.list(CONTENTS);
         let mut recorded: Vec<_> = contents
             .iter()
-            .map(|it| text(&it["status"]["snapshotHandle"]))
+            .map(|content| text(&content["status"]["snapshotHandle"]))
             .collect();
         recorded.sort_unstable();
         assert_eq!(fixture.snapshot_files(), recorded, "seed {seed}");

@@ -11,7 +11,8 @@ use crate::workloads::deployment::DeploymentController;
 use crate::workloads::replica_set::ReplicaSetController;
 use crate::workloads::replication_controller::ReplicationManager;
 
-/// Returns a cluster with the workload `web`, whose pods are ready on the node `a`. `patch` is merged into its spec.
+/// Returns a cluster with the workload `web`, whose pods are ready on the node `a`. `patch` is
+/// merged into its spec.
 fn cluster(plural: &str, replicas: usize, patch: Value) -> FakeCluster {
     let controllers = [
         DeploymentController::NAME,
@@ -63,7 +64,14 @@ fn start(cluster: &mut FakeCluster, count: usize, node: &str, is_ready: bool) {
             .iter()
             .all(|toleration| toleration["effect"] == "NoSchedule")
         {
-            let default = |key| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300});
+            let default = |key| {
+                json!({
+                    "key": key,
+                    "operator": "Exists",
+                    "effect": "NoExecute",
+                    "tolerationSeconds": 300,
+                })
+            };
             tolerations.extend([NOT_READY, UNREACHABLE].map(default));
         }
         pod["spec"]["tolerations"] = json!(tolerations);
@@ -76,7 +84,10 @@ fn start(cluster: &mut FakeCluster, count: usize, node: &str, is_ready: bool) {
 
 fn status(cluster: &FakeCluster, is_ready: bool) -> Value {
     let status = if is_ready { "True" } else { "False" };
-    json!({"phase": "Running", "conditions": [{"type": "Ready", "status": status, "lastTransitionTime": cluster.now}]})
+    json!({
+        "phase": "Running",
+        "conditions": [{"type": "Ready", "status": status, "lastTransitionTime": cluster.now}],
+    })
 }
 
 /// Gives a node taints with these effects, and marks its pods as not ready.
@@ -221,7 +232,12 @@ fn only_no_execute_starts_a_replacement_and_only_a_ready_node_cancels_it() {
 fn pods_that_must_not_exist_twice_wait_for_their_eviction() {
     let pod = |spec: Value| json!({"template": {"spec": spec}});
     let toleration = |seconds: Option<i64>| {
-        let toleration = json!({"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds});
+        let toleration = json!({
+            "key": UNREACHABLE,
+            "operator": "Exists",
+            "effect": "NoExecute",
+            "tolerationSeconds": seconds,
+        });
         pod(json!({"tolerations": [toleration]}))
     };
     for (patch, reason) in [

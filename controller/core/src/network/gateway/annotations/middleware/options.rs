@@ -1,4 +1,5 @@
-//! Supported options of the types of Traefik's Middleware. Fields with an underscore are accepted, and change nothing.
+//! Supported options of the types of Traefik's Middleware. Fields with an underscore are accepted,
+//! and change nothing.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,12 @@ macro_rules! options {
 
 options! {
     AddPrefix { prefix: String, }
-    BasicAuth { secret: String, realm: Option<String>, remove_header: bool, header_field: Option<String>, }
+    BasicAuth {
+        secret: String,
+        realm: Option<String>,
+        remove_header: bool,
+        header_field: Option<String>,
+    }
     Buffering {
         max_request_body_bytes: u64,
         #[serde(rename = "memRequestBodyBytes")] _request_memory: u64,
@@ -97,6 +103,10 @@ options! {
 
 /// Returns the changes for these values. An empty one removes its header.
 fn modifier(headers: BTreeMap<String, String>) -> Option<HeaderModifier> {
+    if headers.is_empty() {
+        return None;
+    }
+
     let (removed, set): (Vec<_>, Vec<_>) =
         headers.into_iter().partition(|(_, value)| value.is_empty());
     let remove = removed.into_iter().map(|(name, _)| name).collect();
@@ -105,36 +115,40 @@ fn modifier(headers: BTreeMap<String, String>) -> Option<HeaderModifier> {
         add: Vec::new(),
         remove,
     })
-    .filter(|it| *it != HeaderModifier::default())
 }
 
 impl IpStrategy {
-    /// Checks that it selects the address which the gateway takes for that of the client.
+    /// Checks that the strategy selects the same client address as the gateway.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `depth` is set.
     pub fn check(&self) -> Result<(), Invalid> {
-        let problem = Invalid(
-            "ipStrategy.depth is not supported; remove it, and let the nodes trust the proxy",
-        );
         if self.depth == 0 {
-            Ok(())
-        } else {
-            Err(problem)
+            return Ok(());
         }
+        Err(Invalid(
+            "ipStrategy.depth is not supported; remove it, and let the nodes trust the proxy",
+        ))
     }
 }
 
 impl Errors {
-    /// Returns the location to which status 401 redirects, if the page for it is one of oauth2-proxy.
+    /// Returns the location to which status 401 redirects, if the page for it is one of
+    /// oauth2-proxy.
     pub fn sign_in(&self) -> Option<Template> {
         let includes = |range: &String| {
             let (first, last) = range.split_once('-').unwrap_or((range, range));
-            first.parse().is_ok_and(|it: u16| it <= 401)
-                && last.parse().is_ok_and(|it: u16| it >= 401)
+            first.parse().is_ok_and(|status: u16| status <= 401)
+                && last.parse().is_ok_and(|status: u16| status >= 401)
         };
-        let location = Template::literal(&self.query)
-            .0
-            .replace("{url}", "$scheme://$http_host$escaped_request_uri");
-        (self.query.starts_with("/oauth2/") && self.status.iter().any(includes))
-            .then_some(Template(location))
+        if !self.query.starts_with("/oauth2/") || !self.status.iter().any(includes) {
+            return None;
+        }
+
+        let Template(query) = Template::literal(&self.query);
+        let location = query.replace("{url}", "$scheme://$http_host$escaped_request_uri");
+        Some(Template(location))
     }
 }
 
@@ -180,29 +194,37 @@ impl Headers {
         let mut response = self.custom_response_headers;
         let given = security.into_iter().filter(|(_, value)| !value.is_empty());
         response.extend(given.map(|(name, value)| (name.to_owned(), value.to_owned())));
-        // Traefik compares origins literally, and sends `*` as it is, which browsers refuse with credentials.
+
+        // Traefik compares origins literally, and sends `*` as it is, which browsers refuse with
+        // credentials.
         let mut origins = self.access_control_allow_origin_list;
         origins.retain(|origin| origin == "*" || !origin.contains('*'));
         let cors = Cors {
             allow_credentials: self.access_control_allow_credentials
-                && origins.iter().all(|it| it != "*"),
+                && origins.iter().all(|origin| origin != "*"),
             allow_origins: origins,
             allow_methods: self.access_control_allow_methods,
             allow_headers: self.access_control_allow_headers,
             expose_headers: self.access_control_expose_headers,
             max_age_seconds: self.access_control_max_age,
         };
-        let filters = [
-            self.ssl_redirect.then(|| {
-                Filter::RedirectTo(RedirectTo {
-                    status: 301,
-                    ..RedirectTo::to_https()
-                })
-            }),
-            modifier(self.custom_request_headers).map(Filter::RequestHeaders),
-            modifier(response).map(Filter::ResponseHeaders),
-            (!cors.allow_origins.is_empty()).then_some(Filter::Cors(cors)),
-        ];
-        filters.into_iter().flatten().collect()
+
+        let mut filters = Vec::new();
+        if self.ssl_redirect {
+            filters.push(Filter::RedirectTo(RedirectTo {
+                status: 301,
+                ..RedirectTo::to_https()
+            }));
+        }
+        if let Some(changes) = modifier(self.custom_request_headers) {
+            filters.push(Filter::RequestHeaders(changes));
+        }
+        if let Some(changes) = modifier(response) {
+            filters.push(Filter::ResponseHeaders(changes));
+        }
+        if !cors.allow_origins.is_empty() {
+            filters.push(Filter::Cors(cors));
+        }
+        filters
     }
 }

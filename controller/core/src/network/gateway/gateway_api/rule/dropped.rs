@@ -6,8 +6,8 @@ use gateway_core::model::{Filter, Match, PathMatch, Route, ValueMatch};
 use super::{filter, request_match};
 use crate::network::gateway::ingress::paths::literal_start;
 
-/// Returns the route that responds with status 503 in place of a dropped rule, unless that rule restricts nothing.
-/// `annotated` are the filters from the annotations of its object.
+/// Returns the route that responds with status 503 in place of a dropped rule, unless that rule
+/// restricts nothing. `annotated` are the filters from the annotations of its object.
 pub(super) fn closed_route(
     rule: &RuleSpec,
     template: &Route,
@@ -21,7 +21,11 @@ pub(super) fn closed_route(
     // `ExternalAuth`, or a type that is not supported.
     let may_authenticate =
         specs.any(|spec| spec.request_mirror.is_none() && filter(spec).is_none());
-    (may_authenticate || annotated.iter().any(Filter::is_protection)).then(|| Route {
+    if !may_authenticate && !annotated.iter().any(Filter::is_protection) {
+        return None;
+    }
+
+    Some(Route {
         matches: rule.matches.iter().map(request_match).map(widen).collect(),
         filters: vec![Filter::Unavailable(
             "the rule is invalid; see the status of its route".to_owned(),
@@ -30,7 +34,8 @@ pub(super) fn closed_route(
     })
 }
 
-/// Replaces invalid regular expressions with ones that match all that they may stand for. The precedence stays.
+/// Replaces invalid regular expressions with ones that match all that they may stand for. The
+/// precedence stays.
 fn widen(mut conditions: Match) -> Match {
     let is_invalid = |pattern: &str| {
         Match {
@@ -40,6 +45,7 @@ fn widen(mut conditions: Match) -> Match {
         .validate()
         .is_err()
     };
+
     if let PathMatch::Regex(pattern) = &mut conditions.path
         && is_invalid(pattern)
     {

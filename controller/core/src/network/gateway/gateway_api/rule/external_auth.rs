@@ -5,6 +5,19 @@ use gateway_core::model::{AuthDialect, Filter, ForwardAuth, Template};
 
 use super::{Problem, RuleTranslator};
 
+/// Reason why the filter cannot be enforced.
+#[derive(Debug, thiserror::Error)]
+enum ExternalAuthError {
+    #[error("the protocol {0} is not supported; use HTTP")]
+    Protocol(String),
+    #[error("forwardBody is not supported")]
+    ForwardBody,
+    #[error("its backendRef cannot be used")]
+    Backend,
+    #[error(transparent)]
+    Filter(#[from] super::RouteError),
+}
+
 impl RuleTranslator<'_, '_> {
     /// Returns the filter, or one that responds with status 503 if it cannot be enforced.
     pub(super) fn external_auth(&mut self, spec: &ExternalAuthFilter) -> Filter {
@@ -18,28 +31,25 @@ impl RuleTranslator<'_, '_> {
         })
     }
 
-    fn forward_auth(&mut self, spec: &ExternalAuthFilter) -> Result<Filter, String> {
+    fn forward_auth(&mut self, spec: &ExternalAuthFilter) -> Result<Filter, ExternalAuthError> {
         if spec.protocol != "HTTP" {
-            return Err(format!(
-                "the protocol {} is not supported; use HTTP",
-                spec.protocol
-            ));
+            return Err(ExternalAuthError::Protocol(spec.protocol.clone()));
         }
         if spec.forward_body.max_size > 0 {
-            return Err("forwardBody is not supported".to_owned());
+            return Err(ExternalAuthError::ForwardBody);
         }
-        let prefix = spec.http.path.trim_matches('/');
-        let Template(prefix) = Template::literal(&if prefix.is_empty() {
-            String::new()
-        } else {
-            format!("/{prefix}")
-        });
+
+        let prefix = match spec.http.path.trim_matches('/') {
+            "" => String::new(),
+            path => format!("/{path}"),
+        };
+        let Template(prefix) = Template::literal(&prefix);
         let copied = &spec.http.allowed_response_headers;
         let filter = Filter::ForwardAuth(Box::new(ForwardAuth {
             dialect: AuthDialect::GatewayApi,
             service: Some(
                 self.service(&spec.backend_ref)
-                    .ok_or("its backendRef cannot be used")?,
+                    .ok_or(ExternalAuthError::Backend)?,
             ),
             url: Template(format!("http://${{http_host}}{prefix}$request_uri")),
             request_headers: Some(spec.http.allowed_headers.clone()),
@@ -50,7 +60,7 @@ impl RuleTranslator<'_, '_> {
             },
             ..ForwardAuth::default()
         }));
-        filter.validate().map_err(|error| error.to_string())?;
+        filter.validate()?;
         Ok(filter)
     }
 }

@@ -49,7 +49,8 @@ fn annotation(pair: &str) -> (String, Value) {
     (key, json!(value))
 }
 
-/// Creates an Ingress for `a.example` or `HOST` from `NAME CLASS [tls] [@HOST] PATH>SERVICE… | KEY=VALUE…`.
+/// Creates an Ingress for `a.example` or `HOST` from
+/// `NAME CLASS [tls] [@HOST] PATH>SERVICE… | KEY=VALUE…`.
 fn put_ingress(cluster: &mut FakeCluster, text: &str) {
     let mut parts = text.split(" | ");
     let words: Vec<&str> = parts.next().unwrap().split(' ').collect();
@@ -59,7 +60,7 @@ fn put_ingress(cluster: &mut FakeCluster, text: &str) {
         .map(|(path, service)| {
             let (kind, path) = path
                 .strip_prefix('~')
-                .map_or(("Prefix", path), |it| ("ImplementationSpecific", it));
+                .map_or(("Prefix", path), |path| ("ImplementationSpecific", path));
             json!({"pathType": kind, "path": path, "backend": backend(service)})
         });
     let annotations: Map<String, Value> = parts.map(annotation).collect();
@@ -67,7 +68,10 @@ fn put_ingress(cluster: &mut FakeCluster, text: &str) {
         .iter()
         .find_map(|word| word.strip_prefix('@'))
         .unwrap_or("a.example");
-    let rule = json!({"host": (!host.is_empty()).then_some(host), "http": {"paths": paths.collect::<Vec<_>>()}});
+    let rule = json!({
+        "host": (!host.is_empty()).then_some(host),
+        "http": {"paths": paths.collect::<Vec<_>>()},
+    });
     let tls = words
         .contains(&"tls")
         .then(|| json!([{"hosts": ["a.example"], "secretName": "tls"}]));
@@ -79,8 +83,9 @@ fn put_ingress(cluster: &mut FakeCluster, text: &str) {
     );
 }
 
-/// Sends `METHOD TARGET | HEADER…` from 192.0.2.9 to port 80. Returns `SERVICE TARGET`, `auth SERVICE TARGET` for
-/// the request to an authentication server, or `STATUS [LOCATION]`. After `proxy `, that address is a trusted proxy.
+/// Sends `METHOD TARGET | HEADER…` from 192.0.2.9 to port 80. Returns `SERVICE TARGET`,
+/// `auth SERVICE TARGET` for the request to an authentication server, or `STATUS [LOCATION]`. After
+/// `proxy `, that address is a trusted proxy.
 fn send(config: &Config, text: &str) -> String {
     let mut trusted_proxies = TrustedProxies::default();
     let from_proxy = text.strip_prefix("proxy ");
@@ -118,7 +123,7 @@ fn send(config: &Config, text: &str) -> String {
     while let Some(pending) = plan.take_pending() {
         match &pending.check {
             Check::Limit(_) => {}
-            Check::Password(it) if it.has_user && it.hash.verify(&it.password) => {}
+            Check::Password(check) if check.has_user && check.hash.verify(&check.password) => {}
             Check::Password(_) => return "401".to_owned(),
             Check::ForwardAuth(server) => {
                 let asked = pending.auth_request(server, &request, &mut || 0);
@@ -141,7 +146,7 @@ fn send(config: &Config, text: &str) -> String {
     let location = response
         .headers()
         .get("location")
-        .map(|it| format!(" {}", it.to_str().unwrap()));
+        .map(|value| format!(" {}", value.to_str().unwrap()));
     format!(
         "{}{}",
         response.status().as_str(),
@@ -430,10 +435,14 @@ fn service_stays_protected_while_routes_are_being_listed() {
     );
 }
 
-/// Returns whether `auth-url` can name the Service `sso/server`, whose pods have the label `app=sso`, beside these objects.
+/// Returns whether `auth-url` can name the Service `sso/server`, whose pods have the label
+/// `app=sso`, beside these objects.
 fn may_ask_server(objects: &[(&str, &str, Value)]) -> bool {
     let mut cluster = prepared_cluster();
-    let spec = json!({"selector": {"app": "sso"}, "ports": [{"name": "http", "port": 80, "targetPort": 4180}]});
+    let spec = json!({
+        "selector": {"app": "sso"},
+        "ports": [{"name": "http", "port": 80, "targetPort": 4180}],
+    });
     cluster.put(
         "services",
         json!({"metadata": {"namespace": "sso", "name": "server"}, "spec": spec}),
@@ -455,7 +464,12 @@ fn may_ask_server(objects: &[(&str, &str, Value)]) -> bool {
 fn only_network_policies_that_keep_clients_out_protect_a_service() {
     let policy = |namespace: &'static str, labels: Value, rules: Value| {
         let selector = json!({"matchLabels": labels});
-        let spec = json!({"podSelector": selector, "policyTypes": ["Ingress", "Egress"], "ingress": rules, "egress": rules});
+        let spec = json!({
+            "podSelector": selector,
+            "policyTypes": ["Ingress", "Egress"],
+            "ingress": rules,
+            "egress": rules,
+        });
         ("networkpolicies", namespace, json!({"spec": spec}))
     };
     let deny_all = |namespace: &'static str| policy(namespace, json!({}), json!([]));
@@ -512,7 +526,8 @@ fn only_network_policies_that_keep_clients_out_protect_a_service() {
     }
 }
 
-/// Returns an Ingress in `sso` that gives all paths of a hostname to a Service, and has the annotations `KEY=VALUE`.
+/// Returns an Ingress in `sso` that gives all paths of a hostname to a Service, and has the
+/// annotations `KEY=VALUE`.
 fn ingress_in_sso(
     host: &str,
     service: &str,
@@ -672,7 +687,12 @@ fn backend_protocol_does_not_affect_other_users_of_the_service() {
     );
     let services = config(&mut cluster).services.into_values();
     let found: Vec<_> = services
-        .map(|it| (it.protocol, it.tls.map(|tls| tls.skip_verification)))
+        .map(|service| {
+            (
+                service.protocol,
+                service.tls.map(|tls| tls.skip_verification),
+            )
+        })
         .collect();
     assert_eq!(
         found,
