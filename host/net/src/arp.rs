@@ -4,12 +4,10 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
+use etherparse::{ArpEthIpv4Packet, ArpOperation};
+
 use crate::links::Mac;
 use crate::packet_socket::PacketSocket;
-
-/// Hardware type (Ethernet), protocol type (IPv4), and the lengths of their addresses.
-const HEADER: [u8; 6] = [0, 1, 8, 0, 6, 4];
-const REQUEST: [u8; 2] = [0, 1];
 
 /// Addresses of an ARP request or reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,34 +26,27 @@ pub struct ArpSocket(PacketSocket);
 // === impl ArpPacket ===
 
 impl ArpPacket {
+    /// Returns `None` unless `bytes` is a complete packet for Ethernet and IPv4.
     fn parse(bytes: &[u8]) -> Option<ArpPacket> {
-        let ip = |offset: usize| {
-            bytes
-                .get(offset..)?
-                .first_chunk::<4>()
-                .copied()
-                .map(Ipv4Addr::from)
-        };
-        let packet = ArpPacket {
-            sender_mac: *bytes.get(8..)?.first_chunk()?,
-            sender_ip: ip(14)?,
-            target_ip: ip(24)?,
-        };
-        bytes.starts_with(&HEADER).then_some(packet)
+        // Error ignored: any host on the link can send malformed packets, which are skipped.
+        let packet = etherparse::ArpPacket::from_slice(bytes).ok()?;
+        let packet = packet.try_eth_ipv4().ok()?;
+        Some(ArpPacket {
+            sender_mac: packet.sender_mac,
+            sender_ip: packet.sender_ipv4_addr(),
+            target_ip: packet.target_ipv4_addr(),
+        })
     }
 
-    fn encode_request(&self) -> Vec<u8> {
-        let sender = self.sender_ip.octets();
-        let target = self.target_ip.octets();
-        [
-            &HEADER[..],
-            &REQUEST,
-            &self.sender_mac,
-            &sender,
-            &Mac::default(),
-            &target,
-        ]
-        .concat()
+    fn encode_request(&self) -> [u8; ArpEthIpv4Packet::LEN] {
+        let request = ArpEthIpv4Packet {
+            operation: ArpOperation::REQUEST,
+            sender_mac: self.sender_mac,
+            sender_ipv4: self.sender_ip.octets(),
+            target_mac: Mac::default(),
+            target_ipv4: self.target_ip.octets(),
+        };
+        request.to_bytes()
     }
 }
 

@@ -7,6 +7,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 
+use etherparse::{
+    IcmpEchoHeader, Icmpv4Header, Icmpv4Type, Icmpv6Header, Icmpv6Type, IpNumber, Ipv4Header,
+    icmpv4, icmpv6,
+};
 use nix::errno::Errno;
 use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrStorage, bind, recvfrom,
@@ -15,26 +19,27 @@ use nix::sys::socket::{
 
 use crate::netns;
 
-/// Numbers of one version of ICMP.
+/// Differences between the two versions of ICMP.
 struct Protocol {
-    request: u8,
+    is_ipv6: bool,
+    /// Message type of an echo reply.
     reply: u32,
     /// Offset of the ICMP message in a reply. In IPv4, it follows an IP header without options.
     offset: u32,
 }
 
 const ICMP: Protocol = Protocol {
-    request: 8,
-    reply: 0,
-    offset: 20,
+    is_ipv6: false,
+    reply: icmpv4::TYPE_ECHO_REPLY as u32,
+    offset: Ipv4Header::MIN_LEN as u32,
 };
 const ICMPV6: Protocol = Protocol {
-    request: 128,
-    reply: 129,
+    is_ipv6: true,
+    reply: icmpv6::TYPE_ECHO_REPLY as u32,
     offset: 0,
 };
-/// Offset of the data in an ICMP message.
-const DATA: u32 = 8;
+/// Offset of the data in an echo message of either version.
+const DATA: u32 = Icmpv4Header::MIN_LEN as u32;
 /// Size of the send buffer in bytes. Requests to hosts that are off stay in it until ARP gives up.
 const SEND_BUFFER: usize = 1 << 20;
 /// Maximum number of replies that one call reads.
@@ -103,28 +108,20 @@ impl EchoSocket {
         };
         socket2::SockRef::from(&self.socket).set_header_included_v4(true)?;
         self.sequence = self.sequence.wrapping_add(1);
-        // The kernel sets length, identifier and checksum, and selects the route by the address of the call.
-        let header = [
-            0x45,
-            0,
-            0,
-            0,
-            0,
-            0,
-            0,
-            0,
-            64,
-            libc::IPPROTO_ICMP as u8,
-            0,
-            0,
-        ];
-        let packet = [
-            &header[..],
-            &source.octets(),
-            &to.octets(),
-            &request(&ICMP, self.token, self.sequence),
-        ]
-        .concat();
+
+        // The kernel sets the length, identifier and checksum. It selects the route by the address
+        // that is passed to `sendto`, not by the destination in the header.
+        let header = Ipv4Header {
+            dont_fragment: false,
+            time_to_live: 64,
+            protocol: IpNumber::ICMP,
+            source: source.octets(),
+            destination: to.octets(),
+            ..Ipv4Header::default()
+        };
+        let mut packet = header.to_bytes().to_vec();
+        packet.extend(request(&ICMP, self.token, self.sequence));
+
         sendto(
             self.socket.as_raw_fd(),
             &packet,
@@ -157,23 +154,20 @@ fn address(ip: IpAddr) -> SockaddrStorage {
 
 /// Encodes a request. The identifier is a part of the token, so that all requests to a host share a conntrack entry.
 fn request(protocol: &Protocol, token: u32, sequence: u16) -> Vec<u8> {
-    let high = (token >> 16) as u16;
-    let low = token as u16;
-    let mut words = [
-        u16::from_be_bytes([protocol.request, 0]),
-        0,
-        low,
-        sequence,
-        high,
-        low,
-    ];
-    let add = |sum: u16, word: &u16| {
-        let (sum, carry) = sum.overflowing_add(*word);
-        sum + u16::from(carry)
+    let echo = IcmpEchoHeader {
+        id: token as u16,
+        seq: sequence,
     };
-    // For IPv6, the kernel replaces the checksum.
-    words[1] = !words.iter().fold(0, add);
-    words.iter().flat_map(|word| word.to_be_bytes()).collect()
+    let data = token.to_be_bytes();
+
+    if protocol.is_ipv6 {
+        // The kernel computes the checksum, which covers the addresses in IPv6.
+        let header = Icmpv6Header::new(Icmpv6Type::EchoRequest(echo));
+        [header.to_bytes().as_slice(), &data].concat()
+    } else {
+        let header = Icmpv4Header::with_checksum(Icmpv4Type::EchoRequest(echo), &data);
+        [header.to_bytes().as_slice(), &data].concat()
+    }
 }
 
 /// Lets the kernel drop all packets but the replies with `token`. Otherwise, other ICMP traffic could fill the receive

@@ -4,22 +4,23 @@ use std::io;
 use std::net::Ipv6Addr;
 use std::path::Path;
 
+use etherparse::icmpv6::{self, NeighborAdvertisementHeader};
+use etherparse::{Icmpv6Header, Icmpv6Type, IpNumber, Ipv6Header};
+
 use crate::links::Mac;
 use crate::packet_socket::PacketSocket;
 
 /// Protocol number of ICMPv6.
-pub const ICMPV6: u8 = 58;
+pub const ICMPV6: u8 = IpNumber::IPV6_ICMP.0;
 /// ICMPv6 type of a neighbour solicitation.
-pub const SOLICITATION: u8 = 135;
+pub const SOLICITATION: u8 = icmpv6::TYPE_NEIGHBOR_SOLICITATION;
 /// ICMPv6 type of a neighbour advertisement.
-pub const ADVERTISEMENT: u8 = 136;
+pub const ADVERTISEMENT: u8 = icmpv6::TYPE_NEIGHBOR_ADVERTISEMENT;
 /// Hop limit of all packets. It proves that no router has forwarded them.
 const HOP_LIMIT: u8 = 255;
 /// Bytes that an advertisement has at these offsets: next header, hop limit, type and code.
 const ADVERTISEMENT_BYTES: [(u32, u8); 4] =
     [(6, ICMPV6), (7, HOP_LIMIT), (40, ADVERTISEMENT), (41, 0)];
-const FLAG_SOLICITED: u8 = 0x40;
-const FLAG_OVERRIDE: u8 = 0x20;
 const OPTION_SOURCE_MAC: u8 = 1;
 const OPTION_TARGET_MAC: u8 = 2;
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
@@ -50,8 +51,14 @@ impl Advertisement {
         {
             return None;
         }
-        let is_solicited = bytes.get(44)? & FLAG_SOLICITED != 0;
-        let (target, mut options) = bytes.get(48..)?.split_first_chunk::<16>()?;
+
+        // Error ignored: any host on the link can send truncated packets, which are skipped.
+        let (header, body) = Icmpv6Header::from_slice(bytes.get(Ipv6Header::LEN..)?).ok()?;
+        let Icmpv6Type::NeighborAdvertisement(flags) = header.icmp_type else {
+            return None;
+        };
+
+        let (target, mut options) = body.split_first_chunk::<16>()?;
         loop {
             // The length is in units of 8 bytes.
             match *options.first_chunk::<8>()? {
@@ -59,7 +66,7 @@ impl Advertisement {
                     return Some(Advertisement {
                         target: (*target).into(),
                         mac,
-                        is_solicited,
+                        is_solicited: flags.solicited,
                     });
                 }
                 [_, 0, ..] => return None,
@@ -103,15 +110,16 @@ impl NdpSocket {
             f,
         ]);
         let group = Ipv6Addr::from_bits(SOLICITED_NODES.to_bits() | (target.to_bits() & 0xff_ffff));
-        let message = message(SOLICITATION, 0, target, OPTION_SOURCE_MAC, own);
-        self.0
-            .send(&packet(source, group, message), multicast_mac(group))
+
+        let body = encode_body(target, OPTION_SOURCE_MAC, own);
+        let packet = encode_packet(source, group, Icmpv6Type::NeighborSolicitation, &body)?;
+        self.0.send(&packet, multicast_mac(group))
     }
 
     /// Tells all hosts that know `target` that it is now at `own`.
     pub fn advertise(&self, own: Mac, target: Ipv6Addr) -> io::Result<()> {
         self.0.send(
-            &unsolicited_advertisement(own, target),
+            &unsolicited_advertisement(own, target)?,
             multicast_mac(ALL_NODES),
         )
     }
@@ -122,44 +130,42 @@ impl NdpSocket {
     }
 }
 
-fn unsolicited_advertisement(own: Mac, target: Ipv6Addr) -> Vec<u8> {
-    packet(
-        target,
-        ALL_NODES,
-        message(ADVERTISEMENT, FLAG_OVERRIDE, target, OPTION_TARGET_MAC, own),
-    )
+fn unsolicited_advertisement(mac: Mac, target: Ipv6Addr) -> io::Result<Vec<u8>> {
+    let message_type = Icmpv6Type::NeighborAdvertisement(NeighborAdvertisementHeader {
+        router: false,
+        solicited: false,
+        r#override: true,
+    });
+    let body = encode_body(target, OPTION_TARGET_MAC, mac);
+    encode_packet(target, ALL_NODES, message_type, &body)
 }
 
-/// Returns an ICMPv6 message without its checksum.
-fn message(kind: u8, flags: u8, target: Ipv6Addr, option: u8, mac: Mac) -> Vec<u8> {
-    [
-        &[kind, 0, 0, 0, flags, 0, 0, 0][..],
-        &target.octets(),
-        &[option, 1],
-        &mac,
-    ]
-    .concat()
+/// Encodes what follows the ICMPv6 header: the target, and one option with a MAC address.
+fn encode_body(target: Ipv6Addr, option: u8, mac: Mac) -> Vec<u8> {
+    // The length of an option is in units of 8 bytes.
+    [target.octets().as_slice(), &[option, 1], &mac].concat()
 }
 
-/// Adds the IPv6 header and the checksum to a [`message`].
-fn packet(source: Ipv6Addr, destination: Ipv6Addr, mut message: Vec<u8>) -> Vec<u8> {
-    let addresses = [source.octets(), destination.octets()].concat();
-    let length = message.len() as u8;
-    let summed = [&addresses[..], &[0, length, 0, ICMPV6], &message].concat();
-    let sum: u32 = summed
-        .as_chunks()
-        .0
-        .iter()
-        .map(|word| u32::from(u16::from_be_bytes(*word)))
-        .sum();
-    let fold = |sum: u32| (sum & 0xffff) + (sum >> 16);
-    message.splice(2..4, (!(fold(fold(sum)) as u16)).to_be_bytes());
-    [
-        &[0x60, 0, 0, 0, 0, length, ICMPV6, HOP_LIMIT][..],
-        &addresses,
-        &message,
-    ]
-    .concat()
+/// Prepends the IPv6 and ICMPv6 headers to `body`. Fails only if `body` is too long for a packet.
+fn encode_packet(
+    source: Ipv6Addr,
+    destination: Ipv6Addr,
+    message_type: Icmpv6Type,
+    body: &[u8],
+) -> io::Result<Vec<u8>> {
+    let mut ip = Ipv6Header {
+        next_header: IpNumber::IPV6_ICMP,
+        hop_limit: HOP_LIMIT,
+        source: source.octets(),
+        destination: destination.octets(),
+        ..Ipv6Header::default()
+    };
+    let icmp = Icmpv6Header::with_checksum(message_type, ip.source, ip.destination, body)
+        .map_err(io::Error::other)?;
+    ip.set_payload_length(icmp.header_len() + body.len())
+        .map_err(io::Error::other)?;
+
+    Ok([ip.to_bytes().as_slice(), &icmp.to_bytes(), body].concat())
 }
 
 fn multicast_mac(group: Ipv6Addr) -> Mac {
@@ -175,7 +181,7 @@ mod tests {
     fn only_complete_advertisements_from_the_link_are_parsed() {
         let mac = [2, 3, 4, 5, 6, 7];
         let target = "2001:db8::7".parse().unwrap();
-        let bytes = unsolicited_advertisement(mac, target);
+        let bytes = unsolicited_advertisement(mac, target).unwrap();
         assert_eq!(
             Advertisement::parse(&bytes),
             Some(Advertisement {

@@ -1,26 +1,58 @@
-//! DHCP client (RFC 2131) as a state machine. It exchanges whole IPv4 packets, because it starts without an address.
+//! DHCP client (RFC 2131) as a state machine.
 //!
-//! All requests are broadcasts, so a renewal has the form of rebinding. It never releases a lease: the pod's replacement has
-//! the same MAC address, and gets the same address. Times are monotonic.
+//! The client broadcasts DISCOVER, answers the first OFFER with a REQUEST, and holds a [`Lease`]
+//! once a server replies with ACK. It exchanges whole IPv4 packets, because it starts without an
+//! address. Times come from a monotonic clock.
+//!
+//! All requests are broadcasts, so a renewal has the form of rebinding. The client never releases
+//! a lease: the pod's replacement has the same MAC address, and should get the same IP address.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::ops::Range;
 use std::time::Duration;
 
+use etherparse::{IpNumber, Ipv4Header, UdpHeader};
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-/// Offsets and bytes by which a packet for the client is recognized: no IP options, UDP, and port 68.
+/// Offsets and bytes by which a packet for the client is recognized: no IP options, UDP, and port
+/// 68.
 pub const REPLY_BYTES: [(u32, u8); 4] = [(0, 0x45), (9, 17), (22, 0), (23, 68)];
 /// Length of the IP and UDP headers.
-const HEADERS: usize = 28;
+const HEADERS: usize = Ipv4Header::MIN_LEN + UdpHeader::LEN;
+const SERVER_PORT: u16 = 67;
+const CLIENT_PORT: u16 = 68;
 /// Length of a request. Some relays drop shorter ones (RFC 1542, section 2.1).
 const REQUEST_BYTES: usize = 300;
+/// Magic cookie that precedes the options.
 const COOKIE: [u8; 4] = [99, 130, 83, 99];
 /// Number of requests for an offer, after which the client starts again.
 const MAX_REQUESTS: u32 = 3;
 /// Shortest time between two renewals. Each one is written to the disk.
 const MIN_RENEWAL_SECONDS: u32 = 5;
+/// Shortest accepted prefix. The route to a larger network would capture the pod's packets for the
+/// cluster.
+const MIN_PREFIX_LENGTH: u32 = 8;
+/// Delay before the client starts again after a server refused its request.
+const DELAY_AFTER_NAK: Duration = Duration::from_secs(1);
+/// Delay before the client starts again after it declined an address (RFC 2131, section 3.1).
+const DELAY_AFTER_DECLINE: Duration = Duration::from_secs(10);
+
+// Positions of the fixed fields of a message (RFC 2131, figure 1).
+const OPERATION: usize = 0;
+const HARDWARE_TYPE: usize = 1;
+const HARDWARE_ADDRESS_LENGTH: usize = 2;
+const TRANSACTION_ID: Range<usize> = 4..8;
+const CLIENT_ADDRESS: Range<usize> = 12..16;
+const YOUR_ADDRESS: Range<usize> = 16..20;
+const CLIENT_MAC: Range<usize> = 28..34;
+const FIXED_FIELDS_BYTES: usize = 236;
+
+// Values of the fixed fields.
+const BOOT_REQUEST: u8 = 1;
+const BOOT_REPLY: u8 = 2;
+const ETHERNET: u8 = 1;
 
 // Message types.
 const DISCOVER: u8 = 1;
@@ -31,6 +63,7 @@ const ACK: u8 = 5;
 const NAK: u8 = 6;
 
 // Options (RFC 2132).
+const PAD: u8 = 0;
 const SUBNET_MASK: u8 = 1;
 const ROUTER: u8 = 3;
 const REQUESTED_ADDRESS: u8 = 50;
@@ -54,13 +87,29 @@ pub struct Lease {
     pub expires_at: Duration,
 }
 
+/// Address that a server has offered.
+#[derive(Clone, Copy, Debug)]
+struct Offer {
+    address: Ipv4Addr,
+    server: Ipv4Addr,
+}
+
+/// Message from a server.
+struct Reply<'a> {
+    transaction: u32,
+    client_mac: [u8; 6],
+    /// Address that the server offers or grants.
+    address: Ipv4Addr,
+    options: BTreeMap<u8, &'a [u8]>,
+}
+
 /// Client of one interface.
 #[derive(Debug, Default)]
 pub struct DhcpClient {
     mac: [u8; 6],
     transaction: u32,
-    /// Address and server of the offer that is requested.
-    offer: Option<(Ipv4Addr, Ipv4Addr)>,
+    /// Offer that the client is requesting.
+    offer: Option<Offer>,
     lease: Option<Lease>,
     /// Number of requests without an answer.
     attempts: u32,
@@ -69,7 +118,8 @@ pub struct DhcpClient {
 }
 
 impl DhcpClient {
-    /// Creates a client. It uses a `saved` lease at once, and asks for its renewal. `transaction` must be random.
+    /// Creates a client. It uses a `saved` lease at once, and asks for its renewal. `transaction`
+    /// must be random.
     pub fn new(mac: [u8; 6], transaction: u32, saved: Option<Lease>) -> Self {
         Self {
             mac,
@@ -86,8 +136,10 @@ impl DhcpClient {
 
     /// Returns when [`Self::handle_timeout`] must be called.
     pub fn poll_timeout(&self) -> Duration {
-        self.lease
-            .map_or(self.due, |lease| lease.expires_at.min(self.due))
+        match self.lease {
+            Some(lease) => lease.expires_at.min(self.due),
+            None => self.due,
+        }
     }
 
     /// Ends an expired lease, or returns the packet that is due.
@@ -101,77 +153,77 @@ impl DhcpClient {
             return None;
         }
 
+        // Back off exponentially, from 2 to 16 seconds.
         self.due = now + Duration::from_secs(2 << self.attempts.min(3));
         self.attempts = self.attempts.saturating_add(1);
-        Some(
-            self.encode(if self.lease.is_some() || self.offer.is_some() {
-                REQUEST
-            } else {
-                DISCOVER
-            }),
-        )
+
+        if self.lease.is_some() || self.offer.is_some() {
+            Some(self.encode(REQUEST))
+        } else {
+            Some(self.encode(DISCOVER))
+        }
     }
 
-    /// Processes a packet with [`REPLY_BYTES`]. Returns `None` if it is invalid, or not the awaited answer.
+    /// Processes a packet with [`REPLY_BYTES`]. Returns `None` if it is invalid, or not the awaited
+    /// answer.
     pub fn handle_packet(&mut self, packet: &[u8], now: Duration) -> Option<()> {
-        let (header, options) = packet.get(HEADERS..)?.split_at_checked(236)?;
-        let is_answer = header[0] == 2 && header[4..8] == self.transaction.to_be_bytes();
-        (is_answer && header[28..34] == self.mac && self.attempts > 0).then_some(())?;
+        let reply = Reply::parse(packet)?;
+        let is_for_client = reply.transaction == self.transaction && reply.client_mac == self.mac;
+        if !is_for_client || self.attempts == 0 {
+            return None;
+        }
 
-        let options = parse_options(options.strip_prefix(&COOKIE)?);
-        let number = |code: u8| {
-            options
-                .get(&code)?
-                .first_chunk::<4>()
-                .copied()
-                .map(u32::from_be_bytes)
+        let address = reply.address;
+        let server = Ipv4Addr::from(reply.u32_option(SERVER)?);
+        let chosen_server = match self.offer {
+            Some(offer) => Some(offer.server),
+            None => self.lease.map(|lease| lease.server),
         };
-        let address = Ipv4Addr::new(header[16], header[17], header[18], header[19]);
-        let is_unicast = |ip: Ipv4Addr| !matches!(ip.octets()[0], 0 | 127 | 224..);
-        let server = Ipv4Addr::from(number(SERVER)?);
-        let chosen = self
-            .offer
-            .map(|(_, server)| server)
-            .or(self.lease.map(|lease| lease.server));
 
-        match *options.get(&MESSAGE_TYPE)?.first()? {
-            OFFER if chosen.is_none() && is_unicast(address) => {
-                self.offer = Some((address, server));
+        match *reply.options.get(&MESSAGE_TYPE)?.first()? {
+            OFFER if chosen_server.is_none() && is_unicast(address) => {
+                self.offer = Some(Offer { address, server });
                 self.attempts = 0;
                 self.due = now;
             }
-            ACK if chosen.is_some() && is_unicast(address) => {
-                let seconds = number(LEASE_TIME)?.max(2 * MIN_RENEWAL_SECONDS);
-                let renewal = number(RENEWAL_TIME)
+            ACK if chosen_server.is_some() && is_unicast(address) => {
+                let seconds = reply.u32_option(LEASE_TIME)?.max(2 * MIN_RENEWAL_SECONDS);
+                let renewal = reply
+                    .u32_option(RENEWAL_TIME)
                     .unwrap_or(seconds)
                     .clamp(MIN_RENEWAL_SECONDS, seconds / 2);
-                // The route to a larger network would take the pod's packets for the cluster.
-                let mask = number(SUBNET_MASK).filter(|mask| mask.leading_ones() >= 8)?;
+                let mask = reply.u32_option(SUBNET_MASK)?;
+                if mask.leading_ones() < MIN_PREFIX_LENGTH {
+                    return None;
+                }
+
                 let lease = Lease {
-                    // Error ignored: an answer with an invalid mask counts as none.
+                    // Error ignored: an answer with an invalid mask counts as no answer.
                     address: Ipv4Net::with_netmask(address, mask.into()).ok()?,
-                    router: number(ROUTER)
+                    router: reply
+                        .u32_option(ROUTER)
                         .map(Ipv4Addr::from)
-                        .filter(|ip| is_unicast(*ip) && *ip != address),
+                        .filter(|router| is_unicast(*router) && *router != address),
                     server,
                     expires_at: now + Duration::from_secs(seconds.into()),
                 };
                 self.begin(Some(lease), now + Duration::from_secs(renewal.into()));
             }
-            NAK if chosen == Some(server) => self.begin(None, now + Duration::from_secs(1)),
+            NAK if chosen_server == Some(server) => self.begin(None, now + DELAY_AFTER_NAK),
             _ => return None,
         }
         Some(())
     }
 
-    /// Gives up the lease, because another host has its address. Returns the packet that tells the server.
+    /// Gives up the lease, because another host has its address. Returns the packet that tells the
+    /// server.
     pub fn decline(&mut self, now: Duration) -> Vec<u8> {
-        self.offer = self
-            .lease
-            .take()
-            .map(|lease| (lease.address.addr(), lease.server));
+        self.offer = self.lease.take().map(|lease| Offer {
+            address: lease.address.addr(),
+            server: lease.server,
+        });
         let packet = self.encode(DECLINE);
-        self.begin(None, now + Duration::from_secs(10));
+        self.begin(None, now + DELAY_AFTER_DECLINE);
         packet
     }
 
@@ -183,56 +235,90 @@ impl DhcpClient {
         };
     }
 
-    fn encode(&self, kind: u8) -> Vec<u8> {
-        let own = self
-            .lease
-            .map_or([0; 4], |lease| lease.address.addr().octets());
-        let transaction = self.transaction.to_be_bytes();
-        let mut message = [
-            &[1, 1, 6, 0][..],
-            &transaction,
-            &[0; 4],
-            &own,
-            &[0; 12],
-            &self.mac,
-        ]
-        .concat();
-        message.resize(236, 0);
+    /// Encodes a message as an IPv4 packet.
+    fn encode(&self, message_type: u8) -> Vec<u8> {
+        let client_address = match self.lease {
+            Some(lease) => lease.address.addr(),
+            None => Ipv4Addr::UNSPECIFIED,
+        };
+
+        let mut message = vec![0; FIXED_FIELDS_BYTES];
+        message[OPERATION] = BOOT_REQUEST;
+        message[HARDWARE_TYPE] = ETHERNET;
+        message[HARDWARE_ADDRESS_LENGTH] = self.mac.len() as u8;
+        message[TRANSACTION_ID].copy_from_slice(&self.transaction.to_be_bytes());
+        message[CLIENT_ADDRESS].copy_from_slice(&client_address.octets());
+        message[CLIENT_MAC].copy_from_slice(&self.mac);
+
+        // Each option consists of its code, the length of its value, and the value.
         message.extend(COOKIE);
-        message.extend([MESSAGE_TYPE, 1, kind]);
-        if let Some((address, server)) = self.offer {
-            message.extend(
-                [
-                    &[REQUESTED_ADDRESS, 4][..],
-                    &address.octets(),
-                    &[SERVER, 4],
-                    &server.octets(),
-                ]
-                .concat(),
-            );
+        message.extend([MESSAGE_TYPE, 1, message_type]);
+        if let Some(offer) = self.offer {
+            message.extend([REQUESTED_ADDRESS, 4]);
+            message.extend(offer.address.octets());
+            message.extend([SERVER, 4]);
+            message.extend(offer.server.octets());
         }
-        if kind != DECLINE {
+        if message_type != DECLINE {
             message.extend([PARAMETERS, 4, SUBNET_MASK, ROUTER, LEASE_TIME, RENEWAL_TIME]);
         }
         message.push(END);
         message.resize(REQUEST_BYTES, 0);
 
-        // The lengths are 328 and 308 bytes. UDP needs no checksum.
-        let mut ip = [
-            &[0x45, 0, 1, 72, 0, 0, 0, 0, 64, 17, 0, 0][..],
-            &own,
-            &[255; 4],
-        ]
-        .concat();
-        let sum: u32 = ip
-            .as_chunks::<2>()
-            .0
-            .iter()
-            .map(|word| u32::from(u16::from_be_bytes(*word)))
-            .sum();
-        ip[10..12].copy_from_slice(&(0xffff - sum % 0xffff).to_be_bytes()[2..]);
-        [&ip[..], &[0, 68, 0, 67, 1, 52, 0, 0], &message].concat()
+        broadcast_packet(client_address, &message)
     }
+}
+
+impl<'a> Reply<'a> {
+    /// Returns `None` if the packet is truncated, or is not a DHCP reply.
+    fn parse(packet: &'a [u8]) -> Option<Self> {
+        let message = packet.get(HEADERS..)?;
+        let (fields, options) = message.split_at_checked(FIXED_FIELDS_BYTES)?;
+        if fields[OPERATION] != BOOT_REPLY {
+            return None;
+        }
+
+        Some(Self {
+            transaction: u32::from_be_bytes(*fields[TRANSACTION_ID].first_chunk()?),
+            client_mac: *fields[CLIENT_MAC].first_chunk()?,
+            address: Ipv4Addr::from(*fields[YOUR_ADDRESS].first_chunk::<4>()?),
+            options: parse_options(options.strip_prefix(&COOKIE)?),
+        })
+    }
+
+    /// Returns the first four bytes of an option, such as the first address in a list of routers.
+    fn u32_option(&self, code: u8) -> Option<u32> {
+        let value = self.options.get(&code)?;
+        Some(u32::from_be_bytes(*value.first_chunk()?))
+    }
+}
+
+/// Prepends the IPv4 and UDP headers that send `message` to all servers.
+fn broadcast_packet(source: Ipv4Addr, message: &[u8]) -> Vec<u8> {
+    let udp = UdpHeader {
+        source_port: CLIENT_PORT,
+        destination_port: SERVER_PORT,
+        length: UdpHeader::LEN_U16 + message.len() as u16,
+        // The checksum of UDP is optional in IPv4.
+        checksum: 0,
+    };
+    let mut ip = Ipv4Header {
+        total_len: Ipv4Header::MIN_LEN_U16 + udp.length,
+        dont_fragment: false,
+        time_to_live: 64,
+        protocol: IpNumber::UDP,
+        source: source.octets(),
+        destination: Ipv4Addr::BROADCAST.octets(),
+        ..Ipv4Header::default()
+    };
+    ip.header_checksum = ip.calc_header_checksum();
+
+    [ip.to_bytes().as_slice(), &udp.to_bytes(), message].concat()
+}
+
+/// Returns `false` for 0.0.0.0/8, and for loopback, multicast and reserved addresses.
+fn is_unicast(address: Ipv4Addr) -> bool {
+    !matches!(address.octets()[0], 0 | 127 | 224..)
 }
 
 /// Returns the values of the options by their codes, up to the first incomplete one.
@@ -241,8 +327,8 @@ fn parse_options(mut bytes: &[u8]) -> BTreeMap<u8, &[u8]> {
     while let [code, length, rest @ ..] = bytes
         && *code != END
     {
-        // Code 0 is padding, and has no length.
-        let split = if *code == 0 {
+        // Padding has no length byte.
+        let split = if *code == PAD {
             bytes.split_at_checked(1)
         } else {
             rest.split_at_checked((*length).into())
@@ -265,7 +351,8 @@ mod tests {
         Duration::from_secs(seconds)
     }
 
-    /// Returns the answer of the server 192.0.2.`server`, with a lease of 120 seconds that is renewed after 50.
+    /// Returns the answer of the server 192.0.2.`server`, with a lease of 120 seconds that is
+    /// renewed after 50.
     fn answer(request: &[u8], kind: u8, server: u8) -> Vec<u8> {
         let mut packet = request[..HEADERS + 240].to_vec();
         packet[HEADERS] = 2;

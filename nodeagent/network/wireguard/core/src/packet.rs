@@ -2,13 +2,16 @@
 
 use std::net::IpAddr;
 
-const TCP: u8 = 6;
-const TCP_HEADER: usize = 20;
+use etherparse::checksum::Sum16BitWords;
+use etherparse::tcp_option::{KIND_END, KIND_MAXIMUM_SEGMENT_SIZE, KIND_NOOP};
+use etherparse::{IpNumber, Ipv4Header, Ipv6Header, TcpHeader, TcpHeaderSlice};
+
+/// Length of a TCP header without options.
+const TCP_HEADER: usize = TcpHeader::MIN_LEN;
+/// Offset of the checksum in a TCP header.
 const TCP_CHECKSUM: usize = 16;
-const SYN: u8 = 0x02;
-const OPTION_END: u8 = 0;
-const OPTION_NOP: u8 = 1;
-const OPTION_MSS: u8 = 2;
+/// First byte of an IPv4 header without options: version 4, and a length of 5 words.
+const IPV4_WITHOUT_OPTIONS: u8 = 0x45;
 
 /// Addresses and length of an IP packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,86 +24,121 @@ pub struct Header {
     pub length: usize,
 }
 
-/// Returns the header of an IPv4 or IPv6 packet. `None` if it is neither, or is truncated.
-pub fn addresses(packet: &[u8]) -> Option<Header> {
-    let number = |at| bytes(packet, at).map(|bytes| usize::from(u16::from_be_bytes(bytes)));
-    let (source, destination, length, minimum) = match packet.first()? >> 4 {
-        4 => (
-            bytes::<4>(packet, 12)?.into(),
-            bytes::<4>(packet, 16)?.into(),
-            number(2)?,
-            20,
-        ),
-        6 => (
-            bytes::<16>(packet, 8)?.into(),
-            bytes::<16>(packet, 24)?.into(),
-            number(4)? + 40,
-            40,
-        ),
-        _ => return None,
-    };
-    (minimum..=packet.len())
-        .contains(&length)
-        .then_some(Header {
-            source,
-            destination,
-            length,
-        })
+/// IP header without options and extensions. The kernel validates those, so the tunnel does not.
+enum FixedHeader {
+    V4(Ipv4Header),
+    V6(Ipv6Header),
 }
 
-/// Lowers the MSS in a SYN segment, so that the segments of its connection fit into `mtu` bytes. Without this, a client
-/// outside the cluster would depend on ICMP.
+impl FixedHeader {
+    fn parse(packet: &[u8]) -> Option<Self> {
+        if is_ipv4(packet) {
+            let mut fixed = bytes::<{ Ipv4Header::MIN_LEN }>(packet, 0)?;
+            fixed[0] = IPV4_WITHOUT_OPTIONS;
+            // Error ignored: version and length are valid, and nothing else is checked.
+            let (header, _) = Ipv4Header::from_slice(&fixed).ok()?;
+            Some(Self::V4(header))
+        } else {
+            // Error ignored: `None` stands for a packet that is truncated or not IP.
+            let (header, _) = Ipv6Header::from_slice(packet).ok()?;
+            Some(Self::V6(header))
+        }
+    }
+}
+
+/// Returns the header of an IPv4 or IPv6 packet. `None` if it is neither, or is truncated.
+pub fn addresses(packet: &[u8]) -> Option<Header> {
+    let header = match FixedHeader::parse(packet)? {
+        FixedHeader::V4(ip) => Header {
+            source: ip.source.into(),
+            destination: ip.destination.into(),
+            length: ip.total_len.into(),
+        },
+        FixedHeader::V6(ip) => Header {
+            source: ip.source.into(),
+            destination: ip.destination.into(),
+            length: Ipv6Header::LEN + usize::from(ip.payload_length),
+        },
+    };
+    if header.length < Ipv4Header::MIN_LEN || header.length > packet.len() {
+        return None;
+    }
+    Some(header)
+}
+
+/// Lowers the MSS in a SYN segment, so that the segments of its connection fit into `mtu` bytes.
+/// Without this, a client outside the cluster would depend on ICMP.
 pub fn clamp_mss(packet: &mut [u8], mtu: u16) {
-    let Some((start, at)) = find_mss(packet) else {
+    let Some((tcp_offset, mss_offset)) = find_mss(packet) else {
         return;
     };
-    let ip_header = if packet[0] >> 4 == 4 { 20 } else { 40 };
-    let limit = mtu.saturating_sub(ip_header + TCP_HEADER as u16);
-    let tcp = &mut packet[start..];
-    let word = |tcp: &[u8], at: usize| u16::from_be_bytes([tcp[at], tcp[at + 1]]);
-    let previous = word(tcp, at);
+    let ip_header = if is_ipv4(packet) {
+        Ipv4Header::MIN_LEN
+    } else {
+        Ipv6Header::LEN
+    };
+    let limit = mtu.saturating_sub((ip_header + TCP_HEADER) as u16);
+
+    let tcp = &mut packet[tcp_offset..];
+    let previous = u16::from_be_bytes([tcp[mss_offset], tcp[mss_offset + 1]]);
     if previous <= limit {
         return;
     }
-    tcp[at..at + 2].copy_from_slice(&limit.to_be_bytes());
-    // RFC 1624. At an odd offset, the two bytes are in different words of the sum.
-    let aligned = |value: u16| {
-        u32::from(if at.is_multiple_of(2) {
-            value
-        } else {
-            value.swap_bytes()
-        })
+    tcp[mss_offset..mss_offset + 2].copy_from_slice(&limit.to_be_bytes());
+
+    // Update the checksum incrementally (RFC 1624). At an odd offset, the two bytes of the MSS are
+    // in different words of the sum, so they count in reverse order.
+    let to_bytes = if mss_offset.is_multiple_of(2) {
+        u16::to_be_bytes
+    } else {
+        u16::to_le_bytes
     };
-    let mut sum = u32::from(!word(tcp, TCP_CHECKSUM)) + aligned(!previous) + aligned(limit);
-    while sum > 0xffff {
-        sum = (sum & 0xffff) + (sum >> 16);
-    }
-    tcp[TCP_CHECKSUM..TCP_CHECKSUM + 2].copy_from_slice(&(!(sum as u16)).to_be_bytes());
+    let checksum = Sum16BitWords::new()
+        .add_2bytes([!tcp[TCP_CHECKSUM], !tcp[TCP_CHECKSUM + 1]])
+        .add_2bytes(to_bytes(!previous))
+        .add_2bytes(to_bytes(limit))
+        .ones_complement();
+    // The sum is in network byte order already.
+    tcp[TCP_CHECKSUM..TCP_CHECKSUM + 2].copy_from_slice(&checksum.to_ne_bytes());
 }
 
-/// Returns the offset of the TCP header of a SYN segment, and that of the MSS in this header.
+/// Returns the offset of the TCP header in a SYN segment, and the offset of the MSS in that header.
 fn find_mss(packet: &[u8]) -> Option<(usize, usize)> {
-    let first = *packet.first()?;
-    let start = match first >> 4 {
-        4 if *packet.get(9)? == TCP && u16::from_be_bytes(bytes(packet, 6)?) & 0x1fff == 0 => {
-            usize::from(first & 0x0f) * 4
+    let tcp_offset = match FixedHeader::parse(packet)? {
+        FixedHeader::V4(ip) if ip.protocol == IpNumber::TCP && ip.fragment_offset.value() == 0 => {
+            let words_with_options = packet[0] & 0x0f;
+            usize::from(words_with_options) * 4
         }
-        6 if *packet.get(6)? == TCP => 40,
+        FixedHeader::V6(ip) if ip.next_header == IpNumber::TCP => Ipv6Header::LEN,
         _ => return None,
     };
-    let [offset, flags] = bytes(packet, start + 12)?;
-    let header = packet
-        .get(start..start + usize::from(offset >> 4) * 4)
-        .filter(|_| flags & SYN != 0)?;
-    let mut at = TCP_HEADER;
-    loop {
-        at += match *header.get(at)? {
-            OPTION_END => return None,
-            OPTION_NOP => 1,
-            OPTION_MSS => return (bytes::<4>(header, at)?[1] == 4).then_some((start, at + 2)),
-            _ => usize::from(*header.get(at + 1)?).max(2),
-        };
+    // Error ignored: a malformed segment is forwarded unchanged.
+    let tcp = TcpHeaderSlice::from_slice(packet.get(tcp_offset..)?).ok()?;
+    if !tcp.syn() {
+        return None;
     }
+
+    // The option iterator of etherparse stops at unknown options, which can precede the MSS.
+    let header = tcp.slice();
+    let mut offset = TCP_HEADER;
+    loop {
+        match *header.get(offset)? {
+            KIND_END => return None,
+            KIND_NOOP => offset += 1,
+            KIND_MAXIMUM_SEGMENT_SIZE => {
+                let [_kind, length, _, _] = bytes(header, offset)?;
+                if length != 4 {
+                    return None;
+                }
+                return Some((tcp_offset, offset + 2));
+            }
+            _ => offset += usize::from(*header.get(offset + 1)?).max(2),
+        }
+    }
+}
+
+fn is_ipv4(packet: &[u8]) -> bool {
+    packet.first().is_some_and(|byte| byte >> 4 == 4)
 }
 
 fn bytes<const N: usize>(packet: &[u8], at: usize) -> Option<[u8; N]> {
@@ -112,6 +150,9 @@ mod tests {
     use rand::{Rng, SeedableRng};
 
     use super::*;
+
+    const TCP: u8 = 6;
+    const SYN: u8 = 0x02;
 
     /// Returns a segment with these flags and 8 bytes of options.
     fn segment(ip_header: usize, flags: u8, options: [u8; 8]) -> Vec<u8> {
