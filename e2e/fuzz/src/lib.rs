@@ -14,6 +14,7 @@
 )]
 
 mod compose;
+mod dhcp;
 mod dockerfile;
 mod gateway;
 mod server;
@@ -81,6 +82,10 @@ pub const TARGETS: &[Target] = &[
     Target {
         name: "compose",
         run: compose::compose,
+    },
+    Target {
+        name: "dhcp",
+        run: dhcp::dhcp,
     },
 ];
 

@@ -133,5 +133,6 @@ macro_rules! targets {
 }
 
 targets! {
-    decode patch apply selector cel protobuf spdy request route proxy_header annotations dockerfile compose
+    decode patch apply selector cel protobuf spdy request route proxy_header annotations
+    dockerfile compose dhcp
 }
