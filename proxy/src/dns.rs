@@ -1,5 +1,5 @@
-//! Cluster DNS server of one node. It resolves cluster names from the local zone and forwards all other queries to the
-//! host's DNS servers, or to those of a stub domain.
+//! Cluster DNS server of one node. It resolves cluster names from the local zone and forwards all
+//! other queries to the host's DNS servers, or to the servers of a stub domain.
 
 mod forwarder;
 mod limit;
@@ -43,8 +43,18 @@ const MIN_UDP_RESPONSE_BYTES: u16 = 512;
 const MAX_UDP_RESPONSE_BYTES: u16 = 4096;
 /// Maximum number of cluster names to look up when following CNAMEs.
 const MAX_CNAME_LOOKUPS: usize = 8;
+/// Priority and weight of all SRV records, so that clients choose evenly.
+const SRV_PRIORITY: u16 = 0;
+const SRV_WEIGHT: u16 = 100;
 
-/// Serves DNS on `sockets` until the returned server is dropped. Queries wait in the sockets until the zone is synced.
+// Fields of the SOA record that only secondary servers would use.
+const SOA_SERIAL: u32 = 1;
+const SOA_REFRESH_SECONDS: i32 = 7200;
+const SOA_RETRY_SECONDS: i32 = 1800;
+const SOA_EXPIRE_SECONDS: i32 = 86400;
+
+/// Serves DNS on `sockets` until the returned server is dropped. Queries wait in the sockets until
+/// the zone is synced.
 ///
 /// # Errors
 /// If the thread of the server cannot be started.
@@ -68,23 +78,29 @@ pub fn serve(
 
 /// Returns the DNS servers of the host, parsed from its `resolv.conf`.
 pub fn upstream(resolv_conf: &str) -> Vec<SocketAddr> {
-    let servers = resolv_conf
-        .lines()
-        .filter_map(|line| line.trim().strip_prefix("nameserver"));
+    let mut servers = Vec::new();
+    for line in resolv_conf.lines() {
+        let Some(address) = line.trim().strip_prefix("nameserver") else {
+            continue;
+        };
+        match name_server(address.trim()) {
+            Some(server) => servers.push(server),
+            None => debug!(line, "skipping an unusable name server in resolv.conf"),
+        }
+    }
     servers
-        .filter_map(|address| name_server(address.trim()))
-        .collect()
 }
 
-/// Parses the address of a name server. A link-local address has a network interface: `fe80::1%eth0`.
+/// Parses the address of a name server. A link-local address has a network interface:
+/// `fe80::1%eth0`.
 fn name_server(text: &str) -> Option<SocketAddr> {
     let (address, interface) = text.split_once('%').unwrap_or((text, ""));
     match address.parse().ok()? {
         IpAddr::V6(ip) if !interface.is_empty() => {
-            let index = interface
-                .parse()
-                .ok()
-                .or_else(|| nix::net::if_::if_nametoindex(interface).ok())?;
+            let index = match interface.parse() {
+                Ok(index) => index,
+                Err(_) => nix::net::if_::if_nametoindex(interface).ok()?,
+            };
             Some(SocketAddrV6::new(ip, PORT, 0, index).into())
         }
         ip => Some(SocketAddr::new(ip, PORT)),
@@ -119,6 +135,16 @@ struct DnsResponse {
     answers: Vec<DnsRecord>,
     authorities: Vec<DnsRecord>,
     additionals: Vec<DnsRecord>,
+}
+
+impl DnsResponse {
+    /// Returns a response without records.
+    fn from_code(code: ResponseCode) -> Self {
+        Self {
+            code,
+            ..Self::default()
+        }
+    }
 }
 
 #[async_trait::async_trait]
@@ -159,18 +185,18 @@ impl DnsHandler {
         let mut message = Message::response(metadata.id, metadata.op_code);
         message.metadata = metadata;
         message.edns = edns;
-        message.queries.extend(
-            request
-                .request_info()
-                .ok()
-                .map(|info| info.query.original().clone()),
-        );
+        // A malformed request has no question to repeat.
+        if let Ok(info) = request.request_info() {
+            message.queries.push(info.query.original().clone());
+        }
         message.answers = sections.answers;
         message.authorities = sections.authorities;
         message.additionals = sections.additionals;
         message
     }
 
+    /// Resolves a query, records it in the lookup log and the metrics, and returns the parts of the
+    /// response.
     async fn respond(&self, request: &Request) -> (Metadata, Option<Edns>, DnsResponse) {
         let start = Instant::now();
         self.activity.received.fetch_add(1, Ordering::Relaxed);
@@ -208,7 +234,8 @@ impl DnsHandler {
             sections.authentic_data && (flags.authentic_data || flags.dnssec_ok == Some(true));
         metadata.recursion_available = true;
 
-        // The size of a UDP response is limited to what the client accepts, which is 512 bytes without EDNS (RFC 6891).
+        // The size of a UDP response is limited to what the client accepts, which is 512 bytes
+        // without EDNS (RFC 6891).
         let edns = request.edns.as_ref().map(|requested| {
             let mut edns = Edns::new();
             edns.set_max_payload(
@@ -224,16 +251,14 @@ impl DnsHandler {
 
     async fn resolve(&self, request: &Request) -> DnsResponse {
         if request.metadata.op_code != OpCode::Query {
-            return DnsResponse {
-                code: ResponseCode::NotImp,
-                ..DnsResponse::default()
-            };
+            return DnsResponse::from_code(ResponseCode::NotImp);
         }
-        let Ok(info) = request.request_info() else {
-            return DnsResponse {
-                code: ResponseCode::FormErr,
-                ..DnsResponse::default()
-            };
+        let info = match request.request_info() {
+            Ok(info) => info,
+            Err(error) => {
+                debug!(%error, client = %request.src(), "malformed DNS query; answering FORMERR");
+                return DnsResponse::from_code(ResponseCode::FormErr);
+            }
         };
 
         let query = info.query.original();
@@ -255,7 +280,7 @@ impl DnsHandler {
             };
         }
 
-        // The name is an alias of one outside the cluster.
+        // The name is a CNAME whose target is outside the cluster, so resolve the target too.
         question.query.set_name(external_name);
         question.flags.recursion_desired = true;
         let response = self.forward(&question, request.src().ip()).await;
@@ -265,8 +290,8 @@ impl DnsHandler {
         local
     }
 
-    /// Resolves a name from the zone. Also returns the name to forward, if the name itself or the target of its CNAME
-    /// is outside the cluster.
+    /// Resolves a name from the zone. Also returns the name to forward, if the name itself or the
+    /// target of its CNAME is outside the cluster.
     fn local(&self, client: IpAddr, name: &Name, kind: RecordType) -> (DnsResponse, Option<Name>) {
         let zone = self.zone.load();
         let mut sections = DnsResponse {
@@ -280,13 +305,7 @@ impl DnsHandler {
             let records = match zone.answer_client(client, &name.to_ascii(), query_type(kind)) {
                 LookupResult::NotAuthoritative => return (sections, Some(name)),
                 LookupResult::NotSynced => {
-                    return (
-                        DnsResponse {
-                            code: ResponseCode::ServFail,
-                            ..DnsResponse::default()
-                        },
-                        None,
-                    );
+                    return (DnsResponse::from_code(ResponseCode::ServFail), None);
                 }
                 LookupResult::NxDomain => {
                     sections.code = ResponseCode::NXDomain;
@@ -297,7 +316,7 @@ impl DnsHandler {
             };
 
             let next = records.iter().find_map(|record| match record {
-                Record::Cname(target) if kind != RecordType::CNAME => Name::from_ascii(target).ok(),
+                Record::Cname(target) if kind != RecordType::CNAME => parse_name(target),
                 _ => None,
             });
             sections
@@ -317,10 +336,7 @@ impl DnsHandler {
     async fn forward(&self, question: &Question, client: IpAddr) -> DnsResponse {
         let Some(upstream) = &self.upstream else {
             // After any other code, some resolvers would not try their next search domain.
-            return DnsResponse {
-                code: ResponseCode::NXDomain,
-                ..DnsResponse::default()
-            };
+            return DnsResponse::from_code(ResponseCode::NXDomain);
         };
 
         let name = question.query.name();
@@ -334,22 +350,17 @@ impl DnsHandler {
 
         let mut message = match self.forwarder.resolve(question, servers, client).await {
             Ok(message) => message,
-            Err(code) => {
-                return DnsResponse {
-                    code,
-                    ..DnsResponse::default()
-                };
-            }
+            Err(code) => return DnsResponse::from_code(code),
         };
 
-        // Some clients compare the case of names, and a cached response has that of another query.
-        for record in message
-            .answers
-            .iter_mut()
-            .filter(|record| record.name == *name)
-        {
-            record.name = name.clone();
+        // Some clients compare the case of names, and a cached response is spelled like an earlier
+        // query.
+        for record in &mut message.answers {
+            if record.name == *name {
+                record.name = name.clone();
+            }
         }
+
         DnsResponse {
             code: message.metadata.response_code,
             authentic_data: message.metadata.authentic_data,
@@ -361,7 +372,8 @@ impl DnsHandler {
     }
 }
 
-/// Changes the order of addresses, as CoreDNS does, because most clients take the first one. Aliases stay before them.
+/// Changes the order of addresses, as CoreDNS does, because most clients take the first one.
+/// Aliases stay before them.
 fn shuffle_addresses(answers: &mut [DnsRecord]) {
     let is_address = |record: &DnsRecord| record.record_type().is_ip_addr();
     for addresses in answers.chunk_by_mut(|a, b| is_address(a) && is_address(b)) {
@@ -389,29 +401,38 @@ fn query_type(kind: RecordType) -> QueryType {
     }
 }
 
+fn parse_name(name: &str) -> Option<Name> {
+    Name::from_ascii(name)
+        .inspect_err(|error| debug!(%error, name, "invalid DNS name; omitting its record"))
+        .ok()
+}
+
 fn encode(name: &Name, record: &Record) -> Option<DnsRecord> {
     let data = match record {
         Record::A(address) => RData::A(A(*address)),
         Record::Aaaa(address) => RData::AAAA(AAAA(*address)),
-        Record::Cname(target) => RData::CNAME(CNAME(Name::from_ascii(target).ok()?)),
-        Record::Srv { port, target } => {
-            RData::SRV(SRV::new(0, 100, *port, Name::from_ascii(target).ok()?))
-        }
-        Record::Ptr(target) => RData::PTR(PTR(Name::from_ascii(target).ok()?)),
+        Record::Cname(target) => RData::CNAME(CNAME(parse_name(target)?)),
+        Record::Srv { port, target } => RData::SRV(SRV::new(
+            SRV_PRIORITY,
+            SRV_WEIGHT,
+            *port,
+            parse_name(target)?,
+        )),
+        Record::Ptr(target) => RData::PTR(PTR(parse_name(target)?)),
         Record::Txt(text) => RData::TXT(TXT::new(vec![text.clone()])),
     };
     Some(DnsRecord::from_rdata(name.clone(), TTL_SECONDS, data))
 }
 
 fn soa_record(zone: &ClusterZone) -> Option<DnsRecord> {
-    let name = |prefix: &str| Name::from_ascii(format!("{prefix}{}.", zone.domain())).ok();
+    let name = |prefix: &str| parse_name(&format!("{prefix}{}.", zone.domain()));
     let data = SOA::new(
         name("ns.dns.")?,
         name("hostmaster.")?,
-        1,
-        7200,
-        1800,
-        86400,
+        SOA_SERIAL,
+        SOA_REFRESH_SECONDS,
+        SOA_RETRY_SECONDS,
+        SOA_EXPIRE_SECONDS,
         TTL_SECONDS,
     );
     Some(DnsRecord::from_rdata(

@@ -1,4 +1,5 @@
-//! State of the cluster DNS for names outside the cluster: the cache, the health of servers, and the quotas of clients.
+//! State of the cluster DNS for names outside the cluster: the cache, the health of servers, and
+//! the quotas of clients.
 //!
 //! Times are durations since any fixed moment of the monotonic clock.
 

@@ -1,7 +1,8 @@
 //! Remembers the DNS queries of pods, and finds the names that they could not resolve.
 //!
-//! A resolver tries a name with each search domain, and on its own. So most failed queries are steps of a lookup that
-//! succeeds. Only the search list tells them apart, and it is applied when the failures are read.
+//! A resolver tries a name with each search domain, and on its own. So most failed queries are
+//! steps of a lookup that succeeds. Only the search list tells them apart, and it is applied when
+//! the failures are read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,12 +12,13 @@ use api_typed::observation::recent::{Event, Recent};
 
 /// Code of a name that does not exist.
 pub const NXDOMAIN: &str = "NXDOMAIN";
-/// Maximum number of names of one client. A lookup takes up to one more than there are search domains.
+/// Maximum number of names that are remembered per client. A lookup uses one entry per search
+/// domain, and one for the bare name.
 const MAX_NAMES: usize = 64;
-/// Maximum length of a name (RFC 1035). Only one with escaped bytes is longer as text.
+/// Maximum length of a name (RFC 1035). The text of a name is longer only if it has escaped bytes.
 const MAX_NAME_BYTES: usize = 253;
 
-/// Response code of a query that has failed; `None` for one that got an address.
+/// Response code of a failed query, or `None` if the query returned an address.
 pub type Failure = Option<&'static str>;
 
 type Query = Event<Box<str>, Failure>;
@@ -37,6 +39,7 @@ impl RecentLookups {
         if failure.is_none() && self.0.of(now, &client).all(|query| query.value.is_none()) {
             return;
         }
+
         let name = normalize(&name());
         if name.len() <= MAX_NAME_BYTES {
             self.0.record(now, client, name.into(), failure);
@@ -48,39 +51,45 @@ impl RecentLookups {
         self.0.forget(&client);
     }
 
-    /// Returns the names that a client with the domains `search` could not resolve, the most recent first.
+    /// Returns the names that a client with the domains `search` could not resolve, the most recent
+    /// first.
     pub fn failed(&self, now: u64, client: IpAddr, search: &[String]) -> Vec<FailedLookup> {
-        let suffixes = search
+        // The empty suffix stands for the query without a search domain.
+        let mut suffixes: Vec<String> = search
             .iter()
-            .map(|domain| format!(".{}", normalize(domain)));
-        let suffixes: Vec<String> = suffixes.chain([String::new()]).collect();
-        let by_name: BTreeMap<&str, &Query> =
-            self.0.of(now, &client).map(|it| (&*it.key, it)).collect();
-        let steps = |name: &str| -> Vec<&Query> {
-            suffixes
-                .iter()
-                .filter_map(|end| by_name.get(format!("{name}{end}").as_str()).copied())
-                .collect()
-        };
-        let mut failed = Vec::new();
-        let mut seen = BTreeSet::new();
-        for query in self
+            .map(|domain| format!(".{}", normalize(domain)))
+            .collect();
+        suffixes.push(String::new());
+        let by_name: BTreeMap<&str, &Query> = self
             .0
             .of(now, &client)
-            .filter(|query| query.value.is_some())
-        {
-            // The names that the program may have written, each with the queries that a lookup of it makes.
+            .map(|query| (&*query.key, query))
+            .collect();
+
+        let mut failed = Vec::new();
+        let mut seen = BTreeSet::new();
+        for query in self.0.of(now, &client) {
+            if query.value.is_none() {
+                continue;
+            }
+
+            // The names that the program may have written, each with the queries that a lookup of
+            // it makes.
             let names = suffixes
                 .iter()
                 .filter_map(|end| query.key.strip_suffix(end.as_str()));
-            let lookups: Vec<(&str, Vec<&Query>)> = names.map(|name| (name, steps(name))).collect();
-            if lookups
+            let lookups: Vec<(&str, Vec<&Query>)> = names
+                .map(|name| (name, lookup_steps(name, &suffixes, &by_name)))
+                .collect();
+            let has_succeeded = lookups
                 .iter()
                 .flat_map(|(_, steps)| steps)
-                .any(|step| step.value.is_none())
-            {
+                .any(|step| step.value.is_none());
+            if has_succeeded {
                 continue;
             }
+
+            // Report the name that explains the most queries.
             let likeliest = lookups
                 .into_iter()
                 .max_by_key(|(name, steps)| (steps.len(), name.len()));
@@ -100,17 +109,32 @@ impl RecentLookups {
     }
 }
 
+/// Returns the recorded queries for `name` with each of the suffixes.
+fn lookup_steps<'a>(
+    name: &str,
+    suffixes: &[String],
+    by_name: &BTreeMap<&str, &'a Query>,
+) -> Vec<&'a Query> {
+    suffixes
+        .iter()
+        .filter_map(|suffix| by_name.get(format!("{name}{suffix}").as_str()).copied())
+        .collect()
+}
+
 /// Returns the query that says why a lookup has failed. `None` if the resolver has not finished.
 fn deciding_step<'a>(name: &str, steps: &[&'a Query]) -> Option<&'a Query> {
     // A single label is meant to be a Service, whatever the upstream servers say about it.
     if !name.contains('.') {
         return steps.first().copied();
     }
-    // Some resolvers stop at any other code.
-    steps
-        .last()
-        .copied()
-        .filter(|last| *last.key == *name || last.value != Some(NXDOMAIN))
+
+    // A lookup ends with the bare name, but some resolvers stop at any code other than NXDOMAIN.
+    let last = *steps.last()?;
+    if *last.key == *name || last.value != Some(NXDOMAIN) {
+        Some(last)
+    } else {
+        None
+    }
 }
 
 fn normalize(name: &str) -> String {
@@ -149,7 +173,12 @@ mod tests {
         let failed = log.failed(7, POD, &SEARCH.map(str::to_owned));
         failed
             .iter()
-            .map(|it| format!("{} {} {}x {}s", it.name, it.code, it.count, it.age_seconds))
+            .map(|lookup| {
+                format!(
+                    "{} {} {}x {}s",
+                    lookup.name, lookup.code, lookup.count, lookup.age_seconds
+                )
+            })
             .collect()
     }
 

@@ -2,6 +2,16 @@
 //!
 //! Follows the specification of DNS-based service discovery for Kubernetes, version 1.1.0
 //! (<https://github.com/kubernetes/dns/blob/master/docs/specification.md>).
+//!
+//! Below the cluster domain, the zone has these names:
+//!
+//! ```text
+//! SERVICE.NAMESPACE.svc                  cluster IPs, or the endpoints of a headless Service
+//! HOST.SERVICE.NAMESPACE.svc             one endpoint of a headless Service
+//! _PORT._PROTOCOL.SERVICE.NAMESPACE.svc  SRV records of a named port
+//! ALIAS.NAMESPACE.dns-aliases            Services with this alias
+//! 10-0-0-1.NAMESPACE.pod                 the address in the first label
+//! ```
 
 mod aliases;
 mod custom;
@@ -66,7 +76,8 @@ pub enum Record {
 pub enum LookupResult {
     /// The name is outside the cluster domain: forward the query.
     NotAuthoritative,
-    /// The name is in the cluster domain, but not all services are known yet: fail, so that the client retries.
+    /// The name is in the cluster domain, but not all services are known yet: fail, so that the
+    /// client retries.
     NotSynced,
     /// The name does not exist.
     NxDomain,
@@ -77,21 +88,33 @@ pub enum LookupResult {
 /// DNS data of one Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct ServiceRecords {
+    /// Target of a Service of type ExternalName.
     external: Option<String>,
     addresses: BTreeSet<IpAddr>,
     /// Endpoint addresses of a headless service, by host name.
     hosts: BTreeMap<String, BTreeSet<IpAddr>>,
-    /// (`_port`, `_protocol`, port number, host). `None` as host means the service itself. A port without a name has an
-    /// empty label, so only a query for the service itself finds it.
-    ports: BTreeSet<(String, String, u16, Option<String>)>,
+    ports: BTreeSet<SrvPort>,
     headless: bool,
     aliases: BTreeSet<String>,
+}
+
+/// Port for which a Service has an SRV record.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct SrvPort {
+    /// Label such as `_http`. It is empty for a port without a name, so only a query for the
+    /// Service itself finds that port.
+    name_label: String,
+    /// Label such as `_tcp`.
+    protocol_label: String,
+    number: u16,
+    /// Host name of an endpoint, or `None` for the Service itself.
+    host: Option<String>,
 }
 
 /// Name of an address.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ReverseName {
-    /// Whether it is made of the address, because the endpoint has no `hostname`.
+    /// Whether the name is derived from the address, because the endpoint has no `hostname`.
     is_generated: bool,
     name: String,
 }
@@ -104,7 +127,8 @@ pub struct ClusterZone {
     services: OrdMap<(String, String), ServiceRecords>,
     /// Names of each address. An endpoint can belong to several services.
     addresses: OrdMap<IpAddr, BTreeSet<ReverseName>>,
-    /// Namespace, alias, and name of a Service that has it. As in Docker, several can have the same one.
+    /// Triples of namespace, alias and Service name. As in Docker, several Services can share an
+    /// alias.
     aliases: OrdSet<(String, String, String)>,
     short_name_clients: ShortNameClients,
     custom: Arc<CustomRecords>,
@@ -113,7 +137,8 @@ pub struct ClusterZone {
 }
 
 impl ClusterZone {
-    /// Creates a zone without services. `domain` is the cluster domain, for instance `cluster.local`.
+    /// Creates a zone without services. `domain` is the cluster domain, for instance
+    /// `cluster.local`.
     pub fn new(domain: &str) -> ClusterZone {
         ClusterZone {
             domain: domain.trim_matches('.').to_ascii_lowercase(),
@@ -121,8 +146,8 @@ impl ClusterZone {
         }
     }
 
-    /// Creates a zone whose services are not complete yet: until [`ClusterZone::mark_synced`], names in the cluster
-    /// domain get [`LookupResult::NotSynced`].
+    /// Creates a zone whose services are not complete yet: until [`ClusterZone::mark_synced`],
+    /// names in the cluster domain get [`LookupResult::NotSynced`].
     pub fn new_unsynced(domain: &str) -> ClusterZone {
         ClusterZone {
             is_partial: true,
@@ -188,7 +213,7 @@ impl ClusterZone {
         };
         let names = ServiceRecords {
             aliases: dns_aliases(service),
-            ..names(service, slices)
+            ..service_records(service, slices)
         };
         self.aliases.extend(names.aliases.iter().map(alias_key));
         for (address, name) in reverse_records(&names, &base) {
@@ -203,27 +228,25 @@ impl ClusterZone {
             .set((namespace.to_owned(), name.to_owned()), pod);
     }
 
-    /// Like [`ClusterZone::answer`], but a pod that has asked for it also finds the names of its namespace without a
-    /// search domain.
+    /// Like [`ClusterZone::answer`], but a pod that has asked for it also finds the names of its
+    /// namespace without a search domain.
     pub fn answer_client(&self, client: IpAddr, name: &str, query_type: QueryType) -> LookupResult {
         let result = self.answer(name, query_type);
-        let (LookupResult::NotAuthoritative, Some(namespace)) =
-            (&result, self.short_name_clients.namespace(client))
-        else {
+        if result != LookupResult::NotAuthoritative {
+            return result;
+        }
+        let Some(namespace) = self.short_name_clients.namespace(client) else {
             return result;
         };
 
         let name = name.trim_end_matches('.');
-        let below = |label| {
-            self.answer(
-                &format!("{name}.{namespace}.{label}.{}", self.domain),
-                query_type,
-            )
-        };
-        let mut found = ["svc", ALIAS_SUBDOMAIN].into_iter().map(below);
-        found
-            .find(|it| matches!(it, LookupResult::Records(_)))
-            .unwrap_or(result)
+        for subdomain in ["svc", ALIAS_SUBDOMAIN] {
+            let full_name = format!("{name}.{namespace}.{subdomain}.{}", self.domain);
+            if let LookupResult::Records(records) = self.answer(&full_name, query_type) {
+                return LookupResult::Records(records);
+            }
+        }
+        result
     }
 
     /// Looks up `name`, which is case-insensitive and may end with a dot.
@@ -234,17 +257,7 @@ impl ClusterZone {
         }
 
         if let Some(address) = parse_reverse_name(&name) {
-            let custom = || {
-                Some(vec![Record::Ptr(format!(
-                    "{}.",
-                    self.custom.names.get(&address)?
-                ))])
-            };
-            return match self.addresses.get(&address).map(ptr).or_else(custom) {
-                Some(records) if query_type == QueryType::Ptr => LookupResult::Records(records),
-                Some(_) => LookupResult::Records(Vec::new()),
-                None => LookupResult::NotAuthoritative,
-            };
+            return self.reverse_lookup(address, query_type);
         }
 
         if name == self.domain {
@@ -270,26 +283,44 @@ impl ClusterZone {
             ["svc" | ALIAS_SUBDOMAIN, namespace] => self.namespace(namespace),
             ["svc", namespace, path @ ..] => self.in_namespace(namespace, path, query_type),
             [ALIAS_SUBDOMAIN, namespace, path @ ..] => self.alias(namespace, path, query_type),
-            ["pod", _namespace, address] => pod(address, query_type),
+            ["pod", _namespace, address] => look_up_pod(address, query_type),
             _ => LookupResult::NxDomain,
         }
     }
 
+    fn reverse_lookup(&self, address: IpAddr, query_type: QueryType) -> LookupResult {
+        let records = if let Some(names) = self.addresses.get(&address) {
+            ptr_records(names)
+        } else if let Some(name) = self.custom.names.get(&address) {
+            vec![Record::Ptr(format!("{name}."))]
+        } else {
+            return LookupResult::NotAuthoritative;
+        };
+
+        if query_type == QueryType::Ptr {
+            LookupResult::Records(records)
+        } else {
+            LookupResult::Records(Vec::new())
+        }
+    }
+
+    /// Looks up the name of a namespace, which exists if the namespace has a Service.
     fn namespace(&self, namespace: &str) -> LookupResult {
         let first = (namespace.to_owned(), String::new());
-        let known = self
+        let has_service = self
             .services
             .range(first..)
             .next()
-            .is_some_and(|((found, _), _)| found == namespace);
-        if known {
+            .is_some_and(|((next_namespace, _), _)| next_namespace == namespace);
+        if has_service {
             LookupResult::Records(Vec::new())
         } else {
             LookupResult::NxDomain
         }
     }
 
-    /// Looks up the labels of a name below a namespace, the last one first. The names of Services hide aliases.
+    /// Looks up the labels of a name below a namespace, the last one first. The names of Services
+    /// hide aliases.
     fn in_namespace(&self, namespace: &str, path: &[&str], query_type: QueryType) -> LookupResult {
         let [service, prefix @ ..] = path else {
             return LookupResult::NxDomain;
@@ -302,24 +333,32 @@ impl ClusterZone {
 
     /// Looks up the labels of an alias, the last one first.
     fn alias(&self, namespace: &str, path: &[&str], query_type: QueryType) -> LookupResult {
-        let alias = Vec::from_iter(path.iter().rev().copied()).join(".");
-        let owners = self
-            .aliases
-            .range((namespace.to_owned(), alias.clone(), String::new())..);
-        let owners = owners.take_while(|(other_namespace, other, _)| {
-            other_namespace == namespace && *other == alias
-        });
-        let found = owners.filter_map(|(_, _, service)| {
-            match self.service(namespace, service, &[], query_type) {
-                LookupResult::Records(records) => Some(records),
-                _ => None,
+        let labels: Vec<&str> = path.iter().rev().copied().collect();
+        let alias = labels.join(".");
+        let first = (namespace.to_owned(), alias.clone(), String::new());
+
+        // Combine the records of all Services with this alias.
+        let mut answers = Vec::new();
+        for (entry_namespace, entry_alias, service) in self.aliases.range(first..) {
+            if entry_namespace != namespace || *entry_alias != alias {
+                break;
             }
-        });
-        found
-            .reduce(|all, more| [all, more].concat())
-            .map_or(LookupResult::NxDomain, LookupResult::Records)
+            if let LookupResult::Records(records) =
+                self.service(namespace, service, &[], query_type)
+            {
+                answers.push(records);
+            }
+        }
+
+        if answers.is_empty() {
+            LookupResult::NxDomain
+        } else {
+            LookupResult::Records(answers.concat())
+        }
     }
 
+    /// Looks up the name of a Service, or a name below it. `prefix` has the further labels, from
+    /// right to left.
     fn service(
         &self,
         namespace: &str,
@@ -331,25 +370,34 @@ impl ClusterZone {
         let Some(names) = self.services.get(&key) else {
             return LookupResult::NxDomain;
         };
+        if names.headless && names.addresses.is_empty() {
+            return LookupResult::NxDomain;
+        }
         let base = format!("{service}.{namespace}.svc.{}.", self.domain);
 
         match prefix {
-            _ if names.headless && names.addresses.is_empty() => LookupResult::NxDomain,
             [] => LookupResult::Records(match (&names.external, query_type) {
                 (Some(name), _) => vec![Record::Cname(format!("{name}."))],
-                (None, QueryType::Srv) => srv(names, None, &base),
+                (None, QueryType::Srv) => srv_records(names, None, &base),
                 _ => addresses(&names.addresses, query_type),
             }),
             [protocol, port] if protocol.starts_with('_') && port.starts_with('_') => {
-                let records = srv(names, Some((port, protocol)), &base);
-                match (records.is_empty(), query_type) {
-                    (true, _) => LookupResult::NxDomain,
-                    (false, QueryType::Srv) => LookupResult::Records(records),
-                    (false, _) => LookupResult::Records(Vec::new()),
+                let records = srv_records(names, Some((port, protocol)), &base);
+                if records.is_empty() {
+                    LookupResult::NxDomain
+                } else if query_type == QueryType::Srv {
+                    LookupResult::Records(records)
+                } else {
+                    LookupResult::Records(Vec::new())
                 }
             }
             // NXDOMAIN would say that the names below it do not exist either (RFC 8020).
-            [protocol] if names.ports.iter().any(|(_, label, ..)| label == protocol) => {
+            [protocol]
+                if names
+                    .ports
+                    .iter()
+                    .any(|port| port.protocol_label == *protocol) =>
+            {
                 LookupResult::Records(Vec::new())
             }
             [host] => match names.hosts.get(*host) {
@@ -363,7 +411,10 @@ impl ClusterZone {
     }
 }
 
-fn names(service: &Service, slices: &mut dyn Iterator<Item = &EndpointSlice>) -> ServiceRecords {
+fn service_records(
+    service: &Service,
+    slices: &mut dyn Iterator<Item = &EndpointSlice>,
+) -> ServiceRecords {
     let mut names = ServiceRecords::default();
     let Some(spec) = &service.spec else {
         return names;
@@ -383,10 +434,12 @@ fn names(service: &Service, slices: &mut dyn Iterator<Item = &EndpointSlice>) ->
         names.addresses = cluster_ips.filter_map(|ip| ip.parse().ok()).collect();
         for port in spec.ports.iter().flatten() {
             if let Ok(number) = u16::try_from(port.port) {
-                let protocol = protocol_label(port.protocol.as_deref());
-                names
-                    .ports
-                    .insert((port_label(port.name.as_deref()), protocol, number, None));
+                names.ports.insert(SrvPort {
+                    name_label: port_label(port.name.as_deref()),
+                    protocol_label: protocol_label(port.protocol.as_deref()),
+                    number,
+                    host: None,
+                });
             }
         }
         return names;
@@ -400,42 +453,52 @@ fn names(service: &Service, slices: &mut dyn Iterator<Item = &EndpointSlice>) ->
                 continue;
             }
 
-            for address in endpoint
-                .addresses
-                .iter()
-                .filter_map(|text| text.parse::<IpAddr>().ok())
-            {
+            for address in crate::services::addresses(endpoint.addresses.iter()) {
                 let host = endpoint
                     .hostname
                     .clone()
                     .unwrap_or_else(|| address_host_name(address));
-                names.addresses.insert(address);
-                for port in slice.ports.iter().flatten() {
-                    if let Some(number) = port.port.and_then(|port| u16::try_from(port).ok()) {
-                        let name = port_label(port.name.as_deref());
-                        let protocol = protocol_label(port.protocol.as_deref());
-                        names
-                            .ports
-                            .insert((name, protocol, number, Some(host.clone())));
-                    }
-                }
-                // The members of a StatefulSet find each other by SRV records, also if the service has no ports.
-                if slice.ports.as_ref().is_none_or(Vec::is_empty) {
-                    names
-                        .ports
-                        .insert((String::new(), String::new(), 0, Some(host.clone())));
-                }
-                names.hosts.entry(host).or_default().insert(address);
+                add_host(&mut names, host, address, slice);
             }
         }
     }
     names
 }
 
+/// Adds an endpoint of a headless Service, with the ports of its slice.
+fn add_host(records: &mut ServiceRecords, host: String, address: IpAddr, slice: &EndpointSlice) {
+    let ports = slice.ports.as_deref().unwrap_or_default();
+    for port in ports {
+        if let Some(number) = port.port
+            && let Ok(number) = u16::try_from(number)
+        {
+            records.ports.insert(SrvPort {
+                name_label: port_label(port.name.as_deref()),
+                protocol_label: protocol_label(port.protocol.as_deref()),
+                number,
+                host: Some(host.clone()),
+            });
+        }
+    }
+
+    // The members of a StatefulSet find each other by SRV records, even if the Service has no
+    // ports.
+    if ports.is_empty() {
+        records.ports.insert(SrvPort {
+            host: Some(host.clone()),
+            ..SrvPort::default()
+        });
+    }
+
+    records.addresses.insert(address);
+    records.hosts.entry(host).or_default().insert(address);
+}
+
 fn port_label(name: Option<&str>) -> String {
-    name.filter(|name| !name.is_empty())
-        .map(|name| format!("_{name}"))
-        .unwrap_or_default()
+    match name {
+        None | Some("") => String::new(),
+        Some(name) => format!("_{name}"),
+    }
 }
 
 fn protocol_label(protocol: Option<&str>) -> String {
@@ -449,30 +512,32 @@ fn address_host_name(address: IpAddr) -> String {
 
 /// Returns the addresses of a service with their names. `base` is the name of the service.
 fn reverse_records(names: &ServiceRecords, base: &str) -> Vec<(IpAddr, ReverseName)> {
-    let hosts = names.hosts.iter().flat_map(|(host, addresses)| {
-        addresses.iter().map(move |address| {
-            let is_generated = *host == address_host_name(*address);
-            (
-                *address,
-                ReverseName {
-                    is_generated,
-                    name: format!("{host}.{base}"),
-                },
-            )
-        })
-    });
-    let own_name = || ReverseName {
-        is_generated: false,
-        name: base.to_owned(),
-    };
-    let service_addresses = names.addresses.iter().filter(|_| !names.headless);
-    hosts
-        .chain(service_addresses.map(|address| (*address, own_name())))
-        .collect()
+    let mut records = Vec::new();
+    for (host, addresses) in &names.hosts {
+        for &address in addresses {
+            let name = ReverseName {
+                is_generated: *host == address_host_name(address),
+                name: format!("{host}.{base}"),
+            };
+            records.push((address, name));
+        }
+    }
+
+    if !names.headless {
+        for &address in &names.addresses {
+            let name = ReverseName {
+                is_generated: false,
+                name: base.to_owned(),
+            };
+            records.push((address, name));
+        }
+    }
+    records
 }
 
-fn addresses(all: &BTreeSet<IpAddr>, query_type: QueryType) -> Vec<Record> {
-    let records = all
+/// Returns the A or AAAA records that answer a query.
+fn addresses(addresses: &BTreeSet<IpAddr>, query_type: QueryType) -> Vec<Record> {
+    let records = addresses
         .iter()
         .filter_map(|address| match (address, query_type) {
             (IpAddr::V4(address), QueryType::A) => Some(Record::A(*address)),
@@ -482,25 +547,31 @@ fn addresses(all: &BTreeSet<IpAddr>, query_type: QueryType) -> Vec<Record> {
     records.collect()
 }
 
-fn srv(names: &ServiceRecords, filter: Option<(&str, &str)>, base: &str) -> Vec<Record> {
-    let ports = names.ports.iter().filter(|(port, protocol, ..)| {
-        filter.is_none_or(|filter| filter == (port.as_str(), protocol.as_str()))
-    });
-    let records = ports.map(|(_, _, port, host)| {
-        let target = host
-            .as_ref()
-            .map_or_else(|| base.to_owned(), |host| format!("{host}.{base}"));
-        Record::Srv {
-            port: *port,
-            target,
+/// Returns the SRV records of the port with the given name and protocol labels, or of all ports.
+fn srv_records(names: &ServiceRecords, labels: Option<(&str, &str)>, base: &str) -> Vec<Record> {
+    // The same port can be listed for several protocols, so the set removes duplicates.
+    let mut records = BTreeSet::new();
+    for port in &names.ports {
+        if let Some((name, protocol)) = labels
+            && (port.name_label != name || port.protocol_label != protocol)
+        {
+            continue;
         }
-    });
-    // The same port can be listed for several protocols.
-    Vec::from_iter(records.collect::<BTreeSet<_>>())
+        let target = match &port.host {
+            Some(host) => format!("{host}.{base}"),
+            None => base.to_owned(),
+        };
+        records.insert(Record::Srv {
+            port: port.number,
+            target,
+        });
+    }
+    records.into_iter().collect()
 }
 
-/// Most resolvers use only one of the records, so generated names are left out if the address has another one.
-fn ptr(names: &BTreeSet<ReverseName>) -> Vec<Record> {
+/// Returns the PTR records of an address. Most resolvers use only one record, so generated names
+/// are left out if there is a better name.
+fn ptr_records(names: &BTreeSet<ReverseName>) -> Vec<Record> {
     let only_generated = names.iter().all(|name| name.is_generated);
     names
         .iter()
@@ -509,7 +580,8 @@ fn ptr(names: &BTreeSet<ReverseName>) -> Vec<Record> {
         .collect()
 }
 
-fn pod(label: &str, query_type: QueryType) -> LookupResult {
+/// Resolves a label such as `10-0-0-1` to its address, whether or not a pod has that address.
+fn look_up_pod(label: &str, query_type: QueryType) -> LookupResult {
     let ipv4 = label.replace('-', ".").parse().map(IpAddr::V4);
     match ipv4.or_else(|_| label.replace('-', ":").parse().map(IpAddr::V6)) {
         Ok(address) => LookupResult::Records(addresses(&BTreeSet::from([address]), query_type)),
@@ -517,22 +589,20 @@ fn pod(label: &str, query_type: QueryType) -> LookupResult {
     }
 }
 
+/// Returns the address in a name such as `1.0.0.10.in-addr.arpa`.
 fn parse_reverse_name(name: &str) -> Option<IpAddr> {
     if let Some(labels) = name.strip_suffix(".ip6.arpa") {
-        let digit = |label: &str| {
-            u8::from_str_radix(label, 16)
-                .ok()
-                .filter(|_| label.len() == 1)
-        };
-        let digits: [u8; 32] = labels
-            .rsplit('.')
-            .map(digit)
-            .collect::<Option<Vec<_>>>()?
-            .try_into()
-            .ok()?;
-        let bits = digits
-            .iter()
-            .fold(0, |bits, digit| bits << 4 | u128::from(*digit));
+        // Each label is one hexadecimal digit, and the least significant digit comes first.
+        if labels.split('.').count() != 32 {
+            return None;
+        }
+        let mut bits = 0;
+        for label in labels.rsplit('.') {
+            if label.len() != 1 {
+                return None;
+            }
+            bits = bits << 4 | u128::from_str_radix(label, 16).ok()?;
+        }
         return Some(Ipv6Addr::from_bits(bits).into());
     }
 

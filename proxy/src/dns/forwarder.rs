@@ -18,9 +18,11 @@ use super::{MAX_UDP_RESPONSE_BYTES, query_metrics};
 
 /// Time limit for one upstream server before the next one is tried.
 const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum number of queries that wait for upstream servers, each with a socket, as with CoreDNS under kubeadm.
+/// Maximum number of queries that wait for upstream servers, each with a socket, as with CoreDNS
+/// under kubeadm.
 const MAX_CONCURRENT: usize = 1000;
-/// Size of responses that upstream servers may send over UDP. It avoids fragments (<https://www.dnsflagday.net/2020/>).
+/// Size of responses that upstream servers may send over UDP. It avoids fragments
+/// (<https://www.dnsflagday.net/2020/>).
 const UPSTREAM_PAYLOAD_BYTES: u16 = 1232;
 
 /// Client of the upstream servers.
@@ -31,8 +33,8 @@ pub(super) struct Forwarder {
     in_flight: Limit,
 }
 
-/// Parts of a client's query that upstream servers get. Its ID and its options are not among them, because other clients
-/// get the response from the cache.
+/// Parts of a client's query that upstream servers get. Its ID and its options are not among them,
+/// because other clients get the response from the cache.
 #[derive(Clone)]
 pub(super) struct Question {
     pub(super) query: Query,
@@ -54,14 +56,11 @@ pub(super) struct Flags {
 
 impl Forwarder {
     pub(super) fn new() -> Arc<Forwarder> {
-        let cache = Mutex::default();
-        let health = Mutex::default();
-        let in_flight = Limit::new(MAX_CONCURRENT);
         Arc::new(Forwarder {
             started: Instant::now(),
-            cache,
-            health,
-            in_flight,
+            cache: Mutex::default(),
+            health: Mutex::default(),
+            in_flight: Limit::new(MAX_CONCURRENT),
         })
     }
 
@@ -78,10 +77,14 @@ impl Forwarder {
         if let Some(message) = cached {
             return Ok(message);
         }
+
         let Some(_permit) = self.in_flight.acquire(client) else {
+            debug!(%client, "too many DNS queries in flight; answering REFUSED");
             query_metrics::record_rejection();
             return Err(ResponseCode::Refused);
         };
+
+        // Probe servers that are down in the background, to notice when they recover.
         let preferred = servers.first().copied();
         let servers = self.health.lock().order(servers);
         for &server in servers.iter().skip(1) {
@@ -92,25 +95,27 @@ impl Forwarder {
             {
                 let forwarder = self.clone();
                 let question = question.clone();
-                tokio::spawn(async move { drop(forwarder.ask(server, &question).await) });
+                tokio::spawn(async move {
+                    forwarder.ask(server, &question).await;
+                });
             }
         }
+
         for server in servers {
-            if let Some((mut message, bytes)) = self.ask(server, question).await {
-                // The first server may know internal names that the others lack.
-                if Some(server) == preferred
-                    || message.metadata.response_code != ResponseCode::NXDomain
-                {
-                    self.cache.lock().insert(
-                        &key,
-                        &bytes,
-                        lifetime(&message),
-                        self.started.elapsed(),
-                    );
-                }
-                reduce_ttls(&mut message, Duration::ZERO);
-                return Ok(message);
+            let Some((mut message, bytes)) = self.ask(server, question).await else {
+                continue;
+            };
+
+            // The preferred server may know internal names, so NXDOMAIN from another server is not
+            // cached.
+            let is_nxdomain = message.metadata.response_code == ResponseCode::NXDomain;
+            if Some(server) == preferred || !is_nxdomain {
+                self.cache
+                    .lock()
+                    .insert(&key, &bytes, lifetime(&message), self.started.elapsed());
             }
+            reduce_ttls(&mut message, Duration::ZERO);
+            return Ok(message);
         }
         Err(ResponseCode::ServFail)
     }
@@ -118,12 +123,15 @@ impl Forwarder {
     fn cached(&self, key: &str) -> Option<Message> {
         let cache = self.cache.lock();
         let (bytes, age) = cache.get(key, self.started.elapsed())?;
-        let mut message = Message::from_vec(bytes).ok()?;
+        let mut message = Message::from_vec(bytes)
+            .inspect_err(|error| debug!(%error, key, "invalid cached DNS response; asking again"))
+            .ok()?;
         reduce_ttls(&mut message, age);
         Some(message)
     }
 
-    /// Returns the response of a server, decoded and encoded.
+    /// Queries one server, and updates its health. Returns the response both decoded and encoded,
+    /// or `None` after a failure.
     async fn ask(&self, server: SocketAddr, question: &Question) -> Option<(Message, Vec<u8>)> {
         let request = question.message();
         let start = Instant::now();
@@ -136,7 +144,9 @@ impl Forwarder {
         };
         let response = tokio::time::timeout(UPSTREAM_TIMEOUT, exchange)
             .await
-            .unwrap_or_else(|it| Err(it.into()));
+            .unwrap_or_else(|elapsed| Err(elapsed.into()));
+
+        // Even an invalid response shows that the server is up.
         if response
             .as_ref()
             .is_err_and(|error| error.kind() != io::ErrorKind::InvalidData)
@@ -149,6 +159,7 @@ impl Forwarder {
                 .lock()
                 .record_response(server, self.started.elapsed());
         }
+
         let response = response
             .inspect_err(|error| debug!(%error, %server, "DNS query to upstream server failed"))
             .ok();
@@ -202,7 +213,8 @@ impl Question {
     }
 }
 
-/// Returns the seconds for which a response may be cached. That of a missing name or type needs a SOA record (RFC 2308).
+/// Returns the number of seconds for which a response may be cached. A negative response is cached
+/// only if it has an SOA record (RFC 2308).
 fn lifetime(message: &Message) -> u32 {
     let negative = message
         .authorities
@@ -216,15 +228,20 @@ fn lifetime(message: &Message) -> u32 {
         ResponseCode::NXDomain => negative.is_some(),
         _ => false,
     };
+    if !is_cacheable || message.metadata.truncation {
+        return 0;
+    }
+
     let records = message
         .answers
         .iter()
         .chain(&message.authorities)
         .chain(&message.additionals);
-    let shortest = records.map(|record| record.ttl).chain(negative).min();
-    shortest
-        .filter(|_| is_cacheable && !message.metadata.truncation)
-        .unwrap_or(0)
+    let shortest_ttl = records.map(|record| record.ttl).min().unwrap_or(0);
+    match negative {
+        Some(negative_ttl) => shortest_ttl.min(negative_ttl),
+        None => shortest_ttl,
+    }
 }
 
 fn reduce_ttls(message: &mut Message, age: Duration) {
@@ -241,7 +258,10 @@ fn reduce_ttls(message: &mut Message, age: Duration) {
 
 /// Decodes a message. `None` if it is not the response to `request`: it could be spoofed.
 fn decode_response(request: &Message, bytes: &[u8]) -> Option<Message> {
-    let message = Message::from_vec(bytes).ok()?;
+    let message = Message::from_vec(bytes)
+        .inspect_err(|error| debug!(%error, "discarding an invalid DNS response"))
+        .ok()?;
+
     // Servers may leave out the question if they refuse it.
     let is_refusal = !matches!(
         message.metadata.response_code,
@@ -256,6 +276,7 @@ fn decode_response(request: &Message, bytes: &[u8]) -> Option<Message> {
 async fn query_udp(server: SocketAddr, request: &Message) -> io::Result<(Message, Vec<u8>)> {
     /// Flag TC in the third byte of a message. A truncated message may not be decodable.
     const TRUNCATED: u8 = 2;
+
     let local: SocketAddr = if server.is_ipv4() {
         ([0, 0, 0, 0], 0).into()
     } else {
@@ -266,6 +287,7 @@ async fn query_udp(server: SocketAddr, request: &Message) -> io::Result<(Message
     socket
         .send(&request.to_vec().map_err(io::Error::other)?)
         .await?;
+
     let mut bytes = Vec::with_capacity(MAX_UDP_RESPONSE_BYTES.into());
     loop {
         bytes.clear();
@@ -273,13 +295,15 @@ async fn query_udp(server: SocketAddr, request: &Message) -> io::Result<(Message
         if !bytes.starts_with(&request.metadata.id.to_be_bytes()) {
             continue;
         }
-        if bytes.get(2).is_some_and(|it| it & TRUNCATED != 0) {
+        if bytes.get(2).is_some_and(|flags| flags & TRUNCATED != 0) {
             drop(socket);
             return query_tcp(server, request).await;
         }
         if let Some(message) = decode_response(request, &bytes) {
             return Ok((message, bytes));
         }
+
+        // Give up on a malformed response, but keep waiting after a response to another question.
         Message::from_vec(&bytes).map_err(|_| io::ErrorKind::InvalidData)?;
     }
 }

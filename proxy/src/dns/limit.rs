@@ -6,9 +6,14 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use proxy_core::forwarding::Quota;
 
+/// Limit for the concurrent queries or connections of clients.
 pub(super) struct Limit(Arc<Mutex<Quota>>);
 
-pub(super) struct Permit(Arc<Mutex<Quota>>, IpAddr);
+/// One operation of a client, which counts against the [`Limit`] until it is dropped.
+pub(super) struct Permit {
+    quota: Arc<Mutex<Quota>>,
+    client: IpAddr,
+}
 
 impl Limit {
     pub(super) fn new(limit: usize) -> Limit {
@@ -17,13 +22,18 @@ impl Limit {
 
     /// Returns `None` if the client, or all clients together, have reached the limit.
     pub(super) fn acquire(&self, client: IpAddr) -> Option<Permit> {
-        let is_allowed = self.0.lock().acquire(client);
-        is_allowed.then(|| Permit(self.0.clone(), client))
+        if !self.0.lock().acquire(client) {
+            return None;
+        }
+        Some(Permit {
+            quota: self.0.clone(),
+            client,
+        })
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.0.lock().release(self.1);
+        self.quota.lock().release(self.client);
     }
 }

@@ -26,7 +26,8 @@ impl Default for LookupLog {
 }
 
 impl LookupLog {
-    /// Returns the names that a client with the domains `search` could not resolve, the most recent first.
+    /// Returns the names that a client with the domains `search` could not resolve, the most recent
+    /// first.
     pub fn failed(&self, client: IpAddr, search: &[String]) -> Vec<FailedLookup> {
         self.lookups.lock().failed(self.now(), client, search)
     }
@@ -36,13 +37,16 @@ impl LookupLog {
         self.lookups.lock().forget(client);
     }
 
-    /// Records a query for an IPv4 address. Programs try other types without needing them.
+    /// Records a query for an IPv4 address. Other types are ignored, because programs try them
+    /// without needing an answer.
     pub(super) fn record(&self, client: IpAddr, query: &Query, code: ResponseCode, is_empty: bool) {
         if query.query_type() != RecordType::A {
             return;
         }
+
         let failure = match code {
-            ResponseCode::NoError => is_empty.then_some("NODATA"),
+            ResponseCode::NoError if is_empty => Some("NODATA"),
+            ResponseCode::NoError => None,
             ResponseCode::NXDomain => Some(NXDOMAIN),
             ResponseCode::Refused => Some("REFUSED"),
             _ => Some("SERVFAIL"),

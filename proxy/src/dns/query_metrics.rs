@@ -1,4 +1,5 @@
-//! Metrics of the DNS server, with the names, labels and buckets of CoreDNS in its usual configuration for Kubernetes.
+//! Metrics of the DNS server, with the names, labels and buckets of CoreDNS in its usual
+//! configuration for Kubernetes.
 
 use std::net::SocketAddr;
 use std::sync::LazyLock;
@@ -111,7 +112,8 @@ impl Query {
             });
     }
 
-    /// Clients choose the type, and upstream servers the code, so the rare ones share a series.
+    /// Merges rare types and codes into `other`. Clients and upstream servers choose these values,
+    /// and could otherwise create many series.
     fn with_bounded_labels(self) -> Query {
         let kind = self.kind.filter(|kind| has_own_series(*kind));
         let code = if code_name(self.code) == "other" {
@@ -137,6 +139,7 @@ impl Query {
         let responses = server
             .with("plugin", plugin)
             .with("rcode", code_name(self.code));
+
         QuerySeries {
             requests: METRICS.requests.get_or_create_owned(&requests),
             responses: METRICS.responses.get_or_create_owned(&responses),
@@ -146,9 +149,8 @@ impl Query {
     }
 }
 
-/// Records a query to an upstream server. `code` is `None` if there was no response.
-pub(super) fn record_forward(server: SocketAddr, code: Option<ResponseCode>, duration: Duration) {
-    let create = |(server, code): &(SocketAddr, Option<&str>)| {
+impl ForwardSeries {
+    fn new((server, code): &(SocketAddr, Option<&str>)) -> Self {
         let to = Labels::new([("to", &server.to_string())]);
         let responses = code.map(|code| {
             let labels = to.with("rcode", code);
@@ -164,10 +166,15 @@ pub(super) fn record_forward(server: SocketAddr, code: Option<ResponseCode>, dur
             requests: METRICS.forward_requests.get_or_create_owned(&to),
             responses,
         }
-    };
+    }
+}
+
+/// Records a query to an upstream server. `code` is `None` if there was no response.
+pub(super) fn record_forward(server: SocketAddr, code: Option<ResponseCode>, duration: Duration) {
+    let key = (server, code.map(code_name));
     METRICS
         .forward_series
-        .record((server, code.map(code_name)), create, |series| {
+        .record(key, ForwardSeries::new, |series| {
             series.requests.inc();
             if let Some((responses, durations)) = &series.responses {
                 responses.inc();
@@ -186,7 +193,7 @@ pub(super) fn record_cache_lookup(is_hit: bool) {
     counter.inc();
 }
 
-/// Records a query that exceeded the limit of concurrent ones.
+/// Records a query that exceeded the concurrency limit.
 pub(super) fn record_rejection() {
     METRICS.rejections.inc();
 }

@@ -1,7 +1,9 @@
-//! Sockets and thread of the DNS server. With a thread of its own, it answers whatever the rest of the process waits for.
+//! Sockets and thread of the DNS server. A dedicated thread keeps answering while the rest of the
+//! process is busy or blocked.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,6 +22,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use tracing::{debug, warn};
 
 use super::forwarder::{read_message, write_message};
 use super::limit::Limit;
@@ -30,18 +33,20 @@ const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_TCP_CONNECTIONS: usize = 500;
 /// Time to wait after `accept` has failed, for example for lack of file descriptors.
 const ACCEPT_ERROR_DELAY: Duration = Duration::from_millis(100);
-/// Space for the queries that arrive while no process reads them: about 10,000. It takes memory only then.
+/// Space for the queries that arrive while no process reads them: about 10,000. It takes memory
+/// only then.
 const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
 const TCP_SEND_BUFFER_BYTES: usize = 32 << 10;
 const TCP_BACKLOG: i32 = 4096;
-/// Maximum time for which queries stay in the sockets because the Services are not known yet. After it, names outside the
-/// cluster are resolved, and the others get SERVFAIL.
+/// Maximum time for which queries stay in the sockets because the Services are not known yet. After
+/// it, names outside the cluster are resolved, and the others get SERVFAIL.
 const ZONE_TIMEOUT: Duration = Duration::from_secs(10);
 const ZONE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum time to wait for the answers to the last queries.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Sockets on the DNS port. While any process has them open, the kernel queues queries instead of refusing them.
+/// Sockets on the DNS port. While any process has them open, the kernel queues queries instead of
+/// refusing them.
 #[derive(Debug)]
 pub struct DnsSockets {
     /// Socket for queries over UDP.
@@ -60,42 +65,75 @@ pub struct DnsServer {
 // === impl DnsSockets ===
 
 impl DnsSockets {
-    /// Binds [`DNS_LISTEN_PORT`] of `address` in the network namespace at `netns`. No device needs to have the address yet.
+    /// Binds [`DNS_LISTEN_PORT`] of `address` in the network namespace at `netns`. No device needs
+    /// to have the address yet.
     ///
     /// # Errors
     /// If the namespace cannot be entered, or the port is in use.
     pub fn bind(address: IpAddr, netns: Option<&Path>) -> io::Result<Self> {
-        let family = if address.is_ipv6() {
-            AddressFamily::INET6
-        } else {
-            AddressFamily::INET
-        };
-        let bind = |kind: SocketType| {
-            let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-            let socket = netns::run_in(netns, || {
-                rustix::net::socket_with(family, kind, flags, None)
-            })??;
-            if address.is_ipv6() {
-                sockopt::set_ipv6_freebind(&socket, true)?;
-            } else {
-                sockopt::set_ip_freebind(&socket, true)?;
-            }
-            sockopt::set_socket_reuseaddr(&socket, kind == SocketType::STREAM)?;
-            rustix::net::bind(&socket, &SocketAddr::new(address, DNS_LISTEN_PORT))?;
-            Ok::<_, io::Error>(socket)
-        };
-        let udp = bind(SocketType::DGRAM)?;
-        let tcp = bind(SocketType::STREAM)?;
-        // In a user namespace, the size is limited to `net.core.rmem_max`.
-        sockopt::set_socket_recv_buffer_size_force(&udp, RECEIVE_BUFFER_BYTES)
-            .or_else(|_| sockopt::set_socket_recv_buffer_size(&udp, RECEIVE_BUFFER_BYTES))?;
-        // Connections inherit it. Otherwise each could hold megabytes of responses that its client does not read.
+        let udp = bind_socket(address, SocketType::DGRAM, netns)?;
+        let tcp = bind_socket(address, SocketType::STREAM, netns)?;
+
+        // Forcing the size is not permitted in a user namespace.
+        if let Err(error) = sockopt::set_socket_recv_buffer_size_force(&udp, RECEIVE_BUFFER_BYTES) {
+            debug!(%error, %address, "cannot force the DNS buffer size; net.core.rmem_max applies");
+            sockopt::set_socket_recv_buffer_size(&udp, RECEIVE_BUFFER_BYTES)?;
+        }
+
+        // Connections inherit this limit. Without it, each could hold megabytes of responses that
+        // its client does not read.
         sockopt::set_socket_send_buffer_size(&tcp, TCP_SEND_BUFFER_BYTES)?;
         rustix::net::listen(&tcp, TCP_BACKLOG)?;
         Ok(Self {
             udp: udp.into(),
             tcp: tcp.into(),
         })
+    }
+}
+
+fn bind_socket(address: IpAddr, kind: SocketType, netns: Option<&Path>) -> io::Result<OwnedFd> {
+    let family = if address.is_ipv6() {
+        AddressFamily::INET6
+    } else {
+        AddressFamily::INET
+    };
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let socket = netns::run_in(netns, || {
+        rustix::net::socket_with(family, kind, flags, None)
+    })??;
+
+    if address.is_ipv6() {
+        sockopt::set_ipv6_freebind(&socket, true)?;
+    } else {
+        sockopt::set_ip_freebind(&socket, true)?;
+    }
+    sockopt::set_socket_reuseaddr(&socket, kind == SocketType::STREAM)?;
+
+    rustix::net::bind(&socket, &SocketAddr::new(address, DNS_LISTEN_PORT))?;
+    Ok(socket)
+}
+
+/// Runtime of the DNS thread, with the sockets that are registered in it.
+struct DnsRuntime {
+    runtime: tokio::runtime::Runtime,
+    udp: Vec<tokio::net::UdpSocket>,
+    tcp: Vec<tokio::net::TcpListener>,
+}
+
+impl DnsRuntime {
+    fn new(sockets: Vec<Arc<DnsSockets>>) -> io::Result<Self> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+
+        let mut udp = Vec::new();
+        let mut tcp = Vec::new();
+        for pair in sockets {
+            let _context = runtime.enter();
+            udp.push(tokio::net::UdpSocket::from_std(pair.udp.try_clone()?)?);
+            tcp.push(tokio::net::TcpListener::from_std(pair.tcp.try_clone()?)?);
+        }
+        Ok(Self { runtime, udp, tcp })
     }
 }
 
@@ -108,29 +146,18 @@ impl DnsServer {
         let stopped = stop.clone();
         let (report, started) = std::sync::mpsc::channel();
         let serve = move || {
-            let open = || {
-                let runtime = tokio::runtime::Builder::new_current_thread()
-                    .enable_all()
-                    .build()?;
-                let entered = runtime.enter();
-                let mut udp = Vec::new();
-                let mut tcp = Vec::new();
-                for pair in sockets {
-                    udp.push(tokio::net::UdpSocket::from_std(pair.udp.try_clone()?)?);
-                    tcp.push(tokio::net::TcpListener::from_std(pair.tcp.try_clone()?)?);
-                }
-                drop(entered);
-                Ok::<_, io::Error>((runtime, (udp, tcp)))
-            };
-            // Sending cannot fail, because the caller waits for it.
-            match open() {
-                Ok((runtime, (udp, tcp))) => {
+            // Sending cannot fail, because the caller waits for the report.
+            match DnsRuntime::new(sockets) {
+                Ok(DnsRuntime { runtime, udp, tcp }) => {
                     let _ = report.send(Ok(()));
                     runtime.block_on(answer(udp, tcp, handler, stopped));
                 }
-                Err(error) => drop(report.send(Err(error))),
+                Err(error) => {
+                    let _ = report.send(Err(error));
+                }
             }
         };
+
         let thread = std::thread::Builder::new()
             .name("dns".to_owned())
             .spawn(serve)?;
@@ -145,8 +172,10 @@ impl DnsServer {
 impl Drop for DnsServer {
     fn drop(&mut self) {
         self.stop.cancel();
-        // A panic of the thread has been logged.
-        let _ = self.thread.take().map(JoinHandle::join);
+        if let Some(thread) = self.thread.take() {
+            // A panic of the thread has been logged.
+            let _ = thread.join();
+        }
     }
 }
 
@@ -157,63 +186,69 @@ async fn answer(
     handler: DnsHandler,
     stop: CancellationToken,
 ) {
-    if stop
-        .run_until_cancelled(timeout(ZONE_TIMEOUT, synced(&handler.zone)))
-        .await
-        .is_none()
-    {
-        return;
+    let zone_synced = timeout(ZONE_TIMEOUT, synced(&handler.zone));
+    match stop.run_until_cancelled(zone_synced).await {
+        None => return,
+        Some(Ok(())) => {}
+        Some(Err(_)) => debug!("the Services are not known yet; resolving only external names"),
     }
+
     let activity = handler.activity.clone();
     let mut server = Server::new(handler.clone());
-    udp.into_iter()
-        .for_each(|socket| server.register_socket(socket));
+    for socket in udp {
+        server.register_socket(socket);
+    }
     let limit = Limit::new(MAX_TCP_CONNECTIONS);
-    stop.run_until_cancelled(join_all(
-        tcp.iter()
-            .map(|listener| accept(listener, &handler, &limit)),
-    ))
-    .await;
-    // After the timeout, the clients of the remaining queries ask again.
-    let _ = timeout(DRAIN_TIMEOUT, idle(&activity)).await;
+    let accept_loops = tcp
+        .iter()
+        .map(|listener| accept(listener, &handler, &limit));
+    stop.run_until_cancelled(join_all(accept_loops)).await;
+
+    if timeout(DRAIN_TIMEOUT, idle(&activity)).await.is_err() {
+        debug!("stopping with unanswered DNS queries; their clients will ask again");
+    }
 }
 
-/// Serves TCP. The server of hickory has no limit for the number of connections.
+/// Serves TCP without hickory's server, which cannot limit the number of connections.
 async fn accept(listener: &tokio::net::TcpListener, handler: &DnsHandler, limit: &Limit) {
     loop {
-        let Ok((mut stream, client)) = listener.accept().await else {
-            sleep(ACCEPT_ERROR_DELAY).await;
-            continue;
+        let (mut stream, client) = match listener.accept().await {
+            Ok(connection) => connection,
+            Err(error) => {
+                warn!(%error, "cannot accept a DNS connection, will retry");
+                sleep(ACCEPT_ERROR_DELAY).await;
+                continue;
+            }
         };
         let Some(permit) = limit.acquire(client.ip()) else {
+            debug!(%client, "too many DNS connections; closing the new connection");
             continue;
         };
+
         let handler = handler.clone();
         tokio::spawn(async move {
             let _permit = permit;
-            while answer_query(&mut stream, client, &handler).await.is_some() {}
+            loop {
+                if let Err(error) = answer_query(&mut stream, client, &handler).await {
+                    debug!(%error, %client, "closing a DNS connection");
+                    return;
+                }
+            }
         });
     }
 }
 
-/// Answers the next query of a connection. `None` if the client has left, is too slow or has sent something else.
+/// Answers the next query of a connection. Fails if the client has left, is too slow, or sent a
+/// malformed query.
 async fn answer_query(
     stream: &mut TcpStream,
     client: SocketAddr,
     handler: &DnsHandler,
-) -> Option<()> {
-    // Error ignored: the connection of a client that is gone or too slow is closed.
-    let bytes = timeout(TCP_IDLE_TIMEOUT, read_message(stream))
-        .await
-        .ok()?
-        .ok()?;
-    let request = Request::from_bytes(bytes, client, Protocol::Tcp).ok()?;
+) -> io::Result<()> {
+    let bytes = timeout(TCP_IDLE_TIMEOUT, read_message(stream)).await??;
+    let request = Request::from_bytes(bytes, client, Protocol::Tcp).map_err(io::Error::other)?;
     let response = handler.response_message(&request).await;
-    // Error ignored: the connection of a client that is gone or too slow is closed.
-    timeout(TCP_IDLE_TIMEOUT, write_message(stream, &response))
-        .await
-        .ok()?
-        .ok()
+    timeout(TCP_IDLE_TIMEOUT, write_message(stream, &response)).await?
 }
 
 async fn synced(zone: &Arc<ArcSwap<ClusterZone>>) {

@@ -10,10 +10,10 @@ pub const MAX_TTL_SECONDS: u32 = 30;
 const MAX_BYTES: usize = 1 << 20;
 /// Approximate memory of an entry besides its key and response, in bytes.
 const ENTRY_BYTES: usize = 160;
-/// Maximum size of a cached response, in bytes. Larger ones would displace too many others.
+/// Maximum size of a cached response, in bytes. Larger responses would displace too many others.
 const MAX_RESPONSE_BYTES: usize = 8 << 10;
 
-/// Responses by a key that has all on which they depend.
+/// Cached responses. The caller's key must include everything that a response depends on.
 #[derive(Debug, Default)]
 pub struct ResponseCache {
     entries: BTreeMap<Arc<str>, Entry>,
@@ -60,10 +60,9 @@ impl ResponseCache {
         while let Some(oldest) = self.order.front()
             && (self.bytes > MAX_BYTES || self.get(oldest, now).is_none())
         {
-            self.bytes -= self
-                .entries
-                .remove(oldest)
-                .map_or(0, |entry| entry.bytes(oldest));
+            if let Some(entry) = self.entries.remove(oldest) {
+                self.bytes -= entry.bytes(oldest);
+            }
             self.order.pop_front();
         }
     }

@@ -1,16 +1,19 @@
-//! Health of upstream servers, as real queries show it. Queries of its own, such as `. NS`, would go unanswered on some
-//! working servers, and would run while the node is idle.
+//! Tracks the health of upstream DNS servers from the results of the clients' queries.
+//!
+//! There are no dedicated health checks such as `. NS`: some working servers do not answer them,
+//! and they would run while the node is idle.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Number of consecutive failures after which a server is down. It is the default of `max_fails` in CoreDNS.
+/// Number of consecutive failures after which a server is down. It is the default of `max_fails` in
+/// CoreDNS.
 const MAX_FAILURES: u32 = 2;
 /// Minimum time between two probes of a server that is down.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Servers that were asked.
+/// Recent failures of each server that was queried.
 #[derive(Debug, Default)]
 pub struct ServerHealth(BTreeMap<SocketAddr, Failures>);
 
@@ -21,25 +24,32 @@ struct Failures {
     next_probe: Duration,
 }
 
+impl Failures {
+    fn is_down(&self) -> bool {
+        self.count >= MAX_FAILURES
+    }
+}
+
 impl ServerHealth {
-    /// Returns the servers in the order in which a query tries them: those that are down come last.
+    /// Returns the servers in the order in which a query tries them. Servers that are down come
+    /// last.
     pub fn order(&self, mut servers: Vec<SocketAddr>) -> Vec<SocketAddr> {
-        servers.sort_by_key(|server| {
-            self.0
-                .get(server)
-                .is_some_and(|it| it.count >= MAX_FAILURES)
-        });
+        servers.sort_by_key(|server| self.0.get(server).is_some_and(Failures::is_down));
         servers
     }
 
-    /// Returns whether a server is down, and should get a copy of a query for which no client waits.
+    /// Returns `true` if a server is down and due for a probe, and schedules the next probe. A
+    /// probe is a copy of a query, for whose response no client waits.
     pub fn take_probe(&mut self, server: SocketAddr, now: Duration) -> bool {
-        let due = self
-            .0
-            .get_mut(&server)
-            .filter(|it| it.count >= MAX_FAILURES && it.next_probe <= now);
-        due.map(|failures| failures.next_probe = now + PROBE_INTERVAL)
-            .is_some()
+        let Some(failures) = self.0.get_mut(&server) else {
+            return false;
+        };
+        if !failures.is_down() || now < failures.next_probe {
+            return false;
+        }
+
+        failures.next_probe = now + PROBE_INTERVAL;
+        true
     }
 
     /// Records that a server has responded to a query, with any response code.
@@ -53,8 +63,9 @@ impl ServerHealth {
         );
     }
 
-    /// Records that a server has not responded to the query of the time `sent`. If it has answered another one since, only
-    /// that name is slow.
+    /// Records that a server did not respond to the query that was sent at `sent`. The failure does
+    /// not count if the server has answered another query since, because then only this name is
+    /// slow.
     pub fn record_failure(&mut self, server: SocketAddr, sent: Duration) {
         let failures = self.0.entry(server).or_default();
         if failures.last_response <= sent {

@@ -1,4 +1,5 @@
-//! Names that Docker's DNS has besides those of Kubernetes: aliases of Services, and names without a search domain.
+//! Names that Docker's DNS resolves, but Kubernetes does not: aliases of Services, and names
+//! without a search domain.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -12,11 +13,12 @@ use k8s_openapi::api::core::v1::{Pod, Service};
 /// Namespace and name.
 type Key = (String, String);
 
-/// Label in `ALIAS.NAMESPACE.dns-aliases.DOMAIN`, the only name of an alias with dots. Only pods with [`DOCKER_DNS`] have
-/// that search domain, each for its own namespace.
+/// Label in `ALIAS.NAMESPACE.dns-aliases.DOMAIN`, the only name of an alias with dots. Only pods
+/// with [`DOCKER_DNS`] have that search domain, each for its own namespace.
 ///
-/// All pods search `svc.DOMAIN`. Below it, the alias `api.eu.example` in the namespace `com` would answer them in place
-/// of `api.eu.example.com`. The address of a client cannot decide: containers start before their pod's status has it.
+/// Such aliases cannot be below `svc.DOMAIN`, which all pods search: the alias `api.eu.example` in
+/// the namespace `com` would hijack `api.eu.example.com`. Nor can the server decide by the client's
+/// address, because containers start before their pod's status has that address.
 pub const ALIAS_SUBDOMAIN: &str = "dns-aliases";
 /// Maximum number of aliases of a Service.
 pub const MAX_DNS_ALIASES: usize = 64;
@@ -47,8 +49,8 @@ fn listed(service: &Service) -> impl Iterator<Item = &str> {
         .filter(|name| !name.is_empty())
 }
 
-/// Pods of this node whose queries are also tried in their namespace. Programs such as nginx, which are told to ask
-/// 127.0.0.11, do not apply the search domains.
+/// Pods of this node whose queries are also tried in their namespace. Programs such as nginx, which
+/// are told to ask 127.0.0.11, do not apply the search domains.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ShortNameClients {
     addresses: OrdMap<Key, Vec<IpAddr>>,
@@ -64,16 +66,18 @@ impl ShortNameClients {
                 self.owners.remove(&address);
             }
         }
+
         let Some(pod) = pod.filter(|pod| wants_short_names(pod)) else {
             return;
         };
-        let all: Vec<IpAddr> = addresses(pod)
+        let pod_ips: Vec<IpAddr> = addresses(pod)
             .into_iter()
             .filter_map(|text| text.parse().ok())
             .collect();
-        self.owners
-            .extend(all.iter().map(|address| (*address, key.clone())));
-        self.addresses.insert(key, all);
+        for address in &pod_ips {
+            self.owners.insert(*address, key.clone());
+        }
+        self.addresses.insert(key, pod_ips);
     }
 
     /// Returns the namespace of the client with an address.

@@ -12,8 +12,28 @@ const HOSTS: &str = "orlop.dev/hosts";
 /// Annotation with lines that have a domain and its name servers.
 const STUB_DOMAINS: &str = "orlop.dev/stub-domains";
 const DNS_PORT: u16 = 53;
+/// Maximum length of a label in a DNS name (RFC 1035).
+const MAX_LABEL_BYTES: usize = 63;
 
-/// Valid lines of the annotations, and the problems of the others. Names are in lower case, without a final dot.
+/// Reason why a line of an annotation is ignored.
+#[derive(Debug, thiserror::Error)]
+enum LineError {
+    #[error("it must begin with an IP address")]
+    InvalidAddress,
+    #[error("a name must follow the address")]
+    MissingName,
+    #[error("IP addresses of servers must follow the domain")]
+    InvalidServers,
+    #[error("the cluster DNS cannot forward queries to itself")]
+    ForwardingLoop,
+    #[error("names can only have letters, digits, '-', '_' and '.'")]
+    InvalidName,
+    #[error("names in the cluster domain come from Services")]
+    InClusterDomain,
+}
+
+/// Valid lines of the annotations, and the problems of the others. Names are in lower case, without
+/// a final dot.
 #[derive(Clone, Debug, Default)]
 pub struct CustomRecords {
     pub(super) hosts: BTreeMap<String, BTreeSet<IpAddr>>,
@@ -31,15 +51,12 @@ impl CustomRecords {
         let own_addresses: Vec<IpAddr> = cluster_ips(service).collect();
         for annotation in [HOSTS, STUB_DOMAINS] {
             for line in service.annotation(annotation).unwrap_or_default().lines() {
-                let words = Vec::from_iter(
-                    line.split('#')
-                        .next()
-                        .unwrap_or_default()
-                        .split_whitespace(),
-                );
+                let without_comment = line.split('#').next().unwrap_or_default();
+                let words: Vec<&str> = without_comment.split_whitespace().collect();
                 let Some((first, rest)) = words.split_first() else {
                     continue;
                 };
+
                 let result = if annotation == HOSTS {
                     records.add_host(first, rest, domain)
                 } else {
@@ -55,30 +72,27 @@ impl CustomRecords {
         records
     }
 
-    /// Returns the servers of the most specific stub domain that has a name.
+    /// Returns the servers of the most specific stub domain that contains `name`.
     pub fn stub_servers(&self, name: &str) -> Option<&[SocketAddr]> {
         let name = name.trim_end_matches('.').to_ascii_lowercase();
-        let mut domains =
-            std::iter::successors(Some(name.as_str()), |name| Some(name.split_once('.')?.1));
-        domains
-            .find_map(|domain| self.stub_domains.get(domain))
-            .map(Vec::as_slice)
+        let mut domain = name.as_str();
+        loop {
+            if let Some(servers) = self.stub_domains.get(domain) {
+                return Some(servers);
+            }
+            let (_, parent) = domain.split_once('.')?;
+            domain = parent;
+        }
     }
 
-    fn add_host(
-        &mut self,
-        address: &str,
-        names: &[&str],
-        domain: &str,
-    ) -> Result<(), &'static str> {
-        let address: IpAddr = address
-            .parse()
-            .map_err(|_| "it must begin with an IP address")?;
+    fn add_host(&mut self, address: &str, names: &[&str], domain: &str) -> Result<(), LineError> {
+        let address: IpAddr = address.parse().map_err(|_| LineError::InvalidAddress)?;
         let names = names
             .iter()
             .map(|name| parse_name(name, domain))
             .collect::<Result<Vec<_>, _>>()?;
-        let first = names.first().ok_or("a name must follow the address")?;
+        let first = names.first().ok_or(LineError::MissingName)?;
+
         self.names.entry(address).or_insert_with(|| first.clone());
         for name in names {
             self.hosts.entry(name).or_default().insert(address);
@@ -92,46 +106,54 @@ impl CustomRecords {
         servers: &[&str],
         domain: &str,
         own_addresses: &[IpAddr],
-    ) -> Result<(), &'static str> {
+    ) -> Result<(), LineError> {
         let name = parse_name(name, domain)?;
-        let parse = |text: &&str| {
-            text.parse()
-                .ok()
-                .or_else(|| Some(SocketAddr::new(text.parse().ok()?, DNS_PORT)))
-        };
-        let servers: Option<Vec<SocketAddr>> = servers.iter().map(parse).collect();
         let servers = servers
-            .filter(|it| !it.is_empty())
-            .ok_or("IP addresses of servers must follow the domain")?;
+            .iter()
+            .map(|server| parse_server(server))
+            .collect::<Result<Vec<_>, _>>()?;
+        if servers.is_empty() {
+            return Err(LineError::InvalidServers);
+        }
         if servers
             .iter()
             .any(|server| own_addresses.contains(&server.ip()))
         {
-            return Err("the cluster DNS cannot forward queries to itself");
+            return Err(LineError::ForwardingLoop);
         }
+
         self.stub_domains.entry(name).or_default().extend(servers);
         Ok(())
     }
 }
 
-fn parse_name(text: &str, domain: &str) -> Result<String, &'static str> {
-    let name = text.trim_end_matches('.').to_ascii_lowercase();
-    let is_label = |label: &str| {
-        (1..64).contains(&label.len())
-            && label
-                .bytes()
-                .all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
-    };
-    if !name.split('.').all(is_label) {
-        Err("names can only have letters, digits, '-', '_' and '.'")
-    } else if name
-        .strip_suffix(domain)
-        .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
-    {
-        Err("names in the cluster domain come from Services")
-    } else {
-        Ok(name)
+/// Parses an IP address with an optional port.
+fn parse_server(text: &str) -> Result<SocketAddr, LineError> {
+    match text.parse::<IpAddr>() {
+        Ok(address) => Ok(SocketAddr::new(address, DNS_PORT)),
+        Err(_) => text.parse().map_err(|_| LineError::InvalidServers),
     }
+}
+
+/// Normalizes a name, which must be outside the cluster `domain`.
+fn parse_name(text: &str, domain: &str) -> Result<String, LineError> {
+    let name = text.trim_end_matches('.').to_ascii_lowercase();
+    if !name.split('.').all(is_label) {
+        return Err(LineError::InvalidName);
+    }
+    if let Some(prefix) = name.strip_suffix(domain)
+        && (prefix.is_empty() || prefix.ends_with('.'))
+    {
+        return Err(LineError::InClusterDomain);
+    }
+    Ok(name)
+}
+
+fn is_label(label: &str) -> bool {
+    (1..=MAX_LABEL_BYTES).contains(&label.len())
+        && label
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }
 
 #[cfg(test)]
