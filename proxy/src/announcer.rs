@@ -1,7 +1,7 @@
 //! Announces addresses of the pool by ARP or NDP, as [`Announcer`] decides.
 //!
-//! An announced address is an address of the node's network device. So the kernel answers requests for it, and delivers
-//! packets that no rule translates to the sockets of the gateway.
+//! An announced address is an address of the node's network device. So the kernel answers requests
+//! for it, and delivers packets that no rule translates to the sockets of the gateway.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -27,12 +27,12 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval of the check that the network device is connected.
 const LINK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What a node may announce.
+/// Addresses that a node may announce.
 #[derive(Clone, Debug, Default)]
 pub struct Candidates {
-    /// Addresses of the node. The first Ethernet device that has one is used.
+    /// Addresses of the node. Announcements use the first Ethernet device with such an address.
     pub node_addresses: Vec<IpAddr>,
-    /// Addresses with their Services. Several can share one.
+    /// Services by address. Several Services can share an address.
     pub services: BTreeMap<IpAddr, Vec<Arc<Service>>>,
 }
 
@@ -42,7 +42,7 @@ pub struct AnnouncerTask {
     pub family: IpFamily,
     /// Name of the node.
     pub node_name: String,
-    /// Network namespace of the node. `None`: that of this process.
+    /// Network namespace of the node. `None` means the namespace of this process.
     pub netns: Option<PathBuf>,
     /// Recorder of events about Services.
     pub events: EventRecorder,
@@ -68,12 +68,12 @@ impl AnnouncerTask {
             let has_work = |candidates: &Candidates| {
                 !candidates.node_addresses.is_empty() && !candidates.services.is_empty()
             };
-            let waited = self
-                .candidates
-                .wait_for(has_work)
-                .await
-                .map(|it| it.node_addresses.clone());
-            let Ok(node_addresses) = waited else { return };
+            let node_addresses = match self.candidates.wait_for(has_work).await {
+                Ok(candidates) => candidates.node_addresses.clone(),
+                // The proxy has stopped.
+                Err(_) => return,
+            };
+
             let Err(error) = self.announce(&node_addresses).await else {
                 continue;
             };
@@ -94,34 +94,40 @@ impl AnnouncerTask {
         let mut announcer = Announcer::new(&self.node_name);
         let start = Instant::now();
         let mut changes = self.candidates.clone();
+
         loop {
             let is_needed = {
                 let candidates = changes.borrow_and_update();
                 let is_needed =
                     candidates.node_addresses == node_addresses && !candidates.services.is_empty();
-                // A disconnected node would take all addresses, and compete for them when it returns.
-                let addresses = candidates
-                    .services
-                    .keys()
-                    .copied()
-                    .filter(|_| is_needed && link.has_carrier);
-                announcer.set_addresses(addresses, start.elapsed());
+                // A disconnected node would take all addresses, and compete for them when it
+                // returns.
+                if is_needed && link.has_carrier {
+                    announcer.set_addresses(candidates.services.keys().copied(), start.elapsed());
+                } else {
+                    announcer.set_addresses(std::iter::empty(), start.elapsed());
+                }
                 is_needed
             };
+
             for (address, action) in announcer.poll_actions(start.elapsed()) {
                 self.execute(&uplink, link, address, action).await?;
             }
             if !is_needed {
                 return Ok(());
             }
+
             let due = announcer.poll_timeout();
             tokio::select! {
                 // Packets that have arrived count before a timeout does.
                 biased;
                 _ = link_check.tick() => link = uplink.state().await?,
                 Ok(()) = changes.changed() => {}
-                claim = uplink.next_claim(&self.candidates) => announcer.handle_claim(claim?, link.mac, start.elapsed()),
-                () = tokio::time::sleep_until(start + due.unwrap_or_default()), if due.is_some() => {}
+                claim = uplink.next_claim(&self.candidates) => {
+                    announcer.handle_claim(claim?, link.mac, start.elapsed());
+                }
+                () = tokio::time::sleep_until(start + due.unwrap_or_default()),
+                    if due.is_some() => {}
             }
         }
     }
@@ -133,24 +139,14 @@ impl AnnouncerTask {
         address: IpAddr,
         action: Action,
     ) -> Result<(), NetError> {
-        // Like a lost packet: it is repeated, and a lost carrier is noticed by the next check.
+        // A failed send counts as a lost packet: the packet is repeated, and the next link check
+        // notices a lost carrier.
         let log_failure = |sent: std::io::Result<()>| {
             if let Err(error) = sent {
                 debug!(%error, %address, "cannot send a probe or an announcement");
             }
         };
-        let event = |kind, reason, message: String| {
-            for service in self
-                .candidates
-                .borrow()
-                .services
-                .get(&address)
-                .into_iter()
-                .flatten()
-            {
-                self.events.event(&**service, kind, reason, message.clone());
-            }
-        };
+
         match action {
             Action::Probe => log_failure(uplink.socket.probe(link.mac, address)),
             Action::Announce => {
@@ -162,21 +158,29 @@ impl AnnouncerTask {
             }
             Action::Withdraw => uplink.links.delete_address(uplink.index, address).await?,
             Action::ReportTakeover => {
-                event(
-                    EventType::Normal,
-                    "Announcing",
-                    format!("Node {} announces {address}", self.node_name),
-                );
+                let message = format!("Node {} announces {address}", self.node_name);
+                self.record_event(address, EventType::Normal, "Announcing", &message);
             }
             Action::ReportConflict(mac) => {
                 let mac = mac.map(|byte| format!("{byte:02x}")).join(":");
                 let message = format!(
-                    "Cannot announce {address}: the host with the MAC address {mac} has it; remove it from that host or from --load-balancer-pool"
+                    "Cannot announce {address}: the host with the MAC address {mac} has it; \
+                     remove it from that host or from --load-balancer-pool"
                 );
-                event(EventType::Warning, "AddressInUse", message);
+                self.record_event(address, EventType::Warning, "AddressInUse", &message);
             }
         }
         Ok(())
+    }
+
+    /// Records an event for each Service that uses `address`.
+    fn record_event(&self, address: IpAddr, kind: EventType, reason: &str, message: &str) {
+        if let Some(services) = self.candidates.borrow().services.get(&address) {
+            for service in services {
+                self.events
+                    .event(service.as_ref(), kind, reason, message.to_owned());
+            }
+        }
     }
 }
 

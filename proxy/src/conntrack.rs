@@ -1,6 +1,11 @@
-//! Deletes conntrack entries: of UDP flows whose backend was removed, because the kernel would keep sending packets
-//! there, of connection attempts to unreachable backends, and of addresses that go to another pod. Sets the timeouts
-//! of entries.
+//! Deletes stale conntrack entries, and sets the timeouts of entries.
+//!
+//! NAT and policies apply to the first packet of a flow. Later packets follow its conntrack entry,
+//! even after the rules have changed. So these entries have to be deleted:
+//!
+//! - UDP flows whose backend was removed.
+//! - Connection attempts to unreachable backends.
+//! - Flows of an address that passes to another pod.
 //!
 //! Constants are from the kernel's `include/uapi/linux/netfilter/nfnetlink_conntrack.h`.
 
@@ -16,17 +21,29 @@ use hostnet::nfnetlink::{
 };
 use proxy_core::services::{ANY_PORT, Backend, Frontend, Protocol};
 
-/// Timeouts in seconds, as in the defaults of kube-proxy. With the kernel's 60 seconds for `CLOSE_WAIT`, a half-closed
-/// connection loses its NAT while it waits for a slow response.
+/// Timeouts in seconds, as in the defaults of kube-proxy. With the kernel's 60 seconds for
+/// `CLOSE_WAIT`, a half-closed connection loses its NAT while it waits for a slow response.
 const TIMEOUTS: [(&str, &str); 2] = [
     ("nf_conntrack_tcp_timeout_established", "86400"),
     ("nf_conntrack_tcp_timeout_close_wait", "3600"),
 ];
+
+// Message types.
 const SUBSYSTEM: u16 = 1;
 const GET: u16 = 1;
 const DELETE: u16 = 2;
+
+/// Flag of an attribute that contains other attributes (`NLA_F_NESTED`).
+const NESTED: u16 = 0x8000;
+
+// Attributes of an entry, of its tuples, and of the transport part of a tuple.
 const TUPLE_ORIGINAL: u16 = 1;
 const TUPLE_REPLY: u16 = 2;
+const TUPLE_ADDRESSES: u16 = 1;
+const TUPLE_TRANSPORT: u16 = 2;
+const PROTOCOL_NUMBER: u16 = 1;
+const SOURCE_PORT: u16 = 2;
+const DESTINATION_PORT: u16 = 3;
 /// Attributes of the IPv4 and the IPv6 address in a tuple.
 const SOURCE: (u16, u16) = (1, 3);
 const DESTINATION: (u16, u16) = (2, 4);
@@ -43,8 +60,12 @@ struct Tuple {
     protocol: u8,
 }
 
-/// Deletes the entries of flows to `stale` frontends whose destination is not one of their current backends. Entries
-/// that have expired in the meantime are ignored. `backends` contains all UDP frontends.
+/// Deletes the entries of flows to `stale` frontends whose destination is not one of their current
+/// backends. Entries that have expired in the meantime are ignored. `backends` contains all UDP
+/// frontends.
+///
+/// # Errors
+/// If the kernel cannot list or delete the entries.
 pub fn delete_stale_udp_entries(
     socket: &Socket,
     family: IpFamily,
@@ -52,25 +73,38 @@ pub fn delete_stale_udp_entries(
     backends: &BTreeMap<Frontend, Vec<Backend>>,
 ) -> Result<(), NetlinkError> {
     delete_entries(socket, family, |original, reply, _| {
-        tuple(original)
-            .zip(tuple(reply))
-            .is_some_and(|(original, reply)| is_stale(stale, backends, &original, &reply))
+        match (parse_tuple(original), parse_tuple(reply)) {
+            (Some(original), Some(reply)) => is_stale(stale, backends, &original, &reply),
+            _ => false,
+        }
     })
 }
 
 /// Deletes the entries of flows that were translated to one of `backends`, and have had no reply.
+///
+/// # Errors
+/// If the kernel cannot list or delete the entries.
 pub fn delete_unanswered_entries(
     socket: &Socket,
     family: IpFamily,
     backends: &BTreeSet<IpAddr>,
 ) -> Result<(), NetlinkError> {
     delete_entries(socket, family, |_, reply, status| {
-        status & (SEEN_REPLY | DESTINATION_NAT) == DESTINATION_NAT
-            && tuple(reply).is_some_and(|reply| backends.contains(&reply.source.0))
+        if status & DESTINATION_NAT == 0 || status & SEEN_REPLY != 0 {
+            return false;
+        }
+        let Some(reply) = parse_tuple(reply) else {
+            return false;
+        };
+        let (backend, _port) = reply.source;
+        backends.contains(&backend)
     })
 }
 
 /// Deletes the entries of all flows from or to these addresses.
+///
+/// # Errors
+/// If the kernel cannot list or delete the entries.
 pub fn delete_entries_of(
     socket: &Socket,
     family: IpFamily,
@@ -84,7 +118,8 @@ pub fn delete_entries_of(
     })
 }
 
-/// Deletes the entries for which `select` returns true. It gets the encoded tuples of both directions, and the status.
+/// Deletes the entries for which `select` returns true. It gets the encoded tuples of both
+/// directions, and the status.
 fn delete_entries(
     socket: &Socket,
     family: IpFamily,
@@ -101,18 +136,20 @@ fn delete_entries(
         &NlAttributes::default(),
         description,
     );
+
     let mut entries = Vec::new();
     socket.dump(&request, |payload| {
-        if let Some((original, reply)) =
-            attribute(payload, TUPLE_ORIGINAL).zip(attribute(payload, TUPLE_REPLY))
+        if let Some(original) = attribute(payload, TUPLE_ORIGINAL)
+            && let Some(reply) = attribute(payload, TUPLE_REPLY)
             && select(original, reply, number(payload, STATUS).unwrap_or_default())
         {
             entries.push(original.to_vec());
         }
     })?;
+
     for original in entries {
         let mut request = NlBatch::default();
-        let attributes = NlAttributes::default().bytes(TUPLE_ORIGINAL | 0x8000, &original);
+        let attributes = NlAttributes::default().bytes(TUPLE_ORIGINAL | NESTED, &original);
         let description = "deletion of a conntrack entry".to_owned();
         request.message(
             SUBSYSTEM << 8 | DELETE,
@@ -123,16 +160,19 @@ fn delete_entries(
             description,
         );
         match socket.send(&request, 0) {
+            // The entry has expired since it was listed.
             Err(NetlinkError::Refused {
                 errno: nix::errno::Errno::ENOENT,
                 ..
             }) => {}
-            other => other?,
+            result => result?,
         }
     }
     Ok(())
 }
 
+/// Returns whether a UDP flow belongs to a `stale` frontend, and leads to none of its current
+/// backends.
 fn is_stale(
     stale: &BTreeSet<Frontend>,
     backends: &BTreeMap<Frontend, Vec<Backend>>,
@@ -143,7 +183,8 @@ fn is_stale(
         return false;
     }
 
-    // A response that has outlived its entry creates one in the opposite direction, which translates nothing.
+    // A response that arrives after its entry has expired creates an entry in the opposite
+    // direction, which translates nothing.
     let (address, port) = original.source;
     if stale.contains(&Frontend {
         address,
@@ -153,6 +194,8 @@ fn is_stale(
         return true;
     }
 
+    // Find the frontend of the flow: the exact port, else all ports of the address, else a node
+    // port.
     let (address, port) = original.destination;
     let mut frontend = Frontend {
         address,
@@ -169,35 +212,32 @@ fn is_stale(
         frontend = all_ports;
     }
     if !is_known(&frontend) {
-        // A flow that was masqueraded but not translated by DNAT goes to another host. Its port only happens to equal
-        // that of a node port.
+        // A flow that was masqueraded but not translated by DNAT goes to another host. Its port
+        // only happens to equal a node port.
         if reply.source == original.destination && reply.destination != original.source {
             return false;
         }
         frontend.address = IpFamily::of(address).unspecified();
     }
-    let current = backends
-        .get(&frontend)
-        .map(Vec::as_slice)
-        .unwrap_or_default();
-    let target = |backend: &Backend| {
-        (
-            backend.address,
-            if backend.port == ANY_PORT {
-                port
-            } else {
-                backend.port
-            },
-        )
+
+    if !stale.contains(&frontend) {
+        return false;
+    }
+    let Some(current_backends) = backends.get(&frontend) else {
+        return true;
     };
-    stale.contains(&frontend)
-        && !current
-            .iter()
-            .any(|backend| reply.source == target(backend))
+    !current_backends.iter().any(|backend| {
+        let target_port = if backend.port == ANY_PORT {
+            port
+        } else {
+            backend.port
+        };
+        reply.source == (backend.address, target_port)
+    })
 }
 
 fn address(tuple: &[u8], (ipv4, ipv6): (u16, u16)) -> Option<IpAddr> {
-    let addresses = attribute(tuple, 1)?;
+    let addresses = attribute(tuple, TUPLE_ADDRESSES)?;
     match attribute(addresses, ipv4) {
         Some(bytes) => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
         None => <[u8; 16]>::try_from(attribute(addresses, ipv6)?)
@@ -206,22 +246,27 @@ fn address(tuple: &[u8], (ipv4, ipv6): (u16, u16)) -> Option<IpAddr> {
     }
 }
 
-fn tuple(bytes: &[u8]) -> Option<Tuple> {
-    let transport = attribute(bytes, 2)?;
-    let port = |kind| {
-        Some(u16::from_be_bytes(
-            attribute(transport, kind)?.try_into().ok()?,
-        ))
-    };
+fn parse_port(transport: &[u8], kind: u16) -> Option<u16> {
+    let bytes = attribute(transport, kind)?.try_into().ok()?;
+    Some(u16::from_be_bytes(bytes))
+}
+
+/// Returns `None` for protocols without ports, such as ICMP.
+fn parse_tuple(bytes: &[u8]) -> Option<Tuple> {
+    let transport = attribute(bytes, TUPLE_TRANSPORT)?;
     Some(Tuple {
-        source: (address(bytes, SOURCE)?, port(2)?),
-        destination: (address(bytes, DESTINATION)?, port(3)?),
-        protocol: *attribute(transport, 1)?.first()?,
+        source: (address(bytes, SOURCE)?, parse_port(transport, SOURCE_PORT)?),
+        destination: (
+            address(bytes, DESTINATION)?,
+            parse_port(transport, DESTINATION_PORT)?,
+        ),
+        protocol: *attribute(transport, PROTOCOL_NUMBER)?.first()?,
     })
 }
 
-/// Sets the timeouts of TCP entries in the network namespace at `netns`. The kernel has these settings once a rule has
-/// used conntrack. Failures are logged, because `/proc/sys` is read-only in many containers.
+/// Sets the timeouts of TCP entries in the network namespace at `netns`. The kernel has these
+/// settings once a rule has used conntrack. Failures are logged, because `/proc/sys` is read-only
+/// in many containers.
 pub fn set_conntrack_timeouts(netns: Option<&Path>) {
     for (name, seconds) in TIMEOUTS {
         let path = format!("/proc/sys/net/netfilter/{name}");
@@ -233,7 +278,11 @@ pub fn set_conntrack_timeouts(netns: Option<&Path>) {
             }
         };
         if let Err(error) = netns::run_in(netns, set).flatten() {
-            tracing::warn!(%error, "cannot set the sysctl net.netfilter.{name}, so connections to Services time out differently; set it to {seconds}");
+            tracing::warn!(
+                %error,
+                "cannot set the sysctl net.netfilter.{name}, so connections to Services time out \
+                 differently; set it to {seconds}"
+            );
         }
     }
 }
@@ -244,8 +293,8 @@ mod tests {
 
     const CLIENT: &str = "10.244.0.9:4000";
 
-    /// The UDP frontends 10.96.0.7:53 and 0.0.0.0:53 have the backends 10.244.0.2:53 and 10.244.0.3:53, and all ports
-    /// of 10.96.0.8 have 10.244.0.4. All may have stale flows.
+    /// The UDP frontends 10.96.0.7:53 and 0.0.0.0:53 have the backends 10.244.0.2:53 and
+    /// 10.244.0.3:53, and all ports of 10.96.0.8 have 10.244.0.4. All may have stale flows.
     fn check(destination: &str, reply_source: &str, reply_destination: &str, expected: bool) {
         let parse = |text: &str| -> (IpAddr, u16) {
             let (address, port) = text.split_once(':').unwrap();

@@ -1,4 +1,5 @@
-//! Serves the `healthCheckNodePort` of a Service: external load balancers ask there whether the node has endpoints.
+//! Serves the `healthCheckNodePort` of a Service: external load balancers ask there whether the
+//! node has endpoints.
 
 use std::io;
 use std::time::Duration;
@@ -9,8 +10,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
+use tracing::{debug, warn};
 
-/// Maximum number of open connections. Further ones wait in the backlog.
+/// Maximum number of open connections. Further connections wait in the backlog.
 const MAX_CONNECTIONS: usize = 64;
 const MAX_REQUEST_BYTES: u64 = 16 << 10;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,6 +27,9 @@ pub struct HealthCheckServer {
 
 impl HealthCheckServer {
     /// Starts the server of a Service, without endpoints.
+    ///
+    /// # Errors
+    /// If the socket cannot be registered with the runtime.
     pub fn start(
         listener: std::net::TcpListener,
         namespace: &str,
@@ -32,24 +37,10 @@ impl HealthCheckServer {
     ) -> io::Result<HealthCheckServer> {
         listener.set_nonblocking(true)?;
         let listener = TcpListener::from_std(listener)?;
+
         let (local_endpoints, count) = watch::channel(0);
         let service = json!({"namespace": namespace, "name": name});
-        let task = tokio::spawn(async move {
-            let mut connections = JoinSet::new();
-            loop {
-                tokio::select! {
-                    accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
-                        Ok((stream, _)) => {
-                            let response = response(&service, *count.borrow());
-                            connections.spawn(tokio::time::timeout(REQUEST_TIMEOUT, respond(stream, response)));
-                        }
-                        Err(_) => tokio::time::sleep(ACCEPT_RETRY).await,
-                    },
-                    // A failure only concerns that client.
-                    Some(_) = connections.join_next() => {}
-                }
-            }
-        });
+        let task = tokio::spawn(serve(listener, service, count));
         Ok(HealthCheckServer {
             local_endpoints,
             _task: AbortOnDropHandle::new(task),
@@ -59,6 +50,38 @@ impl HealthCheckServer {
     /// Sets the number of ready endpoints on this node.
     pub fn set_local_endpoints(&self, count: usize) {
         self.local_endpoints.send_replace(count);
+    }
+}
+
+async fn serve(
+    listener: TcpListener,
+    service: serde_json::Value,
+    local_endpoints: watch::Receiver<usize>,
+) {
+    let mut connections = JoinSet::new();
+    loop {
+        let accepted = tokio::select! {
+            accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => accepted,
+            Some(_) = connections.join_next() => continue,
+        };
+        let (stream, client) = match accepted {
+            Ok(connection) => connection,
+            Err(error) => {
+                warn!(%error, %service, "cannot accept a health check, will retry");
+                tokio::time::sleep(ACCEPT_RETRY).await;
+                continue;
+            }
+        };
+
+        let response = response(&service, *local_endpoints.borrow());
+        let exchange = tokio::time::timeout(REQUEST_TIMEOUT, respond(stream, response));
+        connections.spawn(async move {
+            match exchange.await {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => debug!(%error, %client, "cannot answer a health check"),
+                Err(_) => debug!(%client, "health check timed out; closing its connection"),
+            }
+        });
     }
 }
 
@@ -72,19 +95,24 @@ fn response(service: &serde_json::Value, local_endpoints: usize) -> String {
         json!({"service": service, "localEndpoints": local_endpoints, "serviceProxyHealthy": true})
             .to_string();
     format!(
-        "HTTP/1.1 {status}\r\nContent-Type: application/json\r\nX-Content-Type-Options: nosniff\r\n\
-         X-Load-Balancing-Endpoint-Weight: {local_endpoints}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
+        "HTTP/1.1 {status}\r\n\
+         Content-Type: application/json\r\n\
+         X-Content-Type-Options: nosniff\r\n\
+         X-Load-Balancing-Endpoint-Weight: {local_endpoints}\r\n\
+         Content-Length: {}\r\n\
+         Connection: close\r\n\r\n{body}",
         body.len()
     )
 }
 
 async fn respond(mut stream: TcpStream, response: String) -> io::Result<()> {
-    // Closing a socket with an unread request would reset the connection.
+    // Read the request headers first: closing a socket with unread data would reset the connection.
     let mut lines = BufReader::new((&mut stream).take(MAX_REQUEST_BYTES)).lines();
-    while lines
-        .next_line()
-        .await?
-        .is_some_and(|line| !line.is_empty())
-    {}
+    while let Some(line) = lines.next_line().await? {
+        if line.is_empty() {
+            break;
+        }
+    }
+
     stream.write_all(response.as_bytes()).await
 }

@@ -1,8 +1,8 @@
 //! Service proxy and cluster DNS of one node.
 //!
-//! [`run`] turns changes of Services and EndpointSlices into nftables transactions and DNS records, which `proxy-core`
-//! computes. It then publishes the resource version that is in effect on this node. For load balancers, it also binds
-//! ports, announces addresses and answers health checks.
+//! [`run`] turns changes of Services and EndpointSlices into nftables transactions and DNS records,
+//! which `proxy-core` computes. It then publishes the resource version that is in effect on this
+//! node. For load balancers, it also binds ports, announces addresses and answers health checks.
 
 pub mod dns;
 pub mod masquerade;
@@ -52,7 +52,7 @@ use proxy_core::services::localhost::add_localhost_rules;
 use proxy_core::services::{LocalNode, addresses_on, build_service_rules};
 use proxy_core::zone::{ClusterZone, DNS_SERVICE};
 use tokio_util::sync::CancellationToken;
-use tracing::warn;
+use tracing::{debug, warn};
 
 pub use crate::conntrack::set_conntrack_timeouts;
 use crate::load_balancers::LoadBalancers;
@@ -79,9 +79,10 @@ pub const SERVICE_CIDR_WAIT: Duration = Duration::from_secs(2);
 pub struct ProxyConfig {
     /// Name of the Node object.
     pub node_name: String,
-    /// Network namespace of the node. `None`: that of this process.
+    /// Network namespace of the node. `None` means the namespace of this process.
     pub netns: Option<PathBuf>,
-    /// Addresses of the node. The first of each family is the source address of its connections to services.
+    /// Addresses of the node. The first of each family is the source address of its connections to
+    /// services.
     pub node_addresses: Vec<IpAddr>,
     /// Addresses of each IP family of the cluster.
     pub cidrs: Vec<ClusterCidrs>,
@@ -91,9 +92,11 @@ pub struct ProxyConfig {
     pub lookups: Arc<dns::LookupLog>,
     /// Cluster domain, for instance `cluster.local`.
     pub domain: String,
-    /// DNS servers for names outside the cluster. Can change at any time. `None`: no such name exists, not even in a stub domain.
+    /// DNS servers for names outside the cluster. Can change at any time. `None`: no such name
+    /// exists, not even in a stub domain.
     pub upstream: Option<tokio::sync::watch::Receiver<Vec<SocketAddr>>>,
-    /// Resource version of EndpointSlices that is in effect in the node's gateway; `u64::MAX` if this process has none.
+    /// Resource version of EndpointSlices that is in effect in the node's gateway; `u64::MAX` if
+    /// this process has none.
     pub gateway_revision: tokio::sync::watch::Receiver<u64>,
     /// Addresses on which the node's gateway listens.
     pub gateway_sockets: tokio::sync::watch::Receiver<GatewaySockets>,
@@ -105,7 +108,8 @@ pub struct ProxyConfig {
     pub unreachable_nodes: tokio::sync::watch::Receiver<BTreeSet<String>>,
 }
 
-/// Addresses on which a gateway listens. `None` until it has started, and if it belongs to another process.
+/// Addresses on which a gateway listens. `None` until it has started, and if it belongs to another
+/// process.
 pub type GatewaySockets = Option<BTreeSet<SocketAddr>>;
 
 /// Error of the service proxy.
@@ -131,8 +135,8 @@ pub enum Error {
     Install(#[source] NetlinkError),
 }
 
-/// Keeps service rules and DNS records up to date until `shutdown`. The rules stay in the kernel, so that services keep
-/// working while the process restarts; [`remove`] deletes them.
+/// Keeps service rules and DNS records up to date until `shutdown`. The rules stay in the kernel,
+/// so that services keep working while the process restarts; [`remove`] deletes them.
 ///
 /// # Errors
 /// If the start fails. Later failures are logged and retried.
@@ -151,6 +155,7 @@ async fn run_proxy(
     informers: InformerFactory,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
+    // Prepare the kernel for each IP family.
     let links = open_links(config.netns.as_deref())?;
     let mut proxiers = Vec::new();
     for cidrs in &config.cidrs {
@@ -168,6 +173,8 @@ async fn run_proxy(
             socket: "a netfilter netlink socket",
             source,
         })?;
+
+    // Start the DNS server. It holds queries back until the first sync fills the zone.
     let zone = Arc::new(ArcSwap::from_pointee(ClusterZone::new_unsynced(
         &config.domain,
     )));
@@ -175,6 +182,7 @@ async fn run_proxy(
         socket: "the DNS port",
         source,
     })?;
+
     let events = EventRecorder::new(&client, "kube-proxy", Some(&config.node_name));
     let peers = informers.get::<Node>(ListScope::peers());
     let synced_revision = sync_status::publish(
@@ -186,6 +194,7 @@ async fn run_proxy(
     let host_addresses = hostnet::links::watch_addresses(config.netns.as_deref())
         .await
         .map_err(Error::Addresses)?;
+
     let families = config.cidrs.iter().map(ClusterCidrs::family);
     let mut proxy = ProxyServer {
         host_addresses,
@@ -205,7 +214,7 @@ async fn run_proxy(
         ))),
         nodes: informers.get(ListScope::name(&config.node_name)),
         service_cidrs: informers.get(ListScope::all()),
-        configured_ranges: config.cidrs.iter().map(|it| it.services).collect(),
+        configured_ranges: config.cidrs.iter().map(|cidrs| cidrs.services).collect(),
         routes: AdditionalRoutes::new(links, &config.cidrs, config.node_addresses),
         node: LocalNode::new(&config.node_name, None),
         gateway_sockets: config.gateway_sockets,
@@ -223,6 +232,7 @@ async fn run_proxy(
         synced_revision,
     };
     proxy.slices.add_index(BY_SERVICE, service_of);
+
     let result = tokio::select! {
         result = proxy.sync_loop(config.netns.as_deref()) => result,
         () = shutdown.cancelled() => Ok(()),
@@ -249,7 +259,8 @@ fn serve_dns(config: &ProxyConfig, zone: &Arc<ArcSwap<ClusterZone>>) -> io::Resu
     )
 }
 
-/// Removes the service rules, the rules of NetworkPolicies and the service device in the network namespace at `netns`.
+/// Removes the service rules, the rules of NetworkPolicies and the service device in the network
+/// namespace at `netns`.
 ///
 /// # Errors
 /// If the namespace cannot be entered or the kernel rejects the change.
@@ -268,8 +279,9 @@ pub fn remove(netns: Option<&Path>) -> BoxFuture<'_, Result<(), Error>> {
     })
 }
 
-/// Creates the service device in the network namespace at `netns`: it has the address of the cluster DNS and the route
-/// to the service CIDR. Connections of the node itself get the source address `node`.
+/// Creates the service device in the network namespace at `netns`: it has the address of the
+/// cluster DNS and the route to the service CIDR. Connections of the node itself get the source
+/// address `node`.
 ///
 /// # Errors
 /// If the namespace cannot be entered or the kernel rejects the change.
@@ -288,6 +300,7 @@ fn open_links(netns: Option<&Path>) -> Result<Netlink, Error> {
     Netlink::open(netns).map_err(Error::ServiceDevice)
 }
 
+/// State of the loop that keeps the service rules and the DNS zone up to date.
 struct ProxyServer {
     services: SharedInformer<Service>,
     slices: SharedInformer<EndpointSlice>,
@@ -317,7 +330,8 @@ struct ProxyServer {
 impl ProxyServer {
     /// Applies changes as they arrive, together if several are waiting.
     ///
-    /// The rules of a previous process stay until the caches are synced: until then they are the best available.
+    /// The rules of a previous process stay until the caches are synced: until then they are the
+    /// best available.
     async fn sync_loop(&mut self, netns: Option<&Path>) -> Result<(), Error> {
         let mut services = self.services.subscribe();
         let mut slices = self.slices.subscribe();
@@ -330,6 +344,7 @@ impl ProxyServer {
             self.pods.synced(),
             self.nodes.synced()
         );
+
         // Fail immediately if the kernel lacks a feature that the rules need.
         for proxier in &self.proxiers {
             proxier
@@ -339,28 +354,50 @@ impl ProxyServer {
         }
         set_conntrack_timeouts(netns);
         let mut check_timer = tokio::time::interval(CHECK_INTERVAL);
-        // Otherwise a younger pod would have the ports of the gateway for a moment. Without a gateway, this fails at once.
-        let _ = tokio::time::timeout(GATEWAY_WAIT, self.gateway_ports.changed()).await;
-        // Without them, Services work too, and they are applied when they arrive.
-        let _ = tokio::time::timeout(SERVICE_CIDR_WAIT, self.service_cidrs.synced()).await;
+
+        // Wait for the gateway's ports, or a younger pod could take them for a moment. Without a
+        // gateway, the channel is closed and the wait ends at once.
+        if tokio::time::timeout(GATEWAY_WAIT, self.gateway_ports.changed())
+            .await
+            .is_err()
+        {
+            debug!("the ports of the gateway are not known yet; starting without them");
+        }
+        if tokio::time::timeout(SERVICE_CIDR_WAIT, self.service_cidrs.synced())
+            .await
+            .is_err()
+        {
+            debug!("the ServiceCIDRs are not known yet; applying them when they arrive");
+        }
+
         let mut changes = ChangeTracker {
             gateway_ports: true,
             ..ChangeTracker::default()
         };
         loop {
-            std::iter::from_fn(|| services.try_next()).for_each(|change| changes.service(&change));
-            std::iter::from_fn(|| slices.try_next()).for_each(|change| changes.slice(&change));
-            std::iter::from_fn(|| pods.try_next()).for_each(|change| changes.pod(&change));
+            // Collect all waiting changes. The Node and the ServiceCIDRs are read from their
+            // caches.
+            while let Some(change) = services.try_next() {
+                changes.service(&change);
+            }
+            while let Some(change) = slices.try_next() {
+                changes.slice(&change);
+            }
+            while let Some(change) = pods.try_next() {
+                changes.pod(&change);
+            }
             while nodes.try_next().is_some() || service_cidrs.try_next().is_some() {}
             self.update_service_ranges().await;
             changes.services.extend(self.update_node());
             changes.services.extend(self.update_unreachable_nodes());
             self.update_port_owners(&mut changes);
+
+            // Apply the changes, and publish the revision that is now in effect.
             let synced_revision = changes.latest_revision;
-            if !self
+            let is_applied = self
                 .sync_proxy_rules(take(&mut changes.services), take(&mut changes.pods))
-                .await
-            {
+                .await;
+            if !is_applied {
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
@@ -370,36 +407,34 @@ impl ProxyServer {
             self.synced_revision.send_if_modified(|published| {
                 std::mem::replace(published, synced_revision) != synced_revision
             });
-            let change = tokio::select! {
-                change = services.next() => change.map(|change| changes.service(&change)),
-                change = slices.next() => change.map(|change| changes.slice(&change)),
-                change = pods.next() => change.map(|change| changes.pod(&change)),
-                change = nodes.next() => change.map(drop),
-                change = service_cidrs.next() => change.map(drop),
-                Ok(()) = self.gateway_sockets.changed() => Some(()),
-                Ok(()) = self.gateway_ports.changed() => {
-                    changes.gateway_ports = true;
-                    Some(())
-                }
-                Ok(()) = self.host_addresses.changed() => Some(()),
-                Ok(()) = self.unreachable_nodes.changed() => Some(()),
-                waiting = self.load_balancers.retry_due() => {
-                    changes.services.extend(waiting);
-                    Some(())
-                }
+
+            // Wait for the next change. A subscription ends when its informer stops.
+            tokio::select! {
+                change = services.next() => match change {
+                    Some(change) => changes.service(&change),
+                    None => return Ok(()),
+                },
+                change = slices.next() => match change {
+                    Some(change) => changes.slice(&change),
+                    None => return Ok(()),
+                },
+                change = pods.next() => match change {
+                    Some(change) => changes.pod(&change),
+                    None => return Ok(()),
+                },
+                change = nodes.next() => if change.is_none() { return Ok(()) },
+                change = service_cidrs.next() => if change.is_none() { return Ok(()) },
+                Ok(()) = self.gateway_sockets.changed() => {}
+                Ok(()) = self.gateway_ports.changed() => changes.gateway_ports = true,
+                Ok(()) = self.host_addresses.changed() => {}
+                Ok(()) = self.unreachable_nodes.changed() => {}
+                waiting = self.load_balancers.retry_due() => changes.services.extend(waiting),
                 _ = check_timer.tick() => {
                     self.conflicts.report(self.port_owners.conflicts());
                     self.check_rules().await;
-                    Some(())
                 }
-                // Errors are left to the timer.
-                Ok(()) = self.ruleset_monitor.changed() => {
-                    self.check_rules().await;
-                    Some(())
-                }
-            };
-            if change.is_none() {
-                return Ok(());
+                // If the monitor fails, the timer still checks the rules.
+                Ok(()) = self.ruleset_monitor.changed() => self.check_rules().await,
             }
         }
     }
@@ -410,6 +445,7 @@ impl ProxyServer {
         if !self.service_cidrs.is_synced() {
             return;
         }
+
         let cidrs = self.service_cidrs.store();
         let ranges = additional_ranges(cidrs.iter(), &self.configured_ranges);
         if let Err(error) = self.routes.set(&ranges).await {
@@ -418,18 +454,20 @@ impl ProxyServer {
                 "cannot set the routes to ServiceCIDRs, will retry"
             );
         }
-        self.proxiers
-            .iter_mut()
-            .for_each(|proxier| proxier.set_additional_ranges(ranges.clone()));
+        for proxier in &mut self.proxiers {
+            proxier.set_additional_ranges(ranges.clone());
+        }
     }
 
-    /// Records who wants which port of the node. After a change, adds all users of ports to `changes`.
+    /// Records who wants which port of the node. After a change, adds all users of ports to
+    /// `changes`.
     fn update_port_owners(&mut self, changes: &mut ChangeTracker) {
         let mut has_changed = take(&mut changes.gateway_ports);
         if has_changed {
             self.port_owners
                 .set_gateway(self.gateway_ports.borrow_and_update().clone());
         }
+
         let services = self.services.store();
         let pods = self.pods.store();
         for key in &changes.services {
@@ -440,6 +478,7 @@ impl ProxyServer {
         for key in &changes.pods {
             has_changed |= self.port_owners.set_pod(key.clone(), pods.get(key));
         }
+
         if has_changed {
             changes.services.extend(self.load_balancers.services());
             changes.pods.extend(self.port_owners.pods().cloned());
@@ -447,7 +486,8 @@ impl ProxyServer {
         }
     }
 
-    /// Reads the Node object of this node and the sockets of its gateway. Returns the Services that a change affects.
+    /// Reads the Node object of this node and the sockets of its gateway. Returns the Services that
+    /// a change affects.
     fn update_node(&mut self) -> Vec<ObjectKey> {
         let name = &self.node.name;
         let node = LocalNode::new(name, self.nodes.store().get_by_name("", name));
@@ -459,12 +499,16 @@ impl ProxyServer {
         self.node
             .unreachable_nodes
             .clone_from(&previous.unreachable_nodes);
+
+        // The gateway's sockets affect only the Services of Gateways, so they are compared
+        // separately.
         let previous_sockets = previous.gateway_sockets.take();
         let affects_all = previous != self.node;
         self.node.gateway_sockets = self.gateway_sockets.borrow_and_update().clone();
         if !affects_all && previous_sockets == self.node.gateway_sockets {
             return Vec::new();
         }
+
         let services = self.services.store();
         let affected = services
             .iter()
@@ -472,28 +516,32 @@ impl ProxyServer {
         affected.map(Object::key).collect()
     }
 
-    /// Reads the results of the probes. Returns the Services with endpoints on a node whose state has changed.
+    /// Reads the results of the probes. Returns the Services with endpoints on a node whose state
+    /// has changed.
     fn update_unreachable_nodes(&mut self) -> Vec<ObjectKey> {
         let current = self.unreachable_nodes.borrow_and_update().clone();
         let previous = std::mem::replace(&mut self.node.unreachable_nodes, current.clone());
         if previous == current {
             return Vec::new();
         }
+
         let lost = &current - &previous;
         let changed = &current ^ &previous;
         let slices = self.slices.store();
         for proxier in &mut self.proxiers {
-            proxier
-                .redirect_connection_attempts(slices.iter().flat_map(|it| addresses_on(it, &lost)));
+            proxier.redirect_connection_attempts(
+                slices.iter().flat_map(|slice| addresses_on(slice, &lost)),
+            );
         }
+
         let affected = slices
             .iter()
             .filter(|slice| !addresses_on(slice, &changed).is_empty());
         affected.filter_map(slice_key).collect()
     }
 
-    /// Checks that the kernel still has the service rules. If not, the next [`ProxyServer::sync_proxy_rules`] restores
-    /// them.
+    /// Checks that the kernel still has the service rules. If not, the next
+    /// [`ProxyServer::sync_proxy_rules`] restores them.
     async fn check_rules(&mut self) {
         for proxier in &mut self.proxiers {
             match proxier.check().await {
@@ -511,8 +559,8 @@ impl ProxyServer {
         }
     }
 
-    /// Applies changed services and pods. Returns `false` on failure; then it must be called again, even without new
-    /// changes.
+    /// Applies changed services and pods. Returns `false` on failure; then it must be called again,
+    /// even without new changes.
     async fn sync_proxy_rules(
         &mut self,
         dirty: BTreeSet<ObjectKey>,
@@ -521,15 +569,19 @@ impl ProxyServer {
         if dirty.is_empty() && pods.is_empty() && self.proxiers.iter().all(Proxier::is_synced) {
             return true;
         }
+
         let start = Instant::now();
         let services = self.services.store();
         let slices = self.slices.store();
         let local_pods = self.pods.store();
-        // A port can move from one Service to another.
+
+        // Release ports before binding any, because a port can move from one Service to another.
         for key in &dirty {
             self.load_balancers
                 .release(key, services.get(key), &self.node);
         }
+
+        // Compute the DNS records and the rules of each changed Service.
         let mut zone = ClusterZone::clone(&self.zone.load());
         let mut updates = Vec::with_capacity(dirty.len());
         for key in dirty {
@@ -543,6 +595,7 @@ impl ProxyServer {
                 &key.name,
                 service.map(|service| (service.as_ref(), &mut slice_refs as _)),
             );
+
             let mut rules = service
                 .map(|service| build_service_rules(service, &service_slices, &self.node))
                 .unwrap_or_default();
@@ -559,8 +612,11 @@ impl ProxyServer {
             }
             updates.push((index, rules));
         }
+
+        // Report new problems of the custom DNS records, and publish the zone.
+        let (dns_namespace, dns_name) = DNS_SERVICE;
         if zone.custom().problems != self.zone.load().custom().problems
-            && let Some(service) = services.get_by_name(DNS_SERVICE.0, DNS_SERVICE.1)
+            && let Some(service) = services.get_by_name(dns_namespace, dns_name)
         {
             for problem in &zone.custom().problems {
                 self.events.event(
@@ -576,16 +632,16 @@ impl ProxyServer {
         }
         zone.mark_synced();
         self.zone.store(Arc::new(zone));
-        updates.extend(pods.into_iter().map(|key| {
+
+        for key in pods {
             let rules = local_pods
                 .get(&key)
                 .map(|pod| self.port_owners.host_port_rules(pod));
-            // Cannot collide with the key of a service, which has only one slash.
-            (
-                format!("pod/{}/{}", key.namespace, key.name),
-                rules.unwrap_or_default(),
-            )
-        }));
+            // This key cannot collide with the key of a Service, which has only one slash.
+            let rules_key = format!("pod/{}/{}", key.namespace, key.name);
+            updates.push((rules_key, rules.unwrap_or_default()));
+        }
+
         let result = proxier::apply_all(&mut self.proxiers, updates).await;
         sync_metrics::record_sync(start.elapsed(), result.is_ok());
         if let Err(error) = &result {
@@ -638,7 +694,7 @@ impl ChangeTracker {
 /// Returns the protocol number of ICMP in a family.
 fn icmp_protocol(family: IpFamily) -> u8 {
     if family == IpFamily::V4 {
-        1
+        nix::libc::IPPROTO_ICMP as u8
     } else {
         hostnet::ndp::ICMPV6
     }

@@ -1,4 +1,5 @@
-//! Sockets and announcements of a node for Services of type LoadBalancer, and its sockets for node ports on 127.0.0.1.
+//! Sockets and announcements of a node for Services of type LoadBalancer, and its sockets for node
+//! ports on 127.0.0.1.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -40,14 +41,22 @@ pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 
 /// State of a port that a Service needs on this node.
 enum Port {
-    /// The socket keeps other programs from binding the port. It gets no traffic, because the rules redirect it.
+    /// The socket keeps other programs from binding the port. It gets no traffic, because the rules
+    /// redirect it.
     Bound { _socket: OwnedFd },
     /// The port is a `healthCheckNodePort`.
     HealthCheck(HealthCheckServer),
     /// The port is a node port on 127.0.0.1.
     Localhost(LocalhostProxy),
-    /// Something else has the port. An event said so at this time.
+    /// Something else holds the port. The field is the time of the last event about that.
     Unavailable(Instant),
+}
+
+/// Running [`AnnouncerTask`] with its input. Dropping the handle stops the task.
+struct AnnouncerHandle {
+    family: IpFamily,
+    candidates: watch::Sender<Candidates>,
+    _task: AbortOnDropHandle<()>,
 }
 
 /// Sockets and announcements of all load balancers.
@@ -58,8 +67,8 @@ pub struct LoadBalancers {
     ports: BTreeMap<ObjectKey, BTreeMap<Frontend, Port>>,
     /// Time of the next attempt to bind the unavailable ports.
     retry_at: Option<Instant>,
-    /// Announcer of each IP family of the cluster, with its input.
-    announcers: Vec<(IpFamily, watch::Sender<Candidates>, AbortOnDropHandle<()>)>,
+    /// One announcer for each IP family of the cluster.
+    announcers: Vec<AnnouncerHandle>,
 }
 
 impl LoadBalancers {
@@ -70,25 +79,23 @@ impl LoadBalancers {
         events: EventRecorder,
         families: impl Iterator<Item = IpFamily>,
     ) -> LoadBalancers {
-        let start = |family| {
+        let mut announcers = Vec::new();
+        for family in families {
             let (sender, candidates) = watch::channel(Candidates::default());
-            let node_name = node_name.clone();
-            let netns = netns.clone();
-            let events = events.clone();
             let task = AnnouncerTask {
                 family,
-                node_name,
-                netns,
-                events,
+                node_name: node_name.clone(),
+                netns: netns.clone(),
+                events: events.clone(),
                 candidates,
             };
-            (
+            announcers.push(AnnouncerHandle {
                 family,
-                sender,
-                AbortOnDropHandle::new(tokio::spawn(task.run())),
-            )
-        };
-        let announcers = families.map(start).collect();
+                candidates: sender,
+                _task: AbortOnDropHandle::new(tokio::spawn(task.run())),
+            });
+        }
+
         LoadBalancers {
             node_name,
             netns,
@@ -120,7 +127,8 @@ impl LoadBalancers {
         waiting.map(|(key, _)| key.clone()).collect()
     }
 
-    /// Closes the ports and withdraws the addresses that a changed or deleted Service does not need any more.
+    /// Closes the ports and withdraws the addresses that a changed or deleted Service does not need
+    /// any more.
     pub fn release(&mut self, key: &ObjectKey, service: Option<&Service>, node: &LocalNode) {
         if let Some(ports) = self.ports.get_mut(key) {
             let needed = service
@@ -183,20 +191,23 @@ impl LoadBalancers {
         unavailable
     }
 
+    /// Replaces the addresses that may be announced for the Service `key`. `None` withdraws them.
     fn set_candidate(
         &self,
         key: &ObjectKey,
         offer: Option<(&[IpAddr], &Arc<Service>)>,
         node: &LocalNode,
     ) {
-        for (family, sender, _) in &self.announcers {
+        for announcer in &self.announcers {
+            let family = announcer.family;
             let candidate =
                 offer.and_then(|(addresses, service)| Some((family.first(addresses)?, service)));
-            // A host can be in an IPv6 network without having an address in it.
+            // Prefer a node address of this family, but keep the others: a host can be in an IPv6
+            // network without having an address in it.
             let mut node_addresses = node.load_balancer_addresses.clone();
             node_addresses.sort_by_key(|address| !family.has(*address));
 
-            sender.send_if_modified(|candidates| {
+            announcer.candidates.send_if_modified(|candidates| {
                 let has_moved = candidates.node_addresses != node_addresses;
                 let count = candidates.services.len();
                 candidates.node_addresses = node_addresses;
@@ -218,7 +229,8 @@ impl LoadBalancers {
         }
     }
 
-    /// Returns the new state of a port. `pod` has it as a host port, which needs no socket.
+    /// Tries to bind a port, and returns its new state. `pod` is the pod that holds the port as a
+    /// host port, if any. Binding would not detect that, because host ports have no socket.
     fn acquire(
         &self,
         service: &Arc<Service>,
@@ -242,6 +254,8 @@ impl LoadBalancers {
         };
 
         opened.unwrap_or_else(|error| {
+            tracing::debug!(%error, service = %service.key(), ?frontend, "cannot bind, will retry");
+
             // Report the failure, unless that was done recently.
             if let Some(at) = reported.filter(|at| at.elapsed() < REPORT_INTERVAL) {
                 return Port::Unavailable(at);
@@ -254,9 +268,8 @@ impl LoadBalancers {
     fn bind(&self, service: &Service, frontend: Frontend, node: &LocalNode) -> io::Result<Port> {
         let socket = netns::run_in(self.netns.as_deref(), || open_socket(frontend))??;
 
-        if let Some(target) = node
-            .address
-            .filter(|_| localhost_frontends(service, node).contains(&frontend))
+        if let Some(target) = node.address
+            && localhost_frontends(service, node).contains(&frontend)
         {
             return LocalhostProxy::start(socket.into(), target, self.netns.clone())
                 .map(Port::Localhost);
@@ -268,7 +281,8 @@ impl LoadBalancers {
             .map(Port::HealthCheck)
     }
 
-    /// Records an event about an unavailable port, in the background: finding the program that has it takes a while.
+    /// Records an event about an unavailable port, in the background: finding the program that has
+    /// it takes a while.
     fn report(&self, service: Arc<Service>, frontend: Frontend, error: io::Error) {
         let node = self.node_name.clone();
         let netns = self.netns.clone();
@@ -277,14 +291,13 @@ impl LoadBalancers {
         tokio::task::spawn_blocking(move || {
             let transport = transport(frontend);
             let address = SocketAddr::new(frontend.address, frontend.port);
-            let is_in_use = error.kind() == io::ErrorKind::AddrInUse;
-            let owner = is_in_use
-                .then(|| port_owner::find(netns.as_deref(), transport, address))
-                .flatten();
-            let why = owner.map_or_else(
-                || error.to_string(),
-                |owner| format!("it is used by {owner}"),
-            );
+            let cause = if error.kind() == io::ErrorKind::AddrInUse
+                && let Some(owner) = port_owner::find(netns.as_deref(), transport, address)
+            {
+                format!("it is used by {owner}")
+            } else {
+                error.to_string()
+            };
             let protocol = if transport == Transport::Udp {
                 "UDP"
             } else {
@@ -292,7 +305,8 @@ impl LoadBalancers {
             };
 
             let message = format!(
-                "Node {node} cannot serve port {}/{protocol} on {}: {why}; free the port, or choose another one",
+                "Node {node} cannot serve port {}/{protocol} on {}: {cause}; \
+                 free the port, or choose another one",
                 frontend.port, frontend.address
             );
             events.event(&*service, EventType::Warning, "PortUnavailable", message);
@@ -300,7 +314,8 @@ impl LoadBalancers {
     }
 }
 
-/// Binds the address of a frontend. A socket on `::` leaves the port to that on 0.0.0.0.
+/// Binds the address of a frontend. IPv6 sockets are IPv6-only, so that another socket can bind the
+/// same port on 0.0.0.0.
 fn open_socket(frontend: Frontend) -> io::Result<OwnedFd> {
     let is_tcp = transport(frontend) == Transport::Tcp;
     let is_ipv6 = frontend.address.is_ipv6();
@@ -329,13 +344,14 @@ fn open_socket(frontend: Frontend) -> io::Result<OwnedFd> {
 }
 
 fn needed_ports(service: &Service, node: &LocalNode) -> Vec<Frontend> {
-    let ports = bound_frontends(service, node)
-        .into_iter()
-        .chain(health_check_frontends(service));
-    ports.chain(localhost_frontends(service, node)).collect()
+    let mut frontends = bound_frontends(service, node);
+    frontends.extend(health_check_frontends(service));
+    frontends.extend(localhost_frontends(service, node));
+    frontends
 }
 
-/// Returns the transport of a port. The controller assigns no SCTP ports on the addresses of the nodes.
+/// Returns the transport of a port. The controller assigns no SCTP ports on the addresses of the
+/// nodes.
 fn transport(frontend: Frontend) -> Transport {
     if frontend.protocol == Protocol::Udp {
         Transport::Udp

@@ -1,6 +1,7 @@
 //! Forwards connections to a TCP node port on 127.0.0.1 to the same port on the node's address.
 //!
-//! The service rules select the backend there, so session affinity and traffic policies need no code here.
+//! The service rules select the backend there, so session affinity and traffic policies need no
+//! code here.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -15,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
-/// Maximum number of connections of all ports. Further ones are reset.
+/// Maximum number of connections of all ports. Further connections are reset.
 const MAX_CONNECTIONS: usize = 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay after a failed accept, for example without free file descriptors.
@@ -31,7 +32,8 @@ pub struct LocalhostProxy {
 }
 
 impl LocalhostProxy {
-    /// Forwards the connections of `listener` to its port on `node_address`, in the network namespace at `netns`.
+    /// Forwards the connections of `listener` to its port on `node_address`, in the network
+    /// namespace at `netns`.
     ///
     /// # Errors
     /// If the socket cannot be registered with the runtime.
@@ -74,22 +76,33 @@ async fn accept(
             accepted = listener.accept() => accepted,
             Some(_) = connections.join_next() => continue,
         };
-        let Ok((mut client, _)) = accepted else {
-            tokio::time::sleep(ACCEPT_RETRY).await;
-            continue;
+        let mut client = match accepted {
+            Ok((client, _)) => client,
+            Err(error) => {
+                warn!(%error, port, "cannot accept a connection on 127.0.0.1, will retry");
+                tokio::time::sleep(ACCEPT_RETRY).await;
+                continue;
+            }
         };
+
         let Ok(permit) = CONNECTIONS.try_acquire() else {
-            if !std::mem::replace(&mut has_warned, true) {
+            if !has_warned {
+                has_warned = true;
                 warn!(
                     port,
                     limit = MAX_CONNECTIONS,
-                    "too many connections to node ports on 127.0.0.1, resetting new ones; use the node's address"
+                    "too many connections to node ports on 127.0.0.1, resetting new ones; \
+                     use the node's address"
                 );
             }
             reset_on_close(&client);
             continue;
         };
-        has_warned &= CONNECTIONS.available_permits() < MAX_CONNECTIONS / 2;
+        // Warn again only after the load has dropped to half of the limit.
+        if CONNECTIONS.available_permits() >= MAX_CONNECTIONS / 2 {
+            has_warned = false;
+        }
+
         let target = SocketAddr::from((*node_address.borrow(), port));
         let netns = netns.clone();
         connections.spawn(async move {
@@ -113,12 +126,17 @@ async fn forward(
     let mut backend = tokio::time::timeout(CONNECT_TIMEOUT, socket.connect(target)).await??;
     client.set_nodelay(true)?;
     backend.set_nodelay(true)?;
-    let copied = tokio::io::copy_bidirectional(client, &mut backend).await;
-    copied.map(drop).inspect_err(|_| reset_on_close(&backend))
+
+    if let Err(error) = tokio::io::copy_bidirectional(client, &mut backend).await {
+        reset_on_close(&backend);
+        return Err(error);
+    }
+    Ok(())
 }
 
 /// Makes the peer see an error, and not the regular end of the data.
 fn reset_on_close(stream: &TcpStream) {
-    // After a failure, the connection is still closed.
-    let _ = set_socket_linger(stream, Some(Duration::ZERO));
+    if let Err(error) = set_socket_linger(stream, Some(Duration::ZERO)) {
+        debug!(%error, "cannot reset a connection; closing it normally");
+    }
 }

@@ -1,8 +1,9 @@
 //! Enforces NetworkPolicies for the pods of one node.
 //!
-//! The container runtime calls [`PolicyEnforcer::prepare`] and [`PolicyEnforcer::add`] before a pod gets its network
-//! device, so the rules are in force before its first packet. [`PolicyEnforcer::run`] follows all later changes. Pods and
-//! namespaces are watched only while the cluster has a policy, and pods of other nodes only if the rules can depend on them.
+//! The container runtime calls [`PolicyEnforcer::prepare`] and [`PolicyEnforcer::add`] before a pod
+//! gets its network device, so the rules are in force before its first packet.
+//! [`PolicyEnforcer::run`] follows all later changes. Pods and namespaces are watched only while
+//! the cluster has a policy, and pods of other nodes only if the rules can depend on them.
 
 mod filter;
 mod nft_rules;
@@ -39,7 +40,7 @@ use proxy_core::network_policy::{
     PolicyInput, can_affect_filter, has_listed, has_seen, identity_scopes, reserved_addresses,
 };
 use tokio::sync::{Notify, watch};
-use tracing::warn;
+use tracing::{debug, warn};
 
 pub use self::filter::PolicyFilter;
 pub use self::nft_rules::dropped_packets;
@@ -47,7 +48,8 @@ pub(crate) use self::nft_rules::remove;
 use self::peer_watches::PeerWatches;
 use crate::ClusterCidrs;
 
-/// Maximum time for one step of a pod's start. The node agent then reports the error and tries again.
+/// Maximum time for one step of a pod's start. The node agent then reports the error and tries
+/// again.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// Interval in which a starting pod checks whether the caches have caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -59,7 +61,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub struct PolicyConfig {
     /// Name of the Node object.
     pub node_name: String,
-    /// Network namespace of the node. `None`: that of this process.
+    /// Network namespace of the node. `None` means the namespace of this process.
     pub netns: Option<PathBuf>,
     /// Addresses of each IP family of the cluster.
     pub cidrs: Vec<ClusterCidrs>,
@@ -83,7 +85,8 @@ pub enum PolicyError {
     Timeout,
     /// The filters do not cover the addresses of a pod.
     #[error(
-        "cannot enforce NetworkPolicies: the pod's addresses {0:?} are not in the cluster's IP families"
+        "cannot enforce NetworkPolicies: the pod's addresses {0:?} are not in \
+         the cluster's IP families"
     )]
     Addresses(Vec<IpAddr>),
     /// The kernel rejected the rules.
@@ -106,8 +109,8 @@ pub struct PolicyEnforcer {
     blocking_gateway: Mutex<BTreeSet<(ObjectKey, u16)>>,
     /// Pods of this node by the id of their sandbox.
     sandboxes: Mutex<BTreeMap<String, (Vec<IpAddr>, LocalPod)>>,
-    /// Filters in the order of [`PolicyConfig::cidrs`]. Locked from reading the caches to writing the rules, so that older
-    /// rules never replace newer ones.
+    /// Filters in the order of [`PolicyConfig::cidrs`]. Locked from reading the caches to writing
+    /// the rules, so that older rules never replace newer ones.
     filters: Arc<tokio::sync::Mutex<Vec<PolicyFilter>>>,
     /// Tells [`PolicyEnforcer::run`] to update the rules.
     outdated: Notify,
@@ -128,8 +131,8 @@ type Changes = BoxStream<'static, Option<CacheChange<PodIdentity>>>;
 // === impl PolicyEnforcer ===
 
 impl PolicyEnforcer {
-    /// Creates the enforcer of a node that already has `sandboxes`, by id. The rules of a previous process stay until
-    /// the caches are synced.
+    /// Creates the enforcer of a node that already has `sandboxes`, by id. The rules of a previous
+    /// process stay until the caches are synced.
     ///
     /// # Errors
     /// If the node's network namespace cannot be entered.
@@ -170,8 +173,8 @@ impl PolicyEnforcer {
         })
     }
 
-    /// Waits until the caches have all changes of the pod and its policies that were made before this call. Returns the
-    /// addresses that the pod must not get.
+    /// Waits until the caches have all changes of the pod and its policies that were made before
+    /// this call. Returns the addresses that the pod must not get.
     ///
     /// # Errors
     /// If the API server cannot be reached.
@@ -190,7 +193,8 @@ impl PolicyEnforcer {
                 .find(&pod.key)
                 .is_some_and(|pod| pod.metadata.resource_version.is_none())
             {
-                // The pod comes from the disk cache, whose policies are at least as recent. Without them, it waits.
+                // The pod comes from the disk cache, whose policies are at least as recent. Without
+                // them, it waits.
                 let Some(peers) = self.peers().await else {
                     return Ok(BTreeSet::new());
                 };
@@ -259,7 +263,8 @@ impl PolicyEnforcer {
         }
     }
 
-    /// Puts the rules for a new sandbox in force, in all families. Call it after [`PolicyEnforcer::prepare`].
+    /// Puts the rules for a new sandbox in force, in all families. Call it after
+    /// [`PolicyEnforcer::prepare`].
     ///
     /// # Errors
     /// If the rules are not in force. The sandbox must then be removed.
@@ -270,16 +275,22 @@ impl PolicyEnforcer {
         pod: LocalPod,
     ) -> BoxFuture<'a, Result<(), PolicyError>> {
         Box::pin(async move {
-            let is_filtered =
-                |address: &IpAddr| self.config.cidrs.iter().any(|it| it.family().has(*address));
+            let is_filtered = |address: &IpAddr| {
+                self.config
+                    .cidrs
+                    .iter()
+                    .any(|cidrs| cidrs.family().has(*address))
+            };
             if addresses.is_empty() || !addresses.iter().all(is_filtered) {
                 return Err(PolicyError::Addresses(addresses.to_vec()));
             }
 
             {
                 let mut sandboxes = self.sandboxes.lock();
-                // The address is released a moment before its former sandbox is removed here.
-                sandboxes.retain(|_, (used, _)| !used.iter().any(|it| addresses.contains(it)));
+                // An address is released a moment before its former sandbox is removed here, so
+                // that sandbox may still be listed.
+                sandboxes
+                    .retain(|_, (used, _)| !used.iter().any(|address| addresses.contains(address)));
                 sandboxes.insert(sandbox.to_owned(), (addresses.to_vec(), pod));
             }
 
@@ -296,8 +307,8 @@ impl PolicyEnforcer {
         }
     }
 
-    /// Applies all changes, and restores the rules if another program removes them. The rules stay in the kernel when
-    /// the future is dropped.
+    /// Applies all changes, and restores the rules if another program removes them. The rules stay
+    /// in the kernel when the future is dropped.
     ///
     /// # Errors
     /// If the start fails. Later failures are logged and retried.
@@ -314,7 +325,8 @@ impl PolicyEnforcer {
         let mut gateway_endpoints = self.config.gateway_endpoints.clone();
 
         loop {
-            // With the task's budget, this would end after 128 changes, and the rules be compiled for each such group.
+            // Drain all waiting changes. Tokio's cooperative budget would stop this after 128
+            // changes, and the rules would be compiled once per batch.
             while let Some(Some(_)) = tokio::task::unconstrained(changes.next()).now_or_never() {}
             let current = self.peers().await;
             if current.as_ref().map(Arc::as_ptr) != peers.as_ref().map(Arc::as_ptr) {
@@ -337,13 +349,17 @@ impl PolicyEnforcer {
                 () = self.outdated.notified() => {}
                 Ok(()) = gateway_endpoints.changed(), if peers.is_some() => {}
                 () = self.removed_by_others(&mut monitor) => {
-                    warn!("the rules of the NetworkPolicies were removed by another program, restoring them");
+                    warn!(
+                        "the rules of the NetworkPolicies were removed by another program, \
+                         restoring them"
+                    );
                 }
             }
         }
     }
 
-    /// Waits for a change that can affect the rules of this node. Most pods of a large cluster cannot.
+    /// Waits for a change that can affect the rules of this node. Most pods of a large cluster
+    /// cannot.
     async fn next_relevant(&self, changes: &mut Changes, peers: Option<&PeerCaches>) -> Option<()> {
         loop {
             let Some(change @ (CacheChange::Applied { .. } | CacheChange::Deleted { .. })) =
@@ -379,66 +395,67 @@ impl PolicyEnforcer {
     fn changes(&self, peers: Option<&PeerCaches>) -> Changes {
         let mut streams = vec![self.policies.subscribe().map(|_| None).boxed()];
         if let Some(peers) = peers {
-            let has_effect = |change: &CacheChange<PodIdentity>| {
-                ready(
-                    !matches!(change, CacheChange::Applied { new, old: Some(old) } if new.is_equivalent(old)),
-                )
-            };
-            streams.push(
-                peers
-                    .pods
-                    .subscribe()
-                    .filter(has_effect)
-                    .map(|_| None)
-                    .boxed(),
-            );
-            streams.push(
-                peers
-                    .other_pods
-                    .changes()
-                    .filter(has_effect)
-                    .map(Some)
-                    .boxed(),
-            );
+            let local_pods = peers
+                .pods
+                .subscribe()
+                .filter(|change| ready(changes_identity(change)));
+            streams.push(local_pods.map(|_| None).boxed());
+
+            let other_pods = peers
+                .other_pods
+                .changes()
+                .filter(|change| ready(changes_identity(change)));
+            streams.push(other_pods.map(Some).boxed());
             streams.push(peers.namespaces.subscribe().map(|_| None).boxed());
 
-            let nodes = self.nodes.subscribe().filter(|change| {
-                let is_same = |new: &Node, old: &Node| {
-                    IpFamily::ALL.iter().all(|it| GatewayNode::of(new, *it) == GatewayNode::of(old, *it))
-                };
-                ready(!matches!(change, CacheChange::Applied { new, old: Some(old) } if is_same(new, old)))
-            });
+            let nodes = self
+                .nodes
+                .subscribe()
+                .filter(|change| ready(changes_gateway(change)));
             streams.push(nodes.map(|_| None).boxed());
         }
         select_all(streams).boxed()
     }
 
+    /// Waits until another program has removed or replaced the rules.
     async fn removed_by_others(&self, monitor: &mut RulesetMonitor) {
         loop {
-            if monitor.changed().await.is_err() {
+            if let Err(error) = monitor.changed().await {
+                debug!(%error, "cannot monitor nftables; checking the rules after a delay");
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
+
             let mut filters = self.filters.clone().lock_owned().await;
             let check = move || {
-                filters
-                    .iter_mut()
-                    .try_fold(true, |all, filter| Ok(filter.check()? && all))
+                let mut is_intact = true;
+                for filter in filters.iter_mut() {
+                    is_intact &= filter.check()?;
+                }
+                Ok(is_intact)
             };
-            if blocking(check).await.is_ok_and(|is_intact| !is_intact) {
-                return;
+            match blocking(check).await {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(error) => warn!(
+                    error = &error as &dyn std::error::Error,
+                    "cannot check the rules of the NetworkPolicies; assuming that they are intact"
+                ),
             }
         }
     }
 
-    /// Returns the synced caches of the peers. Starts them for the first policy, and stops them after the last one.
+    /// Returns the synced caches of the peers. Starts them for the first policy, and stops them
+    /// after the last one.
     async fn peers(&self) -> Option<Arc<PeerCaches>> {
         self.policies.synced().await;
-        let peers = self.policies_and_peers().1?;
+        let (_, peers) = self.policies_and_peers();
+        let peers = peers?;
         tokio::join!(peers.pods.synced(), peers.namespaces.synced());
         Some(peers)
     }
 
-    /// Returns the cached policies, and caches of the peers if there is a policy. These may not be synced yet.
+    /// Returns the cached policies, and caches of the peers if there is a policy. These may not be
+    /// synced yet.
     fn policies_and_peers(&self) -> (Indexer<NetworkPolicy>, Option<Arc<PeerCaches>>) {
         let mut peers = self.peers.lock();
         let policies = self.policies.store();
@@ -463,13 +480,15 @@ impl PolicyEnforcer {
         (policies, peers.clone())
     }
 
-    /// Returns the inputs of the filters, without the pods of other nodes. The caches must be synced.
+    /// Returns the inputs of the filters, without the pods of other nodes. The caches must be
+    /// synced.
     fn inputs(
         &self,
         policies: &Indexer<NetworkPolicy>,
         peers: Option<&PeerCaches>,
     ) -> Vec<PolicyInput> {
-        let input = |cidrs: &ClusterCidrs| {
+        let mut inputs = Vec::new();
+        for cidrs in &self.config.cidrs {
             let mut input = self.input_without_gateways(cidrs, policies, peers);
             if peers.is_some() {
                 let nodes = self.nodes.store();
@@ -477,12 +496,12 @@ impl PolicyEnforcer {
                 let name = &self.config.node_name;
                 input.gateways = Gateways::new(nodes.iter(), name, cidrs.pods, endpoints);
             }
-            input
-        };
-        self.config.cidrs.iter().map(input).collect()
+            inputs.push(input);
+        }
+        inputs
     }
 
-    /// Returns the part of the input that takes no work for each node.
+    /// Returns an input without the gateways, whose cost would grow with the number of nodes.
     fn input_without_gateways(
         &self,
         cidrs: &ClusterCidrs,
@@ -518,17 +537,20 @@ impl PolicyEnforcer {
             );
         }
 
+        // Complete the inputs with the pods of other nodes.
         let mut inputs = self.inputs(&policies, peers.as_deref());
-        if let Some((peers, first)) = peers.as_ref().zip(inputs.first()) {
+        if let Some(peers) = &peers
+            && let Some(first) = inputs.first()
+        {
             let is_peer =
                 |pod: &PodIdentity| inputs.iter().any(|input| can_affect_filter(input, pod));
             let pods = peers
                 .other_pods
                 .read(&identity_scopes(&inputs), &first.pods, is_peer)
                 .await;
-            inputs
-                .iter_mut()
-                .for_each(|input| input.pods = pods.clone());
+            for input in &mut inputs {
+                input.pods = pods.clone();
+            }
         }
 
         let reported = filters.iter().flat_map(PolicyFilter::oversized).collect();
@@ -554,8 +576,8 @@ impl PolicyEnforcer {
             .filter_map(|key| policies.get(key))
         {
             let message = format!(
-                "The policy allows nothing on node {}: the policies of the namespace for its pods have more than \
-                 {MAX_SIZE_PER_NAMESPACE} rules, selectors and ports; remove some",
+                "The policy allows nothing on node {}: the policies of the namespace for its pods \
+                 have more than {MAX_SIZE_PER_NAMESPACE} rules, selectors and ports; remove some",
                 self.config.node_name
             );
             self.events
@@ -576,14 +598,40 @@ impl PolicyEnforcer {
             };
             let (label, value) = GATEWAY_LABEL;
             let message = format!(
-                "An Ingress or route sends requests to port {port} of a pod that this policy isolates, and no policy allows \
-                 the gateway; allow the pods with the label {label}={value} in the namespace {GATEWAY_NAMESPACE}"
+                "An Ingress or route sends requests to port {port} of a pod that this policy \
+                 isolates, and no policy allows the gateway; allow the pods with the label \
+                 {label}={value} in the namespace {GATEWAY_NAMESPACE}"
             );
             warn!(policy = %key, "{message}");
             self.events
                 .event(policy, EventType::Warning, "GatewayBlocked", message);
         }
     }
+}
+
+/// Returns `false` for an update of a pod that policies cannot observe.
+fn changes_identity(change: &CacheChange<PodIdentity>) -> bool {
+    match change {
+        CacheChange::Applied {
+            new,
+            old: Some(old),
+        } => !new.is_equivalent(old),
+        _ => true,
+    }
+}
+
+/// Returns `false` for an update of a Node that keeps the addresses of its gateway.
+fn changes_gateway(change: &CacheChange<Node>) -> bool {
+    let CacheChange::Applied {
+        new,
+        old: Some(old),
+    } = change
+    else {
+        return true;
+    };
+    IpFamily::ALL
+        .into_iter()
+        .any(|family| GatewayNode::from_node(new, family) != GatewayNode::from_node(old, family))
 }
 
 async fn blocking<T: Send + 'static>(

@@ -1,14 +1,17 @@
-//! Service rules in nftables: for each IP family a table with fixed chains, created once, and one transaction per change.
+//! Service rules in nftables: for each IP family a table with fixed chains, created once, and one
+//! transaction per change.
 //!
-//! The map `frontends` maps address, protocol and port to the ID of a chain, and the map `chain-ids` this ID to the chain.
-//! That chain picks a backend number, and the map `backends` maps address, protocol, port and number to the backend's
-//! address and port. Node ports, Services with all ports and internal clients have their own variants of these maps.
+//! The map `frontends` maps address, protocol and port to the ID of a chain, and the map
+//! `chain-ids` this ID to the chain. That chain picks a backend number, and the map `backends` maps
+//! address, protocol, port and number to the backend's address and port. Node ports, Services with
+//! all ports and internal clients have their own variants of these maps.
 //!
-//! `frontends` could refer to chains directly. But whenever a verdict is added, the kernel validates all verdicts of the
-//! table, so a change would take longer with each Service.
+//! `frontends` could refer to chains directly. But whenever a verdict is added, the kernel
+//! validates all verdicts of the table, so a change would take longer with each Service.
 
 mod chains;
 mod elements;
+pub(crate) mod hooks;
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -17,7 +20,7 @@ use hostnet::ipv4::{LOOPBACK, MASQUERADE_MARK};
 use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::HeaderAddress::{self, Destination, Source};
 use hostnet::nftables::{
-    self, Fingerprint, Hook, NftExpr, NftTransaction, REGISTER, address_bytes, address_registers,
+    self, Fingerprint, NftExpr, NftTransaction, REGISTER, address_bytes, address_registers,
     load_address, match_network, table_family,
 };
 use proxy_core::ruleset::{Clients, Entry, FrontendKey, RulesetChange};
@@ -42,13 +45,10 @@ const INTERNAL_SERVICES: &str = "internal-services";
 const CHECK_SOURCE: &str = "check-source";
 /// Port to which clients send their queries.
 pub(crate) const DNS_PORT: u16 = 53;
+/// Route type of an address that belongs to this host.
 const RTN_LOCAL: u32 = 2;
 /// Conntrack state of a packet that fits no connection (`NF_CT_STATE_INVALID_BIT`).
 const STATE_INVALID: u32 = 1;
-/// Hook priorities (`NF_IP_PRI_*` in the kernel).
-const PRIORITY_DNAT: i32 = -100;
-const PRIORITY_FILTER: i32 = 0;
-const PRIORITY_SNAT: i32 = 100;
 
 /// Addresses of the cluster in one IP family.
 #[derive(Clone, Copy, Debug)]
@@ -88,9 +88,12 @@ fn loopback(family: IpFamily) -> IpNet {
     }
 }
 
-/// Applies changes in order, in one transaction. With `new_table`, the transaction also replaces the whole table, so
-/// that connections see either the old or the new rules, but never an empty table. It has the addresses of the
-/// cluster, and the additional ServiceCIDRs.
+/// Applies changes in order, in one transaction. With `new_table`, the transaction also replaces
+/// the whole table, so that connections see either the old or the new rules, but never an empty
+/// table. `new_table` holds the addresses of the cluster and the additional ServiceCIDRs.
+///
+/// # Errors
+/// If the kernel rejects the transaction.
 pub fn apply(
     socket: &Socket,
     family: IpFamily,
@@ -101,6 +104,7 @@ pub fn apply(
     if let Some((cidrs, additional)) = new_table {
         recreate_table(&mut transaction, cidrs, additional);
     }
+
     // Put consecutive changes of the same kind into one message.
     let kind = |change: &RulesetChange| {
         (
@@ -108,13 +112,16 @@ pub fn apply(
             elements::set_of(entry(change)),
         )
     };
-    for run in changes.chunk_by(|one, next| kind(one) == kind(next)) {
+    for run in changes.chunk_by(|previous, next| kind(previous) == kind(next)) {
         apply_run(&mut transaction, family, run);
     }
     transaction.commit(socket)
 }
 
 /// Creates the table with only the rules for the cluster DNS, unless it exists.
+///
+/// # Errors
+/// If the kernel rejects the transaction.
 pub fn create_for_dns(socket: &Socket, dns: IpAddr) -> Result<(), NetlinkError> {
     let family = IpFamily::of(dns);
     if nftables::has_table(socket, table_family(family), TABLE)? {
@@ -123,15 +130,8 @@ pub fn create_for_dns(socket: &Socket, dns: IpAddr) -> Result<(), NetlinkError> 
 
     let mut transaction = NftTransaction::new(family, TABLE);
     transaction.add_table();
-    for (chain, number) in [("prerouting", 0), ("output", 3)] {
-        transaction.add_chain(
-            chain,
-            Some(Hook {
-                kind: "nat",
-                number,
-                priority: PRIORITY_DNAT,
-            }),
-        );
+    for (chain, hook) in [("prerouting", hooks::PREROUTING), ("output", hooks::OUTPUT)] {
+        transaction.add_chain(chain, Some(hooks::dnat(hook)));
         for protocol in [Protocol::Udp, Protocol::Tcp] {
             transaction.add_rule(chain, &redirect_dns(dns, protocol));
         }
@@ -140,6 +140,9 @@ pub fn create_for_dns(socket: &Socket, dns: IpAddr) -> Result<(), NetlinkError> 
 }
 
 /// Checks that the kernel supports everything that the service rules use, with a temporary table.
+///
+/// # Errors
+/// If the kernel lacks a feature, or rejects the table for another reason.
 pub fn check_kernel_support(socket: &Socket, cidrs: &ClusterCidrs) -> Result<(), NetlinkError> {
     let family = cidrs.family();
     let mut transaction = NftTransaction::new(family, PROBE_TABLE);
@@ -148,6 +151,9 @@ pub fn check_kernel_support(socket: &Socket, cidrs: &ClusterCidrs) -> Result<(),
 }
 
 /// Returns the fingerprint of the table of the service rules, if it exists.
+///
+/// # Errors
+/// If the kernel rejects the request.
 pub fn fingerprint(socket: &Socket, family: IpFamily) -> Result<Option<Fingerprint>, NetlinkError> {
     Fingerprint::read(socket, table_family(family), TABLE, "output")
 }
@@ -155,9 +161,12 @@ pub fn fingerprint(socket: &Socket, family: IpFamily) -> Result<Option<Fingerpri
 /// Creates or replaces the table, with the fixed chains and empty maps.
 fn recreate_table(transaction: &mut NftTransaction, cidrs: &ClusterCidrs, additional: &[IpNet]) {
     let family = cidrs.family();
+
+    // Adding the table first lets the deletion succeed even if there was no table.
     transaction.add_table();
     transaction.delete_table();
     transaction.add_table();
+
     elements::add_sets(transaction);
     add_source_check(transaction, family);
     add_dispatch_chain(transaction, SERVICES, &[Clients::All], cidrs);
@@ -167,14 +176,9 @@ fn recreate_table(transaction: &mut NftTransaction, cidrs: &ClusterCidrs, additi
         &[Clients::Internal, Clients::All],
         cidrs,
     );
-    transaction.add_chain(
-        "prerouting",
-        Some(Hook {
-            kind: "nat",
-            number: 0,
-            priority: PRIORITY_DNAT,
-        }),
-    );
+
+    // Translate the connections of pods and of other hosts.
+    transaction.add_chain("prerouting", Some(hooks::dnat(hooks::PREROUTING)));
     for (from_pods, chain) in [(true, INTERNAL_SERVICES), (false, SERVICES)] {
         // Only the node itself may use ports on its loopback addresses.
         let mut dispatch = match_cidr(Destination, loopback(family), false);
@@ -182,55 +186,46 @@ fn recreate_table(transaction: &mut NftTransaction, cidrs: &ClusterCidrs, additi
         dispatch.push(NftExpr::Jump(chain.to_owned()));
         transaction.add_rule("prerouting", &dispatch);
     }
-    transaction.add_chain(
-        "output",
-        Some(Hook {
-            kind: "nat",
-            number: 3,
-            priority: PRIORITY_DNAT,
-        }),
-    );
-    // IPv6 has no `route_localnet`, so a connection from ::1 would hang. If it is refused, the client tries 127.0.0.1.
-    let routable = if family == IpFamily::V6 {
-        match_cidr(Source, loopback(family), false)
-    } else {
-        Vec::new()
-    };
-    transaction.add_rule(
-        "output",
-        &[routable, vec![NftExpr::Jump(INTERNAL_SERVICES.to_owned())]].concat(),
-    );
-    transaction.add_chain(
-        "postrouting",
-        Some(Hook {
-            kind: "nat",
-            number: 4,
-            priority: PRIORITY_SNAT,
-        }),
-    );
+
+    // Translate the connections of the node itself.
+    transaction.add_chain("output", Some(hooks::dnat(hooks::OUTPUT)));
+    // IPv6 has no `route_localnet`, so a connection from ::1 would hang. If it is refused, the
+    // client tries 127.0.0.1.
+    let mut from_node = Vec::new();
+    if family == IpFamily::V6 {
+        from_node.extend(match_cidr(Source, loopback(family), false));
+    }
+    from_node.push(NftExpr::Jump(INTERNAL_SERVICES.to_owned()));
+    transaction.add_rule("output", &from_node);
+
+    transaction.add_chain("postrouting", Some(hooks::SNAT));
     add_masquerade(transaction, cidrs);
+
     add_invalid_filter(transaction, cidrs);
-    for (name, number) in [("forward-refused", 2), ("output-refused", 3)] {
-        transaction.add_chain(
-            name,
-            Some(Hook {
-                kind: "filter",
-                number,
-                priority: PRIORITY_FILTER,
-            }),
-        );
+    for (name, hook) in [
+        ("forward-refused", hooks::FORWARD),
+        ("output-refused", hooks::OUTPUT),
+    ] {
+        transaction.add_chain(name, Some(hooks::filter(hook)));
         add_reject_chain(transaction, name, cidrs, additional);
     }
 }
 
 /// Removes the table of the service rules.
+///
+/// # Errors
+/// If the kernel refuses to delete the table.
 pub fn remove(socket: &Socket, family: IpFamily) -> Result<(), NetlinkError> {
     // The kernel may not support the family.
     nftables::remove_table_if_present(socket, table_family(family), TABLE)
 }
 
-/// Creates or replaces the table `table`, which only masquerades traffic from `cidr` that leaves `bridge`. With the
-/// module `br_netfilter`, frames between the ports of the bridge pass these rules too.
+/// Creates or replaces the table `table`, which only masquerades traffic from `cidr` that leaves
+/// `bridge`. With the module `br_netfilter`, frames between the ports of the bridge pass these
+/// rules too.
+///
+/// # Errors
+/// If the kernel rejects the transaction.
 pub fn install_egress(
     socket: &Socket,
     table: &str,
@@ -242,14 +237,8 @@ pub fn install_egress(
     transaction.add_table();
     transaction.delete_table();
     transaction.add_table();
-    transaction.add_chain(
-        "postrouting",
-        Some(Hook {
-            kind: "nat",
-            number: 4,
-            priority: PRIORITY_SNAT,
-        }),
-    );
+    transaction.add_chain("postrouting", Some(hooks::SNAT));
+
     let mut egress = vec![
         NftExpr::OutputLink { register: REGISTER },
         NftExpr::NotEqual {
@@ -262,7 +251,8 @@ pub fn install_egress(
     transaction.commit(socket)
 }
 
-/// Adds a chain that finds the frontend of a new connection. It tries the entries for `clients` in this order.
+/// Adds a chain that finds the frontend of a new connection. It tries the entries for `clients` in
+/// this order.
 fn add_dispatch_chain(
     transaction: &mut NftTransaction,
     chain: &str,
@@ -271,45 +261,34 @@ fn add_dispatch_chain(
 ) {
     let family = cidrs.family();
     transaction.add_chain(chain, None);
+
     // The cluster DNS comes first, so that no externalIP or hostPort can hijack it.
     for protocol in [Protocol::Udp, Protocol::Tcp] {
         transaction.add_rule(chain, &redirect_dns(cidrs.dns, protocol));
     }
-    let restricted = [
+
+    // Check the source ranges of restricted frontends.
+    let mut restricted = frontend_key(family, REGISTER, Scope::default());
+    restricted.extend([
         NftExpr::Lookup {
             set: RESTRICTED.to_owned(),
             key: REGISTER,
             into: None,
         },
         NftExpr::Jump(CHECK_SOURCE.to_owned()),
-    ];
-    transaction.add_rule(
-        chain,
-        &[
-            &frontend_key(family, REGISTER, Scope::default())[..],
-            &restricted,
-        ]
-        .concat(),
-    );
+    ]);
+    transaction.add_rule(chain, &restricted);
+
+    // Try frontends with an address and a port, then addresses that forward all ports.
     for clients in clients {
-        transaction.add_rule(
-            chain,
-            &dispatch(
-                family,
-                FRONTENDS,
-                Scope::new(FrontendKey::AddressAndPort, *clients),
-            ),
-        );
+        let scope = Scope::new(FrontendKey::AddressAndPort, *clients);
+        transaction.add_rule(chain, &dispatch(family, FRONTENDS, scope));
     }
-    transaction.add_rule(
-        chain,
-        &dispatch(
-            family,
-            FRONTENDS,
-            Scope::new(FrontendKey::Address, Clients::All),
-        ),
-    );
-    // An address of the pool is a local address of the node that announces it, but only has the ports of its Service.
+    let all_ports = Scope::new(FrontendKey::Address, Clients::All);
+    transaction.add_rule(chain, &dispatch(family, FRONTENDS, all_ports));
+
+    // Refuse everything else but ICMP on an address of the pool. It is a local address of the
+    // announcing node, whose programs must not become reachable.
     let in_pool = [
         load_address(family, REGISTER, Destination),
         NftExpr::Lookup {
@@ -329,7 +308,9 @@ fn add_dispatch_chain(
     for rule in [ping].into_iter().chain(reject_rules()) {
         transaction.add_rule(chain, &[&in_pool[..], &rule].concat());
     }
-    // Exclude the service CIDR: the cluster DNS address is a local address too, but has no node ports.
+
+    // Try node ports and host ports on local addresses. The address of the cluster DNS is local
+    // too, so the service CIDR is excluded.
     let mut is_node = match_cidr(Destination, cidrs.services, false);
     is_node.extend([
         NftExpr::DestinationType { register: REGISTER },
@@ -373,10 +354,13 @@ fn redirect_dns(dns: IpAddr, protocol: Protocol) -> Vec<NftExpr> {
     rule
 }
 
-/// Adds the chain [`CHECK_SOURCE`], with one lookup per prefix length. A set of intervals would need only one, but the
-/// kernel copies such a set for each change.
+/// Adds the chain [`CHECK_SOURCE`], with one lookup per prefix length. A set of intervals would
+/// need only one, but the kernel copies such a set for each change.
 fn add_source_check(transaction: &mut NftTransaction, family: IpFamily) {
     transaction.add_chain(CHECK_SOURCE, None);
+
+    // The key is the frontend (address, protocol, port), then the first and last address of a
+    // range.
     let width = address_registers(family);
     let first = REGISTER + width + 2;
     let last = REGISTER + 2 * width + 2;
@@ -411,6 +395,8 @@ fn add_source_check(transaction: &mut NftTransaction, family: IpFamily) {
 
 fn add_masquerade(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
     let family = cidrs.family();
+
+    // A pod that reaches itself through a Service would otherwise reply without passing the node.
     let hairpin = [
         load_address(family, REGISTER, Source),
         load_address(family, REGISTER + address_registers(family), Destination),
@@ -422,6 +408,7 @@ fn add_masquerade(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
         NftExpr::Masquerade,
     ];
     transaction.add_rule("postrouting", &hairpin);
+
     let remote = [
         load_address(family, REGISTER, Destination),
         NftExpr::NotInSet {
@@ -437,28 +424,26 @@ fn add_masquerade(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
         remote,
     ];
     transaction.add_rule("postrouting", &marked.concat());
-    // A connection to a host port on 127.0.0.1 also comes from there, and the pod could not respond to that address.
+
+    // A connection to a host port on 127.0.0.1 also comes from there, and the pod could not respond
+    // to that address.
     let mut from_loopback = match_cidr(Source, loopback(family), true);
     from_loopback.extend(match_cidr(Destination, cidrs.pods, true));
     from_loopback.push(NftExpr::Masquerade);
     transaction.add_rule("postrouting", &from_loopback);
+
     transaction.add_rule("postrouting", &egress_from(cidrs.pods));
 }
 
-/// Drops TCP packets of pods that conntrack considers invalid, such as those outside the window. They are not translated
-/// back, so the client would respond with a reset, which ends the connection at the backend.
+/// Drops TCP packets of pods that conntrack considers invalid, such as those outside the window.
+/// They are not translated back, so the client would respond with a reset, which ends the
+/// connection at the backend.
 ///
-/// Other sources are left alone: with asymmetric routes, their regular packets are invalid too. A pod's packets only
-/// pass nodes that see both directions.
+/// Other sources are left alone: with asymmetric routes, their regular packets are invalid too. A
+/// pod's packets only pass nodes that see both directions.
 fn add_invalid_filter(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
-    transaction.add_chain(
-        "invalid-packets",
-        Some(Hook {
-            kind: "filter",
-            number: 0,
-            priority: PRIORITY_FILTER,
-        }),
-    );
+    transaction.add_chain("invalid-packets", Some(hooks::filter(hooks::PREROUTING)));
+
     let mut rule = vec![
         NftExpr::ConntrackState { register: REGISTER },
         NftExpr::Bitwise {
@@ -489,8 +474,8 @@ fn egress_from(network: IpNet) -> Vec<NftExpr> {
     egress
 }
 
-/// Rejects packets that are still addressed to a service CIDR after DNAT. No Service has their port, and the
-/// client should not have to wait for a timeout.
+/// Rejects packets that are still addressed to a service CIDR after DNAT. No Service has their
+/// port, and the client should not have to wait for a timeout.
 fn add_reject_chain(
     transaction: &mut NftTransaction,
     chain: &'static str,
@@ -524,15 +509,20 @@ fn apply_run(transaction: &mut NftTransaction, family: IpFamily, run: &[RulesetC
         Entry::Chain(_, chain) => Some(chain),
         _ => None,
     });
+
     // A chain must exist as long as an element refers to it.
     match first {
         RulesetChange::Add(_) => {
-            chains.for_each(|chain| chains::add(transaction, family, chain));
+            for chain in chains {
+                chains::add(transaction, family, chain);
+            }
             transaction.add_elements(&set, elements);
         }
         RulesetChange::Remove(_) => {
             transaction.delete_elements(&set, elements);
-            chains.for_each(|chain| transaction.delete_chain(&elements::chain_name(chain)));
+            for chain in chains {
+                transaction.delete_chain(&elements::chain_name(chain));
+            }
         }
     }
 }

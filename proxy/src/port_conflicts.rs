@@ -1,4 +1,5 @@
-//! Reports conflicts about the ports of a node: an event at both objects, and a message for the condition of the Node.
+//! Reports conflicts about the ports of a node: an event at both objects, and a message for the
+//! condition of the Node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,17 +49,21 @@ pub fn warning_event(source: &Source, reason: &str, message: String) -> EventInf
 }
 
 impl ConflictReporter {
-    /// Reports new conflicts, and those whose events would expire.
+    /// Reports new conflicts, and repeats the events of lasting conflicts before they expire.
     pub(crate) fn report(&mut self, conflicts: BTreeSet<Conflict>) {
         let lost: Vec<String> = conflicts
             .iter()
-            .filter(|it| it.affects_gateway)
+            .filter(|conflict| conflict.affects_gateway)
             .map(Conflict::to_string)
             .collect();
         self.lost_gateway_ports
             .send_if_modified(|sent| std::mem::replace(sent, lost.clone()) != lost);
-        self.reported
-            .retain(|conflict, at| conflicts.contains(conflict) && at.elapsed() < REPORT_INTERVAL);
+
+        // Forget conflicts that are resolved, or due for another report.
+        self.reported.retain(|conflict, reported_at| {
+            conflicts.contains(conflict) && reported_at.elapsed() < REPORT_INTERVAL
+        });
+
         for conflict in conflicts {
             if self.reported.contains_key(&conflict) {
                 continue;

@@ -1,4 +1,8 @@
 //! Keeps the service rules of the kernel in sync with the desired rules.
+//!
+//! Normally only changes are sent. The whole table is replaced if its state is unknown: at the
+//! start, after a failure, and after another program has changed it. Stale conntrack entries are
+//! deleted after the rules have changed, so that new packets cannot recreate them.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -16,13 +20,15 @@ use proxy_core::services::{Backend, Frontend, Protocol, ServiceRules};
 use crate::nft_rules::{ClusterCidrs, DNS_PORT};
 use crate::{Error, conntrack, nft_rules};
 
-/// Applies the service rules of one IP family to the kernel. It ignores all addresses of the other one.
+/// Applies the service rules of one IP family to the kernel. It ignores all addresses of the other
+/// one.
 pub struct Proxier {
     socket: Arc<Socket>,
     cidrs: ClusterCidrs,
     additional_ranges: Vec<IpNet>,
     ruleset: Ruleset,
-    /// Whether the kernel has the rules of `ruleset`. At first it may still have the rules of a previous process.
+    /// Whether the kernel has the rules of `ruleset`. At first it may still have the rules of a
+    /// previous process.
     in_sync: bool,
     /// Fingerprint of the table that this process has created.
     fingerprint: Option<Fingerprint>,
@@ -30,7 +36,8 @@ pub struct Proxier {
     stale_udp_frontends: BTreeSet<Frontend>,
     /// Backends whose unanswered conntrack entries still have to be deleted.
     unreachable_backends: BTreeSet<IpAddr>,
-    /// Backends that stayed in the rules when they became unreachable, because their Service had no others.
+    /// Backends that stayed in the rules when they became unreachable, because their Service had no
+    /// others.
     fallback_backends: BTreeSet<IpAddr>,
 }
 
@@ -42,7 +49,8 @@ pub(crate) fn open_socket(netns: Option<&Path>) -> Result<Socket, Error> {
     })
 }
 
-/// Applies the rules of all families. A failure in one does not keep the other from getting its changes.
+/// Applies the rules of all families. A failure in one does not keep the other from getting its
+/// changes.
 pub(crate) async fn apply_all(
     proxiers: &mut [Proxier],
     services: Vec<(String, ServiceRules)>,
@@ -57,8 +65,11 @@ pub(crate) async fn apply_all(
 // === impl Proxier ===
 
 impl Proxier {
-    /// Opens a netlink socket in the network namespace at `netns`. The kernel's rules do not change before the first
-    /// [`Proxier::apply`].
+    /// Opens a netlink socket in the network namespace at `netns`. The kernel's rules do not change
+    /// before the first [`Proxier::apply`].
+    ///
+    /// # Errors
+    /// If the namespace cannot be entered, or the socket cannot be opened.
     pub fn open(netns: Option<&Path>, cidrs: ClusterCidrs) -> Result<Proxier, Error> {
         Ok(Proxier {
             socket: Arc::new(open_socket(netns)?),
@@ -78,23 +89,27 @@ impl Proxier {
         self.in_sync && self.stale_udp_frontends.is_empty() && self.unreachable_backends.is_empty()
     }
 
-    /// Makes the next [`Proxier::apply`] forget the connection attempts that `backends` have not answered, so that a
-    /// retransmitted SYN goes to a current backend. Established connections stay: they survive a short outage.
-    /// For a backend that stays in the rules, that is repeated when it is removed.
+    /// Makes the next [`Proxier::apply`] forget the connection attempts that `backends` have not
+    /// answered, so that a retransmitted SYN goes to a current backend. Established connections
+    /// stay: they survive a short outage. For a backend that stays in the rules, that is repeated
+    /// when it is removed.
     pub fn redirect_connection_attempts(&mut self, backends: impl Iterator<Item = IpAddr>) {
         self.unreachable_backends
-            .extend(backends.filter(|it| self.cidrs.family().has(*it)));
+            .extend(backends.filter(|address| self.cidrs.family().has(*address)));
     }
 
-    /// Sets the ranges of the additional ServiceCIDRs. After a change, the next [`Proxier::apply`] replaces the table.
+    /// Sets the ranges of the additional ServiceCIDRs. After a change, the next [`Proxier::apply`]
+    /// replaces the table.
     pub fn set_additional_ranges(&mut self, mut ranges: Vec<IpNet>) {
         ranges.retain(|range| self.cidrs.family().has(*range));
-        self.in_sync &= self.additional_ranges == ranges;
+        if self.additional_ranges != ranges {
+            self.in_sync = false;
+        }
         self.additional_ranges = ranges;
     }
 
-    /// Sends DNS queries to the node's server already before the first [`Proxier::apply`]. After a reboot, they would
-    /// otherwise be refused, or go to a DNS server of the host.
+    /// Sends DNS queries to the node's server already before the first [`Proxier::apply`]. After a
+    /// reboot, they would otherwise be refused, or go to a DNS server of the host.
     pub(crate) async fn redirect_dns(&self) -> Result<(), NetlinkError> {
         let dns = self.cidrs.dns;
         self.blocking(move |socket, _| nft_rules::create_for_dns(socket, dns))
@@ -102,6 +117,9 @@ impl Proxier {
     }
 
     /// Checks that the kernel supports everything that the service rules use.
+    ///
+    /// # Errors
+    /// If the kernel rejects a temporary table with the fixed chains.
     pub fn check_kernel_support(&self) -> BoxFuture<'_, Result<(), NetlinkError>> {
         Box::pin(async move {
             let cidrs = self.cidrs;
@@ -110,18 +128,26 @@ impl Proxier {
         })
     }
 
-    /// Checks that the nftables table was neither removed by `nft flush ruleset`, nor replaced with a saved copy.
-    /// Otherwise the next [`Proxier::apply`] restores it.
+    /// Checks that the nftables table was neither removed by `nft flush ruleset`, nor replaced with
+    /// a saved copy. Otherwise the next [`Proxier::apply`] restores it.
+    ///
+    /// # Errors
+    /// If the table cannot be read. A missing table is not an error.
     pub fn check(&mut self) -> BoxFuture<'_, Result<(), NetlinkError>> {
         Box::pin(async move {
-            let found = self.blocking(nft_rules::fingerprint).await?;
-            self.in_sync &= found.is_some() && found == self.fingerprint;
+            let fingerprint = self.blocking(nft_rules::fingerprint).await?;
+            if fingerprint.is_none() || fingerprint != self.fingerprint {
+                self.in_sync = false;
+            }
             Ok(())
         })
     }
 
-    /// Sets the rules of several services, each with its key, in one transaction. After a failure, the next call sends
-    /// all rules again and retries deleting conntrack entries.
+    /// Sets the rules of several services, each with its key, in one transaction. After a failure,
+    /// the next call sends all rules again and retries deleting conntrack entries.
+    ///
+    /// # Errors
+    /// If the kernel rejects the transaction, or the deletion of a conntrack entry.
     pub async fn apply(
         &mut self,
         services: Vec<(String, ServiceRules)>,
@@ -135,10 +161,12 @@ impl Proxier {
                 .extend(transaction.stale_udp_frontends);
         }
 
-        // If the state of the kernel is unknown, replace the whole table instead of sending changes.
+        // If the state of the kernel is unknown, replace the whole table instead of sending
+        // changes.
         let is_new = !self.in_sync;
-        let new_table = is_new.then(|| (self.cidrs, self.additional_ranges.clone()));
+        let mut new_table = None;
         if is_new {
+            new_table = Some((self.cidrs, self.additional_ranges.clone()));
             let rebuilt = self.ruleset.rebuild();
             changes = rebuilt.changes;
             self.stale_udp_frontends.extend(rebuilt.stale_udp_frontends);
@@ -161,21 +189,24 @@ impl Proxier {
     }
 
     /// Removes the nftables table.
+    ///
+    /// # Errors
+    /// If the kernel refuses to delete the table.
     pub fn remove(&self) -> BoxFuture<'_, Result<(), NetlinkError>> {
         Box::pin(self.blocking(nft_rules::remove))
     }
 
     async fn delete_stale_entries(&mut self) -> Result<(), NetlinkError> {
-        // An unanswered entry lasts two minutes. A later connection from the same port would follow it to the removed
-        // backend, and time out.
+        // An unanswered entry lasts two minutes. A later connection from the same port would follow
+        // it to the removed backend, and time out.
         let removed = self
             .fallback_backends
             .iter()
-            .filter(|it| !self.ruleset.has_backend(**it));
+            .filter(|address| !self.ruleset.has_backend(**address));
         self.unreachable_backends.extend(removed);
         self.fallback_backends.extend(&self.unreachable_backends);
         self.fallback_backends
-            .retain(|it| self.ruleset.has_backend(*it));
+            .retain(|address| self.ruleset.has_backend(*address));
 
         if !self.unreachable_backends.is_empty() {
             let backends = self.unreachable_backends.clone();
@@ -192,7 +223,8 @@ impl Proxier {
         let stale_udp_frontends = self.stale_udp_frontends.clone();
         let mut backends = self.ruleset.udp_backends();
 
-        // Without its entry, the response to a query that has waited for this process would come from the wrong port.
+        // Without its entry, the response to a query that has waited for this process would come
+        // from the wrong port.
         let dns = Backend {
             address: self.cidrs.dns,
             port: DNS_LISTEN_PORT,

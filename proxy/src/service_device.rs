@@ -1,6 +1,7 @@
 //! Network device with the routes to the service CIDRs and the addresses of the cluster DNS.
 //!
-//! Connections of the node itself are routed before DNAT. Without this route, they would take the default route.
+//! Connections of the node itself are routed before DNAT. Without this route, they would take the
+//! default route.
 
 use std::net::IpAddr;
 
@@ -10,13 +11,17 @@ use hostnet::links::Netlink;
 
 use crate::ClusterCidrs;
 
-/// Name of the device. It is a bridge without ports, because every host that runs pods supports bridges.
+/// Name of the device. It is a bridge without ports, because every host that runs pods supports
+/// bridges.
 pub const DEVICE: &str = "orlop-services";
 /// MAC address of the device, which no packet ever carries.
 const MAC: [u8; 6] = [0x0a, 0x58, 0, 0, 0, 1];
 
-/// Creates the device with the address `dns` and the route to `services`. Connections of the node itself get the source
-/// address `node`. Leaves the route alone if it is that of another program.
+/// Creates the device with the address `dns` and the route to `services`. Connections of the node
+/// itself get the source address `node`. Leaves the route alone if another program owns it.
+///
+/// # Errors
+/// If the kernel rejects the device, its address or the route.
 pub async fn ensure_device(
     links: &Netlink,
     services: IpNet,
@@ -31,11 +36,12 @@ pub async fn ensure_device(
     links
         .add_address(device, dns, IpNet::from(dns).prefix_len())
         .await?;
-    // The agent reports the overlap. DNAT works with any route.
+
+    // DNAT works with any route, so an existing route can stay. The agent reports the overlap.
     let used = links.used_networks().await?;
     if used
         .iter()
-        .any(|it| it.network == services && it.link.as_deref() != Some(DEVICE))
+        .any(|route| route.network == services && route.link.as_deref() != Some(DEVICE))
     {
         return Ok(());
     }
@@ -58,7 +64,7 @@ impl AdditionalRoutes {
     pub fn new(links: Netlink, cidrs: &[ClusterCidrs], node: Vec<IpAddr>) -> Self {
         let fixed = cidrs
             .iter()
-            .flat_map(|it| [it.services, it.dns.into()])
+            .flat_map(|cidrs| [cidrs.services, cidrs.dns.into()])
             .collect();
         Self {
             links,
@@ -68,7 +74,11 @@ impl AdditionalRoutes {
         }
     }
 
-    /// Adds the routes to `ranges`, and deletes those to former ranges. Leaves the routes of other programs alone.
+    /// Adds the routes to `ranges`, and deletes the routes to former ranges. Leaves the routes of
+    /// other programs alone.
+    ///
+    /// # Errors
+    /// If the routes cannot be read or changed. The next call tries again.
     pub async fn set(&mut self, ranges: &[IpNet]) -> Result<(), NetError> {
         if self.applied.as_deref() == Some(ranges) {
             return Ok(());
@@ -77,28 +87,30 @@ impl AdditionalRoutes {
         let Some(device) = self.links.index_of(DEVICE).await? else {
             return Ok(());
         };
-        let mut used = self.links.used_networks().await?;
-        // The kernel has added these.
-        used.retain(
-            |it| !matches!(it.network.addr(), IpAddr::V6(ip) if ip.is_unicast_link_local()),
-        );
-        let (own, foreign): (Vec<_>, Vec<_>) = used
+
+        // Ignore link-local routes, which the kernel adds by itself.
+        let mut routes = self.links.used_networks().await?;
+        routes.retain(|route| match route.network.addr() {
+            IpAddr::V4(_) => true,
+            IpAddr::V6(address) => !address.is_unicast_link_local(),
+        });
+        let (device_routes, foreign_routes): (Vec<_>, Vec<_>) = routes
             .into_iter()
-            .partition(|it| it.link.as_deref() == Some(DEVICE));
-        for range in ranges
-            .iter()
-            .filter(|range| !foreign.iter().any(|it| it.network == **range))
-        {
-            self.links
-                .set_link_route(device, *range, IpFamily::of(*range).first(&self.node))
-                .await?;
+            .partition(|route| route.link.as_deref() == Some(DEVICE));
+
+        for &range in ranges {
+            if foreign_routes.iter().any(|route| route.network == range) {
+                continue;
+            }
+            let source = IpFamily::of(range).first(&self.node);
+            self.links.set_link_route(device, range, source).await?;
         }
-        for route in own
-            .iter()
-            .filter(|it| !ranges.contains(&it.network) && !self.fixed.contains(&it.network))
-        {
-            self.links.delete_link_route(device, route.network).await?;
+        for route in device_routes {
+            if !ranges.contains(&route.network) && !self.fixed.contains(&route.network) {
+                self.links.delete_link_route(device, route.network).await?;
+            }
         }
+
         self.applied = Some(ranges.to_vec());
         Ok(())
     }

@@ -41,6 +41,16 @@ pub(crate) fn record_sync(duration: Duration, succeeded: bool) {
     }
 }
 
+fn trigger_time(slice: &EndpointSlice) -> Option<Timestamp> {
+    match slice.annotation(TRIGGER_TIME)?.parse() {
+        Ok(time) => Some(time),
+        Err(error) => {
+            tracing::debug!(%error, slice = %slice.key(), "ignoring an invalid trigger time");
+            None
+        }
+    }
+}
+
 // === impl SyncMetrics ===
 
 impl SyncMetrics {
@@ -59,19 +69,16 @@ impl SyncMetrics {
             "kubeproxy_sync_proxy_rules_nftables_sync_failures_total",
             "Failed updates of the service rules",
         );
-        let buckets = [
-            (0.25, 0.25, 2),
-            (1.0, 1.0, 59),
-            (60.0, 5.0, 12),
-            (120.0, 30.0, 7),
-        ];
+        let buckets = linear_buckets(0.25, 0.25, 2)
+            .chain(linear_buckets(1.0, 1.0, 59))
+            .chain(linear_buckets(60.0, 5.0, 12))
+            .chain(linear_buckets(120.0, 30.0, 7));
         let programming_duration = metrics::register_histograms(
             "kubeproxy_network_programming_duration_seconds",
             "Time from the change of a pod until the service rules have it",
-            buckets
-                .into_iter()
-                .flat_map(|(start, width, count)| linear_buckets(start, width, count)),
+            buckets,
         );
+
         SyncMetrics {
             duration: duration.get_or_create_owned(&ipv4),
             last_success: last_success.get_or_create_owned(&ipv4),
@@ -93,25 +100,28 @@ impl Default for TriggerTimes {
 }
 
 impl TriggerTimes {
-    /// Remembers the trigger time of a change, if it has a new one. Of several changes, the first counts.
+    /// Remembers the trigger time of a change, if it has a new one. Of several changes, the first
+    /// counts.
     pub(crate) fn add(&mut self, change: &CacheChange<EndpointSlice>) {
-        let trigger_time =
-            |slice: &EndpointSlice| slice.annotation(TRIGGER_TIME)?.parse::<Timestamp>().ok();
         match change {
             CacheChange::Applied { new, old } => {
                 let previous = old.as_deref().and_then(trigger_time);
-                if let Some(time) =
-                    trigger_time(new).filter(|time| *time > self.start && Some(*time) != previous)
+                if let Some(time) = trigger_time(new)
+                    && time > self.start
+                    && Some(time) != previous
                 {
                     self.pending.entry(new.key()).or_insert(time);
                 }
             }
-            CacheChange::Deleted { last } => drop(self.pending.remove(&last.key())),
+            CacheChange::Deleted { last } => {
+                self.pending.remove(&last.key());
+            }
             CacheChange::Synced | CacheChange::Relisted { .. } => {}
         }
     }
 
-    /// Records that the kernel has all changes. The times are from the clocks of other hosts, which may be ahead.
+    /// Records that the kernel has all changes. The times are from the clocks of other hosts, which
+    /// may be ahead.
     pub(crate) fn record_programmed(&mut self, now: Timestamp) {
         for time in std::mem::take(&mut self.pending).into_values() {
             METRICS

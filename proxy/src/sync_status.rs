@@ -1,7 +1,8 @@
-//! Publishes the resource version of Services that is in effect on this node, as an annotation of the node's Lease.
+//! Publishes the resource version of Services that is in effect on this node, as an annotation of
+//! the node's Lease.
 //!
-//! A terminating pod gets SIGTERM only when all nodes have reached the revision that removed its endpoint. In a large
-//! cluster it waits for a fixed time instead (ADR 062).
+//! A terminating pod gets SIGTERM only when all nodes have reached the revision that removed its
+//! endpoint. In a large cluster it waits for a fixed time instead (ADR 062).
 
 use std::time::Duration;
 
@@ -17,8 +18,8 @@ use tracing::debug;
 const NAMESPACE: &str = "kube-node-lease";
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Starts a task that publishes each revision sent to the returned sender, as soon as the `gateway` has reached it too.
-/// It exits when the sender is dropped.
+/// Starts a task that publishes each revision sent to the returned sender, as soon as the `gateway`
+/// has reached it too. It exits when the sender is dropped.
 pub fn publish(
     client: Client,
     node_name: String,
@@ -31,7 +32,8 @@ pub fn publish(
         loop {
             let revision = u64::min(*receiver.borrow_and_update(), *gateway.borrow_and_update());
             if is_due(revision, published, node_count()) {
-                let body = json!({"metadata": {"annotations": {SYNCED_REVISION_ANNOTATION: revision.to_string()}}});
+                let annotations = json!({SYNCED_REVISION_ANNOTATION: revision.to_string()});
+                let body = json!({"metadata": {"annotations": annotations}});
                 let patch = Patch::new(PatchType::Merge, body);
                 match client
                     .patch::<Lease>(Some(NAMESPACE), &node_name, &patch)
@@ -42,8 +44,10 @@ pub fn publish(
                     Err(error) => debug!(%error, "cannot publish the synced revision, will retry"),
                 }
             }
+
+            let needs_retry = is_due(revision, published, node_count());
             tokio::select! {
-                () = tokio::time::sleep(RETRY_INTERVAL), if is_due(revision, published, node_count()) => {}
+                () = tokio::time::sleep(RETRY_INTERVAL), if needs_retry => {}
                 changed = receiver.changed() => if changed.is_err() { return },
                 Ok(()) = gateway.changed() => {}
             }
@@ -54,8 +58,9 @@ pub fn publish(
 
 /// Whether `revision` must be written after `published`, which is 0 at first.
 ///
-/// In a large cluster only the first one is. It makes agents that still read the Leases wait for their timeout: without
-/// it, they would take this node for one without a proxy.
+/// In a large cluster, only the first revision is written. It makes agents that still read the
+/// Leases wait for their timeout. Without any revision, they would assume that this node runs no
+/// proxy.
 fn is_due(revision: u64, published: u64, node_count: usize) -> bool {
     revision != published && (published == 0 || publishes_synced_revisions(node_count))
 }

@@ -1,4 +1,5 @@
-//! Tests the service rules in a real kernel. Each test has its own network namespace without external connections.
+//! Tests the service rules in a real kernel. Each test has its own network namespace without
+//! external connections.
 
 #![allow(clippy::unwrap_used, reason = "a test without the usual harness")]
 
@@ -323,7 +324,8 @@ fn client_ip_affinity(mut node: Node) -> Result<(), Failed> {
 fn affinity_expires(mut node: Node) -> Result<(), Failed> {
     serve(POD_A);
     serve(POD_B);
-    // The client gets a backend for each port. After the timeout, it gets the new one for about half of them.
+    // The client gets a backend for each port. After the timeout, it gets the new one for about
+    // half of them.
     let ports = 100..160;
     let mut use_all_ports = |backends: &[IpAddr]| -> BTreeSet<String> {
         let one = rules(
@@ -541,8 +543,8 @@ fn redirects_connection_attempt(mut node: Node) -> Result<(), Failed> {
     })
 }
 
-/// Administrators and other firewalls run `nft list ruleset`, which aborts on some valid rules, and load its
-/// output again.
+/// Administrators and other firewalls run `nft list ruleset`, which aborts on some valid rules, and
+/// load its output again.
 fn nft_lists_rules(mut node: Node) -> Result<(), Failed> {
     serve(POD_A);
     let all = [SERVICE_IP, ANY].map(|address| {
@@ -696,8 +698,8 @@ fn start_upstream_dns() -> SocketAddr {
 }
 
 fn dns_queries(mut node: Node) -> Result<(), Failed> {
-    // Neither a host port 53 nor a service with the address of the DNS, both without a listener, may capture DNS
-    // queries.
+    // Neither a host port 53 nor a service with the address of the DNS, both without a listener,
+    // may capture DNS queries.
     let conflicting = [ANY, DNS].into_iter();
     let conflicting = conflicting
         .flat_map(|address| rules(Protocol::Udp, address, &[POD_A], SessionAffinity::None));
@@ -777,7 +779,7 @@ fn dns_queries(mut node: Node) -> Result<(), Failed> {
     let failed: Vec<_> = log
         .failed(NODE, &[])
         .into_iter()
-        .map(|it| (it.name, it.code))
+        .map(|lookup| (lookup.name, lookup.code))
         .collect();
     assert_eq!(
         failed,

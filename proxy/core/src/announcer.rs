@@ -1,8 +1,9 @@
-//! Decides which node has an address of the pool, only from the ARP or NDP packets of the nodes' network.
+//! Decides which node has an address of the pool, only from the ARP or NDP packets of the nodes'
+//! network.
 //!
-//! As in VRRP (RFC 9568), the node that has the address announces it regularly, and the others wait for its silence.
-//! As in address conflict detection (RFC 5227), a node takes the address only if nobody answers its probes. No API
-//! server is involved: see `docs/adr/020-load-balancers.md`.
+//! As in VRRP (RFC 9568), the node that has the address announces it regularly, and the others wait
+//! for its silence. As in address conflict detection (RFC 5227), a node takes the address only if
+//! nobody answers its probes. No API server is involved: see `docs/adr/020-load-balancers.md`.
 
 #[cfg(test)]
 mod tests;
@@ -14,21 +15,22 @@ use std::time::Duration;
 
 use client_core::clock::MonotonicTime;
 
-/// Time after the last [`Action::Announce`] at which the kernel must remove the address, in case this process hangs or
-/// was killed.
+/// Time after the last [`Action::Announce`] at which the kernel must remove the address, in case
+/// this process hangs or was killed.
 pub const ADDRESS_LIFETIME: Duration = Duration::from_secs(3);
 /// Time between two announcements.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
 /// Time without an announcement after which a node probes. One announcement may be lost.
 const SILENCE: Duration = Duration::from_millis(1100);
-/// Maximum additional delay, which depends on node and address. It spreads the addresses over the nodes.
+/// Maximum additional delay, which depends on node and address. It spreads the addresses over the
+/// nodes.
 const MAX_SKEW_MS: u64 = 300;
 /// Number of unanswered probes before a node takes an address.
 const PROBES: u8 = 2;
 /// Time to wait for the answer to a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
-/// Number of probes that are answered without any announcement, after which the host is reported. The address of a
-/// killed node expires earlier.
+/// Number of probes that are answered without any announcement, after which the host is reported.
+/// The address of a killed node expires earlier.
 const FOREIGN_ANSWERS: u32 = 5;
 
 /// MAC address.
@@ -73,6 +75,7 @@ struct Candidate {
     state: State,
     /// Time of the next step.
     due: MonotonicTime,
+    /// Delay that keeps the nodes from probing at the same time. See [`MAX_SKEW_MS`].
     skew: Duration,
     /// Number of answered probes since the last announcement of another host.
     answers: u32,
@@ -80,10 +83,25 @@ struct Candidate {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// Another host may have the address. This number of probes is unanswered.
+    /// Another host may hold the address. The field counts the unanswered probes.
     Standby(u8),
     /// This node has the address.
     Active,
+}
+
+impl Candidate {
+    fn new(node_name: &str, address: IpAddr, now: MonotonicTime) -> Self {
+        let mut hasher = DefaultHasher::new();
+        (node_name, address).hash(&mut hasher);
+        let skew = Duration::from_millis(hasher.finish() % MAX_SKEW_MS);
+
+        Self {
+            state: State::Standby(0),
+            due: now + skew,
+            skew,
+            answers: 0,
+        }
+    }
 }
 
 impl Announcer {
@@ -100,40 +118,33 @@ impl Announcer {
     pub fn set_addresses(&mut self, addresses: impl Iterator<Item = IpAddr>, now: MonotonicTime) {
         let mut previous = std::mem::take(&mut self.candidates);
         for address in addresses {
-            let candidate = previous.remove(&address).unwrap_or_else(|| {
-                let mut hasher = DefaultHasher::new();
-                (&self.node_name, address).hash(&mut hasher);
-                let skew = Duration::from_millis(hasher.finish() % MAX_SKEW_MS);
-                Candidate {
-                    state: State::Standby(0),
-                    due: now + skew,
-                    skew,
-                    answers: 0,
-                }
-            });
+            let candidate = previous
+                .remove(&address)
+                .unwrap_or_else(|| Candidate::new(&self.node_name, address, now));
             self.candidates.insert(address, candidate);
         }
 
-        let active = previous
-            .iter()
-            .filter(|(_, candidate)| candidate.state == State::Active);
-        self.actions
-            .extend(active.map(|(address, _)| (*address, Action::Withdraw)));
+        // The remaining candidates may no longer be announced.
+        for (address, candidate) in previous {
+            if candidate.state == State::Active {
+                self.actions.push((address, Action::Withdraw));
+            }
+        }
     }
 
-    /// Handles a packet of another host. `own` is the MAC address of this node.
-    pub fn handle_claim(&mut self, claim: Claim, own: Mac, now: MonotonicTime) {
-        let Some(candidate) = self
-            .candidates
-            .get_mut(&claim.address)
-            .filter(|_| claim.sender != own)
-        else {
+    /// Handles a packet of another host. `local_mac` is the MAC address of this node.
+    pub fn handle_claim(&mut self, claim: Claim, local_mac: Mac, now: MonotonicTime) {
+        if claim.sender == local_mac {
+            return;
+        }
+        let Some(candidate) = self.candidates.get_mut(&claim.address) else {
             return;
         };
 
         match candidate.state {
-            // Both took the address at once, or in two parts of the network. The lower MAC address keeps it.
-            State::Active if claim.is_announcement && claim.sender < own => {
+            // Two nodes took the address at the same time, or during a network partition. The node
+            // with the lower MAC address keeps it.
+            State::Active if claim.is_announcement && claim.sender < local_mac => {
                 self.actions.push((claim.address, Action::Withdraw));
             }
             State::Active => return,
@@ -152,7 +163,8 @@ impl Announcer {
         candidate.due = now + SILENCE + candidate.skew;
     }
 
-    /// Returns the time at which [`Announcer::poll_actions`] must be called, even without other events.
+    /// Returns the time at which [`Announcer::poll_actions`] must be called, even without other
+    /// events.
     pub fn poll_timeout(&self) -> Option<MonotonicTime> {
         self.candidates
             .values()
@@ -162,11 +174,11 @@ impl Announcer {
 
     /// Returns the actions that are due, in order.
     pub fn poll_actions(&mut self, now: MonotonicTime) -> Vec<(IpAddr, Action)> {
-        for (address, candidate) in self
-            .candidates
-            .iter_mut()
-            .filter(|(_, candidate)| candidate.due <= now)
-        {
+        for (address, candidate) in &mut self.candidates {
+            if candidate.due > now {
+                continue;
+            }
+
             let has_expired = now + ANNOUNCE_INTERVAL >= candidate.due + ADDRESS_LIFETIME;
             let (state, delay, actions): (_, _, &[Action]) = match candidate.state {
                 // This process was suspended, and another node may have the address by now.

@@ -21,10 +21,10 @@ pub fn slice_key(slice: &EndpointSlice) -> Option<ObjectKey> {
 
 /// Returns the Service of an EndpointSlice as `NAMESPACE/NAME`, if it has one.
 pub fn service_of(slice: &EndpointSlice) -> Vec<Arc<str>> {
-    slice_key(slice)
-        .map(|key| format!("{}/{}", key.namespace, key.name).into())
-        .into_iter()
-        .collect()
+    match slice_key(slice) {
+        Some(key) => vec![format!("{}/{}", key.namespace, key.name).into()],
+        None => Vec::new(),
+    }
 }
 
 /// Returns the old and the new version of a changed object.

@@ -1,5 +1,12 @@
-//! Computes the configuration of a node's gateway from the published fragments and the EndpointSlices. The gateway gets
-//! the same backends as the service rules.
+//! Computes the configuration of a node's gateway.
+//!
+//! A *fragment* is the part of the configuration that comes from one object, such as an Ingress.
+//! Controllers publish fragments in Secrets. A fragment names Service ports, but not their
+//! endpoints.
+//!
+//! The caller passes each cache change to an `apply_*` method of [`GatewayInputs`], and calls
+//! [`GatewayInputs::build`] when the inputs are outdated. That combines the fragments, and selects
+//! backends by the same rules as the service proxy.
 
 mod idle;
 mod load_balancers;
@@ -25,7 +32,7 @@ use crate::changes::{affected_objects, service_of};
 use crate::port_owners::{GatewayPorts, UNKNOWN_TIME};
 use crate::services::{LocalNode, addresses_on, cluster_backends};
 
-/// What the configuration of a node's gateway is made of.
+/// Inputs from which the configuration of a node's gateway is built.
 pub struct GatewayInputs {
     /// Main address of the node.
     address: IpAddr,
@@ -47,7 +54,8 @@ pub struct GatewayInputs {
     is_outdated: bool,
 }
 
-/// Key of a Secret that has no valid fragment. The reason is left out, because it could quote a private key.
+/// Key of a Secret that has no valid fragment. The reason is left out, because it could quote a
+/// private key.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("Secret {0} has an invalid gateway configuration")]
 pub struct InvalidFragment(pub ObjectKey);
@@ -77,7 +85,7 @@ impl GatewayInputs {
         self.revision
     }
 
-    /// Returns whether the last configuration lacks a change.
+    /// Returns whether an input has changed since the last [`Self::build`].
     pub fn is_outdated(&self) -> bool {
         self.is_outdated
     }
@@ -102,6 +110,7 @@ impl GatewayInputs {
                     serde_json::from_slice(json.map(|json| json.0.as_slice()).unwrap_or_default());
                 self.fragments
                     .insert(new.key(), fragment.map_err(|_| InvalidFragment(new.key()))?);
+
                 let record = serde_json::from_str::<Record>(
                     new.annotation(RECORD_ANNOTATION).unwrap_or_default(),
                 );
@@ -121,35 +130,44 @@ impl GatewayInputs {
 
     /// Applies a change of a Service.
     pub fn apply_service(&mut self, change: &CacheChange<Service>) {
-        let (key, new) = match change {
-            CacheChange::Applied { new, .. } => (new.key(), LoadBalancer::of(new)),
+        let (key, load_balancer) = match change {
+            CacheChange::Applied { new, .. } => (new.key(), LoadBalancer::from_service(new)),
             CacheChange::Deleted { last } => (last.key(), None),
             CacheChange::Synced | CacheChange::Relisted { .. } => return,
         };
-        self.is_outdated |= self.load_balancers.remove(&key) != new;
-        self.load_balancers.extend(new.map(|new| (key, new)));
+
+        let previous = self.load_balancers.remove(&key);
+        self.is_outdated |= previous != load_balancer;
+        if let Some(load_balancer) = load_balancer {
+            self.load_balancers.insert(key, load_balancer);
+        }
     }
 
     /// Applies a change of the state with which a Service is scaled to zero.
     pub fn apply_idle_state(&mut self, change: &CacheChange<Service>) {
-        let (key, new) = match change {
+        let (key, state) = match change {
             CacheChange::Applied { new, .. } => {
                 (new.key(), State::parse(new.annotation(STATE_ANNOTATION)))
             }
             CacheChange::Deleted { last } => (last.key(), None),
             CacheChange::Synced | CacheChange::Relisted { .. } => return,
         };
-        self.is_outdated |= self.idle_services.remove(&key.to_string()) != new;
-        self.idle_services
-            .extend(new.map(|new| (key.to_string(), new)));
+
+        let previous = self.idle_services.remove(&key.to_string());
+        self.is_outdated |= previous != state;
+        if let Some(state) = state {
+            self.idle_services.insert(key.to_string(), state);
+        }
     }
 
-    /// Applies a change of a Service that can belong to an App. Its requests wait while its last pod is replaced.
+    /// Applies a change of a Service that can belong to an App. Its requests wait while its last
+    /// pod is replaced.
     pub fn apply_app_service(&mut self, change: &CacheChange<Service>) {
         self.is_outdated |= self.app_services.apply(change);
     }
 
-    /// Applies a change of any Node, on the node `name`.
+    /// Applies a change of a Node. Only changes of the local node, which is called `name`, have an
+    /// effect.
     pub fn apply_node(&mut self, name: &str, change: &CacheChange<Node>) {
         let (old, new) = match change {
             CacheChange::Applied { new, old } if new.name() == name => {
@@ -173,82 +191,89 @@ impl GatewayInputs {
         }
     }
 
-    /// Returns the configuration. `slices_of` returns the EndpointSlices of a Service, given as `NAMESPACE/NAME`.
+    /// Returns the configuration. `slices_of` returns the EndpointSlices of a Service, given as
+    /// `NAMESPACE/NAME`.
     pub fn build(
         &mut self,
         node: &LocalNode,
         slices_of: impl Fn(&str) -> Vec<Arc<EndpointSlice>>,
     ) -> Config {
-        let key = |port: &ServicePort| format!("{}/{}", port.namespace, port.name);
         self.other_addresses = OtherAddresses {
             served: node
                 .served_addresses()
-                .filter(|it| *it != self.address)
+                .filter(|address| *address != self.address)
                 .collect(),
             has_ipv6: node.host_addresses.iter().any(IpAddr::is_ipv6),
         };
-        let served = || {
-            self.load_balancers
-                .values()
-                .filter(|_| !node.load_balancer_addresses.is_empty())
+        let load_balancers: Vec<&LoadBalancer> = if node.load_balancer_addresses.is_empty() {
+            Vec::new()
+        } else {
+            self.load_balancers.values().collect()
         };
-        self.relays = served()
-            .filter_map(|it| it.relays(&self.other_addresses.served))
+        self.relays = load_balancers
+            .iter()
+            .filter_map(|balancer| balancer.relays(&self.other_addresses.served))
             .collect();
-        let ports = self
-            .fragments
-            .values()
-            .chain(&self.relays)
-            .flat_map(|fragment| fragment.services.values());
-        self.services = ports.map(|port| key(port).into()).collect();
+
+        // Remember which Services are in use, so that changes of other EndpointSlices are ignored.
+        let fragments = self.fragments.values().chain(&self.relays);
+        self.services = fragments
+            .clone()
+            .flat_map(|fragment| fragment.services.values())
+            .map(|port| service_key(port).into())
+            .collect();
         self.is_outdated = false;
 
+        // Combine the fragments, and resolve each Service port to its backends.
         let holding = self.app_services.holding(&self.services, &slices_of);
-        let mut config = fragment::combine(
-            self.fragments.values().chain(&self.relays),
-            self.address,
-            |port| {
-                let mut slices = slices_of(&key(port));
-                if let Some(state) = self.idle_services.get(&key(port)) {
-                    slices = idle::usable_slices(state, slices);
-                } else if holding.contains(&key(port)) {
-                    slices = without_terminating(slices);
-                }
-                let slices: Vec<&EndpointSlice> = slices.iter().map(AsRef::as_ref).collect();
-                let backends = cluster_backends(&port.port_name, &slices, node);
-                backends
-                    .iter()
-                    .map(|backend| SocketAddr::from((backend.address, backend.port)))
-                    .collect()
-            },
-        );
-        for (name, port) in self
-            .fragments
-            .values()
-            .chain(&self.relays)
-            .flat_map(|fragment| &fragment.services)
-        {
-            if let Some(service) = config.services.get_mut(name) {
-                service.idle_service =
-                    Some(key(port)).filter(|it| self.idle_services.contains_key(it));
-                service.awaits_pod = service.endpoints.is_empty()
-                    && service.idle_service.is_none()
-                    && holding.contains(&key(port));
+        let mut config = fragment::combine(fragments.clone(), self.address, |port| {
+            let key = service_key(port);
+            let mut slices = slices_of(&key);
+            if let Some(state) = self.idle_services.get(&key) {
+                slices = idle::usable_slices(state, slices);
+            } else if holding.contains(&key) {
+                slices = without_terminating(slices);
+            }
+
+            let slices: Vec<&EndpointSlice> = slices.iter().map(AsRef::as_ref).collect();
+            cluster_backends(&port.port_name, &slices, node)
+                .iter()
+                .map(|backend| SocketAddr::from((backend.address, backend.port)))
+                .collect()
+        });
+
+        // Mark the Services whose requests wait for a pod instead of failing.
+        for (name, port) in fragments.flat_map(|fragment| &fragment.services) {
+            let Some(service) = config.services.get_mut(name) else {
+                continue;
+            };
+            let key = service_key(port);
+            if self.idle_services.contains_key(&key) {
+                service.idle_service = Some(key);
+                service.awaits_pod = false;
+            } else {
+                service.idle_service = None;
+                service.awaits_pod = service.endpoints.is_empty() && holding.contains(&key);
             }
         }
         config.idle_services.clone_from(&self.idle_services);
-        // The load balancer had the port before the Ingresses, and must also get it after a reboot.
-        config.listeners.retain(|it| {
-            !it.address.ip().is_unspecified()
-                || !served().any(|owner| owner.holds(it.address.port()))
+
+        // A load balancer that held a port before the Ingresses must also get it after a reboot, so
+        // the gateway must not bind that port on all addresses.
+        config.listeners.retain(|listener| {
+            let port = listener.address.port();
+            !listener.address.ip().is_unspecified()
+                || !load_balancers.iter().any(|balancer| balancer.holds(port))
         });
         addresses::add_listeners(&mut config, &self.other_addresses);
-        let slices = self.services.iter().flat_map(|service| slices_of(service));
-        let unreachable = slices.flat_map(|slice| addresses_on(&slice, &node.unreachable_nodes));
-        Config {
-            unreachable_addresses: unreachable.collect(),
-            ..config
-        }
+
+        config.unreachable_addresses = self
+            .services
+            .iter()
+            .flat_map(|service| slices_of(service))
+            .flat_map(|slice| addresses_on(&slice, &node.unreachable_nodes))
+            .collect();
+        config
     }
 
     /// Returns the objects that need each socket of the last configuration.
@@ -275,24 +300,17 @@ impl GatewayInputs {
     /// Returns the Ingresses and Gateways that use each port on the addresses of the node.
     pub fn ports(&self) -> GatewayPorts {
         let mut ports = GatewayPorts::new();
-        // Challenges of ACME have no source.
-        for (key, fragment) in self
-            .fragments
-            .iter()
-            .filter(|(_, it)| !it.source.uid.is_empty())
-        {
-            for host in fragment
-                .hosts
-                .iter()
-                .filter(|it| !matches!(it.address, Address::Floating(_)))
-            {
-                let recorded = self
-                    .ports_since
-                    .get(key)
-                    .into_iter()
-                    .flatten()
-                    .find(|(port, _)| *port == host.port);
-                let since = recorded.map_or(UNKNOWN_TIME, |(_, since)| *since);
+        for (key, fragment) in &self.fragments {
+            // Fragments for ACME challenges have no source that could own a port.
+            if fragment.source.uid.is_empty() {
+                continue;
+            }
+
+            for host in &fragment.hosts {
+                if matches!(host.address, Address::Floating(_)) {
+                    continue;
+                }
+                let since = self.port_since(key, host.port).unwrap_or(UNKNOWN_TIME);
                 ports
                     .entry(host.port)
                     .or_default()
@@ -301,6 +319,18 @@ impl GatewayInputs {
         }
         ports
     }
+
+    /// Returns the recorded time since which the fragment in a Secret has used a port.
+    fn port_since(&self, secret: &ObjectKey, port: u16) -> Option<i64> {
+        let ports = self.ports_since.get(secret)?;
+        let (_, since) = ports.iter().find(|(number, _)| *number == port)?;
+        Some(*since)
+    }
+}
+
+/// Returns the Service of a port as `NAMESPACE/NAME`.
+fn service_key(port: &ServicePort) -> String {
+    format!("{}/{}", port.namespace, port.name)
 }
 
 #[cfg(test)]
@@ -414,7 +444,8 @@ mod tests {
         }
     }
 
-    /// Returns the number of endpoints of `shop/web`, and whether its requests wait. A pod is its UID and its state.
+    /// Returns the number of endpoints of `shop/web`, and whether its requests wait. A pod is its
+    /// UID and its state.
     fn with_pods(inputs: &mut GatewayInputs, label: &str, pods: &[(&str, &str)]) -> (usize, bool) {
         let endpoint = |&(uid, state): &(&str, &str)| {
             let conditions = json!({
@@ -514,9 +545,12 @@ mod tests {
             let listeners = inputs
                 .build(&public_node(external), |_| Vec::new())
                 .listeners;
-            let shown = listeners
-                .iter()
-                .map(|it| format!("{} {:?};", it.address, it.hosts[0].source_ranges));
+            let shown = listeners.iter().map(|listener| {
+                format!(
+                    "{} {:?};",
+                    listener.address, listener.hosts[0].source_ranges
+                )
+            });
             assert_eq!(shown.collect::<Vec<_>>().concat(), expected);
         };
         check(&[], json!({}), "");

@@ -10,8 +10,8 @@ use crate::services::{
     AddressUse, Backend, BackendPool, Frontend, Protocol, ServiceRules, addresses, port_number,
 };
 
-/// Computes the host port frontends of a pod on this node. Pods with `hostNetwork`, finished pods and pods without an
-/// IP have none.
+/// Computes the host port frontends of a pod on this node. Pods with `hostNetwork`, finished pods
+/// and pods without an IP have none.
 pub fn build_host_port_rules(pod: &Pod) -> ServiceRules {
     let mut rules = ServiceRules::new();
     let (Some(spec), Some(status)) = (&pod.spec, &pod.status) else {
@@ -20,42 +20,47 @@ pub fn build_host_port_rules(pod: &Pod) -> ServiceRules {
     if is_terminal(pod) || spec.host_network == Some(true) {
         return rules;
     }
-    let listed = status
-        .pod_ip
-        .iter()
-        .chain(status.pod_ips.iter().flatten().map(|it| &it.ip));
+
+    let mut pod_ips: Vec<IpAddr> = addresses(status.pod_ip.iter()).collect();
+    pod_ips.extend(addresses(
+        status.pod_ips.iter().flatten().map(|entry| &entry.ip),
+    ));
     // With `route_localnet`, a forged pod IP would expose servers on the node's loopback interface.
-    let pod_ips: Vec<IpAddr> = addresses(listed).filter(|ip| !ip.is_loopback()).collect();
+    pod_ips.retain(|ip| !ip.is_loopback());
+
     for port in spec
         .containers
         .iter()
         .flat_map(|container| container.ports.iter().flatten())
     {
-        let ports = (
-            port.host_port.and_then(port_number),
-            port_number(port.container_port),
-        );
-        let (Some(host_port), Some(container_port)) = ports else {
+        let Some(host_port) = port.host_port.and_then(port_number) else {
+            continue;
+        };
+        let Some(container_port) = port_number(port.container_port) else {
             continue;
         };
         let Some(protocol) = Protocol::parse(port.protocol.as_deref()) else {
             continue;
         };
-        // Without `hostIP` the port is open on all addresses of the node, in each family of the pod.
-        let host_ip = port
-            .host_ip
-            .as_deref()
-            .filter(|ip| !matches!(*ip, "" | "::"));
-        let Ok(host_ip) = host_ip.map(str::parse::<IpAddr>).transpose() else {
-            continue;
+
+        // Without `hostIP` the port is open on all addresses of the node, in each family of the
+        // pod.
+        let host_ip = match port.host_ip.as_deref() {
+            None | Some("" | "::") => None,
+            Some(text) => match text.parse::<IpAddr>() {
+                Ok(ip) => Some(ip),
+                Err(_) => continue,
+            },
         };
-        for family in IpFamily::ALL
-            .into_iter()
-            .filter(|family| host_ip.is_none_or(|ip| family.has(ip)))
-        {
+
+        for family in IpFamily::ALL {
+            if host_ip.is_some_and(|ip| !family.has(ip)) {
+                continue;
+            }
             let Some(address) = family.first(&pod_ips) else {
                 continue;
             };
+
             let host_ip = host_ip.unwrap_or(family.unspecified());
             let backends = vec![Backend {
                 address,

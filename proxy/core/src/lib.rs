@@ -1,9 +1,17 @@
 //! Computes service rules and cluster DNS records from Services and EndpointSlices.
 //!
-//! [`services`] computes the frontends of a Service and their backends, [`host_ports`] those for the host ports of a
-//! pod. [`ruleset`] tracks the rules in the kernel and returns the changes to reach a new state. [`zone`] resolves
-//! cluster DNS names, and [`forwarding`] has the state for all others. [`announcer`] decides which node has the address of a load balancer.
-//! [`network_policy`] compiles NetworkPolicies to the rules of a packet filter.
+//! A *frontend* is an address, protocol and port that clients connect to. A *backend* is an
+//! endpoint to which such a connection is forwarded. This crate does no I/O: `proxy` applies its
+//! results.
+//!
+//! - [`services`] computes the frontends and backends of a Service.
+//! - [`host_ports`] does the same for the host ports of a pod.
+//! - [`port_owners`] resolves conflicts about the ports of a node.
+//! - [`ruleset`] tracks the rules in the kernel, and returns the changes that reach a new state.
+//! - [`zone`] resolves cluster DNS names, and [`forwarding`] holds the state for all other names.
+//! - [`announcer`] decides which node holds the address of a load balancer.
+//! - [`network_policy`] compiles NetworkPolicies to the rules of a packet filter.
+//! - [`gateway_config`] builds the configuration of the node's gateway.
 
 pub mod announcer;
 pub mod changes;

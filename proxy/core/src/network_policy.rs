@@ -1,13 +1,15 @@
 //! Compiles NetworkPolicies to the packet filter of one node.
 //!
-//! The filter sees the first packet of each connection, after DNAT and before masquerading. It has a chain for each
-//! isolated pod and direction, a chain for each policy that selects such a pod, and sets with the peers of each rule.
-//! So the number of rules does not depend on the number of pods in the cluster.
+//! The filter sees the first packet of each connection, after DNAT and before masquerading. It has
+//! a chain for each isolated pod and direction, a chain for each policy that selects such a pod,
+//! and sets with the peers of each rule. So the number of rules does not depend on the number of
+//! pods in the cluster.
 //!
-//! Each IP family of the cluster has a filter of its own, compiled from the same policies. A policy isolates its pods in
-//! all of them, also if its IP blocks name only one.
+//! Each IP family of the cluster has a filter of its own, compiled from the same policies. A policy
+//! isolates its pods in all of them, also if its IP blocks name only one.
 //!
-//! The semantics are those of <https://kubernetes.io/docs/concepts/services-networking/network-policies/>.
+//! The semantics follow
+//! <https://kubernetes.io/docs/concepts/services-networking/network-policies/>.
 
 mod flow;
 mod freshness;
@@ -36,8 +38,8 @@ pub use self::scopes::{IdentityScope, identity_scopes};
 use crate::services::Protocol;
 pub use gateway_core::USER_ID as GATEWAY_USER_ID;
 
-/// Maximum number of rules, selectors and ports in the policies of a namespace that select pods of one node. The pods of
-/// all namespaces wait for the compilation before they start.
+/// Maximum number of rules, selectors and ports in the policies of a namespace that select pods of
+/// one node. The pods of all namespaces wait for the compilation before they start.
 pub const MAX_SIZE_PER_NAMESPACE: usize = 3000;
 
 /// Direction of a connection, as the pod that a policy selects sees it.
@@ -59,14 +61,15 @@ pub struct LocalPod {
     pub uid: String,
 }
 
-/// Everything that the filter of a node for one IP family depends on. All addresses are of that family.
+/// Everything that the filter of a node for one IP family depends on. All addresses are of that
+/// family.
 #[derive(Clone)]
 pub struct PolicyInput {
     /// Policies of all namespaces.
     pub policies: Indexer<NetworkPolicy>,
     /// All namespaces.
     pub namespaces: Indexer<Namespace>,
-    /// Pods of this node, and at least those of its [`identity_scopes`].
+    /// Pods of this node, and at least the pods in the node's [`identity_scopes`].
     pub pods: Indexer<PodIdentity>,
     /// Pods of this node by address. Their status may not have this address yet.
     pub local: BTreeMap<IpAddr, LocalPod>,
@@ -78,19 +81,23 @@ pub struct PolicyInput {
     pub gateways: Gateways,
 }
 
-/// Packet filter of a node. A connection must be allowed as egress of its source and as ingress of its destination.
+/// Packet filter of a node. A connection must be allowed as egress of its source and as ingress of
+/// its destination.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PolicyRuleset {
-    /// Isolated pods, with the names of their chains. A pod may connect to itself; any other connection needs a rule
-    /// in one of the chains. Pods that are not listed for a direction have no restrictions in it.
+    /// Isolated pods, with the names of their chains. A pod may connect to itself; any other
+    /// connection needs a rule in one of the chains. Pods that are not listed for a direction have
+    /// no restrictions in it.
     pub isolated: BTreeMap<(Direction, IpAddr), Vec<String>>,
     /// Chains by name: one for each policy and direction.
     pub chains: BTreeMap<String, Vec<AllowRule>>,
     /// Sets by name.
     pub sets: BTreeMap<String, Set>,
-    /// Policies that exceed [`MAX_SIZE_PER_NAMESPACE`]. They isolate their pods, but their chains allow nothing.
+    /// Policies that exceed [`MAX_SIZE_PER_NAMESPACE`]. They isolate their pods, but their chains
+    /// allow nothing.
     pub oversized: BTreeSet<ObjectKey>,
-    /// Source NAT for the gateway of this node. `None` if no policy for a pod of another node selects it.
+    /// Source NAT for the gateway of this node. `None` if no policy for a pod of another node
+    /// selects it.
     pub gateway_source: Option<GatewaySource>,
 }
 
@@ -143,16 +150,18 @@ pub enum PortMatch {
 pub enum Set {
     /// Addresses of pods or gateways.
     Pods(BTreeSet<IpAddr>),
-    /// Sorted address ranges that neither overlap nor touch. They never change: other ranges get another name.
+    /// Sorted address ranges that neither overlap nor touch. They never change: other ranges get
+    /// another name.
     Ranges(Vec<RangeInclusive<IpAddr>>),
     /// Named ports of pods, resolved to numbers.
     Ports(BTreeSet<(IpAddr, Protocol, u16)>),
 }
 
-/// Pod with the address that it has.
+/// Pod and its address in the family of the filter.
 type AddressedPod<'a> = (IpAddr, &'a PodIdentity);
 
-/// Returns the packet filter of the node. It is empty if no policy selects a pod or the gateway of the node.
+/// Returns the packet filter of the node. It is empty if no policy selects a pod or the gateway of
+/// the node.
 pub fn compile(input: &PolicyInput) -> PolicyRuleset {
     let mut ruleset = PolicyRuleset {
         gateway_source: gateway_source(input),
@@ -179,7 +188,8 @@ pub fn compile(input: &PolicyInput) -> PolicyRuleset {
                             .push((*address, pod));
                     }
                     Some(_) => {}
-                    // Without its labels, the policy may select the pod, but cannot be assumed to allow anything.
+                    // Without its labels, the policy may select the pod, but cannot be assumed to
+                    // allow anything.
                     None => ruleset
                         .isolated
                         .entry((direction, *address))
@@ -193,7 +203,8 @@ pub fn compile(input: &PolicyInput) -> PolicyRuleset {
         return ruleset;
     }
 
-    // Compile a chain for each of these policies. One that exceeds the limit of its namespace allows nothing.
+    // Compile a chain for each of these policies. A policy that exceeds the limit of its namespace
+    // allows nothing.
     let compiler = rules::RuleCompiler::new(input);
     let mut sizes = BTreeMap::<&str, usize>::new();
     for ((key, direction), pods) in &selected {
@@ -214,8 +225,8 @@ pub fn compile(input: &PolicyInput) -> PolicyRuleset {
     ruleset
 }
 
-/// Returns `false` if the filter is the same with and without this state of a pod. Reads neither the other pods nor the
-/// other nodes, so its cost does not grow with them.
+/// Returns `false` if the filter is the same with and without this state of a pod. Reads neither
+/// the other pods nor the other nodes, so its cost does not grow with them.
 pub fn can_affect_filter(input: &PolicyInput, pod: &PodIdentity) -> bool {
     if input.local.values().any(|local| local.uid == pod.uid()) {
         return true;
@@ -224,60 +235,73 @@ pub fn can_affect_filter(input: &PolicyInput, pod: &PodIdentity) -> bool {
         return false;
     };
 
-    let namespaces = BTreeSet::from_iter(input.local.values().map(|local| &*local.key.namespace));
-    let mut local_policies = namespaces
+    // The pod matters if it is a peer in a policy that can apply to a local pod.
+    let namespaces: BTreeSet<&str> = input
+        .local
+        .values()
+        .map(|local| &*local.key.namespace)
+        .collect();
+    let is_peer = namespaces
         .into_iter()
-        .flat_map(|namespace| input.policies.in_namespace(namespace));
-    let has_gateway_source = |policy: &NetworkPolicy| {
-        input
-            .gateways
-            .local
-            .is_some_and(|gateway| rules::needs_identity(input, policy, &gateway))
+        .flat_map(|namespace| input.policies.in_namespace(namespace))
+        .any(|policy| rules::refers_to(input, policy, (address, pod)));
+    if is_peer {
+        return true;
+    }
+
+    // It also matters if the local gateway needs source NAT to reach it.
+    let Some(gateway) = input.gateways.local else {
+        return false;
     };
-    local_policies.any(|policy| rules::refers_to(input, policy, (address, pod)))
-        || input
-            .policies
-            .in_namespace(pod.namespace())
-            .any(|it| selects(it, pod) && has_gateway_source(it))
+    input
+        .policies
+        .in_namespace(pod.namespace())
+        .any(|policy| selects(policy, pod) && rules::needs_identity(input, policy, &gateway))
 }
 
+/// Returns the source NAT for the remote pods whose policies recognize the local gateway only by
+/// its identity address. Returns `None` if there is no such pod.
 fn gateway_source(input: &PolicyInput) -> Option<GatewaySource> {
     let gateway = input.gateways.local?;
     let mut destinations = BTreeSet::new();
     // Pods that no policy has selected so far, by namespace.
     let mut remaining = BTreeMap::<&str, Vec<&PodIdentity>>::new();
+
     for policy in input.policies.iter() {
-        if directions(policy).any(|it| it == Direction::Ingress)
-            && rules::needs_identity(input, policy, &gateway)
-        {
-            let namespace = policy.namespace();
-            let all = || input.pods.in_namespace(namespace).collect();
-            let selector = policy
-                .spec
-                .as_ref()
-                .and_then(|spec| spec.pod_selector.as_ref());
-            let selector = selector.map(|selector| label_selector(Some(selector)));
-            let selected = remaining
-                .entry(namespace)
-                .or_insert_with(all)
-                .extract_if(.., |pod| {
-                    selector
-                        .as_ref()
-                        .is_none_or(|selector| selector.matches(&pod.metadata.labels))
-                });
-            destinations.extend(selected.filter_map(|pod| pod.address(input.family())));
+        let has_ingress = directions(policy).any(|direction| direction == Direction::Ingress);
+        if !has_ingress || !rules::needs_identity(input, policy, &gateway) {
+            continue;
         }
+
+        let namespace = policy.namespace();
+        let candidates = remaining
+            .entry(namespace)
+            .or_insert_with(|| input.pods.in_namespace(namespace).collect());
+        let selector = policy
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.pod_selector.as_ref())
+            .map(|selector| label_selector(Some(selector)));
+        let selected = candidates.extract_if(.., |pod| match &selector {
+            Some(selector) => selector.matches(&pod.metadata.labels),
+            None => true,
+        });
+        destinations.extend(selected.filter_map(|pod| pod.address(input.family())));
     }
 
     destinations
         .retain(|address| input.pod_cidr.contains(address) && !input.local.contains_key(address));
-    (!destinations.is_empty()).then(|| GatewaySource {
+    if destinations.is_empty() {
+        return None;
+    }
+    Some(GatewaySource {
         address: gateway.identity(),
         destinations,
     })
 }
 
-/// Returns the policies that keep the gateway from one of its endpoints on this node, each with the port.
+/// Returns the policies that keep the gateway from one of its endpoints on this node, each with the
+/// port.
 pub fn policies_blocking_gateway(
     ruleset: &PolicyRuleset,
     input: &PolicyInput,
@@ -293,17 +317,15 @@ pub fn policies_blocking_gateway(
             protocol: Protocol::Tcp,
             port,
         };
-        blocking.extend(
-            blocking_policies(ruleset, input, &flow)
-                .into_iter()
-                .map(|policy| (policy, port)),
-        );
+        for policy in blocking_policies(ruleset, input, &flow) {
+            blocking.insert((policy, port));
+        }
     }
     blocking
 }
 
-/// Returns the peers in `previous` whose pod is gone. Their connections must be forgotten, or the next pod with one of
-/// these addresses could continue them.
+/// Returns the peers in `previous` whose pod is gone. Their connections must be forgotten, or the
+/// next pod with one of these addresses could continue them.
 pub fn departed_peers(previous: &PolicyRuleset, input: &PolicyInput) -> BTreeSet<IpAddr> {
     let mut departed = BTreeSet::new();
     for set in previous.sets.values() {
@@ -322,27 +344,29 @@ pub fn departed_peers(previous: &PolicyRuleset, input: &PolicyInput) -> BTreeSet
     departed
 }
 
-/// Returns the addresses that a new sandbox of the pod `uid` on `node` must not get: other nodes attribute them to other
-/// pods, whose status is not up to date.
+/// Returns the addresses that a new sandbox of the pod `uid` on `node` must not get: other nodes
+/// attribute them to other pods, whose status is not up to date.
 pub fn reserved_addresses(pods: &Indexer<PodIdentity>, node: &str, uid: &str) -> BTreeSet<IpAddr> {
-    let others = pods
-        .iter()
-        .filter(|pod| pod.spec.node_name.as_deref() == Some(node) && pod.uid() != uid);
-    others.flat_map(|pod| pod.addresses()).collect()
+    pods.iter()
+        .filter(|pod| pod.spec.node_name.as_deref() == Some(node) && pod.uid() != uid)
+        .flat_map(|pod| pod.addresses())
+        .collect()
 }
 
+/// Returns the directions in the `policyTypes` of a policy.
 fn directions(policy: &NetworkPolicy) -> impl Iterator<Item = Direction> {
     let types = policy
         .spec
         .as_ref()
         .and_then(|spec| spec.policy_types.as_deref())
         .unwrap_or_default();
-    let all = [Direction::Ingress, Direction::Egress].into_iter();
-    all.filter(|direction| {
-        types
-            .iter()
-            .any(|name| name.eq_ignore_ascii_case(direction.name()))
-    })
+    [Direction::Ingress, Direction::Egress]
+        .into_iter()
+        .filter(|direction| {
+            types
+                .iter()
+                .any(|name| name.eq_ignore_ascii_case(direction.name()))
+        })
 }
 
 fn selects(policy: &NetworkPolicy, pod: &PodIdentity) -> bool {
@@ -353,7 +377,8 @@ fn selects(policy: &NetworkPolicy, pod: &PodIdentity) -> bool {
     selector.is_none_or(|selector| label_selector(Some(selector)).matches(&pod.metadata.labels))
 }
 
-/// Namespace and name together can exceed the 255 bytes of a name in nf_tables.
+/// Names a policy's chain after its UID, because namespace and name together can exceed the limit
+/// of 255 bytes in nf_tables.
 fn chain_name(policy: &NetworkPolicy, direction: Direction) -> String {
     format!("{}-policy-{}", direction.name(), policy.uid())
 }
@@ -391,8 +416,8 @@ impl PolicyInput {
             .filter(|pod| pod.uid() == local.uid)
     }
 
-    /// Returns the pods that can be peers. A status is only a claim of the pod's node: it does not count for the
-    /// addresses of local pods, nor for addresses that no pod can have.
+    /// Returns the pods that can be peers. A status is only a claim of the pod's node: it does not
+    /// count for the addresses of local pods, nor for addresses that no pod can have.
     fn addressed_pods(&self) -> impl Iterator<Item = AddressedPod<'_>> {
         let local = self
             .local

@@ -1,8 +1,9 @@
 //! Decides who keeps a port of a node that host ports, load balancers and the gateway all want.
 //!
-//! A pod keeps its host port if it was created before any Service, Ingress or Gateway got the port. The controllers
-//! record that time, because an old object can be edited. Between a load balancer and the gateway, the load balancer
-//! controller has decided: a Service keeps the ports in its status.
+//! A pod keeps its host port if it was created before any Service, Ingress or Gateway got the port.
+//! The controllers record that time, because an old object can be edited. Between a load balancer
+//! and the gateway, the load balancer controller has decided: a Service keeps the ports in its
+//! status.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -23,8 +24,8 @@ const MAX_REPORTED: usize = 20;
 /// Time of a port for which no controller has recorded one yet. Every pod is older.
 pub(crate) const UNKNOWN_TIME: i64 = i64::MAX;
 
-/// Ingresses and Gateways by the TCP ports that they use on the addresses of a node, each after the time since which the
-/// port is in use, in seconds since 1970.
+/// Ingresses and Gateways that use each TCP port on the addresses of a node. Each is paired with
+/// the Unix time since which it has used the port, so the oldest user comes first.
 pub type GatewayPorts = BTreeMap<u16, BTreeSet<(i64, Source)>>;
 
 /// Users of the ports of a node.
@@ -39,7 +40,7 @@ pub struct PortOwners {
 #[derive(Debug, PartialEq, Eq)]
 struct User {
     source: Source,
-    /// Each with the time since which the object has it, in seconds since 1970.
+    /// Frontends, with the Unix time since which the object has held each.
     frontends: BTreeMap<Frontend, i64>,
 }
 
@@ -60,24 +61,22 @@ pub struct Conflict {
 
 /// Returns the identity and age of an object.
 pub(crate) fn source_of<K: TypedObject>(object: &K) -> Source {
-    let kind = K::kind(&()).into_owned();
-    let api_version = K::api_version(&()).into_owned();
-    let [namespace, name, uid] =
-        [object.namespace(), object.name(), object.uid()].map(str::to_owned);
     Source {
         created: object.creation_timestamp().as_second(),
-        namespace,
-        name,
-        kind,
-        api_version,
-        uid,
+        namespace: object.namespace().to_owned(),
+        name: object.name().to_owned(),
+        kind: K::kind(&()).into_owned(),
+        api_version: K::api_version(&()).into_owned(),
+        uid: object.uid().to_owned(),
     }
 }
 
 /// Replaces or removes a user. Returns whether it has changed.
-fn set(users: &mut BTreeMap<ObjectKey, User>, key: ObjectKey, user: Option<User>) -> bool {
+fn replace_user(users: &mut BTreeMap<ObjectKey, User>, key: ObjectKey, user: Option<User>) -> bool {
     let has_changed = users.remove(&key) != user;
-    users.extend(user.map(|user| (key, user)));
+    if let Some(user) = user {
+        users.insert(key, user);
+    }
     has_changed
 }
 
@@ -115,28 +114,22 @@ impl PortOwners {
         node: &LocalNode,
     ) -> bool {
         let user = service.and_then(|service| {
-            User::new(
-                service,
-                bound_frontends(service, node)
-                    .into_iter()
-                    .map(|it| (it, assigned_at(service, it))),
-            )
+            let frontends = bound_frontends(service, node)
+                .into_iter()
+                .map(|frontend| (frontend, assigned_at(service, frontend)));
+            User::new(service, frontends)
         });
-        set(&mut self.load_balancers, key, user)
+        replace_user(&mut self.load_balancers, key, user)
     }
 
     /// Records a changed or deleted pod of the node. Returns whether its host ports have changed.
     pub fn set_pod(&mut self, key: ObjectKey, pod: Option<&Pod>) -> bool {
         let user = pod.and_then(|pod| {
             let created = pod.creation_timestamp().as_second();
-            User::new(
-                pod,
-                build_host_port_rules(pod)
-                    .into_keys()
-                    .map(|it| (it, created)),
-            )
+            let frontends = build_host_port_rules(pod).into_keys();
+            User::new(pod, frontends.map(|frontend| (frontend, created)))
         });
-        set(&mut self.pods, key, user)
+        replace_user(&mut self.pods, key, user)
     }
 
     /// Returns the pods that have host ports.
@@ -153,42 +146,38 @@ impl PortOwners {
 
     /// Returns the pod whose host port takes the connections to a frontend.
     pub fn pod_with(&self, frontend: Frontend) -> Option<&Source> {
-        let mut wanted = self
-            .host_ports()
-            .filter(|(_, host_port)| overlaps(*host_port, frontend));
-        wanted
-            .find(|(pod, host_port)| self.older_user(pod, *host_port).is_none())
-            .map(|(pod, _)| pod)
+        for (pod, host_port) in self.host_ports() {
+            if overlaps(host_port, frontend) && self.older_user(pod, host_port).is_none() {
+                return Some(pod);
+            }
+        }
+        None
     }
 
     /// Returns all conflicts.
     pub fn conflicts(&self) -> BTreeSet<Conflict> {
         let mut conflicts = BTreeSet::new();
-        let mut add =
-            |frontend: Frontend, owner: &Source, refused: &Source, affects_gateway: bool| {
-                let Frontend { protocol, port, .. } = frontend;
-                conflicts.insert(Conflict {
-                    protocol,
-                    port,
-                    owner: owner.clone(),
-                    refused: refused.clone(),
-                    affects_gateway,
-                });
-            };
+
+        // A host port either loses to an older user, or wins against all other users.
         for (pod, frontend) in self.host_ports() {
             if let Some(owner) = self.older_user(pod, frontend) {
-                add(frontend, owner, pod, false);
-            } else {
-                self.load_balancers_on(frontend)
-                    .for_each(|(_, it)| add(frontend, pod, it, false));
-                self.gateway_users(frontend)
-                    .for_each(|(_, it)| add(frontend, pod, it, true));
+                conflicts.insert(Conflict::new(frontend, owner, pod));
+                continue;
+            }
+            for (_, service) in self.load_balancers_on(frontend) {
+                conflicts.insert(Conflict::new(frontend, pod, service));
+            }
+            for (_, user) in self.gateway_users(frontend) {
+                conflicts.insert(Conflict::with_gateway(frontend, pod, user));
             }
         }
+
+        // A load balancer always wins against the gateway.
         for service in self.load_balancers.values() {
             for &frontend in service.frontends.keys() {
-                self.gateway_users(frontend)
-                    .for_each(|(_, it)| add(frontend, &service.source, it, true));
+                for (_, user) in self.gateway_users(frontend) {
+                    conflicts.insert(Conflict::with_gateway(frontend, &service.source, user));
+                }
             }
         }
         conflicts
@@ -202,16 +191,18 @@ impl PortOwners {
         })
     }
 
-    /// Returns the object to which a pod loses a host port. With equal times the pod loses, because that affects fewer
-    /// clients.
+    /// Returns the object to which a pod loses a host port. With equal times the pod loses, because
+    /// that affects fewer clients.
     fn older_user(&self, pod: &Source, host_port: Frontend) -> Option<&Source> {
-        let oldest = self
+        let (since, oldest) = self
             .load_balancers_on(host_port)
             .chain(self.gateway_users(host_port))
-            .min();
-        oldest
-            .filter(|(since, _)| *since <= pod.created)
-            .map(|(_, source)| source)
+            .min()?;
+        if since <= pod.created {
+            Some(oldest)
+        } else {
+            None
+        }
     }
 
     fn load_balancers_on(&self, host_port: Frontend) -> impl Iterator<Item = (i64, &Source)> {
@@ -219,20 +210,21 @@ impl PortOwners {
             let (_, since) = user
                 .frontends
                 .iter()
-                .find(|(it, _)| overlaps(host_port, **it))?;
+                .find(|(frontend, _)| overlaps(host_port, **frontend))?;
             Some((*since, &user.source))
         })
     }
 
     fn gateway_users(&self, frontend: Frontend) -> impl Iterator<Item = (i64, &Source)> {
         let can_conflict = frontend.protocol == Protocol::Tcp && !frontend.address.is_loopback();
-        let users = self
-            .gateway
-            .get(&frontend.port)
-            .filter(|_| can_conflict)
-            .into_iter()
-            .flatten();
+        let users = if can_conflict {
+            self.gateway.get(&frontend.port)
+        } else {
+            None
+        };
         users
+            .into_iter()
+            .flatten()
             .take(MAX_REPORTED)
             .map(|(since, source)| (*since, source))
     }
@@ -245,8 +237,11 @@ impl User {
         object: &K,
         frontends: impl Iterator<Item = (Frontend, i64)>,
     ) -> Option<Self> {
-        let frontends = BTreeMap::from_iter(frontends);
-        (!frontends.is_empty()).then(|| Self {
+        let frontends: BTreeMap<_, _> = frontends.collect();
+        if frontends.is_empty() {
+            return None;
+        }
+        Some(Self {
             source: source_of(object),
             frontends,
         })
@@ -255,10 +250,29 @@ impl User {
 
 // === impl Conflict ===
 
+impl Conflict {
+    fn new(frontend: Frontend, owner: &Source, refused: &Source) -> Self {
+        Self {
+            protocol: frontend.protocol,
+            port: frontend.port,
+            owner: owner.clone(),
+            refused: refused.clone(),
+            affects_gateway: false,
+        }
+    }
+
+    fn with_gateway(frontend: Frontend, owner: &Source, refused: &Source) -> Self {
+        Self {
+            affects_gateway: true,
+            ..Self::new(frontend, owner, refused)
+        }
+    }
+}
+
 impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [owner, refused] = [&self.owner, &self.refused]
-            .map(|it| format!("{} {}/{}", it.kind, it.namespace, it.name));
+            .map(|source| format!("{} {}/{}", source.kind, source.namespace, source.name));
         let port = self.port;
         let protocol = self.protocol.name();
         write!(
@@ -290,7 +304,7 @@ mod tests {
         let shown = owners
             .conflicts()
             .into_iter()
-            .map(|it| format!("{} > {}", it.owner.kind, it.refused.kind));
+            .map(|conflict| format!("{} > {}", conflict.owner.kind, conflict.refused.kind));
         assert_eq!(shown.collect::<Vec<_>>(), expected);
     }
 

@@ -1,8 +1,12 @@
 //! Service rules that the kernel has, and the changes to reach a new state.
 //!
-//! The rules consist of a few global maps instead of one chain per service. A frontend maps to the chain for its number
-//! of backends. That chain picks a backend number and looks up the backend by frontend and number. So a change of one
-//! service only touches its own map elements.
+//! The rules consist of a few global maps instead of one chain per service. A frontend maps to the
+//! chain for its number of backends. That chain picks a backend number and looks up the backend by
+//! frontend and number. So a change of one service only touches its own map elements.
+//!
+//! Each chain and map element is an [`Entry`]. Frontends can share entries, so [`Ruleset`] counts
+//! references, and reports only the first use and the last release. It assumes that the caller
+//! applies every update in order, or starts again from [`Ruleset::rebuild`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -17,7 +21,7 @@ use crate::services::{
 /// Clients that an entry of a frontend applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Clients {
-    /// All for which there is no other entry.
+    /// All clients to which no more specific entry applies.
     All,
     /// Pods and the node itself.
     Internal,
@@ -52,7 +56,7 @@ pub enum FrontendKey {
 
 impl FrontendKey {
     /// Returns the fields that identify a frontend.
-    pub fn of(frontend: Frontend) -> FrontendKey {
+    pub fn for_frontend(frontend: Frontend) -> FrontendKey {
         if frontend.address.is_unspecified() {
             FrontendKey::Port
         } else if frontend.port == ANY_PORT {
@@ -90,11 +94,13 @@ pub enum Entry {
     Frontend(Frontend, Clients, ChainId),
     /// Backend with this number.
     Backend(Frontend, Clients, u32, Backend),
-    /// ID of the backend with this number, for session affinity. Unlike the number, it never changes.
+    /// ID of the backend with this number, for session affinity. Unlike the number, it never
+    /// changes.
     AffinityId(Frontend, Clients, u32, u32),
     /// Backend with this ID.
     AffinityBackend(Frontend, Clients, u32, Backend),
-    /// Backend address whose connections to itself are masqueraded: a pod can reach itself through a service.
+    /// Backend address whose connections to itself are masqueraded: a pod can reach itself through
+    /// a service.
     Hairpin(IpAddr),
     /// Backend address on this node.
     LocalBackend(IpAddr),
@@ -120,8 +126,8 @@ pub enum RulesetChange {
 pub struct RulesetUpdate {
     /// Changes to apply atomically, in this order.
     pub changes: Vec<RulesetChange>,
-    /// UDP frontends that may have conntrack entries for other backends. Delete those entries after the changes are
-    /// applied; otherwise packets still go there.
+    /// UDP frontends that may have conntrack entries for other backends. Delete those entries after
+    /// the changes are applied; otherwise packets still go there.
     pub stale_udp_frontends: Vec<Frontend>,
 }
 
@@ -130,8 +136,8 @@ pub struct RulesetUpdate {
 pub struct Ruleset {
     /// Frontends of each service.
     services: BTreeMap<String, BTreeSet<Frontend>>,
-    /// Backend pool by frontend and service key. Several services can define the same frontend; only one of them gets
-    /// it.
+    /// Backend pool by frontend and service key. Several services can define the same frontend;
+    /// only one of them gets it.
     wanted: BTreeMap<(Frontend, String), BackendPool>,
     /// Rules in the kernel. The index of a backend is its number.
     pools: BTreeMap<Frontend, BackendPool>,
@@ -142,27 +148,29 @@ pub struct Ruleset {
 }
 
 impl Ruleset {
-    /// Sets the rules of the service `key` and returns the changes for the kernel. An empty map removes the service.
-    /// The caller must apply each update before it requests the next one.
+    /// Sets the rules of the service `key` and returns the changes for the kernel. An empty map
+    /// removes the service. The caller must apply each update before it requests the next one.
     ///
-    /// Several services can define the same frontend, because the API server does not allocate external IPs and host
-    /// ports. The frontend goes to the service with the exclusive pool, otherwise to the first service by key, and
-    /// last to a host port with `hostIP`. When its owner removes it, the next one gets it.
+    /// Several services can define the same frontend, because the API server does not allocate
+    /// external IPs and host ports. The frontend goes to the service with the exclusive pool,
+    /// otherwise to the first service by key, and last to a host port with `hostIP`. When its owner
+    /// removes it, the next one gets it.
     pub fn set(&mut self, key: &str, rules: ServiceRules) -> RulesetUpdate {
+        // Replace what the service wants. Both its previous and its current frontends are affected.
         let mut affected = self.services.remove(key).unwrap_or_default();
         for frontend in &affected {
             self.wanted.remove(&(*frontend, key.to_owned()));
         }
         let frontends: BTreeSet<Frontend> = rules.keys().copied().collect();
         affected.extend(&frontends);
-        self.wanted.extend(
-            rules
-                .into_iter()
-                .map(|(frontend, pool)| ((frontend, key.to_owned()), pool)),
-        );
+        for (frontend, pool) in rules {
+            self.wanted.insert((frontend, key.to_owned()), pool);
+        }
         if !frontends.is_empty() {
             self.services.insert(key.to_owned(), frontends);
         }
+
+        // Compare the installed pool of each frontend with the pool of its current owner.
         let mut acquired = Vec::new();
         let mut released = Vec::new();
         let mut update = RulesetUpdate::default();
@@ -172,21 +180,29 @@ impl Ruleset {
                 .owner(frontend)
                 .map(|pool| with_indices_of(old.as_ref(), pool));
             if old != new {
-                released.extend(old.iter().flat_map(|pool| self.entries(frontend, pool)));
-                acquired.extend(new.iter().flat_map(|pool| self.entries(frontend, pool)));
+                if let Some(pool) = &old {
+                    released.extend(self.entries(frontend, pool));
+                }
+                if let Some(pool) = &new {
+                    acquired.extend(self.entries(frontend, pool));
+                }
                 if frontend.protocol == Protocol::Udp
                     && may_have_stale_flows(old.as_ref(), new.as_ref())
                 {
                     update.stale_udp_frontends.push(frontend);
                 }
             }
-            self.pools.extend(new.map(|pool| (frontend, pool)));
+            if let Some(pool) = new {
+                self.pools.insert(frontend, pool);
+            }
         }
+
         // References are added first, so that entries which are still needed do not change.
         acquired.retain(|entry| self.add_reference(*entry));
         released.retain(|entry| self.drop_reference(*entry));
         acquired.sort_unstable();
         released.sort_unstable();
+
         // Removals come first, because a key can get another value.
         update
             .changes
@@ -197,8 +213,8 @@ impl Ruleset {
         update
     }
 
-    /// Returns all rules as one transaction for an empty table, after the kernel has lost its rules. Backends keep
-    /// their numbers.
+    /// Returns all rules as one transaction for an empty table, after the kernel has lost its
+    /// rules. Backends keep their numbers.
     pub fn rebuild(&self) -> RulesetUpdate {
         RulesetUpdate {
             changes: self
@@ -218,27 +234,27 @@ impl Ruleset {
 
     /// Returns the backends of all UDP frontends.
     pub fn udp_backends(&self) -> BTreeMap<Frontend, Vec<Backend>> {
-        let udp = self
-            .pools
-            .iter()
-            .filter(|(frontend, _)| frontend.protocol == Protocol::Udp);
-        udp.map(|(frontend, pool)| {
-            (
-                *frontend,
-                [&pool.backends[..], &pool.internal_backends].concat(),
-            )
-        })
-        .collect()
+        let mut backends = BTreeMap::new();
+        for (frontend, pool) in &self.pools {
+            if frontend.protocol == Protocol::Udp {
+                backends.insert(
+                    *frontend,
+                    [pool.backends.as_slice(), &pool.internal_backends].concat(),
+                );
+            }
+        }
+        backends
     }
 
     /// Returns the backend pool of the service that owns a frontend.
     fn owner(&self, frontend: Frontend) -> Option<&BackendPool> {
-        let all = self.wanted.range((frontend, String::new())..);
-        let all = all
+        let candidates = self
+            .wanted
+            .range((frontend, String::new())..)
             .take_while(|((wanted, _), _)| *wanted == frontend)
             .map(|(_, pool)| pool);
         // `min_by_key` returns the first of several equal pools.
-        all.min_by_key(|pool| (!pool.exclusive, pool.address_use == AddressUse::HostIp))
+        candidates.min_by_key(|pool| (!pool.exclusive, pool.address_use == AddressUse::HostIp))
     }
 
     /// Adds a reference. Returns whether it is the first.
@@ -257,6 +273,7 @@ impl Ruleset {
         if *count > 0 {
             return false;
         }
+
         self.entries.remove(&entry);
         if let Entry::Chain(_, chain) = entry {
             self.chain_ids.remove(&chain);
@@ -273,107 +290,123 @@ impl Ruleset {
 
     /// Returns the entries that a frontend needs.
     fn entries(&mut self, frontend: Frontend, pool: &BackendPool) -> Vec<Entry> {
-        let mut entries = Vec::new();
-        let mut add = |clients, backends: &[Backend], masquerade| {
-            let chain = match u32::try_from(backends.len()).unwrap_or(u32::MAX) {
-                _ if matches!(
-                    pool.address_use,
-                    AddressUse::Gateway | AddressUse::Localhost
-                ) =>
-                {
-                    Chain::Accept
-                }
-                0 if pool.internal_backends.is_empty() => Chain::Reject,
-                0 => Chain::Drop,
-                size => {
-                    let key = FrontendKey::of(frontend);
-                    Chain::Select(Selector {
-                        selection: pool.selection,
-                        size,
-                        masquerade,
-                        key,
-                        clients,
-                    })
-                }
-            };
-            let id = self.chain_id(chain);
-            entries.extend([
-                Entry::Chain(id, chain),
-                Entry::Frontend(frontend, clients, id),
-            ]);
-            for (number, backend) in (0..).zip(backends) {
-                entries.extend([
-                    Entry::Backend(frontend, clients, number, *backend),
-                    Entry::Hairpin(backend.address),
-                ]);
-                if masquerade && backend.is_local {
-                    entries.push(Entry::LocalBackend(backend.address));
-                }
-            }
-            if pool.selection != SessionAffinity::None {
-                entries.extend(affinity_entries(frontend, clients, backends));
-            }
+        let clients = if pool.address_use == AddressUse::HostIp {
+            Clients::HostIp
+        } else {
+            Clients::All
         };
-        let is_host_ip = pool.address_use == AddressUse::HostIp;
-        add(
-            if is_host_ip {
-                Clients::HostIp
-            } else {
-                Clients::All
-            },
-            &pool.backends,
-            pool.masquerade,
-        );
+        let mut entries = self.client_entries(frontend, pool, clients);
         if !pool.internal_backends.is_empty() {
-            add(Clients::Internal, &pool.internal_backends, true);
+            entries.extend(self.client_entries(frontend, pool, Clients::Internal));
         }
+
         if let Some(ranges) = &pool.source_ranges {
             entries.push(Entry::Restricted(frontend));
-            entries.extend(
-                ranges
-                    .iter()
-                    .map(|range| Entry::SourceRange(frontend, range.trunc())),
-            );
+            for range in ranges {
+                entries.push(Entry::SourceRange(frontend, range.trunc()));
+            }
         }
         if matches!(pool.address_use, AddressUse::Pool | AddressUse::Gateway) {
             entries.push(Entry::PoolAddress(frontend.address));
         }
         entries
     }
+
+    /// Returns the entries that lead one group of clients from a frontend to its backends.
+    fn client_entries(
+        &mut self,
+        frontend: Frontend,
+        pool: &BackendPool,
+        clients: Clients,
+    ) -> Vec<Entry> {
+        let is_internal = clients == Clients::Internal;
+        let backends = if is_internal {
+            &pool.internal_backends
+        } else {
+            &pool.backends
+        };
+        let masquerade = is_internal || pool.masquerade;
+
+        let has_local_socket = matches!(
+            pool.address_use,
+            AddressUse::Gateway | AddressUse::Localhost
+        );
+        let chain = if has_local_socket {
+            Chain::Accept
+        } else if !backends.is_empty() {
+            Chain::Select(Selector {
+                selection: pool.selection,
+                size: u32::try_from(backends.len()).unwrap_or(u32::MAX),
+                masquerade,
+                key: FrontendKey::for_frontend(frontend),
+                clients,
+            })
+        } else if pool.internal_backends.is_empty() {
+            Chain::Reject
+        } else {
+            Chain::Drop
+        };
+        let id = self.chain_id(chain);
+        let mut entries = vec![
+            Entry::Chain(id, chain),
+            Entry::Frontend(frontend, clients, id),
+        ];
+
+        for (number, backend) in (0..).zip(backends) {
+            entries.push(Entry::Backend(frontend, clients, number, *backend));
+            entries.push(Entry::Hairpin(backend.address));
+            if masquerade && backend.is_local {
+                entries.push(Entry::LocalBackend(backend.address));
+            }
+        }
+        if pool.selection != SessionAffinity::None {
+            entries.extend(affinity_entries(frontend, clients, backends));
+        }
+        entries
+    }
 }
 
-/// Returns the entries for session affinity. The ID of a backend is made of its address and port. If two backends
-/// get the same ID, only one of them is used.
+/// Returns the entries for session affinity. If two backends have the same ID, only the last is
+/// used.
 fn affinity_entries(frontend: Frontend, clients: Clients, backends: &[Backend]) -> Vec<Entry> {
-    let id = |backend: &Backend| match backend.address {
+    let mut entries = Vec::new();
+    let mut by_id = BTreeMap::new();
+    for (number, backend) in (0..).zip(backends) {
+        let id = affinity_id(backend);
+        entries.push(Entry::AffinityId(frontend, clients, number, id));
+        by_id.insert(id, *backend);
+    }
+
+    for (id, backend) in by_id {
+        entries.push(Entry::AffinityBackend(frontend, clients, id, backend));
+    }
+    entries
+}
+
+/// Derives an ID from the address and port of a backend, so that it does not depend on the other
+/// backends.
+fn affinity_id(backend: &Backend) -> u32 {
+    match backend.address {
         IpAddr::V4(address) => address.to_bits() ^ (u32::from(backend.port) << 16),
         IpAddr::V6(address) => {
             let mut hasher = DefaultHasher::new();
             (address, backend.port).hash(&mut hasher);
             hasher.finish() as u32
         }
-    };
-    let by_id: BTreeMap<u32, Backend> = backends
-        .iter()
-        .map(|backend| (id(backend), *backend))
-        .collect();
-    let ids = (0..)
-        .zip(backends)
-        .map(|(number, backend)| Entry::AffinityId(frontend, clients, number, id(backend)));
-    ids.chain(
-        by_id
-            .into_iter()
-            .map(|(id, backend)| Entry::AffinityBackend(frontend, clients, id, backend)),
-    )
-    .collect()
+    }
 }
 
 /// Returns whether flows can go to a destination that they must not reach after a change.
 fn may_have_stale_flows(old: Option<&BackendPool>, new: Option<&BackendPool>) -> bool {
-    // Without previous backends, packets may have passed untranslated, or gone to a backend from before a restart.
-    let (Some(old), Some(new)) = (old.filter(|old| !old.backends.is_empty()), new) else {
+    let (Some(old), Some(new)) = (old, new) else {
         return true;
     };
+    // Without previous backends, packets may have passed untranslated, or gone to a backend from
+    // before a restart.
+    if old.backends.is_empty() {
+        return true;
+    }
+
     let remaining: BTreeSet<_> = new.backends.iter().chain(&new.internal_backends).collect();
     old.backends
         .iter()
@@ -391,7 +424,7 @@ fn with_indices_of(old: Option<&BackendPool>, new: &BackendPool) -> BackendPool 
     }
 }
 
-/// Orders the new backends so that unchanged ones keep their index if possible.
+/// Orders the new backends so that unchanged backends keep their index if possible.
 fn assign_indices(old: &[Backend], new: &[Backend]) -> Vec<Backend> {
     let new: BTreeSet<Backend> = new.iter().copied().collect();
     let mut slots: Vec<Option<Backend>> = (0..new.len())
@@ -401,6 +434,8 @@ fn assign_indices(old: &[Backend], new: &[Backend]) -> Vec<Backend> {
                 .filter(|backend| new.contains(backend))
         })
         .collect();
+
+    // Fill the gaps with the backends that were added or have to move.
     let unchanged: BTreeSet<Backend> = slots.iter().flatten().copied().collect();
     let mut others = new.difference(&unchanged).copied();
     for slot in &mut slots {

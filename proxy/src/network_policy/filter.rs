@@ -1,4 +1,4 @@
-//! Keeps the policy rules of the kernel in sync with the compiled ones.
+//! Keeps the policy rules of the kernel in sync with the compiled policies.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -30,8 +30,8 @@ pub struct PolicyFilter {
 }
 
 impl PolicyFilter {
-    /// Opens a socket in the network namespace at `netns` (`None`: the current one). The kernel's rules do not change
-    /// before the first [`PolicyFilter::apply`].
+    /// Opens a socket in the network namespace at `netns` (`None`: the current one). The kernel's
+    /// rules do not change before the first [`PolicyFilter::apply`].
     ///
     /// # Errors
     /// If the namespace cannot be entered.
@@ -46,8 +46,8 @@ impl PolicyFilter {
         })
     }
 
-    /// Puts the policies in force. `added` is the address of a new pod, which must not inherit the connections of a
-    /// former one.
+    /// Puts the policies in force. `added` is the address of a new pod, which must not inherit the
+    /// connections of a former one.
     ///
     /// # Errors
     /// If the kernel rejects a change. The next call then writes all rules again.
@@ -58,17 +58,21 @@ impl PolicyFilter {
     ) -> Result<(), NetlinkError> {
         let wanted = compile(input);
         if !input.policies.is_empty() {
-            self.stale_addresses.extend(
-                self.installed
-                    .iter()
-                    .flat_map(|installed| departed_peers(installed, input)),
-            );
-            self.stale_addresses.extend(added);
+            if let Some(installed) = &self.installed {
+                self.stale_addresses
+                    .extend(departed_peers(installed, input));
+            }
+            if let Some(address) = added {
+                self.stale_addresses.insert(address);
+            }
         }
         if added.is_some() {
-            // The rules of a new pod can be the same as those of its predecessor. Then no change would show the loss.
+            // A new pod can need the same rules as its predecessor. Nothing is written then, so a
+            // lost table would go unnoticed without this check.
             self.check()?;
         }
+
+        // If a write fails, `installed` stays `None`, and the next call replaces the table.
         match self.installed.take() {
             Some(installed) if installed == wanted => {}
             _ if !wanted.has_rules() => {
@@ -84,6 +88,7 @@ impl PolicyFilter {
             }
         }
         self.installed = Some(wanted);
+
         if !self.stale_addresses.is_empty() {
             conntrack::delete_entries_of(&self.socket, self.family, &self.stale_addresses)?;
             self.stale_addresses.clear();
@@ -107,20 +112,22 @@ impl PolicyFilter {
             .unwrap_or_default()
     }
 
-    /// Returns `false` if another program has removed the rules, as `nft flush ruleset` does before Linux 6.9, or has
-    /// loaded saved ones. The next [`PolicyFilter::apply`] restores them.
+    /// Returns `false` if another program has removed the rules, as `nft flush ruleset` does before
+    /// Linux 6.9, or has loaded a saved copy. The next [`PolicyFilter::apply`] restores them.
     ///
     /// # Errors
     /// If the kernel rejects the request.
     pub fn check(&mut self) -> Result<bool, NetlinkError> {
-        let has_rules = self
-            .installed
-            .as_ref()
-            .is_some_and(PolicyRuleset::has_rules);
-        let found = nft_rules::fingerprint(&self.socket, self.family)?;
-        let is_intact =
-            self.installed.is_none() || (found.is_some() == has_rules && found == self.fingerprint);
-        self.installed.take_if(|_| !is_intact);
+        let fingerprint = nft_rules::fingerprint(&self.socket, self.family)?;
+        let Some(installed) = &self.installed else {
+            return Ok(true);
+        };
+
+        let has_table = fingerprint.is_some();
+        let is_intact = has_table == installed.has_rules() && fingerprint == self.fingerprint;
+        if !is_intact {
+            self.installed = None;
+        }
         Ok(is_intact)
     }
 }

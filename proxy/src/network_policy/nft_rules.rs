@@ -1,9 +1,11 @@
-//! NetworkPolicies in nftables: the table `orlop-policy` of each family, which exists only while the node needs a rule.
+//! NetworkPolicies in nftables: the table `orlop-policy` of each family, which exists only while
+//! the node needs a rule.
 //!
-//! The maps `ingress` and `egress` map the address of an isolated pod to its chain. That chain jumps to the chains of
-//! the pod's policies, and drops what none of them accepts. Each direction has base chains of its own, because an accept
-//! ends only one base chain. In the output hook, only the gateway is filtered: a node always reaches its pods, for probes.
-//! Before the drop, a rule records the packet in a set of the pod, for `orlop why`.
+//! The maps `ingress` and `egress` map the address of an isolated pod to its chain. That chain
+//! jumps to the chains of the pod's policies, and drops what none of them accepts. Each direction
+//! has base chains of its own, because an accept ends only one base chain. In the output hook, only
+//! the gateway is filtered: a node always reaches its pods, for probes. Before the drop, a rule
+//! records the packet in a set of the pod, for `orlop why`.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -26,6 +28,7 @@ use proxy_core::network_policy::{
 use proxy_core::services::Protocol;
 
 use crate::icmp_protocol;
+use crate::nft_rules::hooks::{self, FORWARD, INPUT, OUTPUT, POSTROUTING, PREROUTING};
 use crate::nft_rules::{Scope, frontend_key};
 
 const TABLE: &str = "orlop-policy";
@@ -34,36 +37,41 @@ const STANDBY_TABLE: &str = "orlop-policy-standby";
 /// Base chains with their hook numbers. The input hook gets the packets of pods to their own node.
 const BASE_CHAINS: [(&str, u32, Direction); 4] = [
     ("input-egress", INPUT, Direction::Egress),
-    ("forward-egress", 2, Direction::Egress),
-    ("forward-ingress", 2, Direction::Ingress),
+    ("forward-egress", FORWARD, Direction::Egress),
+    ("forward-ingress", FORWARD, Direction::Ingress),
     ("output-ingress", OUTPUT, Direction::Ingress),
 ];
-const INPUT: u32 = 1;
-const OUTPUT: u32 = 3;
-/// Chain for packets to the cluster DNS. It follows conntrack and precedes DNAT, so that policies see port 53.
+/// Chain for packets to the cluster DNS. It follows conntrack and precedes DNAT, so that policies
+/// see port 53.
 const DNS_EGRESS: &str = "dns-egress";
 const DNS_EGRESS_HOOK: Hook = Hook {
     kind: "filter",
-    number: 0,
+    number: PREROUTING,
     priority: -110,
 };
 /// Chain for the packets of the gateway in the output hook.
 const FROM_GATEWAY: &str = "from-gateway";
-/// Chain that gives the gateway its source address. It precedes the source NAT of the pod network and of Services.
+/// Chain that gives the gateway its source address. It precedes the source NAT of the pod network
+/// and of Services.
 const GATEWAY_SOURCE: &str = "gateway-source";
 const GATEWAY_SOURCE_HOOK: Hook = Hook {
     kind: "nat",
-    number: 4,
+    number: POSTROUTING,
     priority: 50,
 };
-/// Set with the destinations for which it does so.
+/// Set of the destinations to which [`GATEWAY_SOURCE`] applies.
 const GATEWAY_DESTINATIONS: &str = "gateway-destinations";
-/// Maximum number of combinations of peer, protocol and port whose drops are recorded, for one pod and direction.
+/// Maximum number of combinations of peer, protocol and port whose drops are recorded, for one pod
+/// and direction.
 const MAX_DROPS: u32 = 64;
 /// Time for which a drop is recorded. A scan that fills a set hides other drops for so long.
 const DROP_SECONDS: u32 = 300;
 
-/// Creates the table, or replaces one with unknown contents. `dns` is the address of the cluster DNS in its IP family.
+/// Creates the table, or replaces one with unknown contents. `dns` is the address of the cluster
+/// DNS in its IP family.
+///
+/// # Errors
+/// If the kernel rejects a transaction.
 pub fn replace(socket: &Socket, dns: IpAddr, ruleset: &PolicyRuleset) -> Result<(), NetlinkError> {
     let family = IpFamily::of(dns);
     let write = |table| {
@@ -72,8 +80,10 @@ pub fn replace(socket: &Socket, dns: IpAddr, ruleset: &PolicyRuleset) -> Result<
             add_changes(transaction, family, &PolicyRuleset::default(), ruleset);
         })
     };
-    // The kernel has the hooks of both the old and the new table for a moment. A packet could pass the new ones before
-    // they have rules, and the old ones after they have lost theirs.
+
+    // During a replacement, the kernel briefly has the hooks of both tables. A packet could pass
+    // the new hooks before they have rules, and the old hooks after they have lost theirs. The
+    // standby table filters such packets.
     if nftables::has_table(socket, table_family(family), TABLE)? {
         write(STANDBY_TABLE)?;
     }
@@ -82,6 +92,9 @@ pub fn replace(socket: &Socket, dns: IpAddr, ruleset: &PolicyRuleset) -> Result<
 }
 
 /// Changes the table from the rules `installed` to the rules `wanted`, in one transaction.
+///
+/// # Errors
+/// If the kernel rejects the transaction.
 pub fn update(
     socket: &Socket,
     family: IpFamily,
@@ -94,24 +107,32 @@ pub fn update(
 }
 
 /// Removes all rules. Succeeds if there are none.
+///
+/// # Errors
+/// If the kernel refuses to delete a table.
 pub fn remove(socket: &Socket, family: IpFamily) -> Result<(), NetlinkError> {
     nftables::remove_table_if_present(socket, table_family(family), STANDBY_TABLE)?;
     nftables::remove_table_if_present(socket, table_family(family), TABLE)
 }
 
 /// Returns the fingerprint of the table, if it exists.
+///
+/// # Errors
+/// If the kernel rejects the request.
 pub fn fingerprint(socket: &Socket, family: IpFamily) -> Result<Option<Fingerprint>, NetlinkError> {
-    Fingerprint::read(socket, table_family(family), TABLE, BASE_CHAINS[0].0)
+    let (chain, ..) = BASE_CHAINS[0];
+    Fingerprint::read(socket, table_family(family), TABLE, chain)
 }
 
-/// Returns the packets from and to a pod that were dropped recently, the most recent first. `netns` is the network
-/// namespace of its node (`None`: the current one). Blocks.
+/// Returns the packets from and to a pod that were dropped recently, the most recent first. `netns`
+/// is the network namespace of its node (`None`: the current one). Blocks.
 ///
 /// # Errors
 /// If the namespace cannot be entered, or the kernel rejects the request.
 pub fn dropped_packets(netns: Option<&Path>, pod: IpAddr) -> io::Result<Vec<PolicyDrop>> {
     let socket = netns::run_in(netns, Socket::open)?.map_err(io::Error::other)?;
     let family = table_family(IpFamily::of(pod));
+
     let mut drops = Vec::new();
     for direction in [Direction::Ingress, Direction::Egress] {
         let keys = nftables::recorded_keys(&socket, family, TABLE, &drop_set(&(direction, pod)))
@@ -121,18 +142,21 @@ pub fn dropped_packets(netns: Option<&Path>, pod: IpAddr) -> io::Result<Vec<Poli
                 .filter_map(|(key, left)| parse_drop(direction, key, *left)),
         );
     }
-    drops.sort_by_key(|it| (it.age_seconds, it.peer, it.port));
+    drops.sort_by_key(|packet| (packet.age_seconds, packet.peer, packet.port));
     Ok(drops)
 }
 
+/// Decodes a key of a drop set: the peer's address, then protocol and port, each padded to 4 bytes.
 fn parse_drop(direction: Direction, key: &[u8], time_left: Duration) -> Option<PolicyDrop> {
     let (peer, &[number, _, _, _, high, low, _, _]) = key.split_last_chunk::<8>()?;
-    let ipv6 = || <[u8; 16]>::try_from(peer).map(IpAddr::from);
-    let peer = <[u8; 4]>::try_from(peer)
-        .map(IpAddr::from)
-        .or_else(|_| ipv6())
-        .ok()?;
-    let protocol = Protocol::ALL.into_iter().find(|it| it.number() == number)?;
+    let peer = match <[u8; 4]>::try_from(peer) {
+        Ok(ipv4) => IpAddr::from(ipv4),
+        Err(_) => IpAddr::from(<[u8; 16]>::try_from(peer).ok()?),
+    };
+    let protocol = Protocol::ALL
+        .into_iter()
+        .find(|protocol| protocol.number() == number)?;
+
     Some(PolicyDrop {
         egress: direction == Direction::Egress,
         peer,
@@ -165,16 +189,9 @@ fn add_base_chains(transaction: &mut NftTransaction, family: IpFamily, dns: IpAd
     );
 
     for (name, number, direction) in BASE_CHAINS {
-        transaction.add_chain(
-            name,
-            Some(Hook {
-                kind: "filter",
-                number,
-                priority: 0,
-            }),
-        );
+        transaction.add_chain(name, Some(hooks::filter(number)));
         transaction.add_rule(name, &nftables::accept_established());
-        if (family, number) == (IpFamily::V6, INPUT) {
+        if family == IpFamily::V6 && number == INPUT {
             transaction.add_rule(name, &accept_neighbour_discovery());
         }
         if number == INPUT {
@@ -183,17 +200,13 @@ fn add_base_chains(transaction: &mut NftTransaction, family: IpFamily, dns: IpAd
             transaction.add_rule(name, &[destination, is_dns.clone(), NftExpr::Accept]);
         }
         if number == OUTPUT {
-            transaction.add_rule(
-                name,
-                &[
-                    &from_gateway()[..],
-                    &[NftExpr::Jump(FROM_GATEWAY.to_owned())],
-                ]
-                .concat(),
-            );
+            let mut jump = from_gateway().to_vec();
+            jump.push(NftExpr::Jump(FROM_GATEWAY.to_owned()));
+            transaction.add_rule(name, &jump);
+            transaction.add_rule(FROM_GATEWAY, &go_to_pod_chain(family, direction));
+        } else {
+            transaction.add_rule(name, &go_to_pod_chain(family, direction));
         }
-        let name = if number == OUTPUT { FROM_GATEWAY } else { name };
-        transaction.add_rule(name, &go_to_pod_chain(family, direction));
     }
 }
 
@@ -212,28 +225,30 @@ fn add_changes(
             new.gateway_source.as_ref(),
         );
     }
-    for (name, set) in new
-        .sets
-        .iter()
-        .filter(|(name, set)| old.sets.get(*name) != Some(set))
-    {
-        write_set(transaction, name, old.sets.get(name), set);
+
+    // Write the changed sets, then the policy chains that refer to them.
+    for (name, set) in &new.sets {
+        let old_set = old.sets.get(name);
+        if old_set != Some(set) {
+            write_set(transaction, name, old_set, set);
+        }
     }
-    for (name, rules) in new
-        .chains
-        .iter()
-        .filter(|(name, rules)| old.chains.get(*name) != Some(rules))
-    {
+    for (name, rules) in &new.chains {
+        if old.chains.get(name) == Some(rules) {
+            continue;
+        }
         reset_chain(transaction, name, old.chains.contains_key(name));
-        rules
-            .iter()
-            .for_each(|rule| transaction.add_rule(name, &expressions(family, rule)));
+        for rule in rules {
+            transaction.add_rule(name, &expressions(family, rule));
+        }
     }
-    for (pod, policies) in new
-        .isolated
-        .iter()
-        .filter(|(pod, policies)| old.isolated.get(pod) != Some(policies))
-    {
+
+    // Write the chains of the pods whose policies have changed.
+    for (pod, policies) in &new.isolated {
+        if old.isolated.get(pod) == Some(policies) {
+            continue;
+        }
+
         let (direction, ip) = *pod;
         let name = pod_chain(pod);
         // The element of an isolated pod is never replaced: a packet that finds none would pass.
@@ -242,6 +257,7 @@ fn add_changes(
             let key = [Field::Address, Field::Protocol, Field::Port];
             transaction.add_set(&drop_set(pod), &key, MapType::Recorded(MAX_DROPS));
         }
+
         reset_chain(transaction, &name, is_isolated);
         let own_address = AllowRule {
             direction,
@@ -249,22 +265,26 @@ fn add_changes(
             port: PortMatch::Any,
         };
         transaction.add_rule(&name, &expressions(family, &own_address));
-        policies
-            .iter()
-            .for_each(|policy| transaction.add_rule(&name, &[NftExpr::Jump(policy.clone())]));
-        // Two rules, because the first one ends early if the set is full.
+        for policy in policies {
+            transaction.add_rule(&name, &[NftExpr::Jump(policy.clone())]);
+        }
+
+        // Recording and dropping are separate rules, because recording ends its rule if the set is
+        // full.
         transaction.add_rule(&name, &record_drop(pod));
         transaction.add_rule(&name, &[NftExpr::Drop]);
         if !is_isolated {
             transaction.add_elements(direction.name(), std::iter::once(pod_element(pod)));
         }
     }
-    for pod in old
-        .isolated
-        .keys()
-        .filter(|pod| !new.isolated.contains_key(pod))
-    {
-        transaction.delete_elements(pod.0.name(), std::iter::once(pod_element(pod)));
+
+    // Delete what is no longer used, in the opposite order.
+    for pod in old.isolated.keys() {
+        if new.isolated.contains_key(pod) {
+            continue;
+        }
+        let (direction, _) = pod;
+        transaction.delete_elements(direction.name(), std::iter::once(pod_element(pod)));
         transaction.delete_chain(&pod_chain(pod));
         transaction.delete_set(&drop_set(pod));
     }
@@ -287,7 +307,11 @@ fn change_gateway_source(
     new: Option<&GatewaySource>,
 ) {
     let set = |source: Option<&GatewaySource>| {
-        Set::Pods(source.map(|it| it.destinations.clone()).unwrap_or_default())
+        Set::Pods(
+            source
+                .map(|source| source.destinations.clone())
+                .unwrap_or_default(),
+        )
     };
     write_set(
         transaction,
@@ -295,6 +319,7 @@ fn change_gateway_source(
         Some(&set(old)),
         &set(new),
     );
+
     transaction.flush_chain(GATEWAY_SOURCE);
     let Some(source) = new else { return };
     let translate = [
@@ -313,7 +338,8 @@ fn change_gateway_source(
     transaction.add_rule(GATEWAY_SOURCE, &[&from_gateway()[..], &translate].concat());
 }
 
-/// Unlike ARP, neighbour discovery passes the chains. It ends at the node, so it reaches no peer.
+/// Returns the rule that accepts neighbour discovery, which passes the chains, unlike ARP. This is
+/// safe, because its packets end at the node.
 fn accept_neighbour_discovery() -> [NftExpr; 5] {
     [
         NftExpr::Protocol { register: REGISTER },
@@ -351,15 +377,10 @@ fn go_to_pod_chain(family: IpFamily, direction: Direction) -> [NftExpr; 2] {
 }
 
 fn load_peer(family: IpFamily, direction: Direction) -> NftExpr {
-    load_address(
-        family,
-        REGISTER,
-        if direction == Direction::Ingress {
-            Source
-        } else {
-            Destination
-        },
-    )
+    match direction {
+        Direction::Ingress => load_address(family, REGISTER, Source),
+        Direction::Egress => load_address(family, REGISTER, Destination),
+    }
 }
 
 fn from_gateway() -> [NftExpr; 2] {
@@ -392,6 +413,7 @@ fn write_set(transaction: &mut NftTransaction, name: &str, old: Option<&Set>, ne
             MapType::Set,
         ),
     }
+
     let old = old.map(keys).unwrap_or_default();
     let new = keys(new);
     let element = |key: &Vec<u8>| (key.clone(), ElementValue::Nothing);
@@ -430,16 +452,18 @@ fn drop_set(pod: &(Direction, IpAddr)) -> String {
     format!("dropped-{}", pod_chain(pod))
 }
 
+/// Returns the rule that records the peer, protocol and port of a packet in the pod's drop set.
 fn record_drop(pod: &(Direction, IpAddr)) -> [NftExpr; 6] {
-    let family = IpFamily::of(pod.1);
+    let (direction, address) = *pod;
+    let family = IpFamily::of(address);
     [
-        // ICMP has its checksum in place of a port, so each packet would take an element.
+        // Skip ICMP. It has a checksum in place of the port, so each packet would take an element.
         NftExpr::Protocol { register: REGISTER },
         NftExpr::NotEqual {
             register: REGISTER,
             value: vec![icmp_protocol(family)],
         },
-        load_peer(family, pod.0),
+        load_peer(family, direction),
         NftExpr::Protocol {
             register: REGISTER + address_registers(family),
         },
@@ -457,7 +481,8 @@ fn record_drop(pod: &(Direction, IpAddr)) -> [NftExpr; 6] {
 }
 
 fn pod_element(pod: &(Direction, IpAddr)) -> Element {
-    (address_bytes(pod.1), ElementValue::Goto(pod_chain(pod)))
+    let (_, address) = *pod;
+    (address_bytes(address), ElementValue::Goto(pod_chain(pod)))
 }
 
 fn expressions(family: IpFamily, rule: &AllowRule) -> Vec<NftExpr> {
@@ -483,6 +508,7 @@ fn expressions(family: IpFamily, rule: &AllowRule) -> Vec<NftExpr> {
             },
         ],
     };
+
     match &rule.port {
         PortMatch::Any => {}
         PortMatch::Range(protocol, ports) => {

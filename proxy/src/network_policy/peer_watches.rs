@@ -1,4 +1,10 @@
-//! Watches the identities of the pods that the rules of a node depend on (docs/adr/062-agents-in-large-clusters.md).
+//! Watches the identities of the pods that the rules of a node depend on
+//! (docs/adr/062-agents-in-large-clusters.md).
+//!
+//! A *scope* is the set of pods that one watch receives, such as a namespace. The scopes change
+//! with the policies, and a pod can move between scopes when its labels change.
+//! [`PeerWatches::read`] merges the watches, and takes care that neither change looks like the
+//! deletion of a peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +33,8 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of such requests at the same time.
 const PARALLEL_LOOKUPS: usize = 16;
-/// Entry of all scopes in the disk cache. It replaces that of an informer of all identities, which earlier versions had.
+/// Key of all scopes in the disk cache. It equals the key of an informer of all identities, so it
+/// replaces the entry of earlier versions.
 const ENTRY: &str = "podidentities networking.orlop.dev   ";
 
 type Pods = Indexer<PodIdentity>;
@@ -83,7 +90,7 @@ impl PeerWatches {
 
     /// Starts the missing watches, and waits until they are listed or no server is available.
     async fn listed(&self, scopes: &BTreeSet<IdentityScope>, has_deadline: bool) {
-        let watches = Vec::from_iter(scopes.iter().map(|scope| self.watch(scope)));
+        let watches: Vec<_> = scopes.iter().map(|scope| self.watch(scope)).collect();
         for watch in watches {
             tokio::select! {
                 () = watch.pods.synced() => {}
@@ -94,6 +101,9 @@ impl PeerWatches {
     }
 
     /// Waits until the watch of a scope has all changes that precede this version of `pod`.
+    ///
+    /// # Errors
+    /// If the pods of the scope cannot be listed.
     pub async fn wait_until_recent(
         &self,
         scope: IdentityScope,
@@ -125,52 +135,58 @@ impl PeerWatches {
         Ok(())
     }
 
+    /// Returns the watch of a scope, and starts it if necessary.
     fn watch(&self, scope: &IdentityScope) -> ScopeWatch {
-        let start = || {
-            let informers = InformerFactory::new(self.client.clone());
-            let pods = informers.get(match scope.clone() {
-                IdentityScope::All => ListScope::all(),
-                IdentityScope::Namespace(name) => ListScope::namespace(name),
-                IdentityScope::Labels(labels) => ListScope {
-                    label_selector: Some(labels),
-                    ..ListScope::all()
-                },
-            });
-            // The task ends with the informer.
-            tokio::spawn(pods.subscribe().map(Ok).forward(self.sender.clone()));
-            ScopeWatch {
-                pods,
-                deadline: Instant::now() + LIST_TIMEOUT,
-                _informers: informers,
-            }
-        };
         self.watches
             .lock()
             .entry(scope.clone())
-            .or_insert_with(start)
+            .or_insert_with(|| self.start_watch(scope))
             .clone()
     }
 
-    /// Returns the pods of this node (`own`) together with those of `scopes`, and ends other watches. Calls must not overlap.
+    fn start_watch(&self, scope: &IdentityScope) -> ScopeWatch {
+        let informers = InformerFactory::new(self.client.clone());
+        let pods = informers.get(match scope.clone() {
+            IdentityScope::All => ListScope::all(),
+            IdentityScope::Namespace(name) => ListScope::namespace(name),
+            IdentityScope::Labels(labels) => ListScope {
+                label_selector: Some(labels),
+                ..ListScope::all()
+            },
+        });
+
+        // The task ends with the informer.
+        tokio::spawn(pods.subscribe().map(Ok).forward(self.sender.clone()));
+        ScopeWatch {
+            pods,
+            deadline: Instant::now() + LIST_TIMEOUT,
+            _informers: informers,
+        }
+    }
+
+    /// Returns `local_pods` together with the pods of `scopes`, and ends all other watches. Calls
+    /// must not overlap.
     ///
-    /// A peer that is missing in the result counts as deleted, and loses its connections. So the result has a pod once more
-    /// after its scope has ended, or after it has left the scope with a change of its labels.
+    /// A peer that is missing in the result counts as deleted, and loses its connections. So the
+    /// result has a pod once more after its scope has ended, or after it has left the scope with a
+    /// change of its labels.
     pub async fn read(
         &self,
         scopes: &BTreeSet<IdentityScope>,
-        own: &Pods,
+        local_pods: &Pods,
         is_peer: impl Fn(&PodIdentity) -> bool,
     ) -> Pods {
         // The first result has no deadline, because it replaces the rules of the previous process.
         let last = self.last_read.lock().clone();
         self.listed(scopes, last.is_some()).await;
+
+        // Until all scopes are listed, the disk cache stands in for the missing pods.
         let mut listed = self.watches.lock().clone();
         listed.retain(|_, watch| watch.pods.is_synced());
-        let mut stores = BTreeMap::from_iter(
-            listed
-                .iter()
-                .map(|(scope, watch)| (scope, watch.pods.store())),
-        );
+        let mut stores: BTreeMap<_, _> = listed
+            .iter()
+            .map(|(scope, watch)| (scope, watch.pods.store()))
+            .collect();
         let is_complete = scopes.iter().all(|scope| stores.contains_key(scope));
         let mut last = match last {
             None if !is_complete => LastRead {
@@ -180,11 +196,13 @@ impl PeerWatches {
             last => last.unwrap_or_default(),
         };
 
-        // The scopes were chosen for this state of the node's own pods.
+        // The local pods take precedence, because the scopes were chosen for this state of them.
         let mut pods = merge(stores.values().chain([&last.saved]).collect());
-        for pod in own.iter_shared() {
+        for pod in local_pods.iter_shared() {
             pods.insert(pod.key(), pod);
         }
+
+        // Find out whether the peers that have left a label scope were deleted or only relabelled.
         let missing = last.labelled.iter().flat_map(Pods::iter_shared);
         let missing = missing
             .filter(|pod| pods.get(&pod.key()).is_none() && is_peer(pod))
@@ -203,9 +221,14 @@ impl PeerWatches {
         // A pod that is still a peer is about to arrive in another watch.
         let arriving = relabelled.into_iter().filter(&is_peer).collect();
         last.labelled = stores.into_values().chain([arriving]).collect();
-        let has_saved_pods = is_complete && !std::mem::take(&mut last.saved).is_empty();
+
+        let has_saved_pods = is_complete && !last.saved.is_empty();
+        if is_complete {
+            last.saved = Pods::default();
+        }
         if has_saved_pods || !listed.keys().all(is_needed) {
-            // Ask for a result without the pods that are no longer watched. This cannot fail, because `self` owns the receiver.
+            // Ask for a result without the pods that are no longer watched. This cannot fail,
+            // because `self` owns the receiver.
             let _ = self.sender.unbounded_send(CacheChange::Synced);
         }
         *self.last_read.lock() = Some(last);
@@ -219,7 +242,8 @@ impl PeerWatches {
         pods
     }
 
-    /// Returns those of the pods that still exist. A watch reports a pod that no longer matches as deleted.
+    /// Returns the pods that still exist. A watch cannot tell, because it reports a pod that no
+    /// longer matches as deleted.
     async fn look_up(&self, pods: Vec<Arc<PodIdentity>>) -> Vec<PodIdentity> {
         let deadline = Instant::now() + LOOKUP_TIMEOUT;
         let look_up = |pod: Arc<PodIdentity>| async move {
@@ -227,13 +251,20 @@ impl PeerWatches {
             let list = self
                 .client
                 .list::<PodIdentity>(Some(pod.namespace()), &params);
-            let Ok(Ok(list)) = tokio::time::timeout_at(deadline, list).await else {
-                warn!(pod = %pod.key(), "cannot read a pod that was a peer of a NetworkPolicy, ending its connections");
-                return Vec::new();
+            let error = match tokio::time::timeout_at(deadline, list).await {
+                Ok(Ok(list)) => return list.items,
+                Ok(Err(error)) => error.to_string(),
+                Err(elapsed) => elapsed.to_string(),
             };
-            list.items
+            warn!(
+                %error,
+                pod = %pod.key(),
+                "cannot read a pod that was a peer of a NetworkPolicy, ending its connections"
+            );
+            Vec::new()
         };
-        let lookups = Vec::from_iter(pods.into_iter().map(look_up));
+
+        let lookups: Vec<_> = pods.into_iter().map(look_up).collect();
         futures::stream::iter(lookups)
             .buffer_unordered(PARALLEL_LOOKUPS)
             .concat()
@@ -260,13 +291,13 @@ impl PeerWatches {
 
 /// Returns the latest version of each pod.
 fn merge(mut stores: Vec<&Pods>) -> Pods {
-    // The largest one is not copied.
+    // Start from the largest store, whose clone shares its memory.
     stores.sort_by_key(|store| store.len());
     let mut pods = stores.pop().cloned().unwrap_or_default();
     for pod in stores.into_iter().flat_map(Pods::iter_shared) {
         if pods
             .get(&pod.key())
-            .is_none_or(|other| has_seen(pod.resource_version(), other))
+            .is_none_or(|merged| has_seen(pod.resource_version(), merged))
         {
             pods.insert(pod.key(), pod);
         }

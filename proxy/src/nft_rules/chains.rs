@@ -13,8 +13,8 @@ use super::elements::{
     AFFINITY, AFFINITY_BACKENDS, AFFINITY_IDS, BACKENDS, CHAINS, Scope, chain_name,
 };
 
-/// Registers of a rule. The client's address, the frontend and an ID are consecutive, so that neighbours form the longer
-/// keys. With IPv6, they and a backend fill all 16 registers.
+/// Registers of a rule. The client's address, the frontend and an ID are consecutive, so that
+/// neighbours form the longer keys. With IPv6, they and a backend fill all 16 registers.
 struct Registers {
     /// Beginning of the frontend's key.
     frontend: u32,
@@ -38,8 +38,8 @@ impl Registers {
 
     /// Evaluates an expression that loads an ID into `value`, where it can be part of another key.
     ///
-    /// `nft` can neither print the result of a lookup as a key, nor parse a random number as one. So the ID passes through
-    /// the packet mark, which is restored at once.
+    /// `nft` can neither print the result of a lookup as a key, nor parse a random number as one.
+    /// So the ID passes through the packet mark, which is restored at once.
     fn load_id(&self, load: NftExpr) -> [NftExpr; 5] {
         [
             load,
@@ -73,6 +73,7 @@ pub fn frontend_key(family: IpFamily, first: u32, scope: Scope) -> Vec<NftExpr> 
         offset: 2,
         length: 2,
     };
+
     match scope.key {
         FrontendKey::AddressAndPort => vec![address, protocol, port],
         FrontendKey::Port => vec![protocol, port],
@@ -83,22 +84,21 @@ pub fn frontend_key(family: IpFamily, first: u32, scope: Scope) -> Vec<NftExpr> 
 /// Goes to the chain that `map` has for a packet's frontend.
 pub fn dispatch(family: IpFamily, map: &str, scope: Scope) -> Vec<NftExpr> {
     let registers = Registers::new(family, scope);
-    let find = NftExpr::Lookup {
+    let find_chain_id = NftExpr::Lookup {
         set: scope.name(map),
         key: registers.frontend,
         into: Some(registers.value),
     };
-    let go = NftExpr::Lookup {
+    let go_to_chain = NftExpr::Lookup {
         set: CHAINS.to_owned(),
         key: registers.value,
         into: Some(VERDICT),
     };
-    [
-        &frontend_key(family, registers.frontend, scope)[..],
-        &registers.load_id(find),
-        &[go],
-    ]
-    .concat()
+
+    let mut rule = frontend_key(family, registers.frontend, scope);
+    rule.extend(registers.load_id(find_chain_id));
+    rule.push(go_to_chain);
+    rule
 }
 
 /// Returns the rules that refuse a connection.
@@ -132,9 +132,13 @@ pub fn add(transaction: &mut NftTransaction, family: IpFamily, chain: &Chain) {
     }
 }
 
+/// Returns the rules that pick a backend and translate the destination to it.
 fn selection_rules(family: IpFamily, selector: &Selector) -> Vec<Vec<NftExpr>> {
     let scope = Scope::new(selector.key, selector.clients);
-    let registers @ Registers { frontend, value } = Registers::new(family, scope);
+    let registers = Registers::new(family, scope);
+    let Registers { frontend, value } = registers;
+
+    // The rules below are assembled from these steps.
     let key = frontend_key(family, frontend, scope);
     let pick = registers.load_id(NftExpr::Random {
         register: value,
@@ -154,6 +158,7 @@ fn selection_rules(family: IpFamily, selector: &Selector) -> Vec<Vec<NftExpr>> {
             port: address + address_registers(family),
         },
     }];
+
     let mut rules = Vec::new();
     if selector.masquerade {
         rules.push(set_mark(MASQUERADE_MARK, true).to_vec());
@@ -173,6 +178,8 @@ fn selection_rules(family: IpFamily, selector: &Selector) -> Vec<Vec<NftExpr>> {
             timeout_seconds,
         };
         let connect = [&find_in(AFFINITY_BACKENDS)[..], &[remember], &translate].concat();
+
+        // A known client returns to its backend.
         rules.push(
             [
                 &key[..],
@@ -181,6 +188,7 @@ fn selection_rules(family: IpFamily, selector: &Selector) -> Vec<Vec<NftExpr>> {
             ]
             .concat(),
         );
+
         // The client is new, or its backend was removed. If the map is full, the last rule applies.
         let forget = [NftExpr::DeleteElement {
             set,
@@ -190,6 +198,8 @@ fn selection_rules(family: IpFamily, selector: &Selector) -> Vec<Vec<NftExpr>> {
         let find_id = registers.load_id(lookup(AFFINITY_IDS, frontend, value));
         rules.push([&key[..], &pick, &find_id, &forget, &connect].concat());
     }
+
+    // Without affinity, pick a backend at random.
     rules.push([&key[..], &pick, &find_in(BACKENDS), &translate].concat());
     rules
 }

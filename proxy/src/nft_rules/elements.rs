@@ -1,5 +1,5 @@
-//! Sets and maps of the service rules, and the encoding of their elements. Each field is padded to a multiple of 4
-//! bytes.
+//! Sets and maps of the service rules, and the encoding of their elements. Each field is padded to
+//! a multiple of 4 bytes.
 
 use hostnet::nftables::Field::{Address, Mark, Port, Protocol};
 use hostnet::nftables::{Element, ElementValue, Field, MapType, NftTransaction, address_bytes};
@@ -20,24 +20,24 @@ pub const AFFINITY: &str = "affinity";
 pub const AFFINITY_IDS: &str = "affinity-ids";
 /// Frontend and backend ID → backend.
 pub const AFFINITY_BACKENDS: &str = "affinity-backends";
-/// Backend address, twice.
+/// Pairs of source and destination in which a backend connects to itself.
 pub const HAIRPINS: &str = "hairpins";
-/// Backend address.
+/// Addresses of backends on this node, which need no masquerading.
 pub const LOCAL_BACKENDS: &str = "local-backends";
-/// Frontend.
+/// Frontends that have source ranges.
 pub const RESTRICTED: &str = "restricted";
 /// Frontend, and the first and last address of a network.
 pub const SOURCE_RANGES: &str = "source-ranges";
-/// Address.
+/// Load balancer addresses whose ports are closed unless they have a frontend.
 pub const POOL_ADDRESSES: &str = "pool-addresses";
 
-/// Frontends that have their own variant of [`FRONTENDS`], [`BACKENDS`] and the maps for session affinity. A constant in
-/// the key could tell them apart too, but `nft` cannot parse such a rule.
+/// Frontends that have their own variant of [`FRONTENDS`], [`BACKENDS`] and the maps for session
+/// affinity. A constant in the key could tell them apart too, but `nft` cannot parse such a rule.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Scope {
-    /// Fields that their keys have.
+    /// Fields that identify a frontend in these maps.
     pub key: FrontendKey,
-    /// Whether they are for [`Clients::Internal`].
+    /// Whether the maps are for [`Clients::Internal`].
     is_internal: bool,
 }
 
@@ -50,8 +50,8 @@ impl Scope {
         }
     }
 
-    fn of(frontend: Frontend, clients: Clients) -> Scope {
-        Scope::new(FrontendKey::of(frontend), clients)
+    fn for_frontend(frontend: Frontend, clients: Clients) -> Scope {
+        Scope::new(FrontendKey::for_frontend(frontend), clients)
     }
 
     /// Returns the name of this scope's variant of a map.
@@ -62,18 +62,14 @@ impl Scope {
 
     /// Returns the key of a frontend, followed by other fields.
     fn key(self, frontend: Frontend, rest: &[u8]) -> Vec<u8> {
-        let address = if self.key == FrontendKey::Port {
-            Vec::new()
-        } else {
-            address_bytes(frontend.address)
-        };
-        [
-            &address[..],
-            &[frontend.protocol.number(), 0, 0, 0],
-            &port_field(frontend.port),
-            rest,
-        ]
-        .concat()
+        let mut key = Vec::new();
+        if self.key != FrontendKey::Port {
+            key.extend(address_bytes(frontend.address));
+        }
+        key.extend([frontend.protocol.number(), 0, 0, 0]);
+        key.extend(port_field(frontend.port));
+        key.extend(rest);
+        key
     }
 }
 
@@ -89,22 +85,27 @@ fn key_suffix(key: FrontendKey) -> &'static str {
 pub fn add_sets(transaction: &mut NftTransaction) {
     const FRONTEND: &[Field] = &[Address, Protocol, Port];
     let id = MapType::Data(&[Mark]);
-    let with_port = MapType::Data(&[Address, Port]);
-    for (key, is_internal, frontend, backend) in [
-        (FrontendKey::AddressAndPort, false, FRONTEND, with_port),
-        (FrontendKey::AddressAndPort, true, FRONTEND, with_port),
-        (FrontendKey::Port, false, &[Protocol, Port], with_port),
-        (FrontendKey::Port, true, &[Protocol, Port], with_port),
-        (
-            FrontendKey::Address,
-            false,
-            &[Address, Protocol],
-            MapType::Data(&[Address]),
-        ),
+
+    for scope in [
+        Scope::new(FrontendKey::AddressAndPort, Clients::All),
+        Scope::new(FrontendKey::AddressAndPort, Clients::Internal),
+        Scope::new(FrontendKey::Port, Clients::All),
+        Scope::new(FrontendKey::Port, Clients::Internal),
+        Scope::new(FrontendKey::Address, Clients::All),
     ] {
-        let scope = Scope { key, is_internal };
+        let frontend: &[Field] = match scope.key {
+            FrontendKey::AddressAndPort => FRONTEND,
+            FrontendKey::Port => &[Protocol, Port],
+            FrontendKey::Address => &[Address, Protocol],
+        };
+        let backend = if scope.key == FrontendKey::Address {
+            MapType::Data(&[Address])
+        } else {
+            MapType::Data(&[Address, Port])
+        };
         let with_client = [&[Address], frontend].concat();
         let with_id = [frontend, &[Mark]].concat();
+
         transaction.add_set(&scope.name(FRONTENDS), frontend, id);
         transaction.add_set(&scope.name(BACKENDS), &with_id, backend);
         transaction.add_set(
@@ -115,6 +116,7 @@ pub fn add_sets(transaction: &mut NftTransaction) {
         transaction.add_set(&scope.name(AFFINITY_IDS), &with_id, id);
         transaction.add_set(&scope.name(AFFINITY_BACKENDS), &with_id, backend);
     }
+
     transaction.add_set(HOST_PORTS, FRONTEND, id);
     transaction.add_set(CHAINS, &[Mark], MapType::Verdict);
     transaction.add_set(HAIRPINS, &[Address, Address], MapType::Set);
@@ -130,21 +132,25 @@ pub fn add_sets(transaction: &mut NftTransaction) {
 
 /// Returns the set that has the element of an entry, and its variant.
 pub fn set_of(entry: &Entry) -> (&'static str, Scope) {
-    let only = |set| (set, Scope::default());
+    let unscoped = |set| (set, Scope::default());
     match *entry {
-        Entry::Chain(..) => only(CHAINS),
-        Entry::Frontend(_, Clients::HostIp, _) => only(HOST_PORTS),
-        Entry::Frontend(frontend, clients, _) => (FRONTENDS, Scope::of(frontend, clients)),
-        Entry::Backend(frontend, clients, ..) => (BACKENDS, Scope::of(frontend, clients)),
-        Entry::AffinityId(frontend, clients, ..) => (AFFINITY_IDS, Scope::of(frontend, clients)),
-        Entry::AffinityBackend(frontend, clients, ..) => {
-            (AFFINITY_BACKENDS, Scope::of(frontend, clients))
+        Entry::Chain(..) => unscoped(CHAINS),
+        Entry::Frontend(_, Clients::HostIp, _) => unscoped(HOST_PORTS),
+        Entry::Frontend(frontend, clients, _) => {
+            (FRONTENDS, Scope::for_frontend(frontend, clients))
         }
-        Entry::Hairpin(_) => only(HAIRPINS),
-        Entry::LocalBackend(_) => only(LOCAL_BACKENDS),
-        Entry::Restricted(_) => only(RESTRICTED),
-        Entry::SourceRange(..) => only(SOURCE_RANGES),
-        Entry::PoolAddress(_) => only(POOL_ADDRESSES),
+        Entry::Backend(frontend, clients, ..) => (BACKENDS, Scope::for_frontend(frontend, clients)),
+        Entry::AffinityId(frontend, clients, ..) => {
+            (AFFINITY_IDS, Scope::for_frontend(frontend, clients))
+        }
+        Entry::AffinityBackend(frontend, clients, ..) => {
+            (AFFINITY_BACKENDS, Scope::for_frontend(frontend, clients))
+        }
+        Entry::Hairpin(_) => unscoped(HAIRPINS),
+        Entry::LocalBackend(_) => unscoped(LOCAL_BACKENDS),
+        Entry::Restricted(_) => unscoped(RESTRICTED),
+        Entry::SourceRange(..) => unscoped(SOURCE_RANGES),
+        Entry::PoolAddress(_) => unscoped(POOL_ADDRESSES),
     }
 }
 
@@ -205,16 +211,15 @@ pub fn chain_name(chain: &Chain) -> String {
         SessionAffinity::None => format!("random-{}", selector.size),
         SessionAffinity::ClientIp(seconds) => format!("affinity-{seconds}s-{}", selector.size),
     };
-    let suffixes = [
-        (selector.masquerade, "-masquerade"),
-        (true, key_suffix(selector.key)),
-        (selector.clients == Clients::Internal, "-internal"),
-        (selector.clients == Clients::HostIp, "-host-ip"),
-    ];
-    name.extend(
-        suffixes
-            .into_iter()
-            .filter_map(|(applies, suffix)| applies.then_some(suffix)),
-    );
+
+    if selector.masquerade {
+        name.push_str("-masquerade");
+    }
+    name.push_str(key_suffix(selector.key));
+    match selector.clients {
+        Clients::All => {}
+        Clients::Internal => name.push_str("-internal"),
+        Clients::HostIp => name.push_str("-host-ip"),
+    }
     name
 }

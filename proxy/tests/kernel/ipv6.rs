@@ -69,7 +69,8 @@ pub fn services(mut node: Node) -> Result<(), Failed> {
         );
     }
     for (range, is_allowed) in [("2001:db8::/33", true), ("2001:db8:8000::/33", false)] {
-        // Without session affinity, because nft 1.0.6 cannot load updates of a map whose key has more than 16 bytes.
+        // Without session affinity, because nft 1.0.6 cannot load updates of a map whose key has
+        // more than 16 bytes.
         let mut all = rules(Protocol::Tcp, service, &[first], SessionAffinity::None);
         all.values_mut()
             .for_each(|pool| pool.source_ranges = Some(vec![range.parse().unwrap()]));
@@ -95,7 +96,8 @@ pub fn services(mut node: Node) -> Result<(), Failed> {
     Ok(())
 }
 
-/// The pod's address is on the loopback device, so its packets pass the rules for egress in the input hook.
+/// The pod's address is on the loopback device, so its packets pass the rules for egress in the
+/// input hook.
 pub fn policies(_: Node) -> Result<(), Failed> {
     let [pod, peer] = ["fd00::2", "2001:db8::1"].map(ip);
     add_addresses(&[pod, peer]);
@@ -138,7 +140,10 @@ pub fn policies(_: Node) -> Result<(), Failed> {
     }
     let drops = dropped_packets(None, pod)?;
     assert_eq!(
-        Vec::from_iter(drops.iter().map(|it| (it.peer, it.port))),
+        drops
+            .iter()
+            .map(|packet| (packet.peer, packet.port))
+            .collect::<Vec<_>>(),
         [(peer, 8080)]
     );
     shell(RELOAD);
@@ -158,7 +163,7 @@ pub fn announcements(node: Node) -> Result<(), Failed> {
         let owner = links.index_of("owner").await?.unwrap();
         let other = links.index_of("other").await?.unwrap();
         let [sender, receiver] =
-            [owner, other].map(|it| NeighbourSocket::open(None, it, IpFamily::V6).unwrap());
+            [owner, other].map(|link| NeighbourSocket::open(None, link, IpFamily::V6).unwrap());
         // Packets are lost until the devices are ready.
         for is_announcement in [false, true] {
             let exchange = async {
@@ -174,7 +179,7 @@ pub fn announcements(node: Node) -> Result<(), Failed> {
                     if let Some(claim) = received
                         .ok()
                         .transpose()?
-                        .filter(|it| it.is_announcement == is_announcement)
+                        .filter(|claim| claim.is_announcement == is_announcement)
                     {
                         return Ok::<_, Failed>((claim.address, claim.sender));
                     }

@@ -57,7 +57,8 @@ impl Network {
     fn run(&mut self, milliseconds: u64) {
         for _ in 0..milliseconds / STEP_MS {
             self.now += Duration::from_millis(STEP_MS);
-            // Sender, receiver, and whether it is an announcement. They arrive after all nodes have acted.
+            // Sender, receiver, and whether it is an announcement. They arrive after all nodes have
+            // acted.
             let mut packets = Vec::new();
             for index in 0..self.nodes.len() {
                 let node = &mut self.nodes[index];

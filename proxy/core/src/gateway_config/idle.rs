@@ -8,18 +8,14 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use super::replacement::without_terminating;
 
-/// Returns the slices of a Service without the pods that are being stopped. A request waits for the next pod instead.
+/// Returns the slices of a Service without the pods that are being stopped. A request waits for the
+/// next pod instead.
 pub(super) fn usable_slices(
     state: &State,
     slices: Vec<Arc<EndpointSlice>>,
 ) -> Vec<Arc<EndpointSlice>> {
-    if !state.accepts_slices(
-        slices
-            .iter()
-            .filter_map(|slice| slice.revision())
-            .max()
-            .unwrap_or(0),
-    ) {
+    let latest_revision = slices.iter().filter_map(|slice| slice.revision()).max();
+    if !state.accepts_slices(latest_revision.unwrap_or(0)) {
         return Vec::new();
     }
     without_terminating(slices)
@@ -41,8 +37,8 @@ mod tests {
             slice_revision: 7,
         };
         let count = |revision: &str| {
-            let endpoints =
-                [false, true].map(|it| json!({"addresses": [], "conditions": {"terminating": it}}));
+            let endpoints = [false, true]
+                .map(|flag| json!({"addresses": [], "conditions": {"terminating": flag}}));
             let metadata = json!({"resourceVersion": revision});
             let slice =
                 json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints});

@@ -1,7 +1,7 @@
-//! What the gateway of a node does for load balancers on the addresses of the nodes.
+//! Relays IPv6 connections for load balancers that use the addresses of the nodes.
 //!
-//! nftables cannot translate between the families. So for a Service without IPv6, the gateway accepts the TCP
-//! connections to the IPv6 addresses that the Node lists, and relays them.
+//! nftables cannot translate between the families. So for a Service without IPv6, the gateway
+//! accepts the TCP connections to the IPv6 addresses that the Node lists, and relays them.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -24,29 +24,30 @@ pub(super) struct LoadBalancer {
     /// Number and name of each port.
     ports: Vec<(u16, String)>,
     source_ranges: Option<Vec<IpNet>>,
-    /// `externalTrafficPolicy: Local` promises pods the address of the client, which a relay would hide. A Service
-    /// with IPv6 needs none.
+    /// Whether connections are relayed. A Service with IPv6 needs no relay. With
+    /// `externalTrafficPolicy: Local`, pods must see the client's address, which a relay would
+    /// hide.
     may_relay: bool,
 }
 
 impl LoadBalancer {
-    /// Returns `None` if the Service holds no such port.
-    pub(super) fn of(service: &Service) -> Option<Self> {
-        let held = ports_on_nodes(service);
-        let ports = service
-            .spec
-            .as_ref()?
-            .ports
-            .iter()
-            .flatten()
-            .filter_map(|port| {
-                let protocol = Protocol::parse(port.protocol.as_deref())?;
-                let number = u16::try_from(port.port).ok()?;
-                (protocol == Protocol::Tcp && held.contains(&(protocol, number)))
-                    .then(|| (number, port.name.clone().unwrap_or_default()))
-            });
-        let ports: Vec<_> = ports.collect();
-        (!ports.is_empty()).then(|| Self {
+    /// Returns `None` if the Service holds no TCP port of the nodes.
+    pub(super) fn from_service(service: &Service) -> Option<Self> {
+        let held_ports = ports_on_nodes(service);
+        let mut ports = Vec::new();
+        for port in service.spec.as_ref()?.ports.iter().flatten() {
+            if Protocol::parse(port.protocol.as_deref()) == Some(Protocol::Tcp)
+                && let Ok(number) = u16::try_from(port.port)
+                && held_ports.contains(&(Protocol::Tcp, number))
+            {
+                ports.push((number, port.name.clone().unwrap_or_default()));
+            }
+        }
+        if ports.is_empty() {
+            return None;
+        }
+
+        Some(Self {
             source: source_of(service),
             ports,
             source_ranges: admitted_networks(service),
@@ -60,8 +61,13 @@ impl LoadBalancer {
         self.ports.iter().any(|(held, _)| *held == port)
     }
 
-    /// Returns the fragment that relays its ports on the IPv6 addresses among these. `None` if there is nothing to relay.
+    /// Returns the fragment that relays the ports on each IPv6 address in `addresses`, or `None` if
+    /// there is nothing to relay.
     pub(super) fn relays(&self, addresses: &BTreeSet<IpAddr>) -> Option<Fragment> {
+        if !self.may_relay || !addresses.iter().any(IpAddr::is_ipv6) {
+            return None;
+        }
+
         let Source {
             kind,
             namespace,
@@ -74,8 +80,10 @@ impl LoadBalancer {
         };
         for (port, port_name) in &self.ports {
             let key = format!("{kind}/{namespace}/{name}:{port}");
+
+            // Listen on each address.
             let mut ids = Vec::new();
-            for ip in addresses.iter().filter(|ip| ip.is_ipv6() && self.may_relay) {
+            for ip in addresses.iter().filter(|ip| ip.is_ipv6()) {
                 let id = format!("{key}@{ip}");
                 let tcp = VirtualHost::new("", model::Protocol::Tcp(Vec::new()));
                 let host = VirtualHost {
@@ -90,6 +98,8 @@ impl LoadBalancer {
                 });
                 ids.push(id);
             }
+
+            // Route the connections of these listeners to the Service port.
             let backends = vec![Backend {
                 service: Some(key.clone()),
                 weight: 1,
@@ -105,19 +115,16 @@ impl LoadBalancer {
                 stream_routes: vec![route],
                 ..Attachment::default()
             });
-            let namespace = namespace.clone();
-            let name = name.clone();
-            let port_name = port_name.clone();
             fragment.services.insert(
                 key,
                 ServicePort {
-                    namespace,
-                    name,
-                    port_name,
+                    namespace: namespace.clone(),
+                    name: name.clone(),
+                    port_name: port_name.clone(),
                     ..ServicePort::default()
                 },
             );
         }
-        (!fragment.hosts.is_empty()).then_some(fragment)
+        Some(fragment)
     }
 }

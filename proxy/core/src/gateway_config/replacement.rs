@@ -1,6 +1,8 @@
-//! Finds the Services whose requests wait for the next pod when they have no endpoint (docs/adr/058-scale-to-zero.md).
+//! Finds the Services whose requests wait for the next pod when they have no endpoint
+//! (docs/adr/058-scale-to-zero.md).
 //!
-//! These are the Services of Apps. That is known before a pod is deleted, so no request arrives too early to be held.
+//! These are the Services of Apps. That is known before a pod is deleted, so no request arrives too
+//! early to be held.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +14,7 @@ use client_core::reflector::CacheChange;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 
-use crate::services::backends::is_ready;
+use crate::services::backends::{is_ready, is_terminating};
 
 /// Services of Apps that have a selector, by `NAMESPACE/NAME`.
 #[derive(Default)]
@@ -20,9 +22,9 @@ pub(super) struct AppServices(BTreeMap<String, AppService>);
 
 #[derive(Default)]
 struct AppService {
-    /// UIDs of the pods that were ready when it last had any.
+    /// UIDs of the most recent non-empty set of ready pods.
     ready_pods: BTreeSet<String>,
-    /// Whether it was deleted. Its requests wait until their route has changed too.
+    /// Whether the Service was deleted. Its requests keep waiting until their route changes too.
     is_deleted: bool,
 }
 
@@ -31,8 +33,6 @@ struct AppService {
 impl AppServices {
     /// Applies a change of a Service. Returns whether the configuration must be computed again.
     pub(super) fn apply(&mut self, change: &CacheChange<Service>) -> bool {
-        let has_selector =
-            |it: &Service| it.spec.as_ref().is_some_and(|spec| spec.selector.is_some());
         match change {
             CacheChange::Applied { new, .. }
                 if new.label(APP_LABEL).is_some() && has_selector(new) =>
@@ -52,7 +52,7 @@ impl AppServices {
         }
     }
 
-    /// Returns those of the `routed` Services whose requests wait if there is no endpoint.
+    /// Returns the Services in `routed` whose requests are held while there is no endpoint.
     pub(super) fn holding(
         &mut self,
         routed: &BTreeSet<Arc<str>>,
@@ -74,44 +74,52 @@ impl AppServices {
 // === impl AppService ===
 
 impl AppService {
-    /// Records the ready pods. Returns `false` if the last of them have failed, or if the workloads are scaled to 0.
+    /// Records the ready pods, and returns whether it is worth waiting for a pod. It is not if the
+    /// last ready pods became unready, or if the workloads are scaled to 0.
     fn expects_pod(&mut self, slices: &[Arc<EndpointSlice>]) -> bool {
         let endpoints = slices
             .iter()
             .flat_map(|slice| slice.endpoints.iter().flatten());
-        let staying: Vec<&Endpoint> = endpoints.filter(|it| !is_terminating(it)).collect();
-        let ready: BTreeSet<String> = staying
-            .iter()
-            .filter(|it| is_ready(it))
-            .filter_map(|it| pod_uid(it))
-            .cloned()
-            .collect();
-
-        let mut pods = staying.iter().filter_map(|it| pod_uid(it));
-        let has_failed = ready.is_empty() && pods.any(|uid| self.ready_pods.contains(uid));
-        if !ready.is_empty() {
-            self.ready_pods = ready;
+        let mut ready_pods = BTreeSet::new();
+        let mut has_failed_pod = false;
+        for endpoint in endpoints.filter(|endpoint| !is_terminating(endpoint)) {
+            let Some(uid) = pod_uid(endpoint) else {
+                continue;
+            };
+            if is_ready(endpoint) {
+                ready_pods.insert(uid.clone());
+            } else if self.ready_pods.contains(uid) {
+                has_failed_pod = true;
+            }
         }
-        !has_failed
-            && slices
-                .iter()
-                .all(|slice| slice.label(STOPPED_LABEL).is_none())
+
+        if !ready_pods.is_empty() {
+            self.ready_pods = ready_pods;
+        } else if has_failed_pod {
+            return false;
+        }
+        slices
+            .iter()
+            .all(|slice| slice.label(STOPPED_LABEL).is_none())
     }
 }
 
-/// Returns the slices without the pods that are being stopped. A request waits for the next pod instead.
+/// Returns the slices without the pods that are being stopped. A request waits for the next pod
+/// instead.
 pub(super) fn without_terminating(mut slices: Vec<Arc<EndpointSlice>>) -> Vec<Arc<EndpointSlice>> {
-    for endpoints in slices
-        .iter_mut()
-        .filter_map(|slice| Arc::make_mut(slice).endpoints.as_mut())
-    {
-        endpoints.retain(|it| !is_terminating(it));
+    for slice in &mut slices {
+        if let Some(endpoints) = &mut Arc::make_mut(slice).endpoints {
+            endpoints.retain(|endpoint| !is_terminating(endpoint));
+        }
     }
     slices
 }
 
-fn is_terminating(endpoint: &Endpoint) -> bool {
-    endpoint.conditions.as_ref().and_then(|it| it.terminating) == Some(true)
+fn has_selector(service: &Service) -> bool {
+    service
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.selector.is_some())
 }
 
 fn pod_uid(endpoint: &Endpoint) -> Option<&String> {

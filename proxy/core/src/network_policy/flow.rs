@@ -1,4 +1,4 @@
-//! What a compiled packet filter does with one connection.
+//! Evaluates a compiled packet filter for one connection, to find the policies that block it.
 
 use std::net::IpAddr;
 
@@ -30,10 +30,14 @@ pub fn blocking_policies(
     input: &PolicyInput,
     flow: &Flow,
 ) -> Vec<ObjectKey> {
-    let chains = ruleset.isolated.get(&(flow.direction, flow.pod));
-    let Some((chains, pod)) = chains.zip(input.local.get(&flow.pod)) else {
+    let Some(chains) = ruleset.isolated.get(&(flow.direction, flow.pod)) else {
         return Vec::new();
     };
+    let Some(pod) = input.local.get(&flow.pod) else {
+        return Vec::new();
+    };
+
+    // A pod may always connect to itself.
     let mut rules = chains
         .iter()
         .filter_map(|name| ruleset.chains.get(name))
@@ -41,6 +45,7 @@ pub fn blocking_policies(
     if flow.peer == Some(flow.pod) || rules.any(|rule| allows(ruleset, rule, flow)) {
         return Vec::new();
     }
+
     let policies = input.policies.in_namespace(&pod.key.namespace);
     policies
         .filter(|policy| chains.contains(&chain_name(policy, flow.direction)))
@@ -49,7 +54,11 @@ pub fn blocking_policies(
 }
 
 fn allows(ruleset: &PolicyRuleset, rule: &AllowRule, flow: &Flow) -> bool {
-    let has_peer = match (&rule.peer, flow.peer) {
+    matches_peer(ruleset, &rule.peer, flow) && matches_port(ruleset, &rule.port, flow)
+}
+
+fn matches_peer(ruleset: &PolicyRuleset, condition: &PeerMatch, flow: &Flow) -> bool {
+    match (condition, flow.peer) {
         (PeerMatch::Any, _) | (PeerMatch::LocalGateway, None) => true,
         (PeerMatch::Address(address), Some(peer)) => *address == peer,
         (PeerMatch::Set(name), Some(peer)) => match ruleset.sets.get(name) {
@@ -58,13 +67,16 @@ fn allows(ruleset: &PolicyRuleset, rule: &AllowRule, flow: &Flow) -> bool {
             _ => false,
         },
         _ => false,
+    }
+}
+
+fn matches_port(ruleset: &PolicyRuleset, condition: &PortMatch, flow: &Flow) -> bool {
+    let destination = match flow.direction {
+        Direction::Ingress => Some(flow.pod),
+        Direction::Egress => flow.peer,
     };
-    let destination = if flow.direction == Direction::Ingress {
-        Some(flow.pod)
-    } else {
-        flow.peer
-    };
-    let has_port = match &rule.port {
+
+    match condition {
         PortMatch::Any => true,
         PortMatch::Range(protocol, ports) => {
             *protocol == flow.protocol && ports.contains(&flow.port)
@@ -75,6 +87,5 @@ fn allows(ruleset: &PolicyRuleset, rule: &AllowRule, flow: &Flow) -> bool {
             }
             _ => false,
         },
-    };
-    has_peer && has_port
+    }
 }

@@ -1,29 +1,36 @@
 //! Decides whether caches are recent enough to start a pod.
 //!
-//! Pods and policies arrive through different watches, so a node can learn of a pod before it learns of a policy that
-//! was created earlier. It therefore reads them from the API server, and waits until its caches have caught up.
+//! Pods and policies arrive through different watches, so a node can learn of a pod before it
+//! learns of a policy that was created earlier. It therefore reads them from the API server, and
+//! waits until its caches have caught up.
 
 use std::collections::BTreeSet;
 
 use api_typed::object::Object;
 
-/// Returns whether a cache at `cache_version` has received this version of `object`, or a later change of it.
+/// Returns whether a cache at `cache_version` has received this version of `object`, or a later
+/// change of it.
 pub fn has_seen(cache_version: &str, object: &impl Object) -> bool {
     revision(cache_version) >= revision(object.resource_version())
 }
 
-/// Returns whether the `cached` objects are at least as recent as the `listed` ones. Each comes with the
-/// resource version of its collection.
+/// Returns whether the `cached` objects are at least as recent as the `listed` objects. Each comes
+/// with the resource version of its collection.
 ///
-/// These two versions cannot be compared: that of a list grows with every write in the cluster, that of a cache only with
-/// the changes of its objects.
+/// The two versions cannot be compared directly: a list's version grows with every write in the
+/// cluster, but a cache's version only grows when one of its objects changes.
 pub fn has_listed<'a, T: Object + 'a>(
     (cache_version, mut cached): (&str, impl Iterator<Item = &'a T>),
     (list_version, listed): (&str, &[T]),
 ) -> bool {
-    let uids = BTreeSet::from_iter(listed.iter().map(Object::uid));
-    let was_deleted = |object: &T| has_seen(list_version, object) && !uids.contains(&object.uid());
-    listed.iter().all(|object| has_seen(cache_version, object)) && !cached.any(was_deleted)
+    if !listed.iter().all(|object| has_seen(cache_version, object)) {
+        return false;
+    }
+
+    // An object that is older than the list but missing from it was deleted, so a cache that still
+    // contains it is behind.
+    let listed_uids: BTreeSet<_> = listed.iter().map(Object::uid).collect();
+    !cached.any(|object| has_seen(list_version, object) && !listed_uids.contains(&object.uid()))
 }
 
 fn revision(resource_version: &str) -> u64 {

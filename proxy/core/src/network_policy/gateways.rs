@@ -1,7 +1,10 @@
 //! Gateways as peers of policies (docs/adr/041-gateway-limits.md).
 //!
-//! The gateway of the pod's own node is recognized by its user. That of another node is recognized by a source address that
-//! nothing else uses: the node's own address is also the source of masqueraded connections to node ports.
+//! Policies select a gateway as if it were a pod with [`GATEWAY_LABEL`] in [`GATEWAY_NAMESPACE`].
+//!
+//! The filter recognizes the local gateway by its user ID. It recognizes the gateway of another
+//! node by its *identity*, a source address that nothing else uses. The node's address would not
+//! do, because it is also the source of masqueraded connections to node ports.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -40,7 +43,8 @@ pub struct GatewayNode {
 // === impl Gateways ===
 
 impl Gateways {
-    /// Describes the gateways of `nodes` for the node `own_name`. Pod CIDRs outside `cluster_cidr` are ignored.
+    /// Describes the gateways of `nodes` for the node `own_name`. Pod CIDRs outside `cluster_cidr`
+    /// are ignored.
     pub fn new<'a>(
         nodes: impl Iterator<Item = &'a Node>,
         own_name: &str,
@@ -52,12 +56,12 @@ impl Gateways {
             ..Gateways::default()
         };
         for node in nodes {
-            let gateway = GatewayNode::of(node, IpFamily::of(cluster_cidr))
-                .filter(|it| cluster_cidr.contains(&it.pod_cidr));
+            let gateway = GatewayNode::from_node(node, IpFamily::of(cluster_cidr))
+                .filter(|gateway| cluster_cidr.contains(&gateway.pod_cidr));
             if node.name() == own_name {
                 gateways.local = gateway;
-            } else {
-                gateways.remote.extend(gateway);
+            } else if let Some(gateway) = gateway {
+                gateways.remote.push(gateway);
             }
         }
         gateways
@@ -68,7 +72,7 @@ impl Gateways {
 
 impl GatewayNode {
     /// Returns `None` if the node has no pod CIDR of this family.
-    pub fn of(node: &Node, family: IpFamily) -> Option<GatewayNode> {
+    pub fn from_node(node: &Node, family: IpFamily) -> Option<GatewayNode> {
         let spec = node.spec.as_ref()?;
         let cidrs = spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten());
         let pod_cidr = cidrs
@@ -80,12 +84,14 @@ impl GatewayNode {
         })
     }
 
-    /// Returns the source address that identifies the gateway: the first one of the pod CIDR, which no pod gets.
+    /// Returns the source address that identifies the gateway: the first one of the pod CIDR, which
+    /// no pod gets.
     pub fn identity(&self) -> IpAddr {
         self.pod_cidr.network()
     }
 
-    /// Whether IP blocks contain an address of the gateway: its identity, or one from which the node itself connects.
+    /// Whether IP blocks contain an address of the gateway: its identity, or one from which the
+    /// node itself connects.
     pub(super) fn is_in(&self, ranges: &[RangeInclusive<IpAddr>]) -> bool {
         let addresses = [Some(self.identity()), nth(self.pod_cidr, 1), self.address];
         addresses
@@ -94,14 +100,14 @@ impl GatewayNode {
             .any(|address| contains(ranges, address))
     }
 
-    /// Whether IP blocks allow the gateway, but may lack the address from which its node connects. That depends on
-    /// whether the packets go through a tunnel.
+    /// Whether IP blocks allow the gateway, but may lack the address from which its node connects.
+    /// That depends on whether the packets go through a tunnel.
     pub(super) fn needs_identity_for(&self, ranges: &[RangeInclusive<IpAddr>]) -> bool {
         let sources = [nth(self.pod_cidr, 1), self.address];
-        self.is_in(ranges)
-            && !sources
-                .iter()
-                .all(|it| it.is_some_and(|address| contains(ranges, &address)))
+        let allows_all_sources = sources
+            .iter()
+            .all(|source| source.is_some_and(|address| contains(ranges, &address)));
+        self.is_in(ranges) && !allows_all_sources
     }
 }
 

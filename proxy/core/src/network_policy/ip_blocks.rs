@@ -9,18 +9,21 @@ use k8s_openapi::api::networking::v1::IPBlock;
 /// First and last address, as numbers.
 type Bounds = (u128, u128);
 
-/// Returns the addresses that at least one block contains, as sorted ranges that neither overlap nor touch. An exception
-/// applies only to its own block. Blocks that are not entirely of `family` contain nothing.
+/// Returns the addresses that at least one block contains, as sorted ranges that neither overlap
+/// nor touch. An exception applies only to its own block. Blocks that are not entirely of `family`
+/// contain nothing.
 pub fn ranges<'a>(
     family: IpFamily,
     blocks: impl Iterator<Item = &'a IPBlock>,
 ) -> Vec<RangeInclusive<IpAddr>> {
     let mut parts: Vec<Bounds> = blocks
-        .filter_map(|it| without_exceptions(family, it))
+        .filter_map(|block| without_exceptions(family, block))
         .flatten()
         .collect();
     parts.retain(|(first, last)| first <= last);
     parts.sort_unstable();
+
+    // Merge ranges that overlap or touch.
     let mut merged: Vec<Bounds> = Vec::new();
     for (first, last) in parts {
         match merged.last_mut() {
@@ -28,17 +31,21 @@ pub fn ranges<'a>(
             _ => merged.push((first, last)),
         }
     }
-    let address = |number: u128| match family {
-        IpFamily::V4 => IpAddr::V4(Ipv4Addr::from_bits(number as u32)),
-        IpFamily::V6 => IpAddr::V6(Ipv6Addr::from_bits(number)),
-    };
+
     merged
         .into_iter()
-        .map(|(first, last)| address(first)..=address(last))
+        .map(|(first, last)| to_address(family, first)..=to_address(family, last))
         .collect()
 }
 
-/// Returns the gaps between the exceptions of a block. Some can be empty.
+fn to_address(family: IpFamily, bits: u128) -> IpAddr {
+    match family {
+        IpFamily::V4 => IpAddr::V4(Ipv4Addr::from_bits(bits as u32)),
+        IpFamily::V6 => IpAddr::V6(Ipv6Addr::from_bits(bits)),
+    }
+}
+
+/// Returns the gaps between the exceptions of a block. A gap is empty if it ends before it starts.
 fn without_exceptions(family: IpFamily, block: &IPBlock) -> Option<Vec<Bounds>> {
     let (mut start, end) = parse(family, &block.cidr)?;
     let mut exceptions: Vec<_> = block
@@ -48,26 +55,33 @@ fn without_exceptions(family: IpFamily, block: &IPBlock) -> Option<Vec<Bounds>> 
         .map(|cidr| parse(family, cidr))
         .collect::<Option<_>>()?;
     exceptions.sort_unstable();
+
     let mut parts = Vec::new();
     for (first, last) in exceptions {
-        parts.extend(first.checked_sub(1).map(|before| (start, before.min(end))));
-        let Some(after) = last.checked_add(1) else {
+        if first > 0 {
+            parts.push((start, end.min(first - 1)));
+        }
+        if last == u128::MAX {
             return Some(parts);
-        };
-        start = start.max(after);
+        }
+        start = start.max(last + 1);
     }
     parts.push((start, end));
     Some(parts)
 }
 
+/// Returns the bounds of a CIDR, or `None` if it is invalid or of the other family.
 fn parse(family: IpFamily, cidr: &str) -> Option<Bounds> {
-    Some(
-        match cidr.parse::<IpNet>().ok().filter(|it| family.has(*it))? {
-            IpNet::V4(it) => (
-                it.network().to_bits().into(),
-                it.broadcast().to_bits().into(),
-            ),
-            IpNet::V6(it) => (it.network().to_bits(), it.broadcast().to_bits()),
-        },
-    )
+    let cidr: IpNet = cidr.parse().ok()?;
+    if !family.has(cidr) {
+        return None;
+    }
+    Some((to_bits(cidr.network()), to_bits(cidr.broadcast())))
+}
+
+fn to_bits(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(address) => address.to_bits().into(),
+        IpAddr::V6(address) => address.to_bits(),
+    }
 }

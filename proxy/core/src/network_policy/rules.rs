@@ -28,9 +28,9 @@ type PodsByNamespace<'a> = BTreeMap<&'a str, Vec<AddressedPod<'a>>>;
 pub struct PolicyRule<'a> {
     /// Namespace of the policy.
     namespace: &'a str,
-    /// Its `from` or `to`.
+    /// Entries of `from` for ingress, or of `to` for egress.
     pub peers: &'a [NetworkPolicyPeer],
-    /// Its ports.
+    /// Destination ports that the rule allows.
     pub ports: &'a [NetworkPolicyPort],
 }
 
@@ -58,7 +58,8 @@ impl<'a> RuleCompiler<'a> {
         }
     }
 
-    /// Adds the chain of a policy with its sets. `selected` are the pods of this node that the policy selects.
+    /// Adds the chain of a policy with its sets. `selected` are the pods of this node that the
+    /// policy selects.
     pub fn add_chain(
         &self,
         ruleset: &mut PolicyRuleset,
@@ -74,6 +75,8 @@ impl<'a> RuleCompiler<'a> {
                 ruleset.sets.insert(set_name.clone(), set);
                 set_name
             };
+
+            // Collect the conditions for peers: selected pods, gateways and IP blocks.
             let peer_pods = select(self.input, rule, &self.pods);
             let mut peers = Vec::new();
             if rule.peers.is_empty() {
@@ -86,7 +89,9 @@ impl<'a> RuleCompiler<'a> {
             let ranges = rule.ranges(self.input.family());
             if direction == Direction::Ingress {
                 let (is_local_allowed, remote) = self.gateways(rule, &ranges);
-                peers.extend(is_local_allowed.then_some(PeerMatch::LocalGateway));
+                if is_local_allowed {
+                    peers.push(PeerMatch::LocalGateway);
+                }
                 if !remote.is_empty() {
                     peers.push(PeerMatch::Set(add_set("gateways", Set::Pods(remote))));
                 }
@@ -96,6 +101,7 @@ impl<'a> RuleCompiler<'a> {
                 peers.push(PeerMatch::Set(add_set("blocks", Set::Ranges(ranges))));
             }
 
+            // Collect the conditions for ports, by number and by name.
             let mut ports: Vec<PortMatch> = rule.ports.iter().filter_map(numbered_ports).collect();
             if rule.ports.is_empty() {
                 ports.push(PortMatch::Any);
@@ -110,6 +116,7 @@ impl<'a> RuleCompiler<'a> {
                 ports.push(PortMatch::Set(add_set("ports", Set::Ports(named))));
             }
 
+            // Allow each combination of a peer and a port.
             for peer in &peers {
                 chain.extend(ports.iter().map(|port| AllowRule {
                     direction,
@@ -124,7 +131,8 @@ impl<'a> RuleCompiler<'a> {
         ruleset.chains.insert(name, chain);
     }
 
-    /// Returns whether an ingress rule allows the gateway of this node, and the identities of the others that it allows.
+    /// Returns whether an ingress rule allows the gateway of this node, and the identities of the
+    /// others that it allows.
     fn gateways(
         &self,
         rule: &PolicyRule<'_>,
@@ -144,32 +152,30 @@ impl<'a> RuleCompiler<'a> {
         )
     }
 
-    /// Returns rules for the cluster DNS, if an egress rule would allow queries to [`dns_pod`]. The address is not put
-    /// into the set of the peers: it belongs to the node, whose other ports must not become reachable.
+    /// Returns rules for the cluster DNS, if an egress rule would allow queries to [`dns_pod`]. The
+    /// address is not put into the set of the peers: it belongs to the node, whose other ports must
+    /// not become reachable.
     fn dns_rules(&self, rule: &PolicyRule<'_>) -> Vec<AllowRule> {
         let dns = PodsByNamespace::from([(DNS_NAMESPACE, vec![(self.input.dns, &self.dns_pod)])]);
         if !rule.peers.is_empty() && select(self.input, rule, &dns).is_empty() {
             return Vec::new();
         }
-        let named = rule.resolve_names(dns.values().flatten());
-        let allows = |protocol: &Protocol| {
-            let mut numbered = rule.ports.iter().filter_map(numbered_ports);
-            rule.ports.is_empty()
-                || named.contains(&(self.input.dns, *protocol, DNS_PORT))
-                || numbered.any(|ports| {
-                    matches!(ports, PortMatch::Range(listed, range) if listed == *protocol && range.contains(&DNS_PORT))
-                })
-        };
-        let rule = |protocol| AllowRule {
-            direction: Direction::Egress,
-            peer: PeerMatch::Address(self.input.dns),
-            port: PortMatch::Range(protocol, DNS_PORT..=DNS_PORT),
-        };
-        [Protocol::Udp, Protocol::Tcp]
-            .into_iter()
-            .filter(allows)
-            .map(rule)
-            .collect()
+
+        let named_ports = rule.resolve_names(dns.values().flatten());
+        let mut dns_rules = Vec::new();
+        for protocol in [Protocol::Udp, Protocol::Tcp] {
+            let is_allowed = rule.ports.is_empty()
+                || named_ports.contains(&(self.input.dns, protocol, DNS_PORT))
+                || rule.lists_number(protocol, DNS_PORT);
+            if is_allowed {
+                dns_rules.push(AllowRule {
+                    direction: Direction::Egress,
+                    peer: PeerMatch::Address(self.input.dns),
+                    port: PortMatch::Range(protocol, DNS_PORT..=DNS_PORT),
+                });
+            }
+        }
+        dns_rules
     }
 }
 
@@ -189,80 +195,97 @@ impl PolicyRule<'_> {
             .any(|port| matches!(port.port, Some(IntOrString::String(_))))
     }
 
-    /// Returns the ports of `pods` that this rule has by name.
+    fn lists_number(&self, protocol: Protocol, number: u16) -> bool {
+        self.ports.iter().any(|port| match numbered_ports(port) {
+            Some(PortMatch::Range(listed, range)) => listed == protocol && range.contains(&number),
+            _ => false,
+        })
+    }
+
+    fn lists_name(&self, protocol: Protocol, name: &str) -> bool {
+        self.ports.iter().any(|port| {
+            matches!(&port.port, Some(IntOrString::String(listed)) if listed == name)
+                && Protocol::parse(port.protocol.as_deref()) == Some(protocol)
+        })
+    }
+
+    /// Returns the ports of `pods` that this rule lists by name.
     fn resolve_names<'p>(
         &self,
         pods: impl Iterator<Item = &'p AddressedPod<'p>>,
     ) -> BTreeSet<(IpAddr, Protocol, u16)> {
-        let resolve = |address, declared: &NamedPort| {
-            let protocol = Protocol::parse(declared.protocol.as_deref())?;
-            let is_listed = self.ports.iter().any(|port| {
-                matches!(&port.port, Some(IntOrString::String(name)) if *name == declared.name)
-                    && Protocol::parse(port.protocol.as_deref()) == Some(protocol)
-            });
-            is_listed.then_some((address, protocol, declared.port))
-        };
-        pods.flat_map(|(address, pod)| {
-            pod.spec
-                .ports
-                .iter()
-                .filter_map(move |port| resolve(*address, port))
-        })
-        .collect()
+        let mut ports = BTreeSet::new();
+        for (address, pod) in pods {
+            for port in &pod.spec.ports {
+                if let Some(protocol) = Protocol::parse(port.protocol.as_deref())
+                    && self.lists_name(protocol, &port.name)
+                {
+                    ports.insert((*address, protocol, port.port));
+                }
+            }
+        }
+        ports
     }
 }
 
-/// Returns those of `pods` that the selectors of a rule's peers select.
+/// Returns the pods that match the selectors of any peer of a rule.
 fn select<'p>(
     input: &PolicyInput,
     rule: &PolicyRule<'_>,
     pods: &PodsByNamespace<'p>,
 ) -> Vec<AddressedPod<'p>> {
-    let mut found = Vec::new();
+    let mut selected = Vec::new();
     for peer in rule.peers.iter().filter(|peer| peer.ip_block.is_none()) {
-        let [namespace_selector, pod_selector] = [&peer.namespace_selector, &peer.pod_selector]
-            .map(|selector| {
-                selector
-                    .as_ref()
-                    .map(|selector| label_selector(Some(selector)))
-            });
-        let is_selected = |name: &str| match &namespace_selector {
-            None => name == rule.namespace,
-            Some(selector) => {
-                let namespace = input.namespaces.get_by_name("", name);
-                namespace.is_some_and(|namespace| selector.matches(&namespace.metadata.labels))
+        let compile = |selector| label_selector(Some(selector));
+        let namespace_selector = peer.namespace_selector.as_ref().map(compile);
+        let pod_selector = peer.pod_selector.as_ref().map(compile);
+
+        for (&namespace, candidates) in pods {
+            let is_namespace_selected = match &namespace_selector {
+                None => namespace == rule.namespace,
+                Some(selector) => input
+                    .namespaces
+                    .get_by_name("", namespace)
+                    .is_some_and(|namespace| selector.matches(&namespace.metadata.labels)),
+            };
+            if !is_namespace_selected {
+                continue;
             }
-        };
-        let candidates = pods
-            .iter()
-            .filter(|(name, _)| is_selected(name))
-            .flat_map(|(_, pods)| pods);
-        found.extend(candidates.filter(|(_, pod)| {
-            pod_selector
-                .as_ref()
-                .is_none_or(|selector| selector.matches(&pod.metadata.labels))
-        }));
+
+            selected.extend(candidates.iter().filter(|(_, pod)| match &pod_selector {
+                Some(selector) => selector.matches(&pod.metadata.labels),
+                None => true,
+            }));
+        }
     }
-    found
+    selected
 }
 
-/// Whether a set of a policy can have the address or a named port of a pod of another node.
-pub fn refers_to(input: &PolicyInput, policy: &NetworkPolicy, pod: AddressedPod<'_>) -> bool {
-    let pods = PodsByNamespace::from([(pod.1.namespace(), vec![pod])]);
-    let is_peer = |rule: &PolicyRule<'_>| !select(input, rule, &pods).is_empty();
-    let has_port = |rule: &PolicyRule<'_>| !rule.resolve_names(pods.values().flatten()).is_empty();
-    // The rules of an oversized policy are not compiled.
-    let compiled = |direction| {
-        if size(policy, direction) <= MAX_SIZE_PER_NAMESPACE {
-            rules(policy, direction)
-        } else {
-            Vec::new()
+/// Returns whether the sets of a policy can contain the address or a named port of a remote pod.
+pub fn refers_to(
+    input: &PolicyInput,
+    policy: &NetworkPolicy,
+    (address, pod): AddressedPod<'_>,
+) -> bool {
+    let pods = PodsByNamespace::from([(pod.namespace(), vec![(address, pod)])]);
+    for direction in [Direction::Ingress, Direction::Egress] {
+        // The rules of an oversized policy are not compiled.
+        if size(policy, direction) > MAX_SIZE_PER_NAMESPACE {
+            continue;
         }
-    };
-    compiled(Direction::Ingress).iter().any(is_peer)
-        || compiled(Direction::Egress)
-            .iter()
-            .any(|rule| is_peer(rule) || has_port(rule))
+
+        for rule in rules(policy, direction) {
+            if !select(input, &rule, &pods).is_empty() {
+                return true;
+            }
+            if direction == Direction::Egress
+                && !rule.resolve_names(pods.values().flatten()).is_empty()
+            {
+                return true;
+            }
+        }
+    }
+    false
 }
 
 /// Whether the ingress rules of a policy recognize a gateway only by its identity.
@@ -275,7 +298,8 @@ pub fn needs_identity(input: &PolicyInput, policy: &NetworkPolicy, gateway: &Gat
 
 /// Whether the selectors of a rule select the pod that a gateway counts as.
 fn selects_gateway(input: &PolicyInput, rule: &PolicyRule<'_>) -> bool {
-    let labels = Some([(GATEWAY_LABEL.0.to_owned(), GATEWAY_LABEL.1.to_owned())].into());
+    let (key, value) = GATEWAY_LABEL;
+    let labels = Some([(key.to_owned(), value.to_owned())].into());
     let pod = PodIdentity {
         metadata: ObjectMeta {
             labels,
@@ -290,18 +314,15 @@ fn selects_gateway(input: &PolicyInput, rule: &PolicyRule<'_>) -> bool {
     !select(input, rule, &pods).is_empty()
 }
 
-/// Returns the number of rules, selectors and ports of a policy. IP blocks are cheap, and not counted.
+/// Returns the number of rules, selectors and ports of a policy. IP blocks are cheap, and not
+/// counted.
 pub fn size(policy: &NetworkPolicy, direction: Direction) -> usize {
-    let selectors = |rule: &PolicyRule<'_>| {
-        rule.peers
-            .iter()
-            .filter(|peer| peer.ip_block.is_none())
-            .count()
-    };
-    rules(policy, direction)
-        .iter()
-        .map(|rule| 1 + selectors(rule) + rule.ports.len())
-        .sum()
+    let mut size = 0;
+    for rule in rules(policy, direction) {
+        let selectors = rule.peers.iter().filter(|peer| peer.ip_block.is_none());
+        size += 1 + selectors.count() + rule.ports.len();
+    }
+    size
 }
 
 /// Returns the rules of a policy for a direction.
@@ -323,6 +344,7 @@ pub fn rules(policy: &NetworkPolicy, direction: Direction) -> Vec<PolicyRule<'_>
             .map(|rule| (&rule.to, &rule.ports))
             .collect(),
     };
+
     let rules = lists.into_iter().map(|(peers, ports)| PolicyRule {
         namespace: policy.namespace(),
         peers: peers.as_deref().unwrap_or_default(),
@@ -336,7 +358,8 @@ fn numbered_ports(port: &NetworkPolicyPort) -> Option<PortMatch> {
     let range = match &port.port {
         None => 0..=u16::MAX,
         Some(IntOrString::Int(first)) => {
-            u16::try_from(*first).ok()?..=u16::try_from(port.end_port.unwrap_or(*first)).ok()?
+            let last = port.end_port.unwrap_or(*first);
+            u16::try_from(*first).ok()?..=u16::try_from(last).ok()?
         }
         Some(IntOrString::String(_)) => return None,
     };
@@ -346,8 +369,8 @@ fn numbered_ports(port: &NetworkPolicyPort) -> Option<PortMatch> {
     ))
 }
 
-/// Returns the pod that the cluster DNS counts as. It runs on the node itself, but policies that were written for other
-/// clusters allow it by the labels and port names of CoreDNS.
+/// Returns the pod that the cluster DNS counts as. It runs on the node itself, but policies that
+/// were written for other clusters allow it by the labels and port names of CoreDNS.
 fn dns_pod() -> PodIdentity {
     let port = |name: &str, protocol: &str| NamedPort {
         name: name.to_owned(),

@@ -1,4 +1,5 @@
-//! Decides which pods of other nodes a node has to watch (docs/adr/062-agents-in-large-clusters.md).
+//! Decides which pods of other nodes a node has to watch
+//! (docs/adr/062-agents-in-large-clusters.md).
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,8 @@ use k8s_openapi::api::networking::v1::NetworkPolicyPeer;
 
 use super::{Direction, MAX_SIZE_PER_NAMESPACE, PolicyInput, directions, rules, selects};
 
-/// Maximum number of scopes. Together with the other watches of an agent, they fit into one connection.
+/// Maximum number of scopes. Together with the other watches of an agent, they fit into one
+/// connection.
 pub(super) const MAX_SCOPES: usize = 64;
 /// Number of namespaces of a peer above which its pod selector is watched instead.
 const MAX_NAMESPACES_PER_PEER: usize = 8;
@@ -26,12 +28,13 @@ pub enum IdentityScope {
     Labels(String),
 }
 
-/// Returns scopes with all pods of other nodes that the filters of a node depend on. There is an input for each IP family,
-/// whose `pods` are only those that are bound to the node.
+/// Returns scopes that cover all remote pods on which the filters of a node depend. There is one
+/// input per IP family, and its `pods` are only the pods that are bound to the node.
 ///
-/// These count even without a sandbox: a scope could not be listed again for a pod that restarts while no server is available.
+/// A bound pod counts even while it has no sandbox. Otherwise its scopes would end when it
+/// restarts, and could not be listed again while no API server is available.
 pub fn identity_scopes(inputs: &[PolicyInput]) -> BTreeSet<IdentityScope> {
-    let scopes = BTreeSet::from_iter(inputs.iter().flat_map(scopes_of_filter));
+    let scopes: BTreeSet<_> = inputs.iter().flat_map(scopes_of_filter).collect();
     if scopes.len() > MAX_SCOPES || scopes.contains(&IdentityScope::All) {
         return [IdentityScope::All].into();
     }
@@ -43,18 +46,16 @@ fn scopes_of_filter(input: &PolicyInput) -> BTreeSet<IdentityScope> {
     let mut peers = Vec::new();
     for policy in input.policies.iter() {
         let namespace = policy.namespace();
-        if input
-            .gateways
-            .local
-            .is_some_and(|gateway| rules::needs_identity(input, policy, &gateway))
+
+        // The source NAT of the gateway needs the addresses of the pods that the policy selects.
+        if let Some(gateway) = &input.gateways.local
+            && rules::needs_identity(input, policy, gateway)
         {
             scopes.insert(IdentityScope::Namespace(namespace.to_owned()));
         }
-        if !input
-            .pods
-            .in_namespace(namespace)
-            .any(|pod| selects(policy, pod))
-        {
+
+        let mut local_pods = input.pods.in_namespace(namespace);
+        if !local_pods.any(|pod| selects(policy, pod)) {
             continue;
         }
 
@@ -62,29 +63,27 @@ fn scopes_of_filter(input: &PolicyInput) -> BTreeSet<IdentityScope> {
             for rule in rules(policy, direction) {
                 // Without a selector, a name can refer to a port of any pod.
                 let has_any_pod =
-                    rule.peers.is_empty() || rule.peers.iter().any(|it| it.ip_block.is_some());
+                    rule.peers.is_empty() || rule.peers.iter().any(|peer| peer.ip_block.is_some());
                 if direction == Direction::Egress && has_any_pod && rule.has_named_port() {
                     scopes.insert(IdentityScope::All);
                 }
-                peers.extend(
-                    rule.peers
-                        .iter()
-                        .filter(|it| it.ip_block.is_none())
-                        .map(|it| (namespace, it)),
-                );
+                for peer in rule.peers {
+                    if peer.ip_block.is_none() {
+                        peers.push((namespace, peer));
+                    }
+                }
             }
         }
     }
 
-    // Each peer is compared with all namespaces, and starting pods wait for that.
+    // Each peer is compared with all namespaces while starting pods wait, so give up if there are
+    // too many.
     if peers.len() > MAX_SIZE_PER_NAMESPACE {
         return [IdentityScope::All].into();
     }
-    scopes.extend(
-        peers
-            .into_iter()
-            .flat_map(|(namespace, peer)| scopes_of_peer(input, namespace, peer)),
-    );
+    for (namespace, peer) in peers {
+        scopes.extend(scopes_of_peer(input, namespace, peer));
+    }
     scopes
 }
 
@@ -98,18 +97,20 @@ fn scopes_of_peer(
         return vec![IdentityScope::Namespace(namespace.to_owned())];
     };
     let selector = label_selector(Some(selector));
-    let selected = input
+    let namespaces: Vec<_> = input
         .namespaces
         .iter()
-        .filter(|it| selector.matches(&it.metadata.labels));
-    let namespaces =
-        Vec::from_iter(selected.map(|it| IdentityScope::Namespace(it.name().to_owned())));
+        .filter(|namespace| selector.matches(&namespace.metadata.labels))
+        .map(|namespace| IdentityScope::Namespace(namespace.name().to_owned()))
+        .collect();
 
+    // One watch with the pod selector can replace the watches of many namespaces.
     let labels = peer
         .pod_selector
         .as_ref()
-        .map(|it| label_selector(Some(it)).to_string());
-    match labels.filter(|labels| (1..=MAX_SELECTOR_BYTES).contains(&labels.len())) {
+        .map(|selector| label_selector(Some(selector)).to_string())
+        .filter(|labels| !labels.is_empty() && labels.len() <= MAX_SELECTOR_BYTES);
+    match labels {
         Some(labels) if selector.is_everything() || namespaces.len() > MAX_NAMESPACES_PER_PEER => {
             vec![IdentityScope::Labels(labels)]
         }

@@ -29,7 +29,8 @@ struct Connection {
     port: Option<(Protocol, u16)>,
 }
 
-/// Objects as JSON. Pod number N has the address 10.244.0.N; those with even numbers run on this node.
+/// Objects as JSON. Pod number N has the address 10.244.0.N; those with even numbers run on this
+/// node.
 #[derive(Clone, Debug)]
 struct Cluster {
     namespaces: Vec<Value>,
@@ -401,7 +402,8 @@ proptest! {
     }
 }
 
-/// Returns pods with these values of the label `app`, of which all accept connections from those with `client`.
+/// Returns pods with these values of the label `app`, of which all accept connections from those
+/// with `client`.
 fn clients_only(apps: &[&str]) -> Cluster {
     let pods = apps
         .iter()
@@ -501,7 +503,8 @@ fn oversized_policy_allows_nothing() {
     }
 }
 
-/// Returns whether the IPv6 filter lets `source` reach fd00::1, which accepts these peers. The pod fd00::2 is a `client`.
+/// Returns whether the IPv6 filter lets `source` reach fd00::1, which accepts these peers. The pod
+/// fd00::2 is a `client`.
 fn reaches_by_ipv6(from: &Value, source: &str) -> bool {
     let mut cluster = clients_only(&["server", "client"]);
     (

@@ -1,7 +1,6 @@
 //! Selects the backends of a Service port from its EndpointSlices.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
 use formats::cidr::IpFamily;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, EndpointSlice};
@@ -38,20 +37,16 @@ impl<'a> PortEndpoints<'a> {
         node: &'a LocalNode,
     ) -> Self {
         let mut endpoints = Vec::new();
-        for slice in slices
-            .iter()
-            .filter(|slice| slice.address_type == family.name())
-        {
-            if let Some(number) = port(slice) {
-                endpoints.extend(
-                    slice
-                        .endpoints
-                        .iter()
-                        .flatten()
-                        .map(|endpoint| (endpoint, number)),
-                );
+        for slice in slices {
+            if slice.address_type == family.name()
+                && let Some(number) = port(slice)
+            {
+                for endpoint in slice.endpoints.iter().flatten() {
+                    endpoints.push((endpoint, number));
+                }
             }
         }
+
         PortEndpoints {
             endpoints,
             family,
@@ -68,9 +63,10 @@ impl<'a> PortEndpoints<'a> {
         self.select(|endpoint| is_on(endpoint, self.node) && is_serving_while_terminating(endpoint))
     }
 
-    /// Returns the backends for the traffic policy `Cluster`. Endpoints on unreachable nodes count only if no other is
-    /// usable: the probes can be wrong, and refusing a connection is never better than trying.
-    pub fn all(&self) -> Vec<Backend> {
+    /// Returns the backends for the traffic policy `Cluster`. Endpoints on unreachable nodes count
+    /// only if no other is usable: the probes can be wrong, and refusing a connection is never
+    /// better than trying.
+    pub fn cluster_wide(&self) -> Vec<Backend> {
         let mut endpoints = self.endpoints.clone();
         endpoints.retain(|(endpoint, _)| !is_on_any(endpoint, &self.node.unreachable_nodes));
         let reachable = PortEndpoints { endpoints, ..*self }.preferred();
@@ -83,34 +79,27 @@ impl<'a> PortEndpoints<'a> {
 
     /// Returns the backends that are not terminating, whether they are ready or not.
     pub fn not_terminating(&self) -> Vec<Backend> {
-        self.select(|endpoint| {
-            endpoint.conditions.as_ref().and_then(|it| it.terminating) != Some(true)
-        })
+        self.select(|endpoint| !is_terminating(endpoint))
     }
 
-    /// Returns the backends with a hint for this node, otherwise those with a hint for its zone, otherwise all.
+    /// Returns the first group of backends that is not empty: hinted for this node, hinted for its
+    /// zone, ready, or terminating but still serving.
     fn preferred(&self) -> Vec<Backend> {
-        let for_node = |hints: &EndpointHints| {
-            let nodes = hints.for_nodes.as_ref().filter(|nodes| !nodes.is_empty())?;
-            Some(nodes.iter().any(|node| node.name == self.node.name))
-        };
-        let for_zone = |hints: &EndpointHints| {
-            let zones = hints.for_zones.as_ref().filter(|zones| !zones.is_empty())?;
-            Some(
-                zones
-                    .iter()
-                    .any(|zone| Some(&zone.name) == self.node.zone.as_ref()),
-            )
-        };
-        let non_empty = |backends: Vec<Backend>| (!backends.is_empty()).then_some(backends);
-        non_empty(self.hinted(for_node))
-            .or_else(|| non_empty(self.hinted(for_zone)))
-            .or_else(|| non_empty(self.select(is_ready)))
-            .unwrap_or_else(|| self.select(is_serving_while_terminating))
+        let mut backends = self.hinted(|hints| is_hinted_for_node(hints, self.node));
+        if backends.is_empty() {
+            backends = self.hinted(|hints| is_hinted_for_zone(hints, self.node));
+        }
+        if backends.is_empty() {
+            backends = self.select(is_ready);
+        }
+        if backends.is_empty() {
+            backends = self.select(is_serving_while_terminating);
+        }
+        backends
     }
 
-    /// Returns the ready backends whose hints match. `matches` returns `None` for a missing hint. Then no hint counts,
-    /// because the hints are just being added or removed (KEP-2433).
+    /// Returns the ready backends whose hints match. `matches` returns `None` for a missing hint.
+    /// Then no hint counts, because the hints are just being added or removed (KEP-2433).
     fn hinted(&self, matches: impl Fn(&EndpointHints) -> Option<bool>) -> Vec<Backend> {
         let hint = |endpoint: &Endpoint| matches(endpoint.hints.as_ref()?);
         if self
@@ -124,17 +113,19 @@ impl<'a> PortEndpoints<'a> {
     }
 
     fn select(&self, matches: impl Fn(&Endpoint) -> bool) -> Vec<Backend> {
-        // An endpoint can be in several slices.
+        // An endpoint can be in several slices, so the map removes duplicates.
         let mut backends = BTreeMap::new();
-        for (endpoint, port) in self
-            .endpoints
-            .iter()
-            .filter(|(endpoint, _)| matches(endpoint))
-        {
-            // The API refuses only link-local addresses, as in Kubernetes.
-            let is_usable =
-                |it: &IpAddr| self.family.has(*it) && !formats::cidr::may_be_cloud_metadata(*it);
-            for address in addresses(endpoint.addresses.iter()).filter(is_usable) {
+        for (endpoint, port) in &self.endpoints {
+            if !matches(endpoint) {
+                continue;
+            }
+
+            for address in addresses(endpoint.addresses.iter()) {
+                // The API server rejects only link-local addresses, as in Kubernetes, so other
+                // metadata addresses must be skipped here.
+                if !self.family.has(address) || formats::cidr::may_be_cloud_metadata(address) {
+                    continue;
+                }
                 let backend = Backend {
                     address,
                     port: *port,
@@ -145,6 +136,22 @@ impl<'a> PortEndpoints<'a> {
         }
         backends.into_values().collect()
     }
+}
+
+/// Returns whether the hints name the node, or `None` if there are no node hints.
+fn is_hinted_for_node(hints: &EndpointHints, node: &LocalNode) -> Option<bool> {
+    let nodes = hints.for_nodes.as_ref().filter(|nodes| !nodes.is_empty())?;
+    Some(nodes.iter().any(|hint| hint.name == node.name))
+}
+
+/// Returns whether the hints name the node's zone, or `None` if there are no zone hints.
+fn is_hinted_for_zone(hints: &EndpointHints, node: &LocalNode) -> Option<bool> {
+    let zones = hints.for_zones.as_ref().filter(|zones| !zones.is_empty())?;
+    Some(
+        zones
+            .iter()
+            .any(|hint| Some(&hint.name) == node.zone.as_ref()),
+    )
 }
 
 fn target_port(port_name: &str, slice: &EndpointSlice) -> Option<u16> {
@@ -176,6 +183,14 @@ pub fn is_ready(endpoint: &Endpoint) -> bool {
         .as_ref()
         .and_then(|conditions| conditions.ready)
         .unwrap_or(true)
+}
+
+/// Returns whether the pod of an endpoint is being stopped.
+pub fn is_terminating(endpoint: &Endpoint) -> bool {
+    endpoint
+        .conditions
+        .as_ref()
+        .is_some_and(|conditions| conditions.terminating == Some(true))
 }
 
 /// Returns whether an endpoint is terminating, but still accepts connections.

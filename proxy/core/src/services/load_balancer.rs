@@ -1,4 +1,11 @@
-//! What a node does for a Service of type LoadBalancer: frontends, bound ports, announcements and health checks.
+//! Computes the frontends, bound ports, announcements and health checks of a node for a Service of
+//! type LoadBalancer.
+//!
+//! They depend on the [`AddressSource`] of the Service:
+//!
+//! - `Nodes`: each node serves the ports on its own addresses, and binds them.
+//! - `Pool`: the Service has a virtual address, which one node announces.
+//! - No source: another implementation has written the addresses to the status.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -18,8 +25,9 @@ use super::{
     AddressUse, BackendPool, Frontend, LocalNode, Protocol, ServiceRules, families, port_number,
 };
 
-/// Returns frontends that refuse connections, for the ports that a Service holds on an address of the pool. They apply
-/// where [`rules`] has none, so the address never leads to the programs of the node that announces it.
+/// Returns frontends that refuse connections, for the ports that a Service holds on an address of
+/// the pool. They apply where [`rules`] has none, so the address never leads to the programs of the
+/// node that announces it.
 pub(super) fn closed_pool_ports(service: &Service) -> ServiceRules {
     let mut rules = ServiceRules::new();
     if AddressSource::of(service) == Some(AddressSource::Pool) {
@@ -29,22 +37,21 @@ pub(super) fn closed_pool_ports(service: &Service) -> ServiceRules {
             ..BackendPool::default()
         };
         for address in virtual_addresses(service) {
-            rules.extend(ports(service).map(|(protocol, port)| {
-                (
-                    Frontend {
-                        address,
-                        protocol,
-                        port,
-                    },
-                    closed.clone(),
-                )
-            }));
+            for (protocol, port) in ports(service) {
+                let frontend = Frontend {
+                    address,
+                    protocol,
+                    port,
+                };
+                rules.insert(frontend, closed.clone());
+            }
         }
     }
     rules
 }
 
-/// Returns the frontends of a port on the load balancer's addresses of one family. `external` has their backends.
+/// Returns the frontends of a port on the load balancer's addresses of one family. `external` has
+/// their backends.
 pub(super) fn rules(
     service: &Service,
     family: IpFamily,
@@ -58,11 +65,13 @@ pub(super) fn rules(
     if !is_load_balancer(service) || !is_assigned {
         return ServiceRules::new();
     }
+
     let (addresses, pool) = match (source, is_gateway(service)) {
         (Some(AddressSource::Nodes), true) => return ServiceRules::new(),
-        (Some(AddressSource::Nodes), false) => (own_addresses(service, node), external.clone()),
+        (Some(AddressSource::Nodes), false) => (node_addresses(service, node), external.clone()),
         (Some(AddressSource::Pool), true) => {
-            // Any user can set the label, and a program that listens on all addresses would get the connections.
+            // Accept only ports on which the gateway listens. Any user can label a Service as a
+            // Gateway's, and could otherwise reach any program that listens on all addresses.
             let mut addresses = virtual_addresses(service);
             addresses.retain(|address| {
                 protocol == Protocol::Tcp && gateway_may_listen(node, *address, port)
@@ -84,36 +93,42 @@ pub(super) fn rules(
         ),
         (None, _) => (virtual_addresses(service), external.clone()),
     };
-    let rule = |address: IpAddr| {
+
+    let mut rules = ServiceRules::new();
+    for address in addresses {
+        if !family.has(address) {
+            continue;
+        }
+        let frontend = Frontend {
+            address,
+            protocol,
+            port,
+        };
         let source_ranges = source_ranges(service, address, node);
         let pool = BackendPool {
             source_ranges,
             exclusive: source.is_some(),
             ..pool.clone()
         };
-        (
-            Frontend {
-                address,
-                protocol,
-                port,
-            },
-            pool,
-        )
-    };
-    addresses
-        .into_iter()
-        .filter(|it| family.has(*it))
-        .map(rule)
-        .collect()
+        rules.insert(frontend, pool);
+    }
+    rules
 }
 
 /// Returns the addresses on which a node serves a load balancer that has no address of its own.
-fn own_addresses(service: &Service, node: &LocalNode) -> Vec<IpAddr> {
-    let main = &node.load_balancer_addresses;
-    let others = node
+fn node_addresses(service: &Service, node: &LocalNode) -> Vec<IpAddr> {
+    let main_addresses = &node.load_balancer_addresses;
+    if main_addresses.is_empty() {
+        return Vec::new();
+    }
+
+    let other_addresses = node
         .served_addresses()
-        .filter(|it| !main.is_empty() && !main.contains(it));
-    in_families(service, main.iter().copied().chain(others))
+        .filter(|address| !main_addresses.contains(address));
+    in_families(
+        service,
+        main_addresses.iter().copied().chain(other_addresses),
+    )
 }
 
 fn gateway_may_listen(node: &LocalNode, address: IpAddr, port: u16) -> bool {
@@ -122,7 +137,8 @@ fn gateway_may_listen(node: &LocalNode, address: IpAddr, port: u16) -> bool {
         .is_none_or(|sockets| sockets.contains(&(address, port).into()))
 }
 
-/// Returns the addresses that packets still have as their destination when they arrive at a node (KEP-1860).
+/// Returns the addresses that packets still have as their destination when they arrive at a node
+/// (KEP-1860).
 fn virtual_addresses(service: &Service) -> Vec<IpAddr> {
     let ingress = ingress(service)
         .iter()
@@ -133,13 +149,15 @@ fn virtual_addresses(service: &Service) -> Vec<IpAddr> {
 fn in_families(service: &Service, addresses: impl Iterator<Item = IpAddr>) -> Vec<IpAddr> {
     let families = families(service);
     addresses
-        .filter(|it| families.contains(&IpFamily::of(*it)))
+        .filter(|address| families.contains(&IpFamily::of(*address)))
         .collect()
 }
 
 fn ports(service: &Service) -> impl Iterator<Item = (Protocol, u16)> {
-    assigned_ports(service)
-        .filter_map(|(protocol, port)| Protocol::parse(Some(protocol)).zip(port_number(port)))
+    assigned_ports(service).filter_map(|(protocol, port)| {
+        let protocol = Protocol::parse(Some(protocol))?;
+        Some((protocol, port_number(port)?))
+    })
 }
 
 /// Returns the networks that may connect to a load balancer; `None` if all may.
@@ -152,39 +170,43 @@ pub(crate) fn admitted_networks(service: &Service) -> Option<Vec<IpNet>> {
     addresses::source_ranges(field, service.annotation(SOURCE_RANGES_ANNOTATION))
 }
 
-/// Returns the networks that may connect to an address. Ranges that are invalid or of the other family match no client.
+/// Returns the networks that may connect to an address. Ranges that are invalid or of the other
+/// family match no client.
 fn source_ranges(service: &Service, address: IpAddr, node: &LocalNode) -> Option<Vec<IpNet>> {
     let mut ranges = admitted_networks(service)?;
     ranges.retain(|range| IpFamily::of(address).has(*range));
-    // Connections of the announcing node come from the address itself.
-    if node
+
+    // Connections of the announcing node come from the load balancer's address, so admit that
+    // address if the node is admitted.
+    let is_node_admitted = node
         .load_balancer_addresses
         .iter()
-        .any(|own| ranges.iter().any(|range| range.contains(own)))
-    {
+        .any(|node_address| ranges.iter().any(|range| range.contains(node_address)));
+    if is_node_admitted {
         ranges.push(address.into());
     }
     Some(ranges)
 }
 
-/// Returns the frontends on the node's own addresses. The node must bind each before it redirects connections, so that
-/// it takes no port from another program.
+/// Returns the frontends on the node's own addresses. The node must bind each before it redirects
+/// connections, so that it takes no port from another program.
 pub fn bound_frontends(service: &Service, node: &LocalNode) -> Vec<Frontend> {
     let ports = ports_on_nodes(service);
-    let on = |address| {
-        ports.iter().map(move |&(protocol, port)| Frontend {
-            address,
-            protocol,
-            port,
-        })
-    };
-    own_addresses(service, node)
-        .into_iter()
-        .flat_map(on)
-        .collect()
+    let mut frontends = Vec::new();
+    for address in node_addresses(service, node) {
+        for &(protocol, port) in &ports {
+            frontends.push(Frontend {
+                address,
+                protocol,
+                port,
+            });
+        }
+    }
+    frontends
 }
 
-/// Returns the ports that a Service holds on the addresses of the nodes, unless it is that of a Gateway.
+/// Returns the ports that a Service holds on the addresses of the nodes. The Service of a Gateway
+/// holds none.
 pub(crate) fn ports_on_nodes(service: &Service) -> Vec<(Protocol, u16)> {
     let is_on_nodes = AddressSource::of(service) == Some(AddressSource::Nodes);
     if is_on_nodes && is_load_balancer(service) && !is_gateway(service) {
@@ -194,8 +216,9 @@ pub(crate) fn ports_on_nodes(service: &Service) -> Vec<(Protocol, u16)> {
     }
 }
 
-/// Returns the addresses of the pool that the node may announce. With `externalTrafficPolicy: Local`, it needs a ready
-/// endpoint in the family of the address, or a terminating one if no node has a ready one.
+/// Returns the addresses of the pool that the node may announce. With
+/// `externalTrafficPolicy: Local`, it needs a ready endpoint in the family of the address, or a
+/// terminating one if no node has a ready one.
 pub fn announceable_addresses(
     service: &Service,
     slices: &[&EndpointSlice],
@@ -206,16 +229,17 @@ pub fn announceable_addresses(
     if !is_in_pool || node.load_balancer_addresses.is_empty() {
         return Vec::new();
     }
+
     let mut addresses = virtual_addresses(service);
     if has_local_policy(service) && !is_gateway(service) {
         addresses.retain(|address| {
-            let all = || endpoints(slices, IpFamily::of(*address));
-            let is_usable = if all().any(is_ready) {
-                is_ready
+            let family = IpFamily::of(*address);
+            let mut local = endpoints(slices, family).filter(|endpoint| is_on(endpoint, node));
+            if endpoints(slices, family).any(is_ready) {
+                local.any(is_ready)
             } else {
-                is_serving_while_terminating
-            };
-            all().any(|endpoint| is_on(endpoint, node) && is_usable(endpoint))
+                local.any(is_serving_while_terminating)
+            }
         });
     }
     addresses
@@ -223,13 +247,17 @@ pub fn announceable_addresses(
 
 /// Returns the frontends of `healthCheckNodePort`: one for each family of the Service.
 pub fn health_check_frontends(service: &Service) -> Vec<Frontend> {
+    if !is_load_balancer(service) || !has_local_policy(service) {
+        return Vec::new();
+    }
     let port = service
         .spec
         .as_ref()
         .and_then(|spec| port_number(spec.health_check_node_port?));
-    let Some(port) = port.filter(|_| is_load_balancer(service) && has_local_policy(service)) else {
+    let Some(port) = port else {
         return Vec::new();
     };
+
     let frontend = |family: IpFamily| Frontend {
         address: family.unspecified(),
         protocol: Protocol::Tcp,

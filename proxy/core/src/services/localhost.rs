@@ -1,8 +1,9 @@
 //! TCP node ports on 127.0.0.1.
 //!
-//! The kernel routes a packet from 127.0.0.1 to another host only with `route_localnet` on the outgoing device, which
-//! would open the host's loopback addresses to its neighbours (CVE-2020-8558). So a socket of the proxy accepts these
-//! connections, and forwards them to the same port on the node's address, where the service rules apply.
+//! The kernel routes a packet from 127.0.0.1 to another host only with `route_localnet` on the
+//! outgoing device, which would open the host's loopback addresses to its neighbours
+//! (CVE-2020-8558). So a socket of the proxy accepts these connections, and forwards them to the
+//! same port on the node's address, where the service rules apply.
 
 use std::net::Ipv4Addr;
 
@@ -13,16 +14,20 @@ use super::{
     AddressUse, BackendPool, Frontend, LocalNode, Protocol, ServiceRules, families, port_number,
 };
 
-/// Returns the frontends on which the proxy listens for a Service. There are none unless both the node and the Service
-/// have IPv4.
+/// Returns the frontends on which the proxy listens for a Service. There are none unless both the
+/// node and the Service have IPv4.
 pub fn localhost_frontends(service: &Service, node: &LocalNode) -> Vec<Frontend> {
-    let has_ipv4 = node.address.is_some() && families(service).contains(&IpFamily::V4);
-    let ports = service
-        .spec
+    let Some(spec) = &service.spec else {
+        return Vec::new();
+    };
+    if node.address.is_none() || !families(service).contains(&IpFamily::V4) {
+        return Vec::new();
+    }
+
+    spec.ports
         .iter()
-        .flat_map(|spec| spec.ports.iter().flatten());
-    ports
-        .filter(|port| has_ipv4 && Protocol::parse(port.protocol.as_deref()) == Some(Protocol::Tcp))
+        .flatten()
+        .filter(|port| Protocol::parse(port.protocol.as_deref()) == Some(Protocol::Tcp))
         .filter_map(|port| port.node_port.and_then(port_number))
         .map(|port| Frontend {
             address: Ipv4Addr::LOCALHOST.into(),
@@ -32,10 +37,11 @@ pub fn localhost_frontends(service: &Service, node: &LocalNode) -> Vec<Frontend>
         .collect()
 }
 
-/// Adds the rules that let connections pass to the sockets of [`localhost_frontends`]. A node port without backends
-/// gets none, so that it still refuses connections.
+/// Adds the rules that let connections pass to the sockets of [`localhost_frontends`]. A node port
+/// without backends gets none, so that it still refuses connections.
 ///
-/// The caller must remove the frontends that it cannot bind: another program must not get their connections.
+/// The caller must remove the frontends that it cannot bind: another program must not get their
+/// connections.
 pub fn add_localhost_rules(rules: &mut ServiceRules, service: &Service, node: &LocalNode) {
     for frontend in localhost_frontends(service, node) {
         let node_port = rules.get(&Frontend {
@@ -85,8 +91,8 @@ mod tests {
             add_localhost_rules(&mut rules, &service, &node);
             let ports: Vec<u16> = rules
                 .keys()
-                .filter(|it| it.address.is_loopback())
-                .map(|it| it.port)
+                .filter(|frontend| frontend.address.is_loopback())
+                .map(|frontend| frontend.port)
                 .collect();
             assert_eq!(ports, expected);
         }

@@ -7,7 +7,8 @@ use super::load_balancer::{
 };
 use super::*;
 
-/// The node `a` in the zone `x`, whose gateway listens on 192.0.2.7:80. It cannot reach the node `lost`.
+/// The node `a` in the zone `x`, whose gateway listens on 192.0.2.7:80. It cannot reach the node
+/// `lost`.
 pub(crate) fn node() -> LocalNode {
     LocalNode {
         name: "a".into(),
@@ -35,7 +36,7 @@ pub(crate) fn node_object(external: &[&str]) -> Node {
 /// Returns a node with these `ExternalIP`s, whose host has public addresses of both families.
 pub(crate) fn public_node(external: &[&str]) -> LocalNode {
     let host_addresses = ["10.0.0.1", "203.0.113.1", "2001:db8::1"]
-        .map(|it| it.parse().unwrap())
+        .map(|text| text.parse().unwrap())
         .into();
     LocalNode {
         host_addresses,
@@ -53,7 +54,8 @@ fn service(mut spec: Value) -> Service {
     serde_json::from_value(json!({"spec": spec})).unwrap()
 }
 
-/// Returns a load balancer without a cluster IP, to which Orlop has assigned 192.0.2.7 and the port 80.
+/// Returns a load balancer without a cluster IP, to which Orlop has assigned 192.0.2.7 and the port
+/// 80.
 pub(crate) fn load_balancer(ip_mode: &str, mut spec: Value) -> Service {
     (spec["type"], spec["clusterIP"]) = (json!("LoadBalancer"), json!(""));
     let ingress =
@@ -66,8 +68,8 @@ pub(crate) fn load_balancer(ip_mode: &str, mut spec: Value) -> Service {
     }
 }
 
-/// Each endpoint is `LAST_BYTE NODE CONDITION [ZONE_HINT [NODE_HINT]]`. The condition is `ready`, `unready`, `serving`
-/// (but terminating) or `terminating`.
+/// Each endpoint is `LAST_BYTE NODE CONDITION [ZONE_HINT [NODE_HINT]]`. The condition is `ready`,
+/// `unready`, `serving` (but terminating) or `terminating`.
 fn slice(endpoints: &[&str]) -> EndpointSlice {
     let endpoint = |line: &&str| {
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -286,7 +288,10 @@ fn headless_slice_has_no_backends() {
     slice.metadata.labels = Some([(HEADLESS_LABEL.into(), String::new())].into());
     let rules = build_service_rules(&service(json!({})), &[&slice], &node());
     assert_eq!(
-        Vec::from_iter(rules.values().map(|pool| pool.backends.len())),
+        rules
+            .values()
+            .map(|pool| pool.backends.len())
+            .collect::<Vec<_>>(),
         [0]
     );
 }
@@ -319,7 +324,10 @@ fn load_balancer_is_served_and_restricted_on_each_ipv4_address_that_the_node_lis
     let node = public_node(&["203.0.113.1", "198.51.100.1", "2001:db8::1"]);
     let rules = build_service_rules(&web, &[], &node);
     assert_eq!(
-        Vec::from_iter(rules.keys().map(|it| it.address.to_string())),
+        rules
+            .keys()
+            .map(|frontend| frontend.address.to_string())
+            .collect::<Vec<_>>(),
         ["10.0.0.1", "203.0.113.1"]
     );
     assert!(rules.values().all(|pool| pool.source_ranges.is_some()));
@@ -359,7 +367,10 @@ fn external_ip_does_not_open_the_address_of_the_pool() {
         },
     );
     assert_eq!(
-        Vec::from_iter(rules.values().map(|pool| pool.address_use)),
+        rules
+            .values()
+            .map(|pool| pool.address_use)
+            .collect::<Vec<_>>(),
         [AddressUse::Pool]
     );
 }
@@ -382,7 +393,10 @@ fn port_of_a_gateway_is_closed_unless_the_gateway_listens_on_it() {
             },
         );
         assert_eq!(
-            Vec::from_iter(rules.values().map(|pool| pool.address_use)),
+            rules
+                .values()
+                .map(|pool| pool.address_use)
+                .collect::<Vec<_>>(),
             [expected]
         );
     }
@@ -513,7 +527,10 @@ fn gateway_uses_ipv6_backends_only_without_ipv4_ones() {
     for (endpoints, expected) in [(BOTH, &[2, 3][..]), (&["2 a unready"], &[9])] {
         let backends = cluster_backends("http", &[&ipv6_slice(), &slice(endpoints)], &node());
         assert_eq!(
-            Vec::from_iter(backends.iter().map(|it| last_byte(it.address))),
+            backends
+                .iter()
+                .map(|backend| last_byte(backend.address))
+                .collect::<Vec<_>>(),
             expected
         );
     }

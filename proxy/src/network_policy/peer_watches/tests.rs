@@ -16,8 +16,8 @@ use super::*;
 /// Namespace whose list never ends.
 const STALLED: &str = "stalled";
 
-/// Writes of pods in the order of their revisions: namespace, and the label `app` unless the pod is deleted. Each namespace
-/// has at most one pod, which has its name.
+/// Writes of pods in the order of their revisions: namespace, and the label `app` unless the pod is
+/// deleted. Each namespace has at most one pod, which has its name.
 type Writes = Vec<(&'static str, Option<&'static str>)>;
 
 /// Returns the identities that a request selects at a revision, by name.
@@ -29,7 +29,9 @@ fn selected(writes: &Writes, revision: usize, uri: &str) -> BTreeMap<&'static st
         let has_label =
             |app: &&str| !uri.contains("labelSelector") || uri.contains(&format!("app%3D{app}"));
         pods.remove(name);
-        if let Some(app) = app.filter(has_label).filter(|_| is_in_namespace) {
+        if let Some(app) = app.filter(has_label)
+            && is_in_namespace
+        {
             let version = (index + 1).to_string();
             let metadata = json!({"namespace": name, "name": name, "resourceVersion": version, "labels": {"app": app}});
             pods.insert(*name, json!({"metadata": metadata, "ip": "10.244.0.2"}));
@@ -42,15 +44,17 @@ fn respond(writes: watch::Receiver<Writes>, uri: String) -> BoxStream<'static, V
     if uri.contains(STALLED) {
         return stream::pending().boxed();
     }
-    let Some((_, version)) = uri
-        .split_once("resourceVersion=")
-        .filter(|_| uri.contains("watch=true"))
-    else {
-        let writes = writes.borrow();
-        let items = Vec::from_iter(selected(&writes, writes.len(), &uri).into_values());
-        let list =
-            json!({"metadata": {"resourceVersion": writes.len().to_string()}, "items": items});
-        return stream::iter([list]).boxed();
+    let version = match uri.split_once("resourceVersion=") {
+        Some((_, version)) if uri.contains("watch=true") => version,
+        _ => {
+            let writes = writes.borrow();
+            let items: Vec<_> = selected(&writes, writes.len(), &uri)
+                .into_values()
+                .collect();
+            let list =
+                json!({"metadata": {"resourceVersion": writes.len().to_string()}, "items": items});
+            return stream::iter([list]).boxed();
+        }
     };
 
     let start: usize = version.split('&').next().unwrap().parse().unwrap();
@@ -70,7 +74,8 @@ fn respond(writes: watch::Receiver<Writes>, uri: String) -> BoxStream<'static, V
     stream::iter(start..).filter_map(event).boxed()
 }
 
-/// Returns the writes of a server that has the pods `a` and `b` with the label `app=client`, and watches of it.
+/// Returns the writes of a server that has the pods `a` and `b` with the label `app=client`, and
+/// watches of it.
 fn start(disk_cache: Option<DiskCache>) -> (watch::Sender<Writes>, PeerWatches) {
     let writes = watch::Sender::new(vec![("a", Some("client")), ("b", Some("client"))]);
     let server = writes.clone();
@@ -88,14 +93,16 @@ fn start(disk_cache: Option<DiskCache>) -> (watch::Sender<Writes>, PeerWatches) 
     )
 }
 
-/// Lets the other tasks finish their work. They run on this thread, and the fake server waits for no I/O.
+/// Lets the other tasks finish their work. They run on this thread, and the fake server waits for
+/// no I/O.
 async fn settle() {
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
 }
 
-/// Returns whether a read waits for the stalled namespace after the deadline of its watch has been set.
+/// Returns whether a read waits for the stalled namespace after the deadline of its watch has been
+/// set.
 async fn is_delayed(watches: &PeerWatches, timeout: Duration) -> bool {
     let scope = IdentityScope::Namespace(STALLED.to_owned());
     let watch = ScopeWatch {

@@ -30,7 +30,8 @@ fn input(rules: Value) -> PolicyInput {
 fn gateways_of_all_nodes_get_the_same_result() {
     let labels = json!({"matchLabels": {GATEWAY_LABEL.0: GATEWAY_LABEL.1}});
     let block = |cidr: &str| json!({"ipBlock": {"cidr": cidr}});
-    // Whether the gateways are allowed, need their identity, and whether the rest of their nodes is allowed.
+    // Whether the gateways are allowed, need their identity, and whether the rest of their nodes is
+    // allowed.
     for (peer, expected) in [
         (json!({"namespaceSelector": {}}), (true, true, false)),
         (
@@ -57,7 +58,7 @@ fn gateways_of_all_nodes_get_the_same_result() {
         let is_translated = ruleset
             .gateway_source
             .as_ref()
-            .is_some_and(|it| it.destinations == [address(1)].into());
+            .is_some_and(|source| source.destinations == [address(1)].into());
         assert_eq!(
             (
                 is_allowed,

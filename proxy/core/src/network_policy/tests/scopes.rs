@@ -53,8 +53,8 @@ proptest! {
     }
 }
 
-/// Checks the scopes for a policy with one rule. The only pod of the node is in `x`. There are `teams` more namespaces
-/// with the label `team`.
+/// Checks the scopes for a policy with one rule. The only pod of the node is in `x`. There are
+/// `teams` more namespaces with the label `team`.
 #[track_caller]
 fn check(namespace: &str, direction: &str, rule: Value, teams: usize, expected: &[IdentityScope]) {
     let spec =
