@@ -42,7 +42,8 @@ pub(crate) struct Rebalancing {
 // === impl Rebalancing ===
 
 impl Rebalancing {
-    /// Creates a rebalancer. It does not wait for the informer of ReplicaSets: without its ReplicaSet, a pod stays.
+    /// Creates a rebalancer. It does not wait for the informer of ReplicaSets: without its
+    /// ReplicaSet, a pod stays.
     pub(crate) fn new(
         client: Client,
         recorder: EventRecorder,
@@ -68,11 +69,17 @@ impl Rebalancing {
     /// Runs one step of the rebalancer. Does not wait for requests.
     pub(crate) fn poll(&mut self, scheduler: &mut Scheduler, rng: &mut dyn RngCore) {
         let now = clock::now();
+
+        // Collect the requests that have finished. Writes log their own errors.
         while self.writes.try_join_next().is_some() {}
-        if let Some(list) = self.pod_metrics.try_join_next() {
-            self.core
-                .set_pod_usage(&list.unwrap_or_default(), now.moment);
+        if let Some(result) = self.pod_metrics.try_join_next() {
+            let list = result.unwrap_or_else(|error| {
+                tracing::debug!(%error, "reading the usage of pods was aborted; assuming no data");
+                Value::Null
+            });
+            self.core.set_pod_usage(&list, now.moment);
         }
+
         let pods = || self.pods.store().iter_shared().collect::<Vec<_>>();
         let replica_sets: Vec<_> = self.replica_sets.store().iter_shared().collect();
         let budgets: Vec<_> = self.budgets.store().iter_shared().collect();
@@ -82,6 +89,7 @@ impl Rebalancing {
             budgets: &budgets,
             now,
         };
+
         for action in scheduler.poll_rebalancer(&mut self.core, &input, rng) {
             let client = self.client.clone();
             let recorder = self.recorder.clone();
@@ -109,14 +117,12 @@ impl Rebalancing {
 
 /// Returns the PodMetricsList of all pods, or `null` after an error.
 async fn read_pod_metrics(client: Client) -> Value {
-    let error =
-        match tokio::time::timeout(REQUEST_TIMEOUT, client.get_path::<Value>(POD_METRICS_PATH))
-            .await
-        {
-            Ok(Ok(list)) => return list,
-            Ok(Err(error)) => error.to_string(),
-            Err(timeout) => timeout.to_string(),
-        };
+    let request = client.get_path::<Value>(POD_METRICS_PATH);
+    let error = match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
+        Ok(Ok(list)) => return list,
+        Ok(Err(error)) => error.to_string(),
+        Err(timeout) => timeout.to_string(),
+    };
     tracing::warn!(
         error,
         "cannot read the usage of pods, so none is moved off an overloaded node"
@@ -124,6 +130,7 @@ async fn read_pod_metrics(client: Client) -> Value {
     Value::Null
 }
 
+/// Patches the annotation of a pod, and records an event if that succeeds.
 async fn update_pod(
     client: Client,
     recorder: EventRecorder,
@@ -136,7 +143,9 @@ async fn update_pod(
         patch,
         message,
     } = update;
-    // The subresource allows annotations too. The permission to patch pods would also allow changing their images.
+
+    // Annotations can be written through `status`. That avoids the permission to patch pods, which
+    // would also allow changing their images.
     let patch = Patch::new(PatchType::Merge, patch).with_subresource("status");
     match client
         .patch::<Pod>(Some(pod.namespace()), pod.name(), &patch)
@@ -149,6 +158,7 @@ async fn update_pod(
             action: "Rebalancing".to_owned(),
             message,
         }),
+        // A deleted pod needs no move.
         Err(error) if error.is_not_found() => {}
         Err(error) => tracing::warn!(pod = %pod.key(), %error, "cannot annotate a pod to move"),
     }
@@ -163,6 +173,7 @@ async fn evict(client: Client, pod: Arc<Pod>) {
         precondition,
         ..DeleteOptions::default()
     };
+
     // The rebalancer repeats the eviction, and records an event if it never succeeds.
     if let Err(error) = client.evict(&pod.key(), &options).await {
         tracing::debug!(pod = %pod.key(), %error, "cannot evict a pod to move");

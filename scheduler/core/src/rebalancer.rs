@@ -1,8 +1,9 @@
-//! Rebalancer: moves stateless pods off nodes that stay overloaded, and onto nodes that have joined or returned
-//! (ADR 032).
+//! Rebalancer: moves stateless pods off nodes that stay overloaded, and onto nodes that have joined
+//! or returned (ADR 032).
 //!
-//! A move works like a drain: an annotation makes the pod's ReplicaSet start a replacement, which the scheduler puts on
-//! the selected node if it still fits. The pod is evicted when the replacement is available.
+//! A move works like a drain: an annotation makes the pod's ReplicaSet start a replacement, which
+//! the scheduler puts on the selected node if it still fits. The pod is evicted when the
+//! replacement is available.
 
 mod moves;
 mod node_history;
@@ -38,10 +39,10 @@ pub const POD_METRICS_PATH: &str = "/apis/metrics.k8s.io/v1beta1/pods";
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval while pods are being moved. At most one move starts in each.
 const BUSY_INTERVAL: Duration = Duration::from_secs(1);
-/// Time until the next search after one that has found nothing to move, and maximum age of the usage of pods.
+/// Delay after a search that found nothing to move. It is also the maximum age of the pods' usage.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
 
-/// State of the rebalancer. A new one treats all nodes as if they had just joined.
+/// State of the rebalancer. At its start, it treats all nodes as if they had just joined.
 #[derive(Debug, Default)]
 pub struct Rebalancer {
     scheduler_name: String,
@@ -105,7 +106,7 @@ impl Rebalancer {
         self.next_poll
     }
 
-    /// Sets the usage of pods from a PodMetricsList; from `null` if it cannot be read.
+    /// Sets the usage of pods from a PodMetricsList. Pass `null` if the list cannot be read.
     pub fn set_pod_usage(&mut self, list: &Value, now: MonotonicTime) {
         let pods = list["items"]
             .as_array()
@@ -116,8 +117,8 @@ impl Rebalancer {
         self.next_search = now;
     }
 
-    /// Observes the nodes, continues the moves in progress, and starts at most one. The cache must have the current usage
-    /// of the nodes.
+    /// Observes the nodes, continues the moves in progress, and starts at most one. The cache must
+    /// have the current usage of the nodes.
     pub fn poll(
         &mut self,
         cache: &mut SchedulerCache,
@@ -127,51 +128,66 @@ impl Rebalancer {
         let now = input.now.moment;
         self.nodes.observe(&cache.cluster, now);
         self.moves.expire(now);
-        self.pod_usage
-            .take_if(|(read_at, _)| now.saturating_sub(*read_at) >= SEARCH_INTERVAL);
+        if let Some((read_at, _)) = &self.pod_usage
+            && now.saturating_sub(*read_at) >= SEARCH_INTERVAL
+        {
+            self.pod_usage = None;
+        }
+
         let is_search_due = now >= self.next_search && self.nodes.has_reason_to_move(now);
-        let mut actions = Vec::new();
-        if is_search_due || self.moves.in_progress().next().is_some() {
-            let moving = self.moves.in_progress().map(|it| it.set.as_str()).collect();
-            let nodes = cache
-                .cluster
-                .slots
-                .iter()
-                .filter(|node| self.nodes.is_overloaded(&node.info.name, now));
-            let overloaded: BTreeSet<_> = nodes
-                .flat_map(|node| &node.pods)
-                .map(|pod| &pod.key)
-                .collect();
-            let workloads =
-                workloads::select(input, &moving, is_search_due.then_some(&overloaded), rng);
-            let before = self.moves.in_progress().count();
-            actions = self.moves.advance(&workloads, &self.nodes, input.now);
-            if self.moves.in_progress().count() < before {
-                // The end of a move may allow the next one.
-                self.next_search = now;
-            }
-            if self.moves.in_progress().all(|it| it.target.is_some()) {
-                cache.replacement_target = None;
-            }
-            if is_search_due && actions.is_empty() && self.moves.can_start() {
-                let search = Search {
-                    scheduler_name: &self.scheduler_name,
-                    input,
-                    nodes: &self.nodes,
-                    moves: &self.moves,
-                    pod_usage: self.pod_usage.as_ref().map(|(_, usage)| usage),
-                };
-                let result = search.run(cache, &workloads, rng);
-                actions.extend(self.handle_search_result(cache, result, input.now));
+        if !is_search_due && self.moves.in_progress().next().is_none() {
+            self.next_poll = now + IDLE_INTERVAL;
+            return Vec::new();
+        }
+
+        // Load the workloads that are being moved, and the candidates for a search.
+        let moving = self
+            .moves
+            .in_progress()
+            .map(|pod_move| pod_move.set.as_str())
+            .collect();
+        let overloaded: BTreeSet<_> = cache
+            .cluster
+            .slots
+            .iter()
+            .filter(|node| self.nodes.is_overloaded(&node.info.name, now))
+            .flat_map(|node| &node.pods)
+            .map(|pod| &pod.key)
+            .collect();
+        let workloads =
+            workloads::select(input, &moving, is_search_due.then_some(&overloaded), rng);
+
+        // Continue the moves in progress. The end of a move may allow the next move at once.
+        let previous_count = self.moves.in_progress().count();
+        let mut actions = self.moves.advance(&workloads, &self.nodes, input.now);
+        if self.moves.in_progress().count() < previous_count {
+            self.next_search = now;
+        }
+        if self.moves.are_replacements_bound() {
+            cache.replacement_target = None;
+        }
+
+        if is_search_due && actions.is_empty() && self.moves.can_start() {
+            let search = Search {
+                scheduler_name: &self.scheduler_name,
+                input,
+                nodes: &self.nodes,
+                moves: &self.moves,
+                pod_usage: self.pod_usage.as_ref().map(|(_, usage)| usage),
+            };
+            let result = search.run(cache, &workloads, rng);
+            if let Some(action) = self.handle_search_result(cache, result, input.now) {
+                actions.push(action);
             }
         }
+
         let is_busy = !actions.is_empty() || self.moves.in_progress().next().is_some();
-        self.next_poll = now
-            + if is_busy {
-                BUSY_INTERVAL
-            } else {
-                IDLE_INTERVAL
-            };
+        let interval = if is_busy {
+            BUSY_INTERVAL
+        } else {
+            IDLE_INTERVAL
+        };
+        self.next_poll = now + interval;
         actions
     }
 
@@ -181,38 +197,46 @@ impl Rebalancer {
         result: SearchResult<'_>,
         now: ClockReading,
     ) -> Option<RebalanceAction> {
-        let SearchResult::Found(found, target) = result else {
-            let needs_usage = matches!(result, SearchResult::NeedsPodUsage);
-            // A node is busy for a moment while it starts the replacements.
-            let retries_soon = !needs_usage && !self.moves.recent().is_empty();
-            self.next_search = now.moment
-                + if retries_soon {
-                    IDLE_INTERVAL
-                } else {
+        let (candidate, target) = match result {
+            SearchResult::Found(candidate, target) => (candidate, target),
+            SearchResult::NeedsPodUsage => {
+                self.next_search = now.moment + SEARCH_INTERVAL;
+                return Some(RebalanceAction::ReadPodUsage);
+            }
+            SearchResult::Nothing => {
+                // Retry soon after recent moves, because a node is briefly busy while it starts
+                // replacements.
+                let delay = if self.moves.recent().is_empty() {
                     SEARCH_INTERVAL
+                } else {
+                    IDLE_INTERVAL
                 };
-            return needs_usage.then_some(RebalanceAction::ReadPodUsage);
+                self.next_search = now.moment + delay;
+                return None;
+            }
         };
-        if found.is_overloaded {
-            self.nodes.set_relieved(found.source, now.moment);
+
+        if candidate.is_overloaded {
+            self.nodes.set_relieved(candidate.source, now.moment);
         }
         let until = self
             .moves
-            .start(found.workload, found.pod, found.usage, now)?;
-        let moved = cache.cluster.pods.get(&found.pod.key());
-        cache.replacement_target = moved.map(|placed| (Arc::clone(&placed.info), target));
-        Some(RebalanceAction::Start(PodUpdate::new(
-            found.pod,
-            Some(until),
-            found.message,
-        )))
+            .start(candidate.workload, candidate.pod, candidate.usage, now)?;
+
+        // Tell the scheduler where the replacement should go.
+        let placed = cache.cluster.pods.get(&candidate.pod.key());
+        cache.replacement_target = placed.map(|placed| (Arc::clone(&placed.info), target));
+
+        let update = PodUpdate::new(candidate.pod, Some(until), candidate.message);
+        Some(RebalanceAction::Start(update))
     }
 }
 
 // === impl PodUpdate ===
 
 impl PodUpdate {
-    /// Creates the update that requests a replacement until a time in RFC 3339 format, or withdraws the request.
+    /// Creates the update that requests a replacement until a time in RFC 3339 format, or withdraws
+    /// the request.
     fn new(pod: &Arc<Pod>, until: Option<String>, message: String) -> Self {
         let patch = json!({"metadata": {"uid": pod.uid(), "annotations": {SURGE_UNTIL: until}}});
         Self {
@@ -227,17 +251,17 @@ impl PodUpdate {
 fn read_pod_metrics(metrics: &Value) -> Option<(ObjectKey, NodeUsage)> {
     let mut total = NodeUsage::default();
     for container in metrics["containers"].as_array()? {
-        let amount = |name: &str| container["usage"][name].as_str()?.parse::<Quantity>().ok();
+        let cpu: Quantity = container["usage"]["cpu"].as_str()?.parse().ok()?;
+        let memory: Quantity = container["usage"]["memory"].as_str()?.parse().ok()?;
         total.cpu_millis = total
             .cpu_millis
-            .saturating_add(amount("cpu")?.milli_value().unsigned_abs());
+            .saturating_add(cpu.milli_value().unsigned_abs());
         total.memory_bytes = total
             .memory_bytes
-            .saturating_add(amount("memory")?.value().unsigned_abs());
+            .saturating_add(memory.value().unsigned_abs());
     }
+
     let metadata = &metrics["metadata"];
-    Some((
-        ObjectKey::new(metadata["namespace"].as_str()?, metadata["name"].as_str()?),
-        total,
-    ))
+    let key = ObjectKey::new(metadata["namespace"].as_str()?, metadata["name"].as_str()?);
+    Some((key, total))
 }

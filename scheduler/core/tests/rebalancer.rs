@@ -94,7 +94,8 @@ impl Cluster {
         })));
     }
 
-    /// Adds a Deployment's ReplicaSet with ready pods. `change` changes the JSON of its pod template.
+    /// Adds a Deployment's ReplicaSet with ready pods. `change` changes the JSON of its pod
+    /// template.
     fn deploy(&mut self, name: &str, replicas: usize, surge: usize, change: impl Fn(&mut Value)) {
         let mut template =
             json!({"metadata": {"labels": {"app": name}}, "spec": {"containers": [{"name": "c"}]}});
@@ -119,7 +120,7 @@ impl Cluster {
         let mut pod = json!(
             self.sets
                 .iter()
-                .find(|it| it.name() == set)
+                .find(|replica_set| replica_set.name() == set)
                 .expect("a set")
                 .spec
                 .template
@@ -236,7 +237,8 @@ impl Cluster {
                 patch,
                 message,
             }) => {
-                // The target was checked for this pod, so a spike on it must not send the replacement elsewhere.
+                // The target was checked for this pod, so a spike on it must not send the
+                // replacement elsewhere.
                 let target = NODES
                     .into_iter()
                     .find(|name| message.contains(&format!(" to {name}:")));
@@ -256,7 +258,7 @@ impl Cluster {
                 let ready = self
                     .pods
                     .iter()
-                    .filter(|it| owner(it) == owner(&pod) && is_ready(it))
+                    .filter(|replica| owner(replica) == owner(&pod) && is_ready(replica))
                     .count();
                 let set = self
                     .sets
@@ -278,7 +280,7 @@ impl Cluster {
                 let surplus = self
                     .pods
                     .iter()
-                    .find(|it| owner(it) == owner(&pod) && !is_ready(it));
+                    .find(|replica| owner(replica) == owner(&pod) && !is_ready(replica));
                 let surplus = surplus.expect("a replacement").key();
                 self.delete(&surplus);
             }

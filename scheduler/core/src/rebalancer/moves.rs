@@ -1,4 +1,8 @@
 //! Moves in progress: each waits for its replacement, then evicts its pod.
+//!
+//! The replacement is the first pod of the ReplicaSet that did not exist when the move started. A
+//! pod is evicted only while its ReplicaSet has enough available pods without it. A move ends when
+//! its pod is no longer active, and is remembered until the nodes' measurements show its effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,17 +25,18 @@ const MAX_MOVES: usize = 8;
 const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum duration of a move.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(600);
-/// Time for which a replacement is requested. It ends the move if the scheduler loses its leadership.
+/// Time for which a replacement is requested. It ends the move if the scheduler loses its
+/// leadership.
 const SURGE_DURATION: Duration = Duration::from_secs(660);
 /// Time after an eviction for which the usage of the nodes may not show the move.
 const TERMINATION_DURATION: Duration = Duration::from_secs(40);
 /// Time for which no pod of a workload is moved after a move has failed.
 const BACKOFF: Duration = Duration::from_secs(3600);
 
-/// Moves in progress, and those that have just ended.
+/// Moves in progress, and moves that have just ended.
 #[derive(Debug, Default)]
 pub(super) struct Moves {
-    all: Vec<Move>,
+    moves: Vec<Move>,
     /// End of the backoff, by the UID of the ReplicaSet.
     backoffs: BTreeMap<String, MonotonicTime>,
 }
@@ -46,6 +51,7 @@ pub(super) struct Move {
     pub(super) target: Option<String>,
     /// UID of the ReplicaSet.
     pub(super) set: String,
+    /// Desired number of replicas at the start.
     replicas: usize,
     /// UIDs of the ReplicaSet's pods at the start.
     siblings: BTreeSet<String>,
@@ -59,56 +65,75 @@ pub(super) struct Move {
 enum Step {
     Wait,
     Evict,
-    /// Give up for this reason. `true` if the next move would probably fail too.
-    Cancel(&'static str, bool),
+    /// Give up the move for this reason.
+    Cancel(&'static str),
+    /// Give up the move, and leave the workload alone for [`BACKOFF`], because its next move would
+    /// probably fail too.
+    Fail(&'static str),
 }
 
 // === impl Moves ===
 
 impl Moves {
     pub(super) fn in_progress(&self) -> impl Iterator<Item = &Move> {
-        self.all.iter().filter(|it| it.ended_at.is_none())
+        self.moves
+            .iter()
+            .filter(|pod_move| pod_move.ended_at.is_none())
     }
 
     /// Returns the moves that the measured usage of the nodes may not show yet.
     pub(super) fn recent(&self) -> &[Move] {
-        &self.all
+        &self.moves
     }
 
     pub(super) fn expire(&mut self, now: MonotonicTime) {
-        self.all
-            .retain(|it| it.ended_at.is_none_or(|at| now < at + TERMINATION_DURATION));
+        self.moves.retain(|pod_move| match pod_move.ended_at {
+            Some(ended_at) => now < ended_at + TERMINATION_DURATION,
+            None => true,
+        });
         self.backoffs.retain(|_, end| now < *end);
     }
 
-    /// Returns whether another move may start. All replacements must be bound, so that the next decision includes them.
+    /// Returns whether another move may start. All replacements must be bound, so that the next
+    /// decision includes them.
     pub(super) fn can_start(&self) -> bool {
-        self.in_progress().count() < MAX_MOVES && self.in_progress().all(|it| it.target.is_some())
+        self.in_progress().count() < MAX_MOVES && self.are_replacements_bound()
     }
 
-    /// Returns whether a workload may have another move: apart from replacements, it has its size and is ready.
+    pub(super) fn are_replacements_bound(&self) -> bool {
+        self.in_progress().all(|pod_move| pod_move.target.is_some())
+    }
+
+    /// Returns whether a workload may have another move: apart from replacements, it has its size
+    /// and is ready.
     pub(super) fn allows(&self, workload: &Workload) -> bool {
-        let own: Vec<&Move> = self
+        let uid = workload.set.uid();
+        let moves: Vec<&Move> = self
             .in_progress()
-            .filter(|it| it.set == workload.set.uid())
+            .filter(|pod_move| pod_move.set == uid)
             .collect();
-        let is_replacement = |pod: &Pod| {
-            own.iter()
-                .any(|it| it.replacement.as_deref() == Some(pod.uid()))
-        };
-        own.len() < workload.max_moves()
-            && !self.backoffs.contains_key(workload.set.uid())
-            && workload.pods.len() == workload.replicas() + own.len()
-            && workload
-                .pods
-                .iter()
-                .all(|pod| is_ready(pod) || is_replacement(pod))
+        if moves.len() >= workload.max_moves() || self.backoffs.contains_key(uid) {
+            return false;
+        }
+        if workload.pods.len() != workload.replicas() + moves.len() {
+            return false;
+        }
+
+        workload
+            .pods
+            .iter()
+            .all(|pod| is_ready(pod) || moves.iter().any(|pod_move| pod_move.is_replacement(pod)))
     }
 
-    /// Returns whether a pod is being moved, or replaces one that is.
+    /// Returns whether the pod with this UID is being moved.
+    pub(super) fn is_moving(&self, uid: &str) -> bool {
+        self.in_progress().any(|pod_move| pod_move.pod.uid() == uid)
+    }
+
+    /// Returns whether a pod is being moved, or is the replacement in a move.
     pub(super) fn involves(&self, pod: &Pod) -> bool {
         self.in_progress()
-            .any(|it| it.pod.uid() == pod.uid() || it.replacement.as_deref() == Some(pod.uid()))
+            .any(|pod_move| pod_move.pod.uid() == pod.uid() || pod_move.is_replacement(pod))
     }
 
     /// Starts a move. Returns the time until which the replacement is needed, in RFC 3339 format.
@@ -120,7 +145,7 @@ impl Moves {
         now: ClockReading,
     ) -> Option<String> {
         let until = now.wall.checked_add(SURGE_DURATION).ok()?;
-        self.all.push(Move {
+        self.moves.push(Move {
             pod: Arc::clone(pod),
             usage,
             target: None,
@@ -147,33 +172,41 @@ impl Moves {
         now: ClockReading,
     ) -> Vec<RebalanceAction> {
         let mut actions = Vec::new();
-        let evicting = self.in_progress().filter(|it| it.is_evicting);
-        let mut evicting: BTreeSet<String> = evicting.map(|it| it.pod.uid().to_owned()).collect();
-        self.all.retain_mut(|it| {
-            let workload = workloads.get(it.set.as_str());
-            let pod =
-                workload.and_then(|all| all.pods.iter().find(|pod| pod.uid() == it.pod.uid()));
-            let (Some(workload), Some(pod), None) = (workload, pod, it.ended_at) else {
-                it.ended_at.get_or_insert(now.moment);
+        let mut evicting: BTreeSet<String> = self
+            .in_progress()
+            .filter(|pod_move| pod_move.is_evicting)
+            .map(|pod_move| pod_move.pod.uid().to_owned())
+            .collect();
+
+        // Only cancelled moves are removed here. Completed moves stay until they expire.
+        self.moves.retain_mut(|pod_move| {
+            if pod_move.ended_at.is_some() {
+                return true;
+            }
+            let Some((workload, pod)) = pod_move.find_pod(workloads) else {
+                pod_move.ended_at = Some(now.moment);
                 return true;
             };
-            match it.next_step(workload, pod, &evicting, nodes, now) {
-                Step::Wait => {}
+
+            let reason = match pod_move.next_step(workload, pod, &evicting, nodes, now) {
+                Step::Wait => return true,
                 Step::Evict => {
-                    it.is_evicting = true;
+                    pod_move.is_evicting = true;
                     evicting.insert(pod.uid().to_owned());
                     actions.push(RebalanceAction::Evict(Arc::clone(pod)));
+                    return true;
                 }
-                Step::Cancel(reason, backs_off) => {
-                    if backs_off {
-                        self.backoffs.insert(it.set.clone(), now.moment + BACKOFF);
-                    }
-                    let message = format!("Not moving the pod: {reason}");
-                    actions.push(RebalanceAction::Cancel(PodUpdate::new(pod, None, message)));
-                    return false;
+                Step::Cancel(reason) => reason,
+                Step::Fail(reason) => {
+                    self.backoffs
+                        .insert(pod_move.set.clone(), now.moment + BACKOFF);
+                    reason
                 }
-            }
-            true
+            };
+
+            let message = format!("Not moving the pod: {reason}");
+            actions.push(RebalanceAction::Cancel(PodUpdate::new(pod, None, message)));
+            false
         });
         actions
     }
@@ -182,6 +215,21 @@ impl Moves {
 // === impl Move ===
 
 impl Move {
+    fn is_replacement(&self, pod: &Pod) -> bool {
+        self.replacement.as_deref() == Some(pod.uid())
+    }
+
+    /// Returns the current state of the moved pod and its workload, or `None` if the pod is no
+    /// longer active.
+    fn find_pod<'w>(&self, workloads: &'w Workloads<'_>) -> Option<(&'w Workload, &'w Arc<Pod>)> {
+        let workload = workloads.get(self.set.as_str())?;
+        let pod = workload
+            .pods
+            .iter()
+            .find(|pod| pod.uid() == self.pod.uid())?;
+        Some((workload, pod))
+    }
+
     /// Returns the next step. `evicting` are the UIDs of the pods whose eviction may have happened.
     fn next_step(
         &mut self,
@@ -192,41 +240,58 @@ impl Move {
         now: ClockReading,
     ) -> Step {
         if workload.replicas() != self.replicas {
-            return Step::Cancel("its ReplicaSet was scaled", false);
+            return Step::Cancel("its ReplicaSet was scaled");
         }
-        let replacement = workload.pods.iter().find(|other| match &self.replacement {
-            Some(uid) => other.uid() == uid.as_str(),
-            None => !self.siblings.contains(other.uid()),
-        });
+
+        // Find the replacement, and remember it.
+        let replacement = workload
+            .pods
+            .iter()
+            .find(|replica| match &self.replacement {
+                Some(uid) => replica.uid() == uid.as_str(),
+                None => !self.siblings.contains(replica.uid()),
+            });
         if replacement.is_none() && self.replacement.is_some() {
-            return Step::Cancel("its replacement was deleted or has failed", true);
+            return Step::Fail("its replacement was deleted or has failed");
         }
-        self.replacement = replacement.map(|it| it.uid().to_owned());
-        self.target = replacement.and_then(|it| node_name(it)).map(str::to_owned);
+        self.replacement = replacement.map(|pod| pod.uid().to_owned());
+        self.target = replacement
+            .and_then(|pod| node_name(pod))
+            .map(str::to_owned);
+
+        // Wait until the replacement is bound to a suitable node.
         let elapsed = now.moment.saturating_sub(self.started_at);
         let (Some(replacement), Some(target)) = (replacement, self.target.as_deref()) else {
             if elapsed < SCHEDULING_TIMEOUT {
                 return Step::Wait;
             }
-            let was_requested = pod.annotation(SURGE_UNTIL).is_some();
-            return Step::Cancel("no replacement was created and scheduled", was_requested);
+            let reason = "no replacement was created and scheduled";
+            // If the annotation was never written, the workload is not at fault.
+            return match pod.annotation(SURGE_UNTIL) {
+                Some(_) => Step::Fail(reason),
+                None => Step::Cancel(reason),
+            };
         };
         if node_name(pod) == Some(target) || !nodes.accepts_pods(target, now.moment) {
-            return Step::Cancel("its replacement is not on a better node", true);
+            return Step::Fail("its replacement is not on a better node");
         }
+
+        // Evict the pod once enough other replicas are available.
         let min_ready = workload.set.spec.min_ready_seconds.unwrap_or(0);
-        let stays = |other: &Pod| {
-            other.uid() != pod.uid()
-                && !evicting.contains(other.uid())
-                && is_available(other, min_ready, now.wall)
+        let stays_available = |replica: &Pod| {
+            replica.uid() != pod.uid()
+                && !evicting.contains(replica.uid())
+                && is_available(replica, min_ready, now.wall)
         };
-        let can_evict = stays(replacement)
-            && workload.pods.iter().filter(|it| stays(it)).count() >= self.replicas;
-        match (elapsed < MOVE_TIMEOUT, can_evict) {
-            (true, true) => Step::Evict,
-            (true, false) => Step::Wait,
-            (false, true) => Step::Cancel("its eviction was refused", true),
-            (false, false) => Step::Cancel("too few replicas became available", true),
+        let available = workload.pods.iter().filter(|pod| stays_available(pod));
+        let can_evict = stays_available(replacement) && available.count() >= self.replicas;
+
+        if elapsed < MOVE_TIMEOUT {
+            if can_evict { Step::Evict } else { Step::Wait }
+        } else if can_evict {
+            Step::Fail("its eviction was refused")
+        } else {
+            Step::Fail("too few replicas became available")
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Times since which nodes are available or overloaded.
+//! Tracks for how long each node has been available or overloaded, so that brief changes move no
+//! pods.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +12,8 @@ use crate::node::NodeInfo;
 
 /// Utilization of CPU or memory at which a node becomes overloaded, in percent.
 const HIGH_UTILIZATION: i64 = 80;
-/// Utilization below which a node is no longer overloaded. A move never takes its target up to it.
+/// Utilization below which a node is no longer overloaded. The target of a move must stay below
+/// this value.
 pub(super) const NORMAL_UTILIZATION: i64 = 70;
 /// Time for which a node must be overloaded before pods are moved off it.
 const OVERLOAD_DURATION: Duration = Duration::from_secs(120);
@@ -19,10 +21,10 @@ const OVERLOAD_DURATION: Duration = Duration::from_secs(120);
 const JOIN_DELAY: Duration = Duration::from_secs(60);
 /// Time for which a node that has joined or returned gets its share of pods.
 const JOIN_DURATION: Duration = Duration::from_secs(30 * 60);
-/// Time for which no pod is moved onto a node after one was moved off it because it was overloaded.
+/// Time for which an overloaded node receives no moved pods after a pod was moved off it.
 const RELIEF_DURATION: Duration = Duration::from_secs(60 * 60);
 
-/// Histories of the available nodes: those that are ready and not cordoned.
+/// Histories of the available nodes, which are ready and not cordoned.
 #[derive(Debug, Default)]
 pub(super) struct NodeHistories(BTreeMap<Arc<str>, NodeHistory>);
 
@@ -38,24 +40,26 @@ struct NodeHistory {
 impl NodeHistories {
     /// Records the current state of all nodes.
     pub(super) fn observe(&mut self, cluster: &ClusterState, now: MonotonicTime) {
-        let mut known = std::mem::take(&mut self.0);
-        for node in cluster
-            .slots
-            .iter()
-            .filter(|node| node.live && is_available(&node.info))
-        {
+        let mut previous = std::mem::take(&mut self.0);
+        for node in &cluster.slots {
+            if !node.live || !is_available(&node.info) {
+                continue;
+            }
+
             let joined = NodeHistory {
                 available_since: now,
                 overloaded_since: None,
                 relieved_at: None,
             };
-            let mut history = known.remove(&node.info.name).unwrap_or(joined);
-            history.overloaded_since =
-                match node.measured.map(|usage| node.utilization(usage).highest()) {
-                    Some(HIGH_UTILIZATION..) => history.overloaded_since.or(Some(now)),
-                    Some(NORMAL_UTILIZATION..) => history.overloaded_since,
-                    _ => None,
-                };
+            let mut history = previous.remove(&node.info.name).unwrap_or(joined);
+
+            // Between the two thresholds, a node keeps its state.
+            let utilization = node.measured.map(|usage| node.utilization(usage).highest());
+            history.overloaded_since = match utilization {
+                Some(HIGH_UTILIZATION..) => history.overloaded_since.or(Some(now)),
+                Some(NORMAL_UTILIZATION..) => history.overloaded_since,
+                _ => None,
+            };
             self.0.insert(Arc::clone(&node.info.name), history);
         }
     }
@@ -89,21 +93,23 @@ impl NodeHistories {
 
     /// Returns whether a node has recently joined or returned, and accepts pods.
     pub(super) fn has_joined(&self, node: &str, now: MonotonicTime) -> bool {
-        self.accepts_pods(node, now)
-            && self
-                .0
-                .get(node)
-                .is_some_and(|it| now < it.available_since + JOIN_DURATION)
+        let Some(history) = self.0.get(node) else {
+            return false;
+        };
+        now < history.available_since + JOIN_DURATION && self.accepts_pods(node, now)
     }
 
     /// Returns whether pods may be moved onto a node.
     pub(super) fn accepts_pods(&self, node: &str, now: MonotonicTime) -> bool {
-        self.0.get(node).is_some_and(|history| {
-            now >= history.available_since + JOIN_DELAY
-                && history
-                    .relieved_at
-                    .is_none_or(|at| now >= at + RELIEF_DURATION)
-        })
+        let Some(history) = self.0.get(node) else {
+            return false;
+        };
+        if let Some(relieved_at) = history.relieved_at
+            && now < relieved_at + RELIEF_DURATION
+        {
+            return false;
+        }
+        now >= history.available_since + JOIN_DELAY
     }
 }
 

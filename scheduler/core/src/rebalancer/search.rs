@@ -1,4 +1,8 @@
 //! Selects the next pod to move.
+//!
+//! For each candidate, the scheduler selects the node that a replacement would get. The pod moves
+//! from its *source* to that *target* if the source is overloaded, or if the target has just joined
+//! and has fewer pods. The target must also score higher, and must not become busy.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -31,7 +35,7 @@ pub(super) struct Search<'a> {
 
 pub(super) enum SearchResult<'w> {
     Nothing,
-    /// The scheduler has another node for some pod, and the rest depends on what the pod uses.
+    /// A pod could move, but the decision needs the usage of pods, which has not been read.
     NeedsPodUsage,
     /// Move this pod to this node.
     Found(Candidate<'w>, Arc<str>),
@@ -65,30 +69,46 @@ impl Search<'_> {
             let Some(target) = cache.schedule_replacement(&key, self.scheduler_name, rng) else {
                 continue;
             };
-            let evens_out =
-                self.nodes.has_joined(&target, now) && self.evens_out(cache, &candidate, &target);
-            let overload = self.projected_utilization(cache, source, NodeUsage::default());
-            let overload = overload
-                .filter(|percent| candidate.is_overloaded && *percent >= NORMAL_UTILIZATION);
-            if *target == *source
-                || !self.nodes.accepts_pods(&target, now)
-                || (!evens_out && overload.is_none())
-            {
+            if *target == *source || !self.nodes.accepts_pods(&target, now) {
                 continue;
             }
+
+            // There must be a reason to move. Recent moves may have resolved an overload already.
+            let evens_out =
+                self.nodes.has_joined(&target, now) && self.evens_out(cache, &candidate, &target);
+            let overload = if candidate.is_overloaded {
+                self.projected_utilization(cache, source, NodeUsage::default())
+                    .filter(|percent| *percent >= NORMAL_UTILIZATION)
+            } else {
+                None
+            };
+            if !evens_out && overload.is_none() {
+                continue;
+            }
+
             let Some(pod_usage) = self.pod_usage else {
                 return SearchResult::NeedsPodUsage;
             };
-            let after = self.projected_utilization(cache, &target, candidate.usage);
-            // The pod may be the cause of the overload, and the target may be busy.
-            let is_guess = overload.is_some() && (after.is_none() || !pod_usage.contains_key(&key));
-            let leaving: Vec<ObjectKey> = self.moves.in_progress().map(|it| it.pod.key()).collect();
-            if is_guess
-                || after.is_some_and(|percent| percent >= NORMAL_UTILIZATION)
-                || !cache.prefers_node(&target, &key, candidate.usage, &leaving)
-            {
+            let target_utilization = self.projected_utilization(cache, &target, candidate.usage);
+            if target_utilization.is_some_and(|percent| percent >= NORMAL_UTILIZATION) {
                 continue;
             }
+            // Without measurements of both the pod and the target, a move could just shift the
+            // overload.
+            let is_measured = target_utilization.is_some() && pod_usage.contains_key(&key);
+            if overload.is_some() && !is_measured {
+                continue;
+            }
+
+            let leaving: Vec<ObjectKey> = self
+                .moves
+                .in_progress()
+                .map(|pod_move| pod_move.pod.key())
+                .collect();
+            if !cache.prefers_node(&target, &key, candidate.usage, &leaving) {
+                continue;
+            }
+
             let reason = match overload {
                 Some(percent) => {
                     format!("{source} stays overloaded ({percent}% of its CPU or memory)")
@@ -96,17 +116,18 @@ impl Search<'_> {
                 None => format!("{target} has fewer pods than {source}"),
             };
             let message = format!("Moving the pod from {source} to {target}: {reason}");
-            let found = Candidate {
+            let selected = Candidate {
                 message,
                 is_overloaded: overload.is_some(),
                 ..candidate
             };
-            return SearchResult::Found(found, target);
+            return SearchResult::Found(selected, target);
         }
         SearchResult::Nothing
     }
 
-    /// Returns the pods that may be moved: first the largest ones of overloaded nodes, then those of the fullest nodes.
+    /// Returns the pods that may be moved: first the largest pods of overloaded nodes, then the
+    /// pods of the fullest nodes.
     fn candidates<'w>(
         &self,
         cache: &SchedulerCache,
@@ -114,10 +135,11 @@ impl Search<'_> {
         rng: &mut impl Rng,
     ) -> Vec<Candidate<'w>> {
         let mut candidates = Vec::new();
-        for workload in workloads
-            .values()
-            .filter(|workload| self.moves.allows(workload))
-        {
+        for workload in workloads.values() {
+            if !self.moves.allows(workload) {
+                continue;
+            }
+
             for pod in &workload.pods {
                 let Some(source) = node_name(pod).filter(|node| self.nodes.is_available(node))
                 else {
@@ -127,7 +149,7 @@ impl Search<'_> {
                     let is_overloaded = self.nodes.is_overloaded(source, self.input.now.moment);
                     let usage = self
                         .pod_usage
-                        .and_then(|all| all.get(&pod.key()))
+                        .and_then(|usage_by_pod| usage_by_pod.get(&pod.key()))
                         .copied()
                         .unwrap_or_default();
                     candidates.push(Candidate {
@@ -141,51 +163,61 @@ impl Search<'_> {
                 }
             }
         }
+
+        // Take a random sample, in which pods of overloaded nodes have precedence.
         candidates.shuffle(rng);
-        candidates.sort_by_key(|it| !it.is_overloaded);
+        candidates.sort_by_key(|candidate| !candidate.is_overloaded);
         candidates.truncate(MAX_CANDIDATES);
-        candidates.retain(|it| workloads::is_within_budget(it.pod, self.input.budgets));
-        candidates.sort_by_cached_key(|it| {
-            let overloaded = cache.cluster.node(it.source).filter(|_| it.is_overloaded);
-            let relief = overloaded.map(|source| source.utilization(it.usage).highest());
-            Reverse((relief, self.pod_counts(cache, it.workload, it.source)))
+        candidates
+            .retain(|candidate| workloads::is_within_budget(candidate.pod, self.input.budgets));
+
+        candidates.sort_by_cached_key(|candidate| {
+            let relief = match cache.cluster.node(candidate.source) {
+                Some(source) if candidate.is_overloaded => {
+                    Some(source.utilization(candidate.usage).highest())
+                }
+                _ => None,
+            };
+            let pod_counts = self.pod_counts(cache, candidate.workload, candidate.source);
+            Reverse((relief, pod_counts))
         });
         candidates
     }
 
-    /// Returns whether a move makes the replicas more even, or leaves them as even as before and makes all pods more even.
-    /// So a series of such moves always ends.
+    /// Returns whether a move makes the replicas more even, or leaves them as even as before and
+    /// makes all pods more even. So a series of such moves always ends.
     fn evens_out(&self, cache: &SchedulerCache, candidate: &Candidate<'_>, target: &str) -> bool {
         let (replicas, pods) = self.pod_counts(cache, candidate.workload, candidate.source);
         let (target_replicas, target_pods) = self.pod_counts(cache, candidate.workload, target);
         replicas > target_replicas + 1 || (replicas > target_replicas && pods > target_pods + 1)
     }
 
-    /// Returns the number of a workload's pods and of all pods on a node, after the moves in progress.
+    /// Returns the number of a workload's pods and of all pods on a node, after the moves in
+    /// progress.
     fn pod_counts(
         &self,
         cache: &SchedulerCache,
         workload: &Workload,
         name: &str,
     ) -> (usize, usize) {
-        let stays = |uid: &str| !self.moves.in_progress().any(|it| it.pod.uid() == uid);
         let replicas = workload
             .pods
             .iter()
-            .filter(|pod| node_name(pod) == Some(name) && stays(pod.uid()));
-        let pods = cache
-            .cluster
-            .node(name)
-            .into_iter()
-            .flat_map(|node| &node.pods);
-        (
-            replicas.count(),
-            pods.filter(|pod| !pod.terminating && stays(&pod.uid))
+            .filter(|pod| node_name(pod) == Some(name) && !self.moves.is_moving(pod.uid()))
+            .count();
+        let pods = match cache.cluster.node(name) {
+            Some(node) => node
+                .pods
+                .iter()
+                .filter(|pod| !pod.terminating && !self.moves.is_moving(&pod.uid))
                 .count(),
-        )
+            None => 0,
+        };
+        (replicas, pods)
     }
 
-    /// Returns the higher of a node's CPU and memory utilization after the recent moves and with `added`, in percent.
+    /// Returns the higher of a node's CPU and memory utilization after the recent moves and with
+    /// `added`, in percent.
     fn projected_utilization(
         &self,
         cache: &SchedulerCache,
@@ -194,23 +226,22 @@ impl Search<'_> {
     ) -> Option<i64> {
         let state = cache.cluster.node(name)?;
         let measured = state.measured?;
-        let project = |amount: fn(&NodeUsage) -> u64| {
-            self.moves.recent().iter().fold(
-                amount(&measured).saturating_add(amount(&added)),
-                |sum, it| {
-                    if it.target.as_deref() == Some(name) {
-                        sum.saturating_add(amount(&it.usage))
-                    } else if node_name(&it.pod) == Some(name) {
-                        sum.saturating_sub(amount(&it.usage))
-                    } else {
-                        sum
-                    }
-                },
-            )
-        };
+        let mut cpu_millis = measured.cpu_millis.saturating_add(added.cpu_millis);
+        let mut memory_bytes = measured.memory_bytes.saturating_add(added.memory_bytes);
+
+        for pod_move in self.moves.recent() {
+            if pod_move.target.as_deref() == Some(name) {
+                cpu_millis = cpu_millis.saturating_add(pod_move.usage.cpu_millis);
+                memory_bytes = memory_bytes.saturating_add(pod_move.usage.memory_bytes);
+            } else if node_name(&pod_move.pod) == Some(name) {
+                cpu_millis = cpu_millis.saturating_sub(pod_move.usage.cpu_millis);
+                memory_bytes = memory_bytes.saturating_sub(pod_move.usage.memory_bytes);
+            }
+        }
+
         let usage = NodeUsage {
-            cpu_millis: project(|it| it.cpu_millis),
-            memory_bytes: project(|it| it.memory_bytes),
+            cpu_millis,
+            memory_bytes,
         };
         Some(state.utilization(usage).highest())
     }

@@ -33,15 +33,18 @@ pub(super) struct Workload {
 /// Workloads by the UID of their ReplicaSet.
 pub(super) type Workloads<'a> = BTreeMap<&'a str, Workload>;
 
-/// Returns the workloads with the UIDs in `moving`. For a search, which passes the pods of `overloaded` nodes, also a
-/// random sample of the others; those with such pods come first.
+/// Unpacks the workloads whose UIDs are in `moving`.
+///
+/// For a search, the caller passes the pods of overloaded nodes in `overloaded`. The result then
+/// also has a random sample of the other workloads, preferring workloads with such pods.
 pub(super) fn select<'a>(
     input: &RebalancerInput<'a>,
     moving: &BTreeSet<&str>,
     overloaded: Option<&BTreeSet<&ObjectKey>>,
     rng: &mut impl Rng,
 ) -> Workloads<'a> {
-    let all = (input.pods)();
+    // Group the pods by their ReplicaSet.
+    let all_pods = (input.pods)();
     let sets = input
         .replica_sets
         .iter()
@@ -49,23 +52,30 @@ pub(super) fn select<'a>(
     let mut groups: BTreeMap<&str, (&PackedObject<ReplicaSet>, Vec<&PackedPod>)> = sets
         .map(|set| (set.uid(), (set.as_ref(), Vec::new())))
         .collect();
-    for pod in &all {
-        let owner = pod.shared_metadata().controller();
-        if let Some((_, pods)) = owner.and_then(|owner| groups.get_mut(owner.uid.as_str())) {
+    for pod in &all_pods {
+        if let Some(owner) = pod.shared_metadata().controller()
+            && let Some((_, pods)) = groups.get_mut(owner.uid.as_str())
+        {
             pods.push(pod);
         }
     }
+
+    // The order matters only if not all pods can be unpacked.
     let mut groups: Vec<_> = groups.into_values().collect();
-    if let Some(overloaded) = overloaded.filter(|_| all.len() > MAX_SEARCHED_PODS) {
+    if let Some(overloaded) = overloaded
+        && all_pods.len() > MAX_SEARCHED_PODS
+    {
         groups.shuffle(rng);
         groups
             .sort_by_cached_key(|(_, pods)| !pods.iter().any(|pod| overloaded.contains(pod.key())));
     }
+
     let mut workloads = Workloads::new();
     let mut unpacked = 0;
     for (set, pods) in groups {
-        // Most ReplicaSets are earlier revisions without pods.
-        if unpacked < MAX_SEARCHED_PODS && !pods.is_empty() || moving.contains(set.uid()) {
+        // Skip ReplicaSets without pods. Most ReplicaSets are such earlier revisions.
+        let is_sampled = unpacked < MAX_SEARCHED_PODS && !pods.is_empty();
+        if is_sampled || moving.contains(set.uid()) {
             unpacked += pods.len();
             let pods = pods
                 .into_iter()
@@ -92,7 +102,8 @@ impl Workload {
         usize::try_from(self.set.spec.replicas.unwrap_or(1)).unwrap_or(0)
     }
 
-    /// Returns how many pods may be moved at the same time. It is 0 without a Deployment, and during a rollout.
+    /// Returns how many pods may be moved at the same time. It is 0 without a Deployment, and
+    /// during a rollout.
     pub(super) fn max_moves(&self) -> usize {
         let template = self
             .set
@@ -102,12 +113,13 @@ impl Workload {
             .and_then(|template| template.spec.as_ref());
         let is_pinned = template
             .and_then(|spec| spec.node_name.as_deref())
-            .is_some_and(|it| !it.is_empty());
+            .is_some_and(|name| !name.is_empty());
         let desired = self
             .set
             .annotation(DESIRED_REPLICAS)
             .and_then(|text| text.parse::<usize>().ok());
         let has_opted_out = self.set.annotation(REBALANCE) == Some("false");
+
         if is_pinned
             || has_opted_out
             || self.set.is_terminating()
@@ -115,6 +127,7 @@ impl Workload {
         {
             return 0;
         }
+
         max_surge(&self.set.metadata)
             .unwrap_or(0)
             .min(self.replicas())
@@ -136,13 +149,17 @@ pub(super) fn is_within_budget(pod: &Pod, budgets: &[Arc<PodDisruptionBudget>]) 
     let Some(budget) = selecting.next() else {
         return true;
     };
+    // The API server refuses to evict a pod with several budgets.
+    if selecting.next().is_some() {
+        return false;
+    }
+
     let (Some(spec), Some(status)) = (&budget.spec, &budget.status) else {
         return false;
     };
     let needs_one_more =
         spec.min_available == Some(IntOrString::Int(status.current_healthy.unwrap_or(0)));
-    // The API server refuses to evict a pod with several budgets.
-    selecting.next().is_none() && (status.disruptions_allowed.unwrap_or(0) > 0 || needs_one_more)
+    status.disruptions_allowed.unwrap_or(0) > 0 || needs_one_more
 }
 
 #[cfg(test)]
