@@ -1,5 +1,5 @@
-//! Requests for Dynamic Resource Allocation: the watches, which start with the first pending pod that has
-//! ResourceClaims or extended resources, and the writes of claims.
+//! Requests for Dynamic Resource Allocation: the watches, which start with the first pending pod
+//! that has ResourceClaims or extended resources, and the writes of claims.
 
 use api_typed::object::{Object as _, ObjectKey, TypedObject};
 use api_typed::pod::node_name;
@@ -17,15 +17,16 @@ use scheduler_core::{
 use serde_json::json;
 use tokio::task::coop::unconstrained;
 
-/// Maximum number of patches for one reservation. It needs two, unless they conflict with other writes.
+/// Maximum number of patches for one reservation. It needs two, unless they conflict with other
+/// writes.
 const MAX_PATCHES: usize = 10;
 
 /// Changes of claims, slices, classes and taint rules, starting with the existing objects.
 pub(crate) struct DeviceChanges {
     shared: InformerFactory,
-    /// Has the informer of claims, once it is started. A shared one could lag behind the writes of the previous
-    /// leader; the first list of this one contains them all.
-    own: Option<InformerFactory>,
+    /// Factory of the informer for claims, once it is started. A shared informer could lag behind
+    /// the writes of the previous leader, whereas a fresh list contains them all.
+    dedicated: Option<InformerFactory>,
     changes: SelectAll<BoxStream<'static, DeviceChange>>,
 }
 
@@ -42,31 +43,45 @@ pub(crate) enum ReserveError {
     Conflicts,
 }
 
+/// Failed write for the claims of a pod. The text becomes the message of an event, so it includes
+/// the cause.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ClaimsError {
+    #[error("cannot set extendedResourceClaimStatus of the pod: {0}")]
+    PodStatus(ReserveError),
+    #[error("cannot create the ResourceClaim for extended resources: {0}")]
+    Create(ClientError),
+    #[error("cannot reserve ResourceClaim {0}: {1}")]
+    Reserve(ObjectKey, ReserveError),
+}
+
 // === impl DeviceChanges ===
 
 impl DeviceChanges {
     pub(crate) fn new(shared: InformerFactory) -> Self {
         Self {
             shared,
-            own: None,
+            dedicated: None,
             changes: SelectAll::new(),
         }
     }
 
     /// Starts the watches, unless they are running.
     pub(crate) fn start(&mut self, client: &Client) {
-        if self.own.is_some() {
+        if self.dedicated.is_some() {
             return;
         }
-        let own = InformerFactory::new(client.clone());
-        self.changes.push(subscribe(&own, DeviceChange::Claim));
+
+        let dedicated = InformerFactory::new(client.clone());
+        self.changes
+            .push(subscribe(&dedicated, DeviceChange::Claim));
         self.changes
             .push(subscribe(&self.shared, DeviceChange::Slice));
         self.changes
             .push(subscribe(&self.shared, DeviceChange::Class));
         self.changes
             .push(subscribe(&self.shared, DeviceChange::TaintRule));
-        self.own = Some(own);
+        self.dedicated = Some(dedicated);
     }
 
     /// Returns the next change, if there is one.
@@ -91,37 +106,36 @@ fn subscribe<K: TypedObject>(
         .boxed()
 }
 
-/// Writes the claim for the extended resources of a pod, and its reservations. The error is the message of an event.
+/// Writes the claim for the extended resources of a pod, and then the pod's reservations. Stops at
+/// the first error.
 pub(crate) async fn reserve_all(
     client: &Client,
     pod: &PodInfo,
     extended: Option<ExtendedClaim>,
     reservations: &mut [Reservation],
-) -> Result<(), String> {
+) -> Result<(), ClaimsError> {
     if let Some(extended) = extended {
-        let written = write_pod_status(client, pod, &extended).await;
-        written.map_err(|error| {
-            format!("cannot set extendedResourceClaimStatus of the pod: {error}")
-        })?;
+        write_pod_status(client, pod, &extended)
+            .await
+            .map_err(ClaimsError::PodStatus)?;
         if let Some(claim) = &extended.claim {
-            let created = client.create::<ResourceClaim>(claim).await;
-            created.map_err(|error| {
-                format!("cannot create the ResourceClaim for extended resources: {error}")
-            })?;
+            client
+                .create::<ResourceClaim>(claim)
+                .await
+                .map_err(ClaimsError::Create)?;
         }
     }
+
     for reservation in reservations {
         if let Err(error) = reserve(client, reservation).await {
-            return Err(format!(
-                "cannot reserve ResourceClaim {}: {error}",
-                reservation.claim
-            ));
+            return Err(ClaimsError::Reserve(reservation.claim.clone(), error));
         }
     }
     Ok(())
 }
 
-/// Requires the revision of the pending pod, so that the status of a bound pod never changes.
+/// Sets `extendedResourceClaimStatus`. The patch requires the revision of the pending pod, so the
+/// status of a bound pod never changes.
 async fn write_pod_status(
     client: &Client,
     pod: &PodInfo,
@@ -138,6 +152,7 @@ async fn write_pod_status(
         if stored == extended.status.as_ref() {
             return Ok(());
         }
+
         let body = json!({
             "metadata": {"uid": pod.uid, "resourceVersion": live.resource_version()},
             "status": {"extendedResourceClaimStatus": extended.status},
@@ -148,13 +163,16 @@ async fn write_pod_status(
             .await
         {
             Ok(_) => return Ok(()),
-            Err(error) if error.is_conflict() => {}
+            Err(error) if error.is_conflict() => {
+                tracing::debug!(%error, "the pod has changed; reading it again");
+            }
             Err(error) => return Err(error.into()),
         }
     }
     Err(ReserveError::Conflicts)
 }
 
+/// Patches a claim until it is allocated and reserved for the pod.
 async fn reserve(client: &Client, reservation: &mut Reservation) -> Result<(), ReserveError> {
     let mut claim = read(client, &reservation.claim).await?;
     for _ in 0..MAX_PATCHES {
@@ -163,7 +181,10 @@ async fn reserve(client: &Client, reservation: &mut Reservation) -> Result<(), R
         };
         claim = match write(client, patch).await {
             Ok(written) => written,
-            Err(error) if error.is_conflict() => read(client, &reservation.claim).await?,
+            Err(error) if error.is_conflict() => {
+                tracing::debug!(%error, claim = %reservation.claim, "conflict; reading again");
+                read(client, &reservation.claim).await?
+            }
             Err(error) => {
                 if error.is_outcome_unknown() || matches!(error, ClientError::Decode(_)) {
                     reservation.outcome_unknown(&claim);
@@ -172,13 +193,16 @@ async fn reserve(client: &Client, reservation: &mut Reservation) -> Result<(), R
             }
         };
     }
-    // The last patch may have been applied.
-    reservation
-        .next_patch(&claim)?
-        .map_or(Ok(()), |_| Err(ReserveError::Conflicts))
+
+    // The last patch may have completed the reservation.
+    match reservation.next_patch(&claim)? {
+        Some(_) => Err(ReserveError::Conflicts),
+        None => Ok(()),
+    }
 }
 
-/// Deallocates claims of an unschedulable pod, unless the pod has been bound, for example by the previous leader.
+/// Deallocates claims of an unschedulable pod, unless the pod has been bound, for example by the
+/// previous leader.
 pub(crate) async fn deallocate(
     client: &Client,
     pod: &PodInfo,
@@ -192,23 +216,25 @@ pub(crate) async fn deallocate(
     Ok(())
 }
 
-/// Deallocates and deletes the claims that earlier attempts have left, unless the pod has been bound. The controller
-/// then removes their finalizer.
+/// Deallocates and deletes the claims that earlier attempts have left, unless the pod has been
+/// bound. The controller then removes their finalizer.
 pub(crate) async fn delete_stale(
     client: &Client,
     pod: &PodInfo,
     claims: Vec<ObjectKey>,
 ) -> Result<(), ClientError> {
-    if read_pending(client, pod).await?.is_some() {
-        for key in claims {
-            let claim = read(client, &key).await?;
-            if let Some(patch) = ClaimPatch::deallocation(&claim, &pod.uid) {
-                write(client, patch).await?;
-            }
-            client
-                .delete::<ResourceClaim>(key.namespace_opt(), &key.name, &DeleteOptions::default())
-                .await?;
+    if read_pending(client, pod).await?.is_none() {
+        return Ok(());
+    }
+
+    for key in claims {
+        let claim = read(client, &key).await?;
+        if let Some(patch) = ClaimPatch::deallocation(&claim, &pod.uid) {
+            write(client, patch).await?;
         }
+        client
+            .delete::<ResourceClaim>(key.namespace_opt(), &key.name, &DeleteOptions::default())
+            .await?;
     }
     Ok(())
 }
@@ -218,7 +244,10 @@ async fn read_pending(client: &Client, pod: &PodInfo) -> Result<Option<Pod>, Cli
     let live = client
         .get::<Pod>(pod.key.namespace_opt(), &pod.key.name)
         .await?;
-    Ok(Some(live).filter(|live| live.uid() == pod.uid && node_name(live).is_none()))
+    if live.uid() != pod.uid || node_name(&live).is_some() {
+        return Ok(None);
+    }
+    Ok(Some(live))
 }
 
 async fn read(client: &Client, key: &ObjectKey) -> Result<ResourceClaim, ClientError> {
@@ -234,7 +263,10 @@ async fn write(client: &Client, patch: ClaimPatch) -> Result<ResourceClaim, Clie
         body,
     } = patch;
     let mut request = Patch::new(PatchType::Strategic, body);
-    request.subresource = is_status.then(|| "status".to_owned());
+    if is_status {
+        request = request.with_subresource("status");
+    }
+
     client
         .patch::<ResourceClaim>(claim.namespace_opt(), &claim.name, &request)
         .await

@@ -1,5 +1,17 @@
-//! Dynamic Resource Allocation: the cached ResourceClaims, ResourceSlices, DeviceClasses and DeviceTaintRules, and the
-//! allocations that the scheduler has decided but not yet seen. See `docs/adr/044-dynamic-resource-allocation.md`.
+//! Dynamic Resource Allocation: the cached ResourceClaims, ResourceSlices, DeviceClasses and
+//! DeviceTaintRules, and the allocations that the scheduler has decided but not yet seen. See
+//! `docs/adr/044-dynamic-resource-allocation.md`.
+//!
+//! An *allocation* assigns devices to a claim. A *reservation* is the series of writes that stores
+//! the allocation, if necessary, and adds one pod to the claim's consumers. For each pod:
+//!
+//! 1. [`DeviceCache::decide`] searches each node for devices that satisfy the pod's claims.
+//! 2. [`DeviceCache::assume`] allocates the devices of the selected node in the cache.
+//! 3. The caller writes each [`Reservation`], and then calls [`DeviceCache::finish`].
+//!
+//! The devices of an assumed allocation count as used until no reservation can write it any more,
+//! and the cached claim shows the result of all writes. So a lagging watch cannot cause a device to
+//! be allocated twice.
 
 mod allocation;
 mod capacity;
@@ -58,7 +70,8 @@ pub enum DeviceEvent {
 pub(crate) struct DeviceCache {
     /// Kinds that have been listed.
     synced: BTreeSet<&'static str>,
-    /// Also has the claims that are being created for extended resources. They have no uid until they are seen.
+    /// All claims, including claims for extended resources that are still being created. These have
+    /// no UID until the watch reports them.
     claims: BTreeMap<ObjectKey, CachedClaim>,
     /// Revision of the last repeated list of claims.
     relisted_at: u64,
@@ -91,9 +104,9 @@ struct CachedClaim {
 #[derive(Debug)]
 struct AssumedAllocation {
     allocation: Value,
-    /// Number of reservations that may write it.
+    /// Number of unfinished reservations that may write the allocation.
     writers: usize,
-    /// Revision of the claim from which on the cached claim shows the result of all finished writes.
+    /// First revision of the claim that shows the result of all finished writes.
     settled_at: u64,
 }
 
@@ -109,7 +122,7 @@ impl DeviceEvent {
                     && pod
                         .device_claims
                         .iter()
-                        .any(|it| it.claim.as_deref() == Some(&*key.name))
+                        .any(|entry| entry.claim.as_deref() == Some(&*key.name))
             }
             Self::All => true,
         }
@@ -139,24 +152,37 @@ impl DeviceCache {
                 self.claims
                     .retain(|_, claim| !claim.will_never_be_seen(revision));
             }
-            DeviceChange::Claim(CacheChange::Synced) => self.synced.extend(["claims"]),
+            DeviceChange::Claim(CacheChange::Synced) => {
+                self.synced.insert("claims");
+            }
             DeviceChange::Class(change) => {
-                self.synced
-                    .extend(store(&mut self.classes, change, "classes"));
+                apply_change(&mut self.classes, change);
+                self.record_sync("classes", change);
                 self.class_names = extended::class_names(&self.classes);
             }
             DeviceChange::Slice(change) => {
+                apply_change(&mut self.slices, change);
+                self.record_sync("slices", change);
                 self.inventory = None;
-                self.synced
-                    .extend(store(&mut self.slices, change, "slices"));
             }
             DeviceChange::TaintRule(change) => {
+                apply_change(&mut self.taint_rules, change);
+                self.record_sync("rules", change);
                 self.inventory = None;
-                self.synced
-                    .extend(store(&mut self.taint_rules, change, "rules"));
             }
         }
         DeviceEvent::All
+    }
+
+    fn record_sync<K>(&mut self, kind: &'static str, change: &CacheChange<K>) {
+        if matches!(change, CacheChange::Synced) {
+            self.synced.insert(kind);
+        }
+    }
+
+    /// Returns whether the first list of every kind is complete.
+    fn is_synced(&self) -> bool {
+        self.synced.len() == KINDS
     }
 
     fn set_claim(&mut self, object: &Arc<ResourceClaim>) -> DeviceEvent {
@@ -172,9 +198,9 @@ impl DeviceCache {
         let mut has_released = false;
         if let Some(old) = self.claims.remove(&key) {
             has_released = !old.allocation.is_null() && old.allocation != claim.allocation;
-            claim.assumed = old
-                .assumed
-                .filter(|_| may_be_same(old.object.uid(), object.uid()));
+            if may_be_same(old.object.uid(), object.uid()) {
+                claim.assumed = old.assumed;
+            }
         }
         has_released |= claim.expire_assumed();
 
@@ -193,12 +219,12 @@ impl DeviceCache {
 
     /// Ends a reservation, whether or not it was written. Returns whether devices have become free.
     pub(crate) fn finish(&mut self, reservation: &Reservation) -> bool {
-        let claim = self.claims.get_mut(&reservation.claim);
-        let Some(claim) = claim.filter(|it| {
-            reservation.allocates && may_be_same(it.object.uid(), &reservation.claim_uid)
-        }) else {
+        let Some(claim) = self.claims.get_mut(&reservation.claim) else {
             return false;
         };
+        if !reservation.allocates || !may_be_same(claim.object.uid(), &reservation.claim_uid) {
+            return false;
+        }
 
         if let Some(assumed) = &mut claim.assumed {
             assumed.writers = assumed.writers.saturating_sub(1);
@@ -212,7 +238,8 @@ impl DeviceCache {
         claim.expire_assumed()
     }
 
-    /// Ends the reservations of a pod that are not being written. Returns whether devices have become free.
+    /// Ends the reservations of a pod that are not being written. Returns whether devices have
+    /// become free.
     pub(crate) fn remove_pod(&mut self, pod: &ObjectKey) -> bool {
         self.unwritten_extended.remove(pod);
         let mut has_released = false;
@@ -226,7 +253,7 @@ impl DeviceCache {
 // === impl CachedClaim ===
 
 impl CachedClaim {
-    /// Returns the allocation that a pod gets: the stored one, or else the assumed one. Null if there is none.
+    /// Returns the stored allocation, or else the assumed allocation, or else null.
     fn effective_allocation(&self) -> &Value {
         match &self.assumed {
             Some(assumed) if self.allocation.is_null() => &assumed.allocation,
@@ -234,29 +261,41 @@ impl CachedClaim {
         }
     }
 
-    /// Whether this claim for extended resources has not been seen, and no event will bring it with an allocation: it
-    /// got none, or it was deleted before a list.
+    /// Returns whether this is a claim for extended resources that the watch has not reported, and
+    /// never will with an allocation. Either no allocation was written, or the claim was deleted
+    /// before the last list.
     fn will_never_be_seen(&self, relisted_at: u64) -> bool {
         self.object.uid().is_empty()
             && self
                 .assumed
                 .as_ref()
-                .is_none_or(|it| it.writers == 0 && it.settled_at <= relisted_at)
+                .is_none_or(|assumed| assumed.is_settled(relisted_at))
     }
 
-    /// Drops the assumed allocation once the cached claim shows what became of it. Returns whether it was not stored.
+    /// Drops the assumed allocation once the cached claim shows the result of all writes. Returns
+    /// `true` if the allocation was not stored, so that its devices are free again.
     fn expire_assumed(&mut self) -> bool {
         let revision = self.object.revision().unwrap_or(0);
-        let expired = self
-            .assumed
-            .take_if(|it| it.writers == 0 && it.settled_at <= revision);
-        expired.is_some_and(|it| !reservation::has_same_devices(&it.allocation, &self.allocation))
+        match self.assumed.take_if(|assumed| assumed.is_settled(revision)) {
+            Some(expired) => !reservation::has_same_devices(&expired.allocation, &self.allocation),
+            None => false,
+        }
     }
 }
 
-/// Whether two uids can be those of one claim. That of a claim which is being created is empty.
-fn may_be_same(one: &str, other: &str) -> bool {
-    one == other || one.is_empty() || other.is_empty()
+// === impl AssumedAllocation ===
+
+impl AssumedAllocation {
+    /// Returns whether all writes have finished, and are visible at `revision`.
+    fn is_settled(&self, revision: u64) -> bool {
+        self.writers == 0 && self.settled_at <= revision
+    }
+}
+
+/// Returns whether two UIDs can belong to the same claim. The UID is empty while a claim is being
+/// created.
+fn may_be_same(left: &str, right: &str) -> bool {
+    left == right || left.is_empty() || right.is_empty()
 }
 
 fn json_of<K: ToJson>(object: &K) -> Value {
@@ -264,19 +303,18 @@ fn json_of<K: ToJson>(object: &K) -> Value {
     to_value(object).unwrap_or_default()
 }
 
-/// Applies a change to the objects of a kind. Returns `kind` if its first list is complete.
-fn store<K: Object + ToJson>(
+/// Applies a change to the cached objects of a kind.
+fn apply_change<K: Object + ToJson>(
     objects: &mut BTreeMap<ObjectKey, Arc<Value>>,
     change: &CacheChange<K>,
-    kind: &'static str,
-) -> Option<&'static str> {
+) {
     match change {
         CacheChange::Applied { new, .. } => {
-            drop(objects.insert(new.key(), Arc::new(json_of::<K>(new))))
+            objects.insert(new.key(), Arc::new(json_of::<K>(new)));
         }
-        CacheChange::Deleted { last } => drop(objects.remove(&last.key())),
-        CacheChange::Synced => return Some(kind),
-        CacheChange::Relisted { .. } => {}
+        CacheChange::Deleted { last } => {
+            objects.remove(&last.key());
+        }
+        CacheChange::Synced | CacheChange::Relisted { .. } => {}
     }
-    None
 }

@@ -1,4 +1,4 @@
-//! Steps of the scheduler's cache for pods with ResourceClaims.
+//! Methods of the scheduler's cache for pods with ResourceClaims.
 
 use api_typed::object::ObjectKey;
 use rand::RngCore;
@@ -31,6 +31,7 @@ impl SchedulerCache {
         if !pod.may_use_claims() {
             return Ok(());
         }
+
         let index = *self
             .cluster
             .names
@@ -41,7 +42,8 @@ impl SchedulerCache {
             .assume(pod, &self.cluster.slots[index].info, rng)
     }
 
-    /// Returns what must be written before a pod is bound, once. Pass it to [`SchedulerCache::finish_reservations`].
+    /// Takes the reservations that must be written before a pod is bound. Pass them to
+    /// [`SchedulerCache::finish_reservations`] afterwards.
     pub fn take_reservations(&mut self, pod: &PodInfo) -> Vec<Reservation> {
         if self.is_placed(pod) {
             self.cluster.devices.take_reservations(&pod.key)
@@ -50,7 +52,7 @@ impl SchedulerCache {
         }
     }
 
-    /// Returns what must be written for the extended resources of a pod before its reservations, once.
+    /// Takes the writes for a pod's extended resources, which must precede its reservations.
     pub fn take_extended_claim(&mut self, pod: &PodInfo) -> Option<ExtendedClaim> {
         if self.is_placed(pod) {
             self.cluster.devices.unwritten_extended.remove(&pod.key)
@@ -59,12 +61,13 @@ impl SchedulerCache {
         }
     }
 
-    /// Returns the claims for extended resources that earlier attempts have left. The pod waits for their deletion.
+    /// Returns the claims for extended resources that earlier attempts have left. The pod waits for
+    /// their deletion.
     pub fn stale_claims(&self, pod: &PodInfo) -> Vec<ObjectKey> {
         self.cluster.devices.stale_claims(pod)
     }
 
-    /// Whether this pod is placed, and not another one that has taken its name.
+    /// Returns whether this pod is placed. Another pod with the same name does not count.
     fn is_placed(&self, pod: &PodInfo) -> bool {
         self.cluster
             .pods
@@ -83,7 +86,8 @@ impl SchedulerCache {
         event
     }
 
-    /// Returns the patches that deallocate unused claims which keep an unschedulable pod from nodes that have room.
+    /// Returns the patches that deallocate unused claims which keep an unschedulable pod from nodes
+    /// that have room.
     pub fn deallocations(&self, pod: &PodInfo, diagnosis: &Diagnosis) -> Vec<ClaimPatch> {
         if diagnosis
             .reasons

@@ -17,20 +17,21 @@ pub(super) fn allocation(
     node: &str,
     rng: &mut dyn RngCore,
 ) -> Value {
-    let devices: Vec<&Device> = choices
-        .iter()
-        .map(|it| &inventory.devices[it.matched.device])
-        .collect();
-    let results: Vec<Value> = choices
-        .iter()
-        .zip(&devices)
-        .map(|(it, device)| result(it, device, rng))
-        .collect();
+    let mut devices = Vec::new();
+    let mut results = Vec::new();
+    for choice in choices {
+        let device = &inventory.devices[choice.matched.device];
+        devices.push(device);
+        results.push(device_result(choice, device, rng));
+    }
+    let config = config(spec, choices);
+
     let mut allocation = json!({"devices": {}});
-    for (field, items) in [("results", results), ("config", config(spec, choices))] {
-        if !items.is_empty() {
-            allocation["devices"][field] = items.into();
-        }
+    if !results.is_empty() {
+        allocation["devices"]["results"] = results.into();
+    }
+    if !config.is_empty() {
+        allocation["devices"]["config"] = config.into();
     }
     if let Some(term) = node_selector_term(&devices, node) {
         allocation["nodeSelector"] = json!({"nodeSelectorTerms": [term]});
@@ -38,10 +39,17 @@ pub(super) fn allocation(
     allocation
 }
 
-fn result(choice: &Choice<'_>, device: &Device, rng: &mut dyn RngCore) -> Value {
+/// Returns the entry of `devices.results` for one chosen device.
+fn device_result(choice: &Choice<'_>, device: &Device, rng: &mut dyn RngCore) -> Value {
     let id = device.id();
     let alternative = choice.alternative;
-    let mut result = json!({"request": alternative.name, "driver": id.driver, "pool": id.pool, "device": id.device});
+    let mut result = json!({
+        "request": alternative.name,
+        "driver": id.driver,
+        "pool": id.pool,
+        "device": id.device,
+    });
+
     if alternative.is_admin() {
         result["adminAccess"] = true.into();
     }
@@ -70,8 +78,10 @@ fn uuid(rng: &mut dyn RngCore) -> String {
     )
 }
 
-/// Returns the configurations of the classes, and then those of the claim, which take precedence.
+/// Returns the configurations of the classes, followed by the claim's configurations, which take
+/// precedence.
 fn config(spec: &Value, choices: &[Choice<'_>]) -> Vec<Value> {
+    // Group the names of the requests by their class.
     let mut classes: BTreeMap<&str, (&Value, Vec<&str>)> = BTreeMap::new();
     for choice in choices {
         let class = choice.alternative.class;
@@ -81,16 +91,21 @@ fn config(spec: &Value, choices: &[Choice<'_>]) -> Vec<Value> {
         requests.push(&choice.alternative.name);
         requests.dedup();
     }
+
     let mut config = Vec::new();
     for (class, requests) in classes.into_values() {
-        let entry = |it: &Value| json!({"source": "FromClass", "requests": requests, "opaque": it["opaque"]});
-        config.extend(items(&class["spec"]["config"]).iter().map(entry));
+        for entry in items(&class["spec"]["config"]) {
+            let opaque = &entry["opaque"];
+            config.push(json!({"source": "FromClass", "requests": requests, "opaque": opaque}));
+        }
     }
+
+    // Skip configurations of the claim that apply only to alternatives which were not chosen.
     for entry in items(&spec["config"]) {
         if items(&entry["requests"]).is_empty()
             || choices
                 .iter()
-                .any(|it| it.request.is_named_by(entry, it.alternative))
+                .any(|choice| choice.request.is_named_by(entry, choice.alternative))
         {
             let mut entry = entry.clone();
             entry["source"] = "FromClaim".into();
@@ -102,21 +117,22 @@ fn config(spec: &Value, choices: &[Choice<'_>]) -> Vec<Value> {
 
 /// Returns the term for the nodes that can use all devices; `None` if every node can.
 fn node_selector_term(devices: &[&Device], node: &str) -> Option<Value> {
-    if devices.iter().any(|it| {
-        !text(&it.node_fields()["nodeName"]).is_empty() || it.json()["bindsToNode"] == true
-    }) {
-        return Some(
-            json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}),
-        );
+    let is_tied_to_node = devices.iter().any(|device| {
+        !text(&device.node_fields()["nodeName"]).is_empty() || device.json()["bindsToNode"] == true
+    });
+    if is_tied_to_node {
+        let requirement = json!({"key": "metadata.name", "operator": "In", "values": [node]});
+        return Some(json!({"matchFields": [requirement]}));
     }
+
+    // A node must meet the requirements of every device.
     let mut term = Map::new();
     for field in ["matchExpressions", "matchFields"] {
         let mut requirements: Vec<Value> = Vec::new();
         for device in devices {
             // Validation allows exactly one term.
-            for requirement in
-                items(&device.node_fields()["nodeSelector"]["nodeSelectorTerms"][0][field])
-            {
+            let device_term = &device.node_fields()["nodeSelector"]["nodeSelectorTerms"][0];
+            for requirement in items(&device_term[field]) {
                 if !requirements.contains(requirement) {
                     requirements.push(requirement.clone());
                 }
@@ -126,5 +142,10 @@ fn node_selector_term(devices: &[&Device], node: &str) -> Option<Value> {
             term.insert(field.to_owned(), requirements.into());
         }
     }
-    (!term.is_empty()).then_some(Value::Object(term))
+
+    if term.is_empty() {
+        None
+    } else {
+        Some(Value::Object(term))
+    }
 }

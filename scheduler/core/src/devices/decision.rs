@@ -1,4 +1,5 @@
-//! Decides on which nodes a pod's claims can be satisfied, and allocates them for the selected node.
+//! Decides on which nodes a pod's claims can be satisfied, and allocates them for the selected
+//! node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use super::reasons::{
 use super::request::{Match, Matcher, Request};
 use super::reservation::{ClaimPatch, Reservation, has_same_devices};
 use super::search::{Choice, LimitExceeded, MAX_DEVICES_PER_POD, Search, Solution};
-use super::{AssumedAllocation, CachedClaim, DeviceCache, ExtendedClaim, KINDS};
+use super::{AssumedAllocation, CachedClaim, DeviceCache, ExtendedClaim};
 use crate::diagnosis::Reason;
 use crate::node::NodeInfo;
 use crate::pod::PodInfo;
@@ -29,16 +30,16 @@ const MAX_STEPS: usize = 1_000_000;
 /// Number of search steps that a node gets at least.
 const MIN_STEPS_PER_NODE: usize = 2_000;
 
-/// By node index, the rank of the pod's allocation (lower is better), or why there is none. The outer error applies
-/// to all nodes.
+/// Result of the search for each node index: the rank of the allocation (lower is better), or the
+/// reason why there is no allocation. The outer error rules out all nodes.
 pub(crate) type DeviceDecision = Result<BTreeMap<usize, Result<usize, Reason>>, Reason>;
 
 /// Claims of one pod, and the state to allocate them.
 struct Allocator<'a> {
     inventory: &'a Inventory,
-    /// Nodes of the claims that are allocated.
+    /// For each claim that is allocated already, the nodes that can use it.
     allocated: Vec<NodeSelection>,
-    /// The other claims.
+    /// Claims that still need an allocation.
     pending: Vec<&'a CachedClaim>,
     requests: Vec<Request<'a>>,
     usage: Usage,
@@ -59,8 +60,8 @@ impl DeviceCache {
         }
     }
 
-    /// Nodes with different device plugins need different claims for extended resources, so each group is searched
-    /// separately. Nodes on which the pod needs no claim are left out.
+    /// Nodes with different device plugins need different claims for extended resources, so each
+    /// group is searched separately. Nodes on which the pod needs no claim are left out.
     fn rank_all<'n>(
         &mut self,
         pod: &PodInfo,
@@ -68,6 +69,7 @@ impl DeviceCache {
     ) -> DeviceDecision {
         self.check_no_stale_claim(pod)?;
         let has_claims = !self.claims_of(pod)?.is_empty();
+
         let mut groups: BTreeMap<BTreeSet<&str>, Vec<(usize, &NodeInfo)>> = BTreeMap::new();
         for (index, node) in nodes {
             groups
@@ -75,6 +77,7 @@ impl DeviceCache {
                 .or_default()
                 .push((index, node));
         }
+
         let mut by_node = BTreeMap::new();
         for (resources, nodes) in groups {
             if let Some((claim, _)) = self.extended_claim(pod, &resources, "") {
@@ -82,7 +85,9 @@ impl DeviceCache {
                 match self.rank(pod, Some(&claim), &nodes) {
                     Ok(ranks) => by_node.extend(ranks),
                     Err(reason) => {
-                        by_node.extend(nodes.iter().map(|(index, _)| (*index, Err(reason.clone()))))
+                        for (index, _) in &nodes {
+                            by_node.insert(*index, Err(reason.clone()));
+                        }
                     }
                 }
             } else if has_claims {
@@ -103,18 +108,18 @@ impl DeviceCache {
                 .iter()
                 .filter(|(_, node)| !allocator.inventory.devices_of(node).is_empty());
             let steps = (MAX_STEPS / with_devices.count().max(1)).max(MIN_STEPS_PER_NODE);
+
             let mut by_node = BTreeMap::new();
             for (index, node) in nodes {
-                by_node.insert(
-                    *index,
-                    allocator.solve(matcher, node, steps, |solution| solution.rank)?,
-                );
+                let rank = allocator.solve(matcher, node, steps, |solution| solution.rank)?;
+                by_node.insert(*index, rank);
             }
             Ok(by_node)
         })
     }
 
-    /// Allocates the pod's claims for a node, and counts the devices as used until [`DeviceCache::finish`].
+    /// Allocates the pod's claims for a node, and counts the devices as used until
+    /// [`DeviceCache::finish`].
     pub(crate) fn assume(
         &mut self,
         pod: &PodInfo,
@@ -124,35 +129,34 @@ impl DeviceCache {
         if pod.device_claims.is_empty() && !self.may_have_extended_claim(pod) {
             return Ok(());
         }
+
+        // Generate a claim for the extended resources that no device plugin of the node provides.
         let resources = self.claimed_resources(pod, node);
         let name = api::generate_name(&format!("{}-extended-resources-", pod.key.name), &mut *rng);
         let (extended, status) = self.extended_claim(pod, &resources, &name).unzip();
-        if extended
-            .as_ref()
-            .is_some_and(|claim| self.claims.contains_key(&claim.object.key()))
+        if let Some(claim) = &extended
+            && self.claims.contains_key(&claim.object.key())
         {
             return Err(CLAIM_NOT_OWNED.violated_for(name));
         }
+
+        // Repeat the search for this node, and split the solution by claim.
         let allocations = self.with_allocator(pod, extended.as_ref(), |allocator, matcher| {
             let inventory = allocator.inventory;
             let pending = allocator.pending.clone();
             allocator.solve(matcher, node, MAX_STEPS, |solution| {
                 let mut allocations = Vec::new();
                 for (index, claim) in pending.iter().enumerate() {
-                    let own: Vec<Choice<'_>> = solution
-                        .choices
-                        .iter()
-                        .filter(|it| it.request.claim == index)
-                        .copied()
-                        .collect();
-                    allocations.push((
-                        claim.object.key(),
-                        allocation(inventory, &claim.spec, &own, &node.name, rng),
-                    ));
+                    let mut choices: Vec<Choice<'_>> = solution.choices.clone();
+                    choices.retain(|choice| choice.request.claim == index);
+                    let allocation = allocation(inventory, &claim.spec, &choices, &node.name, rng);
+                    allocations.push((claim.object.key(), allocation));
                 }
                 allocations
             })?
         })?;
+
+        // Record the generated claim and the allocations, so that later decisions see them.
         let mut keys: Vec<ObjectKey> = self
             .claims_of(pod)?
             .iter()
@@ -176,15 +180,23 @@ impl DeviceCache {
                 });
             }
         }
+
+        self.add_reservations(pod, keys);
+        Ok(())
+    }
+
+    /// Prepares a reservation for each claim of an assumed pod.
+    fn add_reservations(&mut self, pod: &PodInfo, keys: Vec<ObjectKey>) {
         let mut reservations = Vec::new();
         for key in keys {
             let Some(claim) = self.claims.get_mut(&key) else {
                 continue;
             };
             let allocates = claim.allocation.is_null();
-            if let Some(assumed) = claim.assumed.as_mut().filter(|_| allocates) {
+            if allocates && let Some(assumed) = &mut claim.assumed {
                 assumed.writers += 1;
             }
+
             reservations.push(Reservation {
                 claim: key,
                 claim_uid: claim.object.uid().to_owned(),
@@ -195,24 +207,25 @@ impl DeviceCache {
             });
         }
         self.unwritten.insert(pod.key.clone(), reservations);
-        Ok(())
     }
 
-    /// Returns the patches that deallocate those claims of a pod which no other pod uses or is about to use.
+    /// Returns patches that deallocate the claims which tie a pod to some nodes, unless another pod
+    /// uses them or is about to.
     pub(crate) fn deallocations(&self, pod: &PodInfo) -> Vec<ClaimPatch> {
-        let claims = self.claims_of(pod).unwrap_or_default().into_iter();
-        let local =
-            claims.filter(|it| it.assumed.is_none() && it.allocation["nodeSelector"].is_object());
-        local
+        let claims = self.claims_of(pod).unwrap_or_default();
+        claims
+            .into_iter()
+            .filter(|claim| claim.assumed.is_none() && claim.allocation["nodeSelector"].is_object())
             .filter_map(|claim| ClaimPatch::deallocation(&claim.object, &pod.uid))
             .collect()
     }
 
-    /// Returns the claims of a pod, each once.
+    /// Returns the distinct claims of a pod, or the reason why the pod cannot use one of them.
     fn claims_of(&self, pod: &PodInfo) -> Result<Vec<&CachedClaim>, Reason> {
-        if self.synced.len() < KINDS && !pod.device_claims.is_empty() {
+        if !self.is_synced() && !pod.device_claims.is_empty() {
             return Err(NOT_LISTED.violated());
         }
+
         let mut claims = BTreeMap::new();
         for used in &pod.device_claims {
             let name = used
@@ -224,6 +237,7 @@ impl DeviceCache {
                 .claims
                 .get(&key)
                 .ok_or_else(|| CLAIM_MISSING.violated_for(key.to_string()))?;
+
             if claim.object.is_terminating() {
                 return Err(CLAIM_DELETED.violated_for(name));
             }
@@ -238,7 +252,8 @@ impl DeviceCache {
         Ok(claims.into_values().collect())
     }
 
-    /// Runs a function with the allocator of a pod, and keeps the results of selectors.
+    /// Calls `run` with an allocator for the pod. The inventory and the results of selectors stay
+    /// cached for the next call.
     fn with_allocator<T>(
         &mut self,
         pod: &PodInfo,
@@ -250,8 +265,10 @@ impl DeviceCache {
             .take()
             .unwrap_or_else(|| Inventory::new(&self.slices, &self.taint_rules));
         let mut matcher = Matcher::new(std::mem::take(&mut inventory.selected));
+
         let allocator = Allocator::new(self, &inventory, pod, extended);
         let result = allocator.and_then(|mut allocator| run(&mut allocator, &mut matcher));
+
         inventory.selected = matcher.into_results();
         self.inventory = Some(inventory);
         result
@@ -267,11 +284,14 @@ impl<'a> Allocator<'a> {
         pod: &PodInfo,
         extended: Option<&'a CachedClaim>,
     ) -> Result<Self, Reason> {
-        let (pending, allocated): (Vec<&CachedClaim>, Vec<&CachedClaim>) = cache
-            .claims_of(pod)?
+        let mut claims = cache.claims_of(pod)?;
+        if let Some(claim) = extended {
+            claims.push(claim);
+        }
+        let (pending, allocated): (Vec<_>, Vec<_>) = claims
             .into_iter()
-            .chain(extended)
             .partition(|claim| claim.effective_allocation().is_null());
+
         let mut requests = Vec::new();
         for (index, claim) in pending.iter().copied().enumerate() {
             for request in items(&claim.spec["requests"]) {
@@ -281,10 +301,11 @@ impl<'a> Allocator<'a> {
         if requests.len() > MAX_DEVICES_PER_POD {
             return Err(TOO_MANY_DEVICES.violated_for(format!("{MAX_DEVICES_PER_POD} per pod")));
         }
+
         let usage = inventory.usage(cache.claims.values().flat_map(allocations_in_use));
         let allocated = allocated
             .iter()
-            .map(|claim| NodeSelection::of(claim.effective_allocation()))
+            .map(|claim| NodeSelection::read(claim.effective_allocation()))
             .collect();
         Ok(Self {
             inventory,
@@ -295,8 +316,9 @@ impl<'a> Allocator<'a> {
         })
     }
 
-    /// Searches the devices of a node, and converts the solution. A selector that fails on any node is the outer
-    /// error: as in Kubernetes, such a pod is not scheduled at all, so that the mistake is noticed.
+    /// Searches the devices of a node, and converts the solution. A selector that fails on any node
+    /// is the outer error: as in Kubernetes, such a pod is not scheduled at all, so that the
+    /// mistake is noticed.
     fn solve<T>(
         &mut self,
         matcher: &mut Matcher<'a>,
@@ -307,28 +329,32 @@ impl<'a> Allocator<'a> {
         if !self.allocated.iter().all(|nodes| nodes.contains(node)) {
             return Ok(Err(CLAIM_UNAVAILABLE.violated()));
         }
+
+        // Find the devices that match each alternative of each request.
         let devices = self.inventory.devices_of(node);
         let unusable = self.inventory.unusable_pool(node);
         matcher.skipped_binding_conditions = false;
         let mut matches: Vec<Vec<Vec<Match>>> = Vec::new();
         for request in &self.requests {
-            let mut of_request = Vec::new();
+            let mut request_matches = Vec::new();
             for alternative in &request.alternatives {
-                // While a pool is incomplete, it is unknown which devices are all.
+                // A request for all devices cannot be satisfied while a pool is incomplete.
                 let is_known = alternative.count.is_some() || unusable.is_none();
                 let devices = if is_known { devices.as_slice() } else { &[] };
-                of_request.push(matcher.matches(alternative, self.inventory, devices)?);
+                request_matches.push(matcher.matches(alternative, self.inventory, devices)?);
             }
-            matches.push(of_request);
+            matches.push(request_matches);
         }
-        let found = Search::run(
+
+        // Search for a combination of them, and report the most specific reason if there is none.
+        let outcome = Search::run(
             self.inventory,
             &self.requests,
             &matches,
             &mut self.usage,
             steps,
         );
-        let result = match (found, unusable) {
+        let result = match (outcome, unusable) {
             (Ok(Some(solution)), _) => Ok(convert(&solution)),
             (Err(LimitExceeded), _) => Err(SEARCH_LIMIT.violated()),
             (Ok(None), Some(pool)) => Err(POOL_UNUSABLE.violated_for(pool)),
@@ -341,11 +367,13 @@ impl<'a> Allocator<'a> {
     }
 }
 
-/// Returns the stored allocation of a claim, and the assumed one unless it is the same.
+/// Returns the stored allocation of a claim, and its assumed allocation if that has other devices.
 fn allocations_in_use(claim: &CachedClaim) -> impl Iterator<Item = &Value> {
-    let assumed = claim.assumed.as_ref().map(|it| &it.allocation);
-    assumed
-        .filter(|it| !has_same_devices(it, &claim.allocation))
-        .into_iter()
-        .chain([&claim.allocation])
+    let assumed = match &claim.assumed {
+        Some(assumed) if !has_same_devices(&assumed.allocation, &claim.allocation) => {
+            Some(&assumed.allocation)
+        }
+        _ => None,
+    };
+    assumed.into_iter().chain([&claim.allocation])
 }

@@ -1,5 +1,8 @@
-//! Extended resources that a DeviceClass provides (KEP-5004). On a node without a device plugin for one, the pod gets a
-//! ResourceClaim that the scheduler creates. Each attempt to bind the pod has a claim of its own.
+//! Extended resources that a DeviceClass provides (KEP-5004).
+//!
+//! If a pod requests a resource such as `example.com/gpu`, and its node has no device plugin for
+//! that resource, the scheduler creates a ResourceClaim for the pod. Each attempt to bind the pod
+//! creates a new claim. Claims of earlier attempts are *stale*, and must be deleted first.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,16 +20,18 @@ use k8s_openapi::api::resource::v1::ResourceClaim;
 use serde_json::{Value, json};
 
 use super::reasons::{NOT_LISTED, STALE_CLAIM};
-use super::{CachedClaim, DeviceCache, KINDS};
+use super::{CachedClaim, DeviceCache};
 use crate::diagnosis::Reason;
 use crate::node::NodeInfo;
 use crate::pod::{ExtendedRequest, PodInfo};
 
-/// Writes for the extended resources of a pod, in this order and before its reservations. The status comes
-/// first, so that quotas and a later leader can tell that the claim belongs to the pod.
+/// Writes for the extended resources of a pod, in this order and before its reservations. The
+/// status comes first, so that quotas and a later leader can tell that the claim belongs to the
+/// pod.
 #[derive(Clone, Debug, Default)]
 pub struct ExtendedClaim {
-    /// `status.extendedResourceClaimStatus` of the pod. `None` removes that of an earlier attempt.
+    /// `status.extendedResourceClaimStatus` of the pod. `None` removes the status of an earlier
+    /// attempt.
     pub status: Option<PodExtendedResourceClaimStatus>,
     /// Claim to create. `None` if device plugins provide all resources.
     pub claim: Option<Arc<ResourceClaim>>,
@@ -42,7 +47,7 @@ impl DeviceCache {
                 .allocatable
                 .extended
                 .get(resource)
-                .is_none_or(|it| *it == 0)
+                .is_none_or(|amount| *amount == 0)
     }
 
     /// Returns the claims that earlier attempts have created for a pod.
@@ -58,23 +63,26 @@ impl DeviceCache {
         stale.map(|(key, _)| key.clone()).collect()
     }
 
-    /// Checks that no claim of an earlier attempt is left, because its devices would stay allocated.
+    /// Checks that no claim of an earlier attempt is left, because its devices would stay
+    /// allocated.
     pub(super) fn check_no_stale_claim(&self, pod: &PodInfo) -> Result<(), Reason> {
-        if pod.extended_claim.is_some() && self.synced.len() < KINDS {
+        if pod.extended_claim.is_some() && !self.is_synced() {
             return Err(NOT_LISTED.violated());
         }
-        self.stale_claims(pod)
-            .first()
-            .map_or(Ok(()), |key| Err(STALE_CLAIM.violated_for(key.to_string())))
+        match self.stale_claims(pod).first() {
+            Some(key) => Err(STALE_CLAIM.violated_for(key.to_string())),
+            None => Ok(()),
+        }
     }
 
-    /// Whether the status of a pod may name a claim. The pod's informer can lag behind an earlier attempt.
+    /// Whether the status of a pod may name a claim. The pod's informer can lag behind an earlier
+    /// attempt.
     pub(super) fn may_have_extended_claim(&self, pod: &PodInfo) -> bool {
         pod.extended_claim.is_some()
             || pod
                 .extended_requests
                 .iter()
-                .any(|it| self.class_of(&it.resource).is_some())
+                .any(|request| self.class_of(&request.resource).is_some())
     }
 
     /// Returns the resources of a pod that need a claim on a node.
@@ -83,13 +91,15 @@ impl DeviceCache {
         pod: &'p PodInfo,
         node: &NodeInfo,
     ) -> BTreeSet<&'p str> {
-        let resources = pod.extended_requests.iter().map(|it| it.resource.as_str());
-        resources
+        pod.extended_requests
+            .iter()
+            .map(|request| request.resource.as_str())
             .filter(|resource| self.provides(resource, node))
             .collect()
     }
 
-    /// Returns the claim with this name for some resources of a pod, and the status that names it. `None` for none.
+    /// Builds the claim `name` for some extended resources of a pod, and the pod status that refers
+    /// to it. Returns `None` if `resources` is empty, or if a resource has no class.
     pub(super) fn extended_claim(
         &self,
         pod: &PodInfo,
@@ -99,21 +109,33 @@ impl DeviceCache {
         if resources.is_empty() {
             return None;
         }
+
         let mut requests = Vec::new();
         let mut request_mappings = Vec::new();
         for resource in resources {
             let class = self.class_of(resource)?;
-            let of_resource: Vec<&ExtendedRequest> = pod
+            let container_requests: Vec<&ExtendedRequest> = pod
                 .extended_requests
                 .iter()
-                .filter(|it| it.resource == *resource)
+                .filter(|request| request.resource == *resource)
                 .collect();
-            for (name, count) in share_devices(&of_resource, &mut request_mappings) {
-                let exactly = json!({"deviceClassName": class, "allocationMode": "ExactCount", "count": count});
+            for (name, count) in share_devices(&container_requests, &mut request_mappings) {
+                let exactly = json!({
+                    "deviceClassName": class,
+                    "allocationMode": "ExactCount",
+                    "count": count,
+                });
                 requests.push(json!({"name": name, "exactly": exactly}));
             }
         }
-        let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": &*pod.key.name, "uid": pod.uid, "controller": true});
+
+        let owner = json!({
+            "apiVersion": "v1",
+            "kind": "Pod",
+            "name": &*pod.key.name,
+            "uid": pod.uid,
+            "controller": true,
+        });
         let metadata = json!({
             "namespace": &*pod.key.namespace,
             "name": name,
@@ -125,79 +147,78 @@ impl DeviceCache {
         let object = json!({"metadata": metadata, "spec": {"devices": spec}});
         // Error ignored: all fields have the types of a claim.
         let object = Arc::new(ResourceClaim::from_json(&object.to_string()).unwrap_or_default());
+
         let status = PodExtendedResourceClaimStatus {
             request_mappings,
             resource_claim_name: name.to_owned(),
         };
-        Some((
-            CachedClaim {
-                object,
-                spec,
-                allocation: Value::Null,
-                assumed: None,
-            },
-            status,
-        ))
+        let claim = CachedClaim {
+            object,
+            spec,
+            allocation: Value::Null,
+            assumed: None,
+        };
+        Some((claim, status))
     }
 
     fn class_of(&self, resource: &str) -> Option<&str> {
-        self.class_names
-            .get(resource)
-            .filter(|_| self.synced.len() == KINDS)
-            .map(String::as_str)
+        if !self.is_synced() {
+            return None;
+        }
+        self.class_names.get(resource).map(String::as_str)
     }
 }
 
-/// Returns the names of classes by extended resource. If several have the same, the newest wins, then the first name.
+/// Returns the name of the class that provides each extended resource. Among several classes, the
+/// newest wins, and then the first by name.
 pub(super) fn class_names(classes: &BTreeMap<ObjectKey, Arc<Value>>) -> BTreeMap<String, String> {
-    let mut classes: Vec<(&str, Reverse<&str>, &Value)> = classes
-        .iter()
-        .map(|(key, class)| {
-            (
-                text(&class["metadata"]["creationTimestamp"]),
-                Reverse(&*key.name),
-                Arc::as_ref(class),
-            )
-        })
-        .collect();
-    classes.sort_by_key(|(created, name, _)| (*created, *name));
+    // Sort the winners last, so that they overwrite the other classes.
+    let mut classes: Vec<_> = classes.iter().collect();
+    classes.sort_by_key(|&(key, class)| {
+        let created = text(&class["metadata"]["creationTimestamp"]);
+        (created, Reverse(&key.name))
+    });
+
     let mut names = BTreeMap::new();
-    for (_, Reverse(name), class) in classes {
-        names.extend(
-            extended_resources(name, class)
-                .into_iter()
-                .map(|resource| (resource, name.to_owned())),
-        );
+    for (key, class) in classes {
+        for resource in extended_resources(&key.name, class) {
+            names.insert(resource, key.name.to_string());
+        }
     }
     names
 }
 
-/// Returns the names and counts of a claim's requests for one resource, and adds which containers use them. An init
-/// container uses the devices of the containers that start after it. All init containers share one request for what
-/// those lack, so the claim has as many devices as the pod requests.
+/// Returns the name and device count of each request that a claim needs for one resource. Adds to
+/// `mappings` which container uses which request.
+///
+/// An init container borrows the devices of the containers that start after it. If it needs more,
+/// it also uses one extra request that all init containers share. So the claim has as many devices
+/// as the pod requests.
 fn share_devices<'a>(
     requests: &[&'a ExtendedRequest],
     mappings: &mut Vec<ContainerExtendedResourceRequest>,
 ) -> Vec<(&'a str, i64)> {
-    let mut map = |user: &ExtendedRequest, request: &str| {
+    let mut add_mapping = |user: &ExtendedRequest, request: &str| {
         mappings.push(ContainerExtendedResourceRequest {
             container_name: user.container.clone(),
             request_name: request.to_owned(),
             resource_name: user.resource.clone(),
         });
     };
+
     let mut counts = Vec::new();
     let mut lacking = Vec::new();
     for (index, request) in requests.iter().copied().enumerate() {
         if !request.is_init {
-            map(request, &request.name);
+            add_mapping(request, &request.name);
             counts.push((request.name.as_str(), request.count));
             continue;
         }
+
         let mut missing = request.count;
-        for later in requests[index..].iter().filter(|it| !it.is_init) {
-            if missing > 0 {
-                map(request, &later.name);
+        for later in &requests[index..] {
+            if !later.is_init && missing > 0 {
+                add_mapping(request, &later.name);
                 missing -= later.count;
             }
         }
@@ -205,6 +226,8 @@ fn share_devices<'a>(
             lacking.push((request, missing));
         }
     }
+
+    // Init containers run one at a time, so the largest shortfall covers all of them.
     if let Some((largest, missing)) = lacking
         .iter()
         .copied()
@@ -212,7 +235,7 @@ fn share_devices<'a>(
     {
         counts.push((largest.name.as_str(), missing));
         for (request, _) in lacking {
-            map(request, &largest.name);
+            add_mapping(request, &largest.name);
         }
     }
     counts

@@ -1,4 +1,9 @@
 //! Devices that the ResourceSlices offer, and how much of them the allocations use.
+//!
+//! A *pool* is a set of slices that a driver publishes together. Two kinds of *limits* restrict
+//! allocations: a *counter* is shared by several devices of a pool, and a *capacity* is divided
+//! among the shares of one device. Devices and limits are addressed by their indexes in the
+//! [`Inventory`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,6 +31,7 @@ pub(super) struct Inventory {
     pub(super) limits: Vec<Quantity>,
     /// Results of selectors by expression and device.
     pub(super) selected: BTreeMap<String, BTreeMap<usize, bool>>,
+    /// Device index by driver, pool and device name.
     by_id: BTreeMap<[String; 3], usize>,
     by_node: BTreeMap<String, Vec<usize>>,
     /// Devices that are not local to one node.
@@ -44,7 +50,7 @@ pub(super) struct Device {
     pub(super) taints: Vec<Value>,
     /// What the device consumes of the counters of its pool while it is allocated.
     pub(super) counters: Amounts,
-    /// Index of its first capacity in [`Inventory::limits`]. The others follow.
+    /// Index of the device's first capacity in [`Inventory::limits`]. Its other capacities follow.
     first_capacity: usize,
 }
 
@@ -82,6 +88,7 @@ impl Inventory {
                 .or_default()
                 .push(slice);
         }
+
         let mut inventory = Self::default();
         for ((driver, pool), mut slices) in pools {
             let newest = slices
@@ -90,14 +97,16 @@ impl Inventory {
                 .max()
                 .flatten();
             slices.retain(|slice| slice["spec"]["pool"]["generation"].as_i64() == newest);
+
             match pool_defect(&slices) {
                 None => inventory.add_pool(&slices, rules),
-                Some(defect) => inventory.unusable.extend(slices.iter().map(|slice| {
-                    (
-                        NodeSelection::of(&slice["spec"]),
-                        format!("{driver}/{pool} {defect}"),
-                    )
-                })),
+                Some(defect) => {
+                    for slice in slices {
+                        let nodes = NodeSelection::read(&slice["spec"]);
+                        let message = format!("{driver}/{pool} {defect}");
+                        inventory.unusable.push((nodes, message));
+                    }
+                }
             }
         }
         inventory
@@ -109,6 +118,7 @@ impl Inventory {
             indexes.insert(name, self.limits.len());
             self.limits.push(total);
         }
+
         for slice in slices {
             for (position, json) in items(&slice["spec"]["devices"]).iter().enumerate() {
                 let counters = consumed_counters(json)
@@ -121,20 +131,13 @@ impl Inventory {
                     counters: counters.collect(),
                     first_capacity: self.limits.len(),
                 };
-                device.nodes = NodeSelection::of(device.node_fields());
-                let selecting = rules
-                    .values()
-                    .filter(|rule| device.id().is_selected_by(rule));
-                let taints = items(&json["taints"])
-                    .iter()
-                    .chain(selecting.map(|rule| &rule["spec"]["taint"]));
-                let taints = taints
-                    .filter(|taint| matches!(text(&taint["effect"]), "NoSchedule" | "NoExecute"));
-                device.taints = taints.cloned().collect();
-                self.limits.extend(
-                    entries(&json["capacity"])
-                        .map(|(_, it)| amount(&it["value"]).unwrap_or_default()),
-                );
+                device.nodes = NodeSelection::read(device.node_fields());
+                device.taints = scheduling_taints(&device, rules);
+
+                for (_, capacity) in entries(&json["capacity"]) {
+                    let total = amount(&capacity["value"]).unwrap_or_default();
+                    self.limits.push(total);
+                }
                 self.add_device(device);
             }
         }
@@ -146,23 +149,19 @@ impl Inventory {
             NodeSelection::Name(node) => self.by_node.entry(node.clone()).or_default().push(index),
             _ => self.attached.push(index),
         }
-        self.by_id.insert(owned(device.id()), index);
+        self.by_id.insert(device_key(device.id()), index);
         self.devices.push(device);
     }
 
     /// Returns the indexes of the devices that a node can use.
     pub(super) fn devices_of(&self, node: &NodeInfo) -> Vec<usize> {
-        let attached = self
-            .attached
-            .iter()
-            .filter(|index| self.devices[**index].nodes.contains(node));
-        self.by_node
-            .get(&*node.name)
-            .into_iter()
-            .flatten()
-            .chain(attached)
-            .copied()
-            .collect()
+        let mut devices = self.by_node.get(&*node.name).cloned().unwrap_or_default();
+        for &index in &self.attached {
+            if self.devices[index].nodes.contains(node) {
+                devices.push(index);
+            }
+        }
+        devices
     }
 
     /// Returns a pool of a node that is incomplete or invalid, with the reason.
@@ -170,7 +169,7 @@ impl Inventory {
         self.unusable
             .iter()
             .find(|(nodes, _)| nodes.contains(node))
-            .map(|(_, why)| why.as_str())
+            .map(|(_, message)| message.as_str())
     }
 
     /// Returns what allocations use. Admin access uses nothing.
@@ -180,21 +179,25 @@ impl Inventory {
             exclusive: BTreeSet::new(),
             amounts: vec![Quantity::default(); self.limits.len()],
         };
-        for result in allocations
-            .flat_map(results)
-            .filter(|result| result["adminAccess"] != true)
-        {
-            let Some(&index) = self.by_id.get(&owned(DeviceId::of(result))) else {
+
+        for result in allocations.flat_map(results) {
+            if result["adminAccess"] == true {
+                continue;
+            }
+            let Some(&index) = self.by_id.get(&device_key(DeviceId::of(result))) else {
                 continue;
             };
+
             let device = &self.devices[index];
-            let consumed = device.capacities().filter_map(|(limit, name, _)| {
-                Some((
-                    limit,
-                    amount(device.member(&result["consumedCapacity"], name)?)?,
-                ))
-            });
-            let consumed: Amounts = consumed.collect();
+            let mut consumed = Amounts::new();
+            for (limit, name, _) in device.capacities() {
+                if let Some(value) = device.member(&result["consumedCapacity"], name)
+                    && let Some(quantity) = amount(value)
+                {
+                    consumed.push((limit, quantity));
+                }
+            }
+
             usage.add(index, device, &consumed);
             if result["shareID"].is_null() {
                 usage.exclusive.insert(index);
@@ -204,7 +207,19 @@ impl Inventory {
     }
 }
 
-fn owned(id: DeviceId<'_>) -> [String; 3] {
+/// Returns the taints that prevent scheduling, from the device's slice and from DeviceTaintRules.
+fn scheduling_taints(device: &Device, rules: &BTreeMap<ObjectKey, Arc<Value>>) -> Vec<Value> {
+    let mut taints = items(&device.json()["taints"]).to_vec();
+    for rule in rules.values() {
+        if device.id().is_selected_by(rule) {
+            taints.push(rule["spec"]["taint"].clone());
+        }
+    }
+    taints.retain(|taint| matches!(text(&taint["effect"]), "NoSchedule" | "NoExecute"));
+    taints
+}
+
+fn device_key(id: DeviceId<'_>) -> [String; 3] {
     [id.driver, id.pool, id.device].map(str::to_owned)
 }
 
@@ -216,6 +231,7 @@ fn pool_defect(slices: &[&Arc<Value>]) -> Option<&'static str> {
     {
         return Some("is incomplete");
     }
+
     let counters: BTreeSet<_> = shared_counters(slices)
         .into_iter()
         .map(|(name, _)| name)
@@ -253,9 +269,11 @@ fn consumed_counters(device: &Value) -> impl Iterator<Item = Counter<'_>> {
 }
 
 fn counters_of<'a>(set: &'a Value, name_field: &'static str) -> impl Iterator<Item = Counter<'a>> {
-    let name = text(&set[name_field]);
-    entries(&set["counters"])
-        .map(move |(counter, it)| ((name, counter), amount(&it["value"]).unwrap_or_default()))
+    let set_name = text(&set[name_field]);
+    entries(&set["counters"]).map(move |(name, counter)| {
+        let quantity = amount(&counter["value"]).unwrap_or_default();
+        ((set_name, name), quantity)
+    })
 }
 
 // === impl Device ===
@@ -295,15 +313,16 @@ impl Device {
         let indexes = self.first_capacity..;
         indexes
             .zip(entries(&self.json()["capacity"]))
-            .map(|(index, (name, it))| (index, name, it))
+            .map(|(index, (name, capacity))| (index, name, capacity))
     }
 
-    /// Returns an entry of a map whose names may lack the domain of the device's driver.
+    /// Looks up an attribute or capacity in `map`. A name without a domain belongs to the device's
+    /// driver, so `memory` equals `DRIVER/memory`.
     pub(super) fn member<'a>(&self, map: &'a Value, name: &str) -> Option<&'a Value> {
         let driver = self.id().driver;
         let wanted = qualify(name, driver);
         entries(map)
-            .find(|(other, _)| qualify(other, driver) == wanted)
+            .find(|(key, _)| qualify(key, driver) == wanted)
             .map(|(_, value)| value)
     }
 }
@@ -312,7 +331,7 @@ impl Device {
 
 impl NodeSelection {
     /// Reads `nodeName` or `nodeSelector` of a slice, a device or an allocation.
-    pub(super) fn of(parent: &Value) -> Self {
+    pub(super) fn read(parent: &Value) -> Self {
         match (text(&parent["nodeName"]), &parent["nodeSelector"]) {
             ("", Value::Null) => Self::All,
             ("", selector) => {
@@ -345,31 +364,30 @@ impl NodeSelection {
 // === impl Usage ===
 
 impl Usage {
-    /// Adds an allocation of the device with this index. Its counters are consumed once for all shares.
+    /// Adds an allocation of the device with this index. Its counters are consumed once for all
+    /// shares.
     pub(super) fn add(&mut self, index: usize, device: &Device, consumed: &[(usize, Quantity)]) {
-        let counters = if self.allocations[index] == 0 {
-            device.counters.as_slice()
-        } else {
-            &[]
-        };
+        if self.allocations[index] == 0 {
+            for &(limit, amount) in &device.counters {
+                self.amounts[limit] += amount;
+            }
+        }
+        for &(limit, amount) in consumed {
+            self.amounts[limit] += amount;
+        }
         self.allocations[index] += 1;
-        counters
-            .iter()
-            .chain(consumed)
-            .for_each(|(limit, used)| self.amounts[*limit] += *used);
     }
 
     /// Reverts [`Usage::add`].
     pub(super) fn remove(&mut self, index: usize, device: &Device, consumed: &[(usize, Quantity)]) {
         self.allocations[index] -= 1;
-        let counters = if self.allocations[index] == 0 {
-            device.counters.as_slice()
-        } else {
-            &[]
-        };
-        counters
-            .iter()
-            .chain(consumed)
-            .for_each(|(limit, used)| self.amounts[*limit] -= *used);
+        if self.allocations[index] == 0 {
+            for &(limit, amount) in &device.counters {
+                self.amounts[limit] -= amount;
+            }
+        }
+        for &(limit, amount) in consumed {
+            self.amounts[limit] -= amount;
+        }
     }
 }

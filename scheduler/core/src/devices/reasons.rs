@@ -2,7 +2,8 @@
 
 use crate::diagnosis::{ClusterEvents, Rule};
 
-/// Pods are not preempted for their devices, as in Kubernetes. With a device plugin, a node needs no claim.
+/// Returns a rule that preemption cannot resolve, as in Kubernetes. A change of a node's capacity
+/// can resolve it, because a node with a device plugin needs no claim.
 const fn rule(message: &'static str) -> Rule {
     let nodes = ClusterEvents::NODE_LABELS.with(ClusterEvents::NODE_CAPACITY);
     Rule::new(

@@ -26,7 +26,7 @@ const MAX_CACHED_EXPRESSIONS: usize = 64;
 
 /// Request of a claim that is not allocated.
 pub(super) struct Request<'a> {
-    /// Index of the claim among those to allocate.
+    /// Index of the claim among the pod's unallocated claims.
     pub(super) claim: usize,
     /// `spec.devices` of the claim.
     pub(super) claim_spec: &'a Value,
@@ -64,7 +64,8 @@ pub(super) struct Matcher<'a> {
 // === impl Request ===
 
 impl<'a> Request<'a> {
-    /// Reads a request. Fails if a class is missing, even one of a later alternative.
+    /// Reads a request. Fails if the class of any alternative is missing, or if every alternative
+    /// needs too many devices.
     pub(super) fn read(
         claim: usize,
         claim_spec: &'a Value,
@@ -72,38 +73,43 @@ impl<'a> Request<'a> {
         classes: &'a BTreeMap<ObjectKey, Arc<Value>>,
     ) -> Result<Self, Reason> {
         let name = text(&request["name"]);
-        let mut read = Vec::new();
+        let mut parsed = Vec::new();
         for json in alternatives(request) {
             let class_name = text(&json["deviceClassName"]);
             let class = classes
                 .get(&ObjectKey::cluster(class_name))
                 .ok_or_else(|| CLASS_MISSING.violated_for(class_name))?;
-            let count = usize::try_from(json["count"].as_u64().unwrap_or(1)).unwrap_or(usize::MAX);
-            let name = json["name"]
-                .as_str()
-                .map_or_else(|| name.to_owned(), |own| format!("{name}/{own}"));
-            read.push(Alternative {
+            let count = if json["allocationMode"] == "All" {
+                None
+            } else {
+                let count = json["count"].as_u64().unwrap_or(1);
+                Some(usize::try_from(count).unwrap_or(usize::MAX))
+            };
+            let name = match json["name"].as_str() {
+                Some(subrequest) => format!("{name}/{subrequest}"),
+                None => name.to_owned(),
+            };
+            parsed.push(Alternative {
                 name,
                 json,
                 class: Arc::as_ref(class),
-                count: (json["allocationMode"] != "All").then_some(count),
+                count,
             });
         }
-        if read
-            .iter()
-            .all(|it| it.count.is_some_and(|count| count > MAX_ALLOCATED_DEVICES))
-        {
+
+        if parsed.iter().all(Alternative::is_too_large) {
             return Err(TOO_MANY_DEVICES.violated_for(format!("{MAX_ALLOCATED_DEVICES} per claim")));
         }
         Ok(Self {
             claim,
             claim_spec,
             name,
-            alternatives: read,
+            alternatives: parsed,
         })
     }
 
-    /// Whether a constraint or configuration of the claim applies to an alternative of this request.
+    /// Whether a constraint or configuration of the claim applies to an alternative of this
+    /// request.
     pub(super) fn is_named_by(&self, entry: &Value, alternative: &Alternative<'_>) -> bool {
         let names = items(&entry["requests"]);
         names.is_empty()
@@ -121,6 +127,11 @@ impl Alternative<'_> {
         self.json["adminAccess"] == true
     }
 
+    fn is_too_large(&self) -> bool {
+        self.count
+            .is_some_and(|count| count > MAX_ALLOCATED_DEVICES)
+    }
+
     fn tolerates(&self, device: &Device) -> bool {
         device.taints.iter().all(|taint| {
             matching_tolerations(&self.json["tolerations"], taint)
@@ -129,24 +140,27 @@ impl Alternative<'_> {
         })
     }
 
-    /// Returns what a share of the device consumes; `None` if the device lacks a requested capacity.
+    /// Returns what a share of the device consumes; `None` if the device lacks a requested
+    /// capacity.
     fn consumed(&self, device: &Device) -> Option<Amounts> {
         let requests = &self.json["capacity"]["requests"];
         for (name, requested) in entries(requests) {
-            let total = amount(&device.member(&device.json()["capacity"], name)?["value"])?;
-            if amount(requested)? > total {
+            let capacity = device.member(&device.json()["capacity"], name)?;
+            if amount(requested)? > amount(&capacity["value"])? {
                 return None;
             }
         }
-        let shared = device.capacities().filter(|_| device.is_shareable());
-        shared
-            .map(|(limit, name, it)| {
-                Some((
-                    limit,
-                    consumption(it, device.member(requests, name).and_then(amount))?,
-                ))
-            })
-            .collect()
+
+        // A device that cannot be shared is allocated as a whole, so its capacities are not
+        // tracked.
+        let mut consumed = Amounts::new();
+        if device.is_shareable() {
+            for (limit, name, capacity) in device.capacities() {
+                let requested = device.member(requests, name).and_then(amount);
+                consumed.push((limit, consumption(capacity, requested)?));
+            }
+        }
+        Some(consumed)
     }
 }
 
@@ -170,7 +184,8 @@ impl<'a> Matcher<'a> {
         self.selected
     }
 
-    /// Returns those of `devices` that satisfy an alternative. If it wants all and one cannot be used, returns none.
+    /// Returns the devices that satisfy an alternative. If the alternative asks for all matching
+    /// devices, one unusable device makes the result empty.
     pub(super) fn matches(
         &mut self,
         alternative: &Alternative<'a>,
@@ -187,6 +202,7 @@ impl<'a> Matcher<'a> {
             let Some(consumed) = alternative.consumed(device) else {
                 continue;
             };
+
             let has_conditions = !items(&device.json()["bindingConditions"]).is_empty();
             self.skipped_binding_conditions |= has_conditions;
             if alternative.tolerates(device) && !has_conditions {
@@ -201,7 +217,8 @@ impl<'a> Matcher<'a> {
         Ok(matches)
     }
 
-    /// The selectors of a request see only devices of its class, so they may rely on the attributes of those.
+    /// Returns whether a device matches all selectors. The class's selectors run first, so the
+    /// request's selectors can rely on the attributes of that class.
     fn selects(
         &mut self,
         alternative: &Alternative<'a>,
@@ -216,13 +233,14 @@ impl<'a> Matcher<'a> {
         {
             let expression = text(&selector["cel"]["expression"]);
             self.spend(1)?;
-            let known = self
+
+            let cached = self
                 .selected
                 .get(expression)
                 .and_then(|results| results.get(&index))
                 .copied();
-            let is_selected = match known {
-                Some(known) => known,
+            let is_selected = match cached {
+                Some(is_selected) => is_selected,
                 None => self.evaluate(expression, index, device, &alternative.name)?,
             };
             if !is_selected {
@@ -241,6 +259,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
+    /// Evaluates a selector for a device, and caches the compiled program and the result.
     fn evaluate(
         &mut self,
         expression: &'a str,
@@ -252,14 +271,15 @@ impl<'a> Matcher<'a> {
             self.spend(expression.len() as u64 * COMPILATION_COST)?;
         }
         let failure =
-            |why: String| SELECTOR_FAILED.violated_for(format!("request {request}: {why}"));
+            |cause: String| SELECTOR_FAILED.violated_for(format!("request {request}: {cause}"));
         let program = match self.programs.entry(expression) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(free) => free.insert(
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert(
                 DeviceSelector::compile(expression)
                     .map_err(|error| failure(format!("CEL compile error: {error}")))?,
             ),
         };
+
         let id = device.id();
         let (result, cost) = program.matches(id.driver, device.json());
         self.cost += cost + EVALUATION_COST;
@@ -269,6 +289,7 @@ impl<'a> Matcher<'a> {
                 id.driver, id.pool, id.device
             ))
         })?;
+
         self.selected
             .entry(expression.to_owned())
             .or_default()

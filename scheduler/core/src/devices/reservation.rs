@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::json_of;
 
-/// What one claim must say before a pod is bound.
+/// State that one claim must reach before a pod is bound: allocated, and reserved for the pod.
 #[derive(Clone, Debug)]
 pub struct Reservation {
     /// Namespace and name of the claim.
@@ -21,7 +21,7 @@ pub struct Reservation {
     pub(super) allocation: Value,
     /// Whether the allocation is assumed, so that it may be written.
     pub(super) allocates: bool,
-    /// Revision from which on the claim shows the result of all patches so far.
+    /// First revision of the claim that shows the result of all patches so far.
     pub(super) settled_at: u64,
 }
 
@@ -30,7 +30,7 @@ pub struct Reservation {
 pub struct ClaimPatch {
     /// Namespace and name of the claim.
     pub claim: ObjectKey,
-    /// Whether it is for the subresource `status`.
+    /// Whether the patch is for the subresource `status`.
     pub is_status: bool,
     /// Body, with its preconditions.
     pub body: Value,
@@ -42,10 +42,10 @@ pub enum ReservationError {
     /// Another claim has taken its name.
     #[error("it was replaced")]
     Replaced,
-    /// It is being deleted, or `reservedFor` is full.
+    /// The claim is being deleted, or `reservedFor` is full.
     #[error("it accepts no more pods")]
     Closed,
-    /// It was deallocated, or has other devices.
+    /// The claim was deallocated, or has other devices.
     #[error("its allocation has changed")]
     AllocationChanged,
 }
@@ -53,16 +53,21 @@ pub enum ReservationError {
 // === impl ClaimPatch ===
 
 impl ClaimPatch {
-    /// Returns the patch that deallocates a claim; `None` if it is reserved for another pod than the one with this uid.
+    /// Returns the patch that deallocates a claim, or `None` if the claim has a consumer other than
+    /// `pod_uid`.
     pub fn deallocation(claim: &ResourceClaim, pod_uid: &str) -> Option<Self> {
+        let is_shared = consumers(claim)
+            .iter()
+            .any(|consumer| consumer.uid != pod_uid);
+        if is_shared {
+            return None;
+        }
+
         let body = json!({
             "metadata": {"uid": claim.uid(), "resourceVersion": claim.resource_version()},
             "status": {"allocation": null, "reservedFor": null, "devices": null},
         });
-        let is_unused = consumers(claim)
-            .iter()
-            .all(|consumer| consumer.uid == pod_uid);
-        is_unused.then(|| Self {
+        Some(Self {
             claim: claim.key(),
             is_status: true,
             body,
@@ -73,7 +78,8 @@ impl ClaimPatch {
 // === impl Reservation ===
 
 impl Reservation {
-    /// Returns the next patch for the claim as the API server has it, or `None` if the pod can be bound.
+    /// Returns the next patch for the claim as the API server has it, or `None` if the pod can be
+    /// bound.
     ///
     /// # Errors
     /// If the claim has changed, so that the decision no longer holds.
@@ -81,12 +87,15 @@ impl Reservation {
         &mut self,
         claim: &ResourceClaim,
     ) -> Result<Option<ClaimPatch>, ReservationError> {
+        // A claim for extended resources had no UID yet when the decision was made.
         if self.claim_uid.is_empty() && claim.is_controlled_by(&self.consumer.uid) {
             self.claim_uid = claim.uid().to_owned();
         }
         if claim.uid() != self.claim_uid {
             return Err(ReservationError::Replaced);
         }
+
+        // Check that the decision still holds.
         let json = json_of(claim);
         let revision = claim.revision().unwrap_or(0);
         self.settled_at = self.settled_at.max(revision);
@@ -105,6 +114,8 @@ impl Reservation {
         if !accepts_consumer(claim) {
             return Err(ReservationError::Closed);
         }
+
+        // An unallocated claim needs its finalizer first. The next call then patches the status.
         let is_status = !stored.is_null() || claim.has_finalizer(FINALIZER);
         let mut body = if is_status {
             json!({"status": {"reservedFor": [self.consumer]}})
@@ -112,6 +123,7 @@ impl Reservation {
             finalizer::strategic_patch(FINALIZER, true)
         };
         body["metadata"]["uid"] = self.claim_uid.as_str().into();
+
         // Pods that only add themselves need no revision, so they do not conflict with each other.
         if is_status && stored.is_null() {
             body["metadata"]["resourceVersion"] = claim.resource_version().into();
@@ -124,21 +136,20 @@ impl Reservation {
         }))
     }
 
-    /// Records that a patch may still be applied. One with an allocation requires the revision of `claim`, so its
-    /// devices stay in use until the claim has a later one.
+    /// Records that a patch may still be applied. A patch with an allocation requires the revision
+    /// of `claim`, so its devices stay in use until the claim has a later revision.
     pub fn outcome_unknown(&mut self, claim: &ResourceClaim) {
-        self.settled_at = self
-            .settled_at
-            .max(claim.revision().unwrap_or(0).saturating_add(1));
+        let next_revision = claim.revision().unwrap_or(0).saturating_add(1);
+        self.settled_at = self.settled_at.max(next_revision);
     }
 }
 
 /// Whether two allocations exist, and have the same devices or shares of them.
-pub(super) fn has_same_devices(one: &Value, other: &Value) -> bool {
-    one.is_object()
-        && other.is_object()
-        && results(one).len() == results(other).len()
-        && results(one)
-            .iter()
-            .all(|result| is_allocated(other, result))
+pub(super) fn has_same_devices(left: &Value, right: &Value) -> bool {
+    if !left.is_object() || !right.is_object() {
+        return false;
+    }
+    let devices = results(left);
+    devices.len() == results(right).len()
+        && devices.iter().all(|device| is_allocated(right, device))
 }

@@ -1,7 +1,12 @@
-//! Search for the devices of one node that satisfy all requests and constraints: depth-first, with a limit of steps.
+//! Searches the devices of one node for a combination that satisfies all requests and constraints.
+//!
+//! The search is depth-first with backtracking. [`Search::satisfy`] tries the alternatives of one
+//! request. [`Search::choose`] picks its devices one by one, and continues with the next request.
+//! The number of combinations is exponential, so the search gives up after a given number of steps.
 
 use api::component::devices::MAX_ALLOCATED_DEVICES;
 use api::json::fields::{items, text};
+use serde_json::Value;
 
 use super::inventory::{Inventory, Usage};
 use super::request::{Alternative, Match, Request};
@@ -41,7 +46,8 @@ pub(super) struct Search<'a, 'u> {
 // === impl Search ===
 
 impl<'a, 'u> Search<'a, 'u> {
-    /// Returns the first solution in the order of alternatives and devices. Leaves `usage` as it was.
+    /// Returns the first solution in the order of alternatives and devices. Leaves `usage` as it
+    /// was.
     pub(super) fn run(
         inventory: &'a Inventory,
         requests: &'a [Request<'a>],
@@ -66,6 +72,8 @@ impl<'a, 'u> Search<'a, 'u> {
         } else {
             Ok(false)
         };
+
+        // Copy the solution before undoing its choices, which restores `usage`.
         let solution = Solution {
             choices: search.solution.choices.clone(),
             rank: search.solution.rank,
@@ -73,63 +81,57 @@ impl<'a, 'u> Search<'a, 'u> {
         while !search.solution.choices.is_empty() {
             search.undo();
         }
-        Ok(result?.then_some(solution))
+
+        let is_satisfied = result?;
+        Ok(is_satisfied.then_some(solution))
     }
 
-    /// Whether each request could be satisfied if it were the only one. Otherwise, all combinations for the requests
-    /// before it would be tried without success.
+    /// Whether each request could be satisfied if it were the only one. Otherwise, all combinations
+    /// for the requests before it would be tried without success.
     fn has_enough_devices(&self) -> bool {
-        self.requests
-            .iter()
-            .zip(self.matches)
-            .all(|(request, matches)| {
-                request
-                    .alternatives
+        for (request, request_matches) in self.requests.iter().zip(self.matches) {
+            let mut alternatives = request.alternatives.iter().zip(request_matches);
+            let is_satisfiable = alternatives.any(|(alternative, matches)| {
+                let available = matches
                     .iter()
-                    .zip(matches)
-                    .any(|(alternative, matches)| {
-                        let free = matches
-                            .iter()
-                            .filter(|it| alternative.is_admin() || self.is_free(it.device));
-                        free.count() >= needed(alternative, matches)
-                    })
-            })
+                    .filter(|matched| self.is_available(alternative, matched.device));
+                available.count() >= needed_devices(alternative, matches)
+            });
+            if !is_satisfiable {
+                return false;
+            }
+        }
+        true
     }
 
-    /// Chooses devices for the request at `position` and for all later ones.
+    /// Chooses devices for the request at `position` and for all later requests. Returns `false` if
+    /// that is impossible with the choices so far.
     fn satisfy(&mut self, position: usize) -> Result<bool, LimitExceeded> {
         let requests = self.requests;
         let matches = self.matches;
         let Some(request) = requests.get(position) else {
             return Ok(true);
         };
-        let of_claim = self
-            .solution
-            .choices
-            .iter()
-            .filter(|it| it.request.claim == request.claim)
-            .count();
-        let room = (MAX_ALLOCATED_DEVICES - of_claim)
-            .min(MAX_DEVICES_PER_POD - self.solution.choices.len());
-        for (rank, (alternative, matches)) in request
-            .alternatives
-            .iter()
-            .zip(&matches[position])
-            .enumerate()
-        {
+
+        let claim_room = MAX_ALLOCATED_DEVICES - self.choices_for(request.claim).count();
+        let pod_room = MAX_DEVICES_PER_POD - self.solution.choices.len();
+        let room = claim_room.min(pod_room);
+
+        for (rank, alternative) in request.alternatives.iter().enumerate() {
+            let matches = &matches[position][rank];
             self.spend(1 + matches.len())?;
-            let count = needed(alternative, matches);
-            let free = matches
+
+            let count = needed_devices(alternative, matches);
+            let options: Vec<Choice<'a>> = matches
                 .iter()
-                .filter(|it| alternative.is_admin() || self.is_free(it.device));
-            let free: Vec<Choice<'a>> = free
+                .filter(|matched| self.is_available(alternative, matched.device))
                 .map(|matched| Choice {
                     request,
                     alternative,
                     matched,
                 })
                 .collect();
-            if count <= room && self.choose(position, &free, count)? {
+            if count <= room && self.choose(position, &options, count)? {
                 self.solution.rank += rank;
                 return Ok(true);
             }
@@ -137,7 +139,8 @@ impl<'a, 'u> Search<'a, 'u> {
         Ok(false)
     }
 
-    /// Chooses `count` of the options. It keeps their order, so that no set of devices is tried twice.
+    /// Chooses `count` of the options. It keeps their order, so that no set of devices is tried
+    /// twice.
     fn choose(
         &mut self,
         position: usize,
@@ -147,17 +150,20 @@ impl<'a, 'u> Search<'a, 'u> {
         if count == 0 {
             return self.satisfy(position + 1);
         }
-        for (at, choice) in options
-            .iter()
-            .enumerate()
-            .take((options.len() + 1).saturating_sub(count))
-        {
+
+        for (index, choice) in options.iter().enumerate() {
+            let later_options = &options[index + 1..];
+            if later_options.len() < count - 1 {
+                break;
+            }
+
             let constraints = items(&choice.request.claim_spec["constraints"]).len();
             self.spend(1 + constraints * self.solution.choices.len())?;
             if !self.is_compatible(choice) {
                 continue;
             }
-            if self.take(*choice) && self.choose(position, &options[at + 1..], count - 1)? {
+
+            if self.take(*choice) && self.choose(position, later_options, count - 1)? {
                 return Ok(true);
             }
             self.undo();
@@ -170,57 +176,80 @@ impl<'a, 'u> Search<'a, 'u> {
         Ok(())
     }
 
-    fn is_free(&self, device: usize) -> bool {
-        self.usage.allocations[device] == 0
-            || (self.inventory.devices[device].is_shareable()
-                && !self.usage.exclusive.contains(&device))
+    /// Returns whether existing allocations leave a device to an alternative. Admin access ignores
+    /// them.
+    fn is_available(&self, alternative: &Alternative<'_>, device: usize) -> bool {
+        if alternative.is_admin() || self.usage.allocations[device] == 0 {
+            return true;
+        }
+        self.inventory.devices[device].is_shareable() && !self.usage.exclusive.contains(&device)
     }
 
-    /// Whether a device satisfies the constraints of its claim, together with the devices chosen for it so far.
+    /// Returns the choices so far for the claim with this index.
+    fn choices_for(&self, claim: usize) -> impl Iterator<Item = &Choice<'a>> {
+        self.solution
+            .choices
+            .iter()
+            .filter(move |choice| choice.request.claim == claim)
+    }
+
+    /// Whether a device satisfies the constraints of its claim, together with the devices chosen
+    /// for it so far.
     fn is_compatible(&self, choice: &Choice<'a>) -> bool {
-        let devices = &self.inventory.devices;
-        let earlier = || {
-            self.solution
-                .choices
-                .iter()
-                .filter(|it| it.request.claim == choice.request.claim)
-        };
-        let index = choice.matched.device;
-        // Admin access is not part of the usage.
-        if !devices[index].is_shareable() && earlier().any(|it| it.matched.device == index) {
+        // Admin access is not part of the usage, so only this check keeps a claim from getting a
+        // device twice.
+        let device = choice.matched.device;
+        let mut earlier_choices = self.choices_for(choice.request.claim);
+        if !self.inventory.devices[device].is_shareable()
+            && earlier_choices.any(|earlier| earlier.matched.device == device)
+        {
             return false;
         }
+
         items(&choice.request.claim_spec["constraints"])
             .iter()
-            .all(|constraint| {
-                if !choice.request.is_named_by(constraint, choice.alternative) {
-                    return true;
-                }
-                let must_match = constraint["matchAttribute"].is_string();
-                let name = text(
-                    &constraint[if must_match {
-                        "matchAttribute"
-                    } else {
-                        "distinctAttribute"
-                    }],
-                );
-                let value_of = |index: usize| {
-                    devices[index].member(&devices[index].json()["attributes"], name)
-                };
-                let own = value_of(index);
-                let mut constrained =
-                    earlier().filter(|it| it.request.is_named_by(constraint, it.alternative));
-                own.is_some()
-                    && constrained.all(|it| (value_of(it.matched.device) == own) == must_match)
-            })
+            .all(|constraint| self.meets_constraint(choice, constraint))
     }
 
-    /// Adds a choice, and returns whether counters and capacities suffice for it.
+    fn meets_constraint(&self, choice: &Choice<'a>, constraint: &Value) -> bool {
+        if !choice.request.is_named_by(constraint, choice.alternative) {
+            return true;
+        }
+
+        let must_match = constraint["matchAttribute"].is_string();
+        let name = if must_match {
+            text(&constraint["matchAttribute"])
+        } else {
+            text(&constraint["distinctAttribute"])
+        };
+        let Some(value) = self.attribute(choice, name) else {
+            return false;
+        };
+
+        let mut earlier_values = self
+            .choices_for(choice.request.claim)
+            .filter(|earlier| earlier.request.is_named_by(constraint, earlier.alternative))
+            .map(|earlier| self.attribute(earlier, name));
+        if must_match {
+            earlier_values.all(|earlier| earlier == Some(value))
+        } else {
+            earlier_values.all(|earlier| earlier != Some(value))
+        }
+    }
+
+    fn attribute(&self, choice: &Choice<'a>, name: &str) -> Option<&Value> {
+        let device = &self.inventory.devices[choice.matched.device];
+        device.member(&device.json()["attributes"], name)
+    }
+
+    /// Adds a choice, and returns whether counters and capacities suffice for it. The choice is
+    /// added either way, until [`Self::undo`].
     fn take(&mut self, choice: Choice<'a>) -> bool {
         self.solution.choices.push(choice);
         if choice.alternative.is_admin() {
             return true;
         }
+
         let Match {
             device: index,
             consumed,
@@ -231,24 +260,19 @@ impl<'a, 'u> Search<'a, 'u> {
         limits.all(|(limit, _)| self.usage.amounts[*limit] <= self.inventory.limits[*limit])
     }
 
+    /// Removes the last choice.
     fn undo(&mut self) {
-        if let Some(choice) = self
-            .solution
-            .choices
-            .pop()
-            .filter(|it| !it.alternative.is_admin())
+        if let Some(choice) = self.solution.choices.pop()
+            && !choice.alternative.is_admin()
         {
-            let Match {
-                device: index,
-                consumed,
-            } = choice.matched;
-            self.usage
-                .remove(*index, &self.inventory.devices[*index], consumed);
+            let index = choice.matched.device;
+            let device = &self.inventory.devices[index];
+            self.usage.remove(index, device, &choice.matched.consumed);
         }
     }
 }
 
 /// Returns the number of devices that an alternative needs. The mode `All` needs at least one.
-fn needed(alternative: &Alternative<'_>, matches: &[Match]) -> usize {
+fn needed_devices(alternative: &Alternative<'_>, matches: &[Match]) -> usize {
     alternative.count.unwrap_or(matches.len()).max(1)
 }

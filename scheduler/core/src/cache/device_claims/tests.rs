@@ -27,7 +27,8 @@ fn applied<T: FromJson>(object: &Value) -> CacheChange<T> {
     }
 }
 
-/// Returns a cluster with the node `n`, the class `gpu`, and a pool of `count` slices with these fields.
+/// Returns a cluster with the node `n`, the class `gpu`, and a pool of `count` slices with these
+/// fields.
 fn cluster(count: usize, slices: &[Value]) -> SchedulerCache {
     let mut cache = SchedulerCache::new();
     cache.set_node(&typed::<Node>(
@@ -95,7 +96,7 @@ fn check(cache: &mut SchedulerCache, name: &str, devices: &Value, expected: &str
                 .unwrap();
             let results = results(&patch.body["status"]["allocation"]).iter();
             let found: Vec<String> = results
-                .map(|it| format!("{}={}", text(&it["request"]), text(&it["device"])))
+                .map(|result| format!("{}={}", text(&result["request"]), text(&result["device"])))
                 .collect();
             assert_eq!(found.join(" "), expected);
         }
@@ -243,7 +244,7 @@ fn init_container_shares_devices_which_are_in_use_until_the_claim_is_known_to_be
     let mappings = extended.status.unwrap().request_mappings;
     let mappings: Vec<String> = mappings
         .iter()
-        .map(|it| format!("{}={}", it.container_name, it.request_name))
+        .map(|mapping| format!("{}={}", mapping.container_name, mapping.request_name))
         .collect();
     assert_eq!(
         mappings,
