@@ -143,6 +143,7 @@ impl RequestSender {
                 return Ok(());
             };
 
+            tracing::debug!(%error, "bind request failed; checking whether the pod may be bound");
             let mut next = attempt.failed(&error);
             if next == BindOutcome::Read {
                 next = attempt.read(self.read_pod(&request.pod.key).await.as_ref());
@@ -193,11 +194,13 @@ impl RequestSender {
     }
 
     async fn update_status(self: Arc<Self>, update: StatusUpdate, cached: Arc<PackedPod>) {
+        // The semaphore is never closed.
         let Ok(_permit) = self.status_updates.acquire().await else {
             return;
         };
 
-        // Boxed, so that the many tasks that can wait for a permit have no room for an unpacked pod.
+        // The future is boxed, so that the many tasks that wait for a permit do not each reserve
+        // memory for an unpacked pod.
         if let Err(error) = Box::pin(self.write_status(update, &cached)).await
             && !error.is_not_found()
         {
@@ -237,7 +240,8 @@ impl RequestSender {
     }
 
     async fn write(&self, write: ApiWrite) -> Result<(), ClientError> {
-        self.client.write(write, &self.recorder).await.map(drop)
+        self.client.write(write, &self.recorder).await?;
+        Ok(())
     }
 
     async fn read_pod(&self, key: &ObjectKey) -> Result<Pod, ClientError> {
@@ -252,7 +256,8 @@ impl RequestSender {
 
 /// Returns the span of an attempt to schedule a pod.
 fn attempt_span(pod: &PodInfo) -> Span {
-    tracing::error_span!("schedule", namespace = %pod.key.namespace, pod = %pod.key.name, uid = %pod.uid)
+    let key = &pod.key;
+    tracing::error_span!("schedule", namespace = %key.namespace, pod = %key.name, uid = %pod.uid)
 }
 
 fn spawn(span: Span, request: impl Future<Output = ()> + Send + 'static) {

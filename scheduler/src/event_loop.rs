@@ -1,4 +1,5 @@
-//! Event loop of the scheduler: passes changes and results to the state machine, and lets it schedule pods in batches.
+//! Event loop of the scheduler: passes changes and results to the state machine, and lets it
+//! schedule pods in batches.
 
 use client::core::packed_pod::PackedPod;
 use client::core::reflector::CacheChange;
@@ -22,10 +23,11 @@ const MAX_IN_FLIGHT: usize = 128;
 /// Number of decisions between two checks for new events.
 const MAX_BATCH: usize = 64;
 
-/// Number of pod changes after which other tasks get the thread. At the start, there is a change for each pod.
+/// Number of pod changes after which other tasks get the thread. At the start, there is a change
+/// for each pod.
 const MAX_CHANGES_WITHOUT_YIELD: usize = 1024;
 
-/// Informers of the scheduler. All but that of the pods are synced.
+/// Informers of the scheduler. Only the informer for pods may not be synced yet.
 pub(crate) struct WatchSources {
     pub(crate) pods: SharedInformer<PackedPod>,
     pub(crate) pod_changes: ChangeStream<PackedPod>,
@@ -67,10 +69,11 @@ impl EventLoop {
         mut sources: WatchSources,
         shutdown: &CancellationToken,
     ) -> Result<(), Error> {
-        shutdown
-            .run_until_cancelled(self.load_pods(&mut sources))
-            .await
-            .transpose()?;
+        let loading = self.load_pods(&mut sources);
+        match shutdown.run_until_cancelled(loading).await {
+            Some(result) => result?,
+            None => return Ok(()),
+        }
 
         while !shutdown.is_cancelled() {
             self.process_pending_events(&mut sources).await;
@@ -111,7 +114,9 @@ impl EventLoop {
             }
 
             tokio::select! {
-                change = sources.pod_changes.next() => self.handle_pod(change.ok_or(Error::CacheEnded("pods"))?),
+                change = sources.pod_changes.next() => {
+                    self.handle_pod(change.ok_or(Error::CacheEnded("pods"))?);
+                }
                 () = sources.pods.synced() => {}
             }
         }
@@ -154,28 +159,36 @@ impl EventLoop {
         sources: &mut WatchSources,
         shutdown: &CancellationToken,
     ) -> Result<(), Error> {
-        let rebalancing = self.rebalancing.as_ref().map(Rebalancing::poll_timeout);
-        let timeout = self
-            .scheduler
-            .poll_timeout()
-            .into_iter()
-            .chain(rebalancing)
-            .min();
+        let timeouts = [
+            self.scheduler.poll_timeout(),
+            self.rebalancing.as_ref().map(Rebalancing::poll_timeout),
+        ];
+        let timeout = timeouts.into_iter().flatten().min();
 
         tokio::select! {
-            change = sources.pod_changes.next() => self.handle_pod(change.ok_or(Error::CacheEnded("pods"))?),
+            change = sources.pod_changes.next() => {
+                self.handle_pod(change.ok_or(Error::CacheEnded("pods"))?);
+            }
             change = sources.node_changes.next() => {
                 self.handle(SchedulerEvent::Node(change.ok_or(Error::CacheEnded("nodes"))?));
             }
             change = sources.namespace_changes.next() => {
-                self.handle(SchedulerEvent::Namespace(change.ok_or(Error::CacheEnded("namespaces"))?));
+                let change = change.ok_or(Error::CacheEnded("namespaces"))?;
+                self.handle(SchedulerEvent::Namespace(change));
             }
             change = sources.budget_changes.next() => {
-                self.handle(SchedulerEvent::Budget(change.ok_or(Error::CacheEnded("disruption budgets"))?));
+                let change = change.ok_or(Error::CacheEnded("disruption budgets"))?;
+                self.handle(SchedulerEvent::Budget(change));
             }
-            change = sources.storage_changes.next() => self.handle(SchedulerEvent::Storage(change?)),
-            Some(change) = self.executor.devices.next() => self.handle(SchedulerEvent::Devices(change)),
-            Some(result) = self.executor.results.recv() => self.handle(SchedulerEvent::Finished(result)),
+            change = sources.storage_changes.next() => {
+                self.handle(SchedulerEvent::Storage(change?));
+            }
+            Some(change) = self.executor.devices.next() => {
+                self.handle(SchedulerEvent::Devices(change));
+            }
+            Some(result) = self.executor.results.recv() => {
+                self.handle(SchedulerEvent::Finished(result));
+            }
             () = clock::sleep_until(timeout) => {}
             () = shutdown.cancelled() => {}
         }
@@ -188,7 +201,7 @@ impl EventLoop {
         let rebalancing = self
             .rebalancing
             .as_mut()
-            .filter(|it| it.poll_timeout() <= now);
+            .filter(|rebalancing| rebalancing.poll_timeout() <= now);
 
         if self.scheduler.has_due_pods(now) || rebalancing.is_some() {
             self.usage.refresh(&mut self.scheduler).await;
@@ -205,11 +218,11 @@ impl EventLoop {
             if !self.scheduler.schedule_one(start, &mut self.rng) {
                 break;
             }
-            self.executor
-                .metrics
-                .record_algorithm(clock::monotonic_now().saturating_sub(start.moment));
+            let duration = clock::monotonic_now().saturating_sub(start.moment);
+            self.executor.metrics.record_algorithm(duration);
             self.execute_actions();
         }
+
         self.executor
             .metrics
             .set_pending_pods(self.scheduler.queue());

@@ -1,4 +1,5 @@
-//! Scheduler: watches pods, nodes, namespaces and storage, selects nodes with `scheduler-core`, and binds the pods.
+//! Scheduler: watches pods, nodes, namespaces and storage, selects nodes with `scheduler-core`, and
+//! binds the pods.
 
 mod action_executor;
 mod device_claims;
@@ -25,6 +26,9 @@ use crate::rebalancing::Rebalancing;
 use crate::storage_changes::StorageChanges;
 use crate::usage_reader::UsageReader;
 
+/// Maximum time to wait for bindings and events at shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Configuration of the scheduler.
 #[derive(Clone, Debug, Default)]
 pub struct Config {
@@ -40,8 +44,8 @@ pub enum Error {
     CacheEnded(&'static str),
 }
 
-/// Runs the scheduler until `shutdown`, then waits briefly for the bindings in flight. If several processes can run a
-/// scheduler, call this only while holding the lease.
+/// Runs the scheduler until `shutdown`, then waits briefly for the bindings in flight. If several
+/// processes can run a scheduler, call this only while holding the lease.
 ///
 /// # Errors
 /// Returns an error if an informer cache stops before the scheduler.
@@ -89,20 +93,29 @@ async fn run_scheduler(
         pods,
     };
 
-    let rebalancing = config
-        .rebalance
-        .then(|| Rebalancing::new(client.clone(), recorder.clone(), &informers));
+    let rebalancing = if config.rebalance {
+        Some(Rebalancing::new(
+            client.clone(),
+            recorder.clone(),
+            &informers,
+        ))
+    } else {
+        None
+    };
     let usage = UsageReader::new(client.clone());
     let executor = ActionExecutor::new(client, recorder.clone(), &informers);
     let mut event_loop = EventLoop::new(executor, usage, rebalancing);
     event_loop.run(sources, &shutdown).await?;
 
-    // Events that cannot be written in this time are lost. Bindings are not affected.
-    let _ = tokio::time::timeout(Duration::from_secs(2), async {
+    // After the timeout, unwritten events are lost. Bindings run in their own tasks, and are not
+    // affected.
+    let drain = async {
         event_loop.wait_for_bindings().await;
         recorder.flush().await;
-    })
-    .await;
+    };
+    if tokio::time::timeout(SHUTDOWN_TIMEOUT, drain).await.is_err() {
+        tracing::debug!("stopping without waiting for the remaining bindings and events");
+    }
     Ok(())
 }
 

@@ -61,7 +61,7 @@ struct Families {
     victims: Histogram,
 }
 
-/// Metrics of a running scheduler. Without one, no pods are pending.
+/// Metrics of a running scheduler. Dropping them resets the numbers of pending pods to zero.
 pub(crate) struct SchedulerMetrics {
     /// Active, in backoff, unschedulable and gated.
     pending_pods: [Gauge; 4],
@@ -92,11 +92,8 @@ impl SchedulerMetrics {
 
     pub(crate) fn set_pending_pods(&self, queue: &SchedulingQueue) {
         let (active, backoff, unschedulable) = queue.depths();
-        for (gauge, count) in
-            self.pending_pods
-                .iter()
-                .zip([active, backoff, unschedulable, queue.gated_count()])
-        {
+        let counts = [active, backoff, unschedulable, queue.gated_count()];
+        for (gauge, count) in self.pending_pods.iter().zip(counts) {
             gauge.set(count as i64);
         }
     }
@@ -109,9 +106,11 @@ impl SchedulerMetrics {
     ) {
         let (count, duration) = &self.attempts[result as usize];
         count.inc();
+
         let Some(attempts) = attempts else { return };
         let now = clock::monotonic_now();
         duration.observe(now.saturating_sub(attempts.started_at).as_secs_f64());
+
         if result == AttemptResult::Scheduled {
             let label = if attempts.count < MAX_ATTEMPTS_LABEL {
                 attempts.count.to_string()

@@ -43,8 +43,8 @@ impl StorageChanges {
 
     /// Waits for the next change. Cancelling it loses no change.
     pub(crate) async fn next(&mut self) -> Result<StorageChange, Error> {
-        let first = select_all(self.0.iter_mut().map(|changes| changes.next()));
-        first.await.0.ok_or(Error::CacheEnded("storage objects"))
+        let (change, ..) = select_all(self.0.iter_mut().map(|changes| changes.next())).await;
+        change.ok_or(Error::CacheEnded("storage objects"))
     }
 }
 
@@ -57,6 +57,6 @@ async fn synced<K: TypedObject>(
     informer.synced().await;
     informer
         .subscribe()
-        .filter_map(move |change| ready(StorageChange::of(change, variant)))
+        .filter_map(move |change| ready(StorageChange::from_cache_change(change, variant)))
         .boxed()
 }

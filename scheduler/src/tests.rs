@@ -61,7 +61,8 @@ impl Server {
         let _ = self.events.send((collection.to_owned(), line));
     }
 
-    /// Returns a page of a list. The collection "NAME, page 2" is a second page, which arrives late.
+    /// Returns a page of a list. The collection "NAME, page 2" is a second page, which arrives
+    /// late.
     async fn list(&self, mut collection: String, is_continued: bool) -> Value {
         if is_continued {
             tokio::time::sleep(Duration::from_millis(100)).await;

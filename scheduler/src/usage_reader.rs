@@ -6,12 +6,12 @@ use api_typed::heartbeat::NodeHeartbeat;
 use client::core::clock::MonotonicTime;
 use client::{Client, clock};
 use scheduler_core::state_machine::{Scheduler, SchedulerEvent};
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 
 /// Minimum time between two requests. Nodes send one heartbeat per second.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
-/// Time since the last request from which the scheduler waits for the next one. Before that, it continues with the
-/// previous result.
+/// Age of the last request from which the scheduler waits for a fresh response. Until then, it
+/// continues with the previous result.
 const WAIT_AFTER: Duration = Duration::from_secs(3);
 /// Maximum time for which a request delays scheduling. A later response is used for later pods.
 const MAX_WAIT: Duration = Duration::from_millis(200);
@@ -38,39 +38,53 @@ impl UsageReader {
 
     /// Updates the measurements of the scheduler. Waits for at most [`MAX_WAIT`].
     pub(crate) async fn refresh(&mut self, scheduler: &mut Scheduler) {
-        if let (Some(result), Some(requested_at)) =
-            (self.request.try_join_next(), self.requested_at)
+        if let Some(result) = self.request.try_join_next()
+            && let Some(requested_at) = self.requested_at
         {
-            set_usage(scheduler, &result.unwrap_or_default(), requested_at);
+            set_usage(scheduler, result, requested_at);
         }
+
         let now = clock::monotonic_now();
-        let elapsed = self
-            .requested_at
-            .map_or(Duration::MAX, |at| now.saturating_sub(at));
+        let elapsed = match self.requested_at {
+            Some(requested_at) => now.saturating_sub(requested_at),
+            None => Duration::MAX,
+        };
         if elapsed < MIN_INTERVAL || !self.request.is_empty() {
             return;
         }
+
         self.requested_at = Some(now);
         self.request.spawn(read(self.client.clone()));
-        if elapsed >= WAIT_AFTER
-            && let Ok(Some(result)) = tokio::time::timeout(MAX_WAIT, self.request.join_next()).await
-        {
-            set_usage(scheduler, &result.unwrap_or_default(), now);
+
+        if elapsed >= WAIT_AFTER {
+            match tokio::time::timeout(MAX_WAIT, self.request.join_next()).await {
+                Ok(Some(result)) => set_usage(scheduler, result, now),
+                Ok(None) => {}
+                Err(_) => tracing::debug!("the usage of nodes is late; scheduling without waiting"),
+            }
         }
     }
 }
 
-fn set_usage(scheduler: &mut Scheduler, heartbeats: &[NodeHeartbeat], read_at: MonotonicTime) {
-    scheduler.handle_event(
-        SchedulerEvent::Usage {
-            heartbeats,
-            read_at,
-        },
-        clock::monotonic_now(),
-    );
+fn set_usage(
+    scheduler: &mut Scheduler,
+    result: Result<Vec<NodeHeartbeat>, JoinError>,
+    read_at: MonotonicTime,
+) {
+    let heartbeats = result.unwrap_or_else(|error| {
+        tracing::debug!(%error, "reading the usage of nodes was aborted; scoring by requests only");
+        Vec::new()
+    });
+
+    let event = SchedulerEvent::Usage {
+        heartbeats: &heartbeats,
+        read_at,
+    };
+    scheduler.handle_event(event, clock::monotonic_now());
 }
 
-/// Returns the heartbeats; none after an error, so that pods are placed by their requests alone.
+/// Returns the heartbeats. After an error the list is empty, so that pods are placed by their
+/// requests alone.
 async fn read(client: Client) -> Vec<NodeHeartbeat> {
     let error = match tokio::time::timeout(REQUEST_TIMEOUT, client.node_heartbeats()).await {
         Ok(Ok(heartbeats)) => return heartbeats,

@@ -138,7 +138,7 @@ impl SimScheduler {
     }
 
     fn handle_storage<K>(&self, change: CacheChange<K>, variant: fn(Arc<K>) -> StorageObject) {
-        if let Some(change) = StorageChange::of(change, variant) {
+        if let Some(change) = StorageChange::from_cache_change(change, variant) {
             self.handle(SchedulerEvent::Storage(change));
         }
     }

@@ -1,5 +1,5 @@
-//! Handles failed bind requests. An assumed pod is only forgotten when it is certain that it was not bound; otherwise
-//! its resources could be given to a second pod.
+//! Handles failed bind requests. An assumed pod is only forgotten when it is certain that it was
+//! not bound; otherwise its resources could be given to a second pod.
 
 use std::time::Duration;
 
@@ -26,8 +26,8 @@ pub struct BindAttempt<'a> {
 /// Next step after a failed bind request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BindOutcome {
-    /// The request may have succeeded: repeat it after this delay. It is idempotent, because it binds the pod to the
-    /// same node.
+    /// The request may have succeeded: repeat it after this delay. It is idempotent, because it
+    /// binds the pod to the same node.
     RetryAfter(Duration),
     /// Read the pod and pass it to [`BindAttempt::read`].
     Read,
@@ -50,21 +50,24 @@ impl<'a> BindAttempt<'a> {
         }
     }
 
-    /// Handles a failed attempt. If an earlier attempt may have succeeded, a rejection does not prove that the pod is
-    /// not bound.
+    /// Handles a failed attempt. If an earlier attempt may have succeeded, a rejection does not
+    /// prove that the pod is not bound.
     pub fn failed(&mut self, error: &ClientError) -> BindOutcome {
         self.may_be_bound |= error.is_outcome_unknown();
-        match error {
-            _ if error.is_not_found() => BindOutcome::Fail,
-            _ if self.may_be_bound && error.is_transient() => {
-                BindOutcome::RetryAfter(self.backoff())
-            }
-            _ if self.may_be_bound || error.is_conflict() => BindOutcome::Read,
-            _ => BindOutcome::Fail,
+
+        if error.is_not_found() {
+            BindOutcome::Fail
+        } else if self.may_be_bound && error.is_transient() {
+            BindOutcome::RetryAfter(self.backoff())
+        } else if self.may_be_bound || error.is_conflict() {
+            BindOutcome::Read
+        } else {
+            BindOutcome::Fail
         }
     }
 
-    /// Handles the pod as read from the API server, or the error. Never returns [`BindOutcome::Read`].
+    /// Handles the pod as read from the API server, or the error. Never returns
+    /// [`BindOutcome::Read`].
     pub fn read(&mut self, pod: Result<&Pod, &ClientError>) -> BindOutcome {
         match pod {
             Ok(pod) if is_bound(pod, self.uid, self.node) => BindOutcome::Bound,

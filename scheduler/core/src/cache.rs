@@ -1,5 +1,14 @@
-//! The scheduler's cache: the cluster state, updated by informer events and by own decisions, and what the scheduler
-//! keeps between decisions.
+//! The scheduler's cache: the cluster as informers report it, plus the decisions that they do not
+//! show yet.
+//!
+//! - A pod is *assumed* from the decision for its node until an informer shows it as bound. It uses
+//!   the node's resources meanwhile, so that later decisions cannot overcommit the node. If the
+//!   binding fails, the pod is *forgotten*.
+//! - A pod is *placed* if it is assumed or bound.
+//! - A pending pod is *nominated* for a node while its preemption victims terminate there. Pods of
+//!   equal or lower priority must leave room for it.
+//!
+//! Updates return [`ClusterEvents`], from which the queue learns which unschedulable pods to retry.
 
 mod device_claims;
 mod node_fits;
@@ -24,13 +33,15 @@ use crate::plugins;
 use crate::pod::PodInfo;
 use crate::selector::Labels;
 
-/// Cache of nodes and placed pods. Updated by informer events and by own decisions that are not yet confirmed.
+/// Cache of nodes and placed pods.
 #[derive(Debug, Default)]
 pub struct SchedulerCache {
     pub(crate) cluster: ClusterState,
-    /// Pending pods that have or had a nominated node. The entries are newer than the status of the pods.
+    /// Pending pods that have or had a nominated node. The entries are newer than the status of the
+    /// pods.
     pub(crate) nominations: BTreeMap<ObjectKey, Nomination>,
-    /// Pod that the rebalancer is moving, and the node for its replacement: the next pod with its namespace and labels.
+    /// Pod that the rebalancer is moving, and the node for its replacement: the next pod with its
+    /// namespace and labels.
     pub(crate) replacement_target: Option<(Arc<PodInfo>, Arc<str>)>,
     pub(crate) node_fits: EquivalenceCache,
     volume_waits: VolumeWaits,
@@ -81,13 +92,14 @@ impl SchedulerCache {
         self.cluster.remove_node(name)
     }
 
-    /// Replaces the measured usage of all nodes by that in heartbeats, which were read at `read_at`.
+    /// Replaces the measured usage of all nodes with the usage in `heartbeats`, which were read at
+    /// `read_at`.
     pub fn set_usage(&mut self, heartbeats: &[NodeHeartbeat], read_at: MonotonicTime) {
         self.cluster.set_usage(heartbeats, read_at);
     }
 
-    /// Drops stale measurements, and the estimates for pods that the measurements include by now. Call it after changes
-    /// of pods, and before decisions.
+    /// Drops stale measurements, and the estimates for pods that the measurements include by now.
+    /// Call it after changes of pods, and before decisions.
     pub fn expire_usage(&mut self, now: MonotonicTime) {
         self.cluster.expire_usage(now);
     }
@@ -115,24 +127,29 @@ impl SchedulerCache {
         Arc::new(info)
     }
 
-    /// Adds or updates a pod from the informer. Returns the changes that may make other pods schedulable.
+    /// Adds or updates a pod from the informer. Returns the changes that may make other pods
+    /// schedulable.
     pub fn set_pod(&mut self, info: Arc<PodInfo>) -> ClusterEvents {
-        let known = self.nominations.remove(&info.key);
-        let released = if known.is_some() {
+        let previous_nomination = self.nominations.remove(&info.key);
+        let released = if previous_nomination.is_some() {
             ClusterEvents::POD_REMOVED
         } else {
             ClusterEvents::none()
         };
         let changes = self.update_placement(Arc::clone(&info));
-        let node = match known.filter(|known| known.pod.uid == info.uid) {
-            _ if info.terminating || info.finished || info.node.is_some() => {
-                return changes.with(released);
-            }
-            Some(known) => known.node,
-            None if info.nominated_node.is_some() && !self.cluster.pods.contains_key(&info.key) => {
-                info.nominated_node.clone()
-            }
-            None => return changes.with(released),
+        if info.terminating || info.finished || info.node.is_some() {
+            return changes.with(released);
+        }
+
+        // The pod is pending. A nomination in the cache is more recent than the pod's status.
+        let node = if let Some(nomination) = previous_nomination
+            && nomination.pod.uid == info.uid
+        {
+            nomination.node
+        } else if info.nominated_node.is_some() && !self.cluster.pods.contains_key(&info.key) {
+            info.nominated_node.clone()
+        } else {
+            return changes.with(released);
         };
         self.nominations
             .insert(info.key.clone(), Nomination { pod: info, node });
@@ -145,22 +162,22 @@ impl SchedulerCache {
     }
 
     fn update_placement(&mut self, info: Arc<PodInfo>) -> ClusterEvents {
-        let Some(node) = info.node.clone().filter(|_| info.uses_node_resources()) else {
-            // An outdated event must not remove an assumed pod.
-            let assumed = self
-                .cluster
-                .pods
-                .get(&info.key)
-                .is_some_and(|placed| placed.assumed)
-                && !info.finished;
-            return if assumed {
-                ClusterEvents::none()
-            } else {
-                self.remove_pod(&info.key)
-            };
+        if info.finished {
+            return self.remove_pod(&info.key);
+        }
+        let Some(node) = info.node.clone() else {
+            // An event from before the binding must not remove an assumed pod.
+            if let Some(placed) = self.cluster.pods.get(&info.key)
+                && placed.assumed
+            {
+                return ClusterEvents::none();
+            }
+            return self.remove_pod(&info.key);
         };
+
         let mut changes = ClusterEvents::POD_PLACED;
         if let Some(placed) = self.cluster.pods.get_mut(&info.key) {
+            // Most updates only confirm the placement, so nothing has to be counted again.
             if placed.node == node && has_same_effect(&placed.info, &info) {
                 placed.assumed = false;
                 if !info.starting {
@@ -168,9 +185,11 @@ impl SchedulerCache {
                 }
                 return ClusterEvents::none();
             }
+
             changes = changes.with(ClusterEvents::POD_REMOVED);
             self.remove_pod(&info.key);
         }
+
         self.cluster.place(info, node, false);
         changes
     }
@@ -180,6 +199,7 @@ impl SchedulerCache {
         if self.nominations.remove(key).is_none() && !self.cluster.pods.contains_key(key) {
             return ClusterEvents::none();
         }
+
         self.cluster.remove_pod(key);
         self.volume_waits.pod_removed(key);
         if self.cluster.devices.remove_pod(key) {
@@ -194,7 +214,8 @@ impl SchedulerCache {
         self.cluster.place(Arc::clone(pod), Arc::clone(node), true);
     }
 
-    /// Removes an assumed pod after its binding has failed. A pod that was seen as bound in the meantime stays.
+    /// Removes an assumed pod after its binding has failed. A pod that was seen as bound in the
+    /// meantime stays.
     pub fn forget(&mut self, key: &ObjectKey, uid: &str) -> ClusterEvents {
         let is_assumed = self
             .cluster

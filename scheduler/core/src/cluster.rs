@@ -1,4 +1,11 @@
-//! What the plugins see of the cluster: nodes, the pods on them, including assumed pods, and storage.
+//! The cluster as the plugins see it: nodes, their bound and assumed pods, storage and devices.
+//!
+//! Each node occupies a *slot* in a vector, and all per-node data is addressed by the index of that
+//! slot. An index is stable while the node exists. The slot of a deleted node stays in the vector,
+//! marked as not `live`, until a new node reuses it.
+//!
+//! Pods and nodes arrive through different watches, so a pod can be placed on a node that is
+//! unknown. It is *attached* to a slot, and counted there, only while the node exists.
 
 mod pod_counts;
 mod pod_groups;
@@ -17,7 +24,7 @@ use api_typed::object::ObjectKey;
 pub(crate) use self::pod_counts::{PodCounts, TermEffect};
 pub(crate) use self::storage::{Capacity, StorageCache, VolumeInfo};
 pub use self::storage::{StorageChange, StorageObject};
-pub(crate) use self::topology::{NO_DOMAIN, TopologyCache, TopologyDomains, domain_of};
+pub(crate) use self::topology::{NO_DOMAIN, TopologyCache, TopologyDomains, domain_entry};
 pub(crate) use self::usage::Utilization;
 use self::usage::{MeasurementState, UnmeasuredPods, UsageDeadlines};
 use crate::devices::DeviceCache;
@@ -32,6 +39,7 @@ use crate::selector::{Labels, PodSelector};
 pub(crate) struct ClusterState {
     /// Nodes by index. Indexes of deleted nodes are reused.
     pub(crate) slots: Vec<NodeState>,
+    /// Slot index of each existing node.
     pub(crate) names: BTreeMap<Arc<str>, usize>,
     /// Indexes of deleted nodes.
     free: Vec<usize>,
@@ -75,6 +83,7 @@ pub(crate) struct NodeState {
 pub(crate) struct PlacedPod {
     pub(crate) info: Arc<PodInfo>,
     pub(crate) node: Arc<str>,
+    /// Index of the node, or `None` while the node does not exist.
     pub(crate) slot: Option<usize>,
     /// Assumed: scheduled, but not yet seen as bound.
     pub(crate) assumed: bool,
@@ -115,30 +124,31 @@ impl ClusterState {
                 changes: ClusterEvents::all(),
             };
         };
-        let Some(old) = self
-            .slots
-            .get(index)
-            .map(|slot| &slot.info)
-            .filter(|old| **old != info)
-        else {
+        let old = &self.slots[index].info;
+        if *old == info {
             return NodeEvent {
                 node: name,
                 changes: ClusterEvents::none(),
             };
-        };
-        let changes = changes(old, &info);
+        }
+
+        let changes = node_changes(old, &info);
         if old.images != info.images {
             self.images.change(index, &old.images, &info.images);
         }
         if old.labels != info.labels {
             self.topologies.set(index, Some(&info.labels));
         }
-        if (&old.labels, &old.taints, old.unschedulable)
-            != (&info.labels, &info.taints, info.unschedulable)
+
+        // Invalidate the cached results of plugins if their inputs have changed.
+        if old.labels != info.labels
+            || old.taints != info.taints
+            || old.unschedulable != info.unschedulable
         {
             self.version += 1;
             self.slots[index].version = self.version;
         }
+
         self.slots[index].info = info;
         NodeEvent {
             node: name,
@@ -154,6 +164,7 @@ impl ClusterState {
                 changes: ClusterEvents::none(),
             };
         };
+
         let orphaned: Vec<ObjectKey> = self.slots[index]
             .pods
             .iter()
@@ -186,6 +197,7 @@ impl ClusterState {
         self.version += 1;
         self.images.change(index, &BTreeMap::new(), &info.images);
         self.topologies.set(index, Some(&info.labels));
+
         let name = Arc::clone(&info.name);
         self.names.insert(Arc::clone(&name), index);
         self.slots[index] = NodeState {
@@ -194,6 +206,8 @@ impl ClusterState {
             version: self.version,
             ..NodeState::default()
         };
+
+        // Count the pods that arrived before their node.
         for key in self.pods_without_node.remove(&name).unwrap_or_default() {
             self.attach(&key, index);
         }
@@ -209,21 +223,21 @@ impl ClusterState {
                 .or_default()
                 .insert(key.clone());
         }
+
         let measurement = if info.starting {
             MeasurementState::Starting
         } else {
             MeasurementState::Measured
         };
-        self.pods.insert(
-            key.clone(),
-            PlacedPod {
-                info,
-                node,
-                slot: None,
-                assumed,
-                measurement,
-            },
-        );
+        let placed = PlacedPod {
+            info,
+            node,
+            slot: None,
+            assumed,
+            measurement,
+        };
+        self.pods.insert(key.clone(), placed);
+
         if let Some(index) = index {
             self.attach(&key, index);
         }
@@ -234,15 +248,16 @@ impl ClusterState {
         self.detach(key);
         self.usage_deadlines.just_started.remove(key);
         if let Some(placed) = self.pods.remove(key)
-            && let Some(others) = self.pods_without_node.get_mut(&placed.node)
+            && let Some(pods) = self.pods_without_node.get_mut(&placed.node)
         {
-            others.remove(key);
-            if others.is_empty() {
+            pods.remove(key);
+            if pods.is_empty() {
                 self.pods_without_node.remove(&placed.node);
             }
         }
     }
 
+    /// Starts to count a placed pod on the node in slot `index`.
     fn attach(&mut self, key: &ObjectKey, index: usize) {
         let Some(placed) = self.pods.get_mut(key) else {
             return;
@@ -255,6 +270,7 @@ impl ClusterState {
         self.add_usage(&pod, index);
     }
 
+    /// Stops counting a placed pod on its node.
     fn detach(&mut self, key: &ObjectKey) {
         let Some(placed) = self.pods.get_mut(key) else {
             return;
@@ -300,25 +316,25 @@ impl ClusterState {
     }
 }
 
-fn changes(old: &NodeInfo, new: &NodeInfo) -> ClusterEvents {
-    let changes = [
-        (
-            old.unschedulable && !new.unschedulable,
-            ClusterEvents::NODE_UNCORDONED,
-        ),
-        (old.taints != new.taints, ClusterEvents::NODE_TAINTS),
-        (old.labels != new.labels, ClusterEvents::NODE_LABELS),
-        (
-            old.allocatable != new.allocatable || old.max_pods != new.max_pods,
-            ClusterEvents::NODE_CAPACITY,
-        ),
-        (
-            old.local_space != new.local_space,
-            ClusterEvents::NODE_CAPACITY,
-        ),
-    ];
-    let happened = changes.into_iter().filter(|(happened, _)| *happened);
-    happened.fold(ClusterEvents::none(), |all, (_, change)| all.with(change))
+/// Returns the changes of a node that may make pods schedulable.
+fn node_changes(old: &NodeInfo, new: &NodeInfo) -> ClusterEvents {
+    let mut changes = ClusterEvents::none();
+    if old.unschedulable && !new.unschedulable {
+        changes = changes.with(ClusterEvents::NODE_UNCORDONED);
+    }
+    if old.taints != new.taints {
+        changes = changes.with(ClusterEvents::NODE_TAINTS);
+    }
+    if old.labels != new.labels {
+        changes = changes.with(ClusterEvents::NODE_LABELS);
+    }
+    if old.allocatable != new.allocatable
+        || old.max_pods != new.max_pods
+        || old.local_space != new.local_space
+    {
+        changes = changes.with(ClusterEvents::NODE_CAPACITY);
+    }
+    changes
 }
 
 // === impl NodeState ===
@@ -340,7 +356,8 @@ impl NodeState {
         self.scored_memory = self
             .scored_memory
             .saturating_sub(pod.requests.non_zero_memory);
-        self.pods.retain(|other| !Arc::ptr_eq(other, pod));
+
+        self.pods.retain(|placed| !Arc::ptr_eq(placed, pod));
         for port in &pod.ports {
             if let Some(index) = self.ports.iter().position(|taken| taken == port) {
                 self.ports.swap_remove(index);
@@ -353,21 +370,19 @@ impl NodeState {
 
 impl ImageStates {
     fn change(&mut self, index: usize, old: &BTreeMap<String, i64>, new: &BTreeMap<String, i64>) {
-        for (name, size) in new
-            .iter()
-            .filter(|(name, size)| old.get(*name) != Some(*size))
-        {
-            self.sizes
-                .entry(name.clone())
-                .or_default()
-                .insert(index, *size);
+        for (name, size) in new {
+            if old.get(name) != Some(size) {
+                let nodes = self.sizes.entry(name.clone()).or_default();
+                nodes.insert(index, *size);
+            }
         }
+
         for name in old.keys().filter(|name| !new.contains_key(*name)) {
-            if self
-                .sizes
-                .get_mut(name)
-                .is_some_and(|nodes| nodes.remove(&index).is_some() && nodes.is_empty())
-            {
+            let Some(nodes) = self.sizes.get_mut(name) else {
+                continue;
+            };
+            nodes.remove(&index);
+            if nodes.is_empty() {
                 self.sizes.remove(name);
             }
         }

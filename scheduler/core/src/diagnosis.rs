@@ -1,4 +1,9 @@
 //! Reasons for scheduling decisions, with the messages of kube-scheduler.
+//!
+//! Each plugin declares static [`Rule`]s. A rejected node gets a [`Reason`], which is a rule plus
+//! its subject, as in "Insufficient cpu". A [`Diagnosis`] counts the reasons of one decision. It
+//! yields the message for the user, and the [`ClusterEvents`] after which another attempt can
+//! succeed.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -14,7 +19,8 @@ pub struct Rule {
     pub message: &'static str,
     /// Cluster changes after which the node may satisfy the rule.
     pub resolved_by: ClusterEvents,
-    /// Whether the node may satisfy the rule without some of its pods. Preemption can only help on such nodes.
+    /// Whether the node may satisfy the rule without some of its pods. Preemption can only help on
+    /// such nodes.
     pub resolved_by_preemption: bool,
 }
 
@@ -36,7 +42,7 @@ pub struct ClusterEvents(u16);
 pub struct Diagnosis {
     /// Number of nodes.
     pub nodes: usize,
-    /// Number of nodes that fit, among those that were checked. In a large cluster, the search ends early.
+    /// Number of checked nodes that fit. In a large cluster, not all nodes are checked.
     pub feasible: usize,
     /// Number of rejected nodes by reason. A node can have several reasons.
     pub reasons: BTreeMap<Reason, u32>,
@@ -92,12 +98,14 @@ impl Ord for Reason {
     fn cmp(&self, other: &Self) -> Ordering {
         // Decisions count the same few reasons for thousands of nodes, so compare addresses first.
         let is_same_subject = match (&self.subject, &other.subject) {
-            (Some(one), Some(other)) => Arc::ptr_eq(one, other),
-            (one, other) => one.is_none() && other.is_none(),
+            (Some(left), Some(right)) => Arc::ptr_eq(left, right),
+            (None, None) => true,
+            _ => false,
         };
         if std::ptr::eq(self.rule, other.rule) && is_same_subject {
             return Ordering::Equal;
         }
+
         self.rule
             .cmp(other.rule)
             .then_with(|| self.subject.cmp(&other.subject))
@@ -113,7 +121,7 @@ impl PartialOrd for Reason {
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.rule.message.split_once("{}"), &self.subject) {
-            (Some((before, after)), Some(subject)) => write!(f, "{before}{subject}{after}"),
+            (Some((prefix, suffix)), Some(subject)) => write!(f, "{prefix}{subject}{suffix}"),
             _ => f.write_str(self.rule.message),
         }
     }
@@ -157,7 +165,8 @@ impl ClusterEvents {
         Self(0)
     }
 
-    /// Returns the set of all changes. Adding a node has the same effect: it can resolve everything.
+    /// Returns the set of all changes. Adding a node has the same effect: it can resolve
+    /// everything.
     pub const fn all() -> Self {
         Self(u16::MAX)
     }
@@ -191,12 +200,15 @@ impl Diagnosis {
         if self.nodes == 0 {
             return ClusterEvents::FIRST_NODE;
         }
-        let rules = self
-            .reasons
-            .keys()
-            .chain(&self.pod_reason)
-            .map(|reason| reason.rule.resolved_by);
-        rules.fold(ClusterEvents::none(), ClusterEvents::with)
+
+        let mut events = match &self.pod_reason {
+            Some(reason) => reason.rule.resolved_by,
+            None => ClusterEvents::none(),
+        };
+        for reason in self.reasons.keys() {
+            events = events.with(reason.rule.resolved_by);
+        }
+        events
     }
 
     /// Returns the message for the FailedScheduling event and the PodScheduled condition.
@@ -204,16 +216,22 @@ impl Diagnosis {
         if self.nodes == 0 {
             return "no nodes available to schedule pods".to_owned();
         }
+
+        // Different reasons can have the same message, so count again by message.
         let mut counts: BTreeMap<String, u32> = BTreeMap::new();
         for (reason, count) in &self.reasons {
             *counts.entry(reason.to_string()).or_default() += count;
         }
+
         let mut reasons: Vec<String> = counts
             .into_iter()
             .map(|(reason, count)| format!("{count} {reason}"))
             .collect();
         reasons.sort();
-        reasons.extend(self.pod_reason.as_ref().map(Reason::to_string));
+        if let Some(reason) = &self.pod_reason {
+            reasons.push(reason.to_string());
+        }
+
         format!(
             "{}/{} nodes are available: {}.",
             self.feasible,

@@ -1,4 +1,5 @@
-//! Interning of the parts of a [`PodInfo`] that are equal in the pods of a workload, and need most of its memory.
+//! Interning of the parts of a [`PodInfo`] that are equal in the pods of a workload, and need most
+//! of its memory.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -10,7 +11,7 @@ use crate::selector::{Labels, PodSelector};
 /// Minimum number of values for a cleanup.
 const MIN_SWEEP_SIZE: usize = 64;
 
-/// Parts that pods use.
+/// Interned parts of all pods.
 #[derive(Debug, Default)]
 pub(crate) struct SharedParts {
     classes: Interner<EquivalenceClass>,
@@ -22,19 +23,20 @@ pub(crate) struct SharedParts {
 #[derive(Debug)]
 struct Interner<T> {
     known: BTreeMap<u64, Weak<T>>,
-    /// Number of values at which unused ones are removed.
+    /// Number of values at which unused values are removed.
     sweep_at: usize,
 }
 
 // === impl SharedParts ===
 
 impl SharedParts {
-    /// Replaces the parts of a pod by equal ones of other pods.
+    /// Makes a pod share each part that equals the part of another pod.
     pub(crate) fn share(&mut self, pod: &mut PodInfo) {
         self.classes
             .intern(&mut pod.equivalence_class, |class| &class.id);
         self.labels.intern(&mut pod.labels, |labels| labels);
         pod.spread.shrink_to_fit();
+
         let PodAffinity {
             affinity,
             affinity_all,
@@ -44,7 +46,11 @@ impl SharedParts {
         let spread = pod.spread.iter_mut().map(|constraint| &mut constraint.term);
         let preferred = preferred.iter_mut().map(|(_, term)| term);
         let terms = spread.chain(affinity).chain(anti_affinity).chain(preferred);
-        for selector in terms.map(|term| &mut term.pods).chain(affinity_all) {
+        for term in terms {
+            self.selectors
+                .intern(&mut term.pods, |selector| &selector.id);
+        }
+        if let Some(selector) = affinity_all {
             self.selectors.intern(selector, |selector| &selector.id);
         }
     }
@@ -67,12 +73,16 @@ impl<T> Interner<T> {
         let mut hasher = DefaultHasher::new();
         key(value).hash(&mut hasher);
         let hash = hasher.finish();
+
+        // Hashes can collide, so compare the keys too.
         if let Some(known) = self.known.get(&hash).and_then(Weak::upgrade)
             && key(&known) == key(value)
         {
             *value = known;
             return;
         }
+
+        // Sweep whenever the map has doubled, which keeps the amortized cost constant.
         if self.known.len() >= self.sweep_at.max(MIN_SWEEP_SIZE) {
             self.known.retain(|_, value| value.strong_count() > 0);
             self.sweep_at = self.known.len() * 2;

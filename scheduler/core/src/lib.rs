@@ -1,9 +1,9 @@
-//! Core of the scheduler, without I/O: the cluster state, filters and scores for nodes, and the queue of pending
-//! pods. [`state_machine::Scheduler`] combines them.
+//! Core of the scheduler, without I/O: the cluster state, filters and scores for nodes, and the
+//! queue of pending pods. [`state_machine::Scheduler`] combines them.
 //!
-//! The state is updated incrementally. Filter results that depend only on a node and on a pod's equivalence class are
-//! cached per class. Pods that match a selector are counted per node as pods come and go. So a decision is one pass
-//! over the nodes without an allocation per node.
+//! The state is updated incrementally. Filter results that depend only on a node and on a pod's
+//! equivalence class are cached per class. Pods that match a selector are counted per node as pods
+//! come and go. So a decision is one pass over the nodes without an allocation per node.
 
 pub mod binding;
 pub mod cache;

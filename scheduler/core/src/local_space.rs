@@ -1,6 +1,7 @@
 //! Compares the new local volumes of a pod with the free space that a node has reported.
 //!
-//! A node reports again only after its space has changed by a quarter, or by 64 MiB, so the result has three values.
+//! A node reports again only after its space has changed by a quarter, or by 64 MiB. Within that
+//! margin, the result is [`Fit::Uncertain`].
 
 use api_typed::local_volume::{Space, is_fully_allocated};
 use api_typed::storage::{requested_bytes, requests_block};
@@ -13,12 +14,16 @@ const MAX_FILE_SYSTEM_BYTES: u64 = 16 << 40;
 const THIN_BASE_BYTES: u64 = 64 << 20;
 /// Change of a node's space that it may not report, however little is free.
 const MIN_TOLERANCE_BYTES: u64 = 64 << 20;
+/// Bytes of a file system for each byte of its inode tables.
+const BYTES_PER_INODE_TABLE_BYTE: u64 = 64;
+/// Bytes of a file system for each byte of its bitmaps.
+const BYTES_PER_BITMAP_BYTE: u64 = 8192;
 
 /// Whether volumes fit on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fit {
     Yes,
-    /// The node may try to create them, but no pod is preempted for that.
+    /// The node may try to create the volumes, but no pod is preempted for that attempt.
     Uncertain,
     No,
 }
@@ -32,6 +37,7 @@ pub(crate) fn fit<'a>(
         .map(|(claim, class)| needed_bytes(claim, class, space))
         .fold(0, u64::saturating_add);
     let tolerance = (space.available_bytes / 4).max(MIN_TOLERANCE_BYTES);
+
     if needed <= space.available_bytes.saturating_sub(tolerance) {
         Fit::Yes
     } else if needed <= space.available_bytes.saturating_add(tolerance) {
@@ -49,8 +55,9 @@ fn needed_bytes(claim: &PersistentVolumeClaim, class: &StorageClass, space: Spac
     } else if is_fully_allocated(claim, class) {
         size
     } else {
-        let inode_tables = size.min(space.capacity_bytes) / 64;
-        let bitmaps = size / 8192;
+        // A thin volume initially occupies only the metadata of its file system.
+        let inode_tables = size.min(space.capacity_bytes) / BYTES_PER_INODE_TABLE_BYTE;
+        let bitmaps = size / BYTES_PER_BITMAP_BYTE;
         size.min(THIN_BASE_BYTES + inode_tables + bitmaps)
     }
 }

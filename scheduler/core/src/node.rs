@@ -7,7 +7,7 @@ use api::component::taints::{NOT_READY, Taint, UNREACHABLE};
 use api_typed::component;
 use api_typed::local_volume::Space;
 use api_typed::object::Object;
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{ContainerImage, Node};
 
 use crate::resources::Resources;
 use crate::selector::Labels;
@@ -25,7 +25,8 @@ pub struct NodeInfo {
     pub unschedulable: bool,
     /// Allocatable resources.
     pub allocatable: Resources,
-    /// CPU capacity in millicores. Measured usage is relative to it, because it includes the system's.
+    /// CPU capacity in millicores. Measured usage includes system processes, so it is compared with
+    /// this instead of the allocatable CPU.
     pub cpu_capacity: i64,
     /// Memory capacity in bytes.
     pub memory_capacity: i64,
@@ -46,28 +47,31 @@ impl NodeInfo {
     pub fn read(node: &Node) -> Self {
         let spec = node.spec.as_ref();
         let status = node.status.as_ref();
+
+        // If a node reports only its capacity or only its allocatable resources, that value stands
+        // for both.
         let allocatable =
             status.and_then(|status| status.allocatable.as_ref().or(status.capacity.as_ref()));
         let allocatable = component::amounts(allocatable);
         let capacity =
             status.and_then(|status| status.capacity.as_ref().or(status.allocatable.as_ref()));
         let capacity = Resources::read(&component::amounts(capacity));
+
         let taints = spec
-            .and_then(|spec| spec.taints.as_ref())
-            .into_iter()
-            .flatten();
+            .and_then(|spec| spec.taints.as_deref())
+            .unwrap_or_default();
         let images = status
-            .and_then(|status| status.images.as_ref())
-            .into_iter()
-            .flatten();
+            .and_then(|status| status.images.as_deref())
+            .unwrap_or_default();
         let handlers = status
-            .and_then(|status| status.runtime_handlers.as_ref())
-            .into_iter()
-            .flatten();
+            .and_then(|status| status.runtime_handlers.as_deref())
+            .unwrap_or_default();
+
         Self {
             name: Arc::from(Object::name(node)),
             labels: node.metadata.labels.clone().unwrap_or_default(),
             taints: taints
+                .iter()
                 .map(|taint| Taint {
                     key: taint.key.clone(),
                     value: taint.value.clone().unwrap_or_default(),
@@ -81,20 +85,12 @@ impl NodeInfo {
             allocatable: Resources::read(&allocatable),
             local_space: Space::of(node),
             runtime_handlers: handlers
+                .iter()
                 .filter_map(|handler| handler.name.clone())
                 .collect(),
             cpu_capacity: capacity.cpu,
             memory_capacity: capacity.memory,
-            images: images
-                .flat_map(|image| {
-                    let size = image.size_bytes.unwrap_or(0);
-                    image
-                        .names
-                        .iter()
-                        .flatten()
-                        .map(move |name| (name.clone(), size))
-                })
-                .collect(),
+            images: image_sizes(images),
         }
     }
 
@@ -104,4 +100,15 @@ impl NodeInfo {
             .iter()
             .any(|taint| taint.key == UNREACHABLE || taint.key == NOT_READY)
     }
+}
+
+/// Returns the size of each image in bytes, under each of its names.
+fn image_sizes(images: &[ContainerImage]) -> BTreeMap<String, i64> {
+    let mut sizes = BTreeMap::new();
+    for image in images {
+        for name in image.names.iter().flatten() {
+            sizes.insert(name.clone(), image.size_bytes.unwrap_or(0));
+        }
+    }
+    sizes
 }

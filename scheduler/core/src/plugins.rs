@@ -1,7 +1,34 @@
 //! Plugins that filter and score nodes, named like in kube-scheduler.
 //! <https://kubernetes.io/docs/reference/scheduling/config/#scheduling-plugins>
 //!
-//! To add a plugin, implement [`Plugin`] in a file of its own, and add a line to the list below.
+//! A decision calls the methods of [`Plugin`] in this order:
+//!
+//! 1. `request_counts` and `evaluate` bring the cached data up to date.
+//! 2. `check_pod` can reject the pod without looking at any node.
+//! 3. `pre_filter` computes the state for this decision, with which `filter` checks each node.
+//! 4. `score` and `add_scores` rank the nodes that fit.
+//!
+//! To add a plugin, implement [`Plugin`] in a new module, and add it to the `plugins!` list at the
+//! end of this file.
+
+mod dynamic_resources;
+mod image_locality;
+mod inter_pod_affinity;
+mod network_attachments;
+mod node_affinity;
+mod node_name;
+mod node_ports;
+mod node_resources_balanced_allocation;
+mod node_resources_fit;
+mod node_runtime;
+mod node_unschedulable;
+mod node_usage;
+mod node_volume_limits;
+mod pod_topology_spread;
+mod taint_toleration;
+pub(crate) mod volume_binding;
+mod volume_restrictions;
+mod volume_zone;
 
 use std::fmt::Debug;
 
@@ -16,10 +43,11 @@ use crate::pod::{EquivalenceClass, PodInfo};
 pub(crate) trait Plugin {
     /// Weight of the scores.
     const WEIGHT: i64 = 1;
-    /// Cached results. They may depend only on the name, labels, taints and cordon of a node, and on what
-    /// [`EquivalenceClass::node_rules_id`] contains.
+    /// Cached results. They may depend only on the name, labels, taints and cordon of a node, and
+    /// on what [`EquivalenceClass::node_rules_id`] contains.
     type Cached: Clone + Debug + Default;
-    /// Data for one decision. The default stands for a pod without constraints relative to other pods.
+    /// Data for one decision. The default stands for a pod without constraints relative to other
+    /// pods.
     type State<'a>: Default;
 
     /// Computes the cached results, and the reason why pods of this class never fit on the node.
@@ -41,19 +69,26 @@ pub(crate) trait Plugin {
     }
 
     /// Checks whether the pod fits on a node. Calls `reject` with each reason against it.
-    fn filter(_: &Self::State<'_>, _: &PodInfo, _: &Candidate<'_>, _: &mut impl FnMut(&Reason)) {}
+    fn filter(
+        _state: &Self::State<'_>,
+        _pod: &PodInfo,
+        _node: &Candidate<'_>,
+        _reject: &mut impl FnMut(&Reason),
+    ) {
+    }
 
     /// Returns the score of a node, 0 to 100.
     fn score(_: &PodInfo, _: &Candidate<'_>) -> i64 {
         0
     }
 
-    /// Adds scores, 0 to 100 times the weight, that depend on all nodes that fit.
+    /// Adds a score to each node's entry in `totals`: 0 to 100, times the weight. Use this instead
+    /// of [`Self::score`] if a score is relative to the other nodes that fit.
     fn add_scores(
-        _: &Self::State<'_>,
-        _: &SchedulingCycle<'_>,
-        _: &[Candidate<'_>],
-        _: &mut [i64],
+        _state: &Self::State<'_>,
+        _cycle: &SchedulingCycle<'_>,
+        _nodes: &[Candidate<'_>],
+        _totals: &mut [i64],
     ) {
     }
 }
@@ -62,7 +97,7 @@ pub(crate) trait Plugin {
 pub(crate) struct SchedulingCycle<'a> {
     pub(crate) cluster: &'a ClusterState,
     pub(crate) pod: &'a PodInfo,
-    /// Nodes, by index. Deleted ones are not `live`.
+    /// Nodes, by index. Deleted nodes are not `live`.
     pub(crate) nodes: &'a [NodeState],
     /// Cached results of the pod's class, by node index.
     pub(crate) node_fits: &'a [NodeFit],
@@ -86,10 +121,10 @@ pub(crate) struct NodeFit {
     pub(crate) cached: CachedResults,
 }
 
+/// Generates the code that calls each plugin in turn. The calls are static, because they run for
+/// each node of each decision.
 macro_rules! plugins {
     ($($module:ident::$plugin:ident,)+) => {
-        $(pub(crate) mod $module;)+
-
         /// Cached results of each plugin.
         #[derive(Clone, Debug, Default)]
         #[allow(dead_code, reason = "most plugins cache nothing")]
@@ -105,7 +140,7 @@ macro_rules! plugins {
 
         impl NodeFit {
             /// Computes the results for a node. The first plugin that rejects it gives the reason.
-            pub(crate) fn of(class: &EquivalenceClass, node: &NodeInfo) -> Self {
+            pub(crate) fn evaluate(class: &EquivalenceClass, node: &NodeInfo) -> Self {
                 let mut reason = None;
                 let cached = CachedResults {
                     $($module: {
@@ -125,7 +160,12 @@ macro_rules! plugins {
 
         /// Returns the first reason why the pod fits on no node at all.
         pub(crate) fn check_pod(cluster: &ClusterState, pod: &PodInfo) -> Option<Reason> {
-            None$(.or_else(|| $module::$plugin::check_pod(cluster, pod)))+
+            $(
+                if let Some(reason) = $module::$plugin::check_pod(cluster, pod) {
+                    return Some(reason);
+                }
+            )+
+            None
         }
 
         impl<'a> PluginStates<'a> {
@@ -134,8 +174,8 @@ macro_rules! plugins {
                 Self { $($module: $module::$plugin::pre_filter(cycle),)+ }
             }
 
-            /// Returns whether the pod fits on a node. Otherwise, calls `reject` with the reasons of the first plugin
-            /// that rejects it.
+            /// Returns whether the pod fits on a node. Otherwise, calls `reject` with the reasons
+            /// of the first plugin that rejects it.
             pub(crate) fn filter(
                 &self,
                 pod: &PodInfo,
@@ -156,12 +196,18 @@ macro_rules! plugins {
             }
 
             /// Returns the reasons of all plugins that reject a node.
-            pub(crate) fn all_reasons(&self, cycle: &SchedulingCycle<'_>, node: &Candidate<'_>) -> Vec<Reason> {
+            pub(crate) fn all_reasons(
+                &self,
+                cycle: &SchedulingCycle<'_>,
+                node: &Candidate<'_>,
+            ) -> Vec<Reason> {
                 let class = &cycle.pod.equivalence_class;
                 let mut reasons: Vec<Reason> = Vec::new();
                 $(
-                    reasons.extend($module::$plugin::evaluate(class, &node.node.info).1);
-                    $module::$plugin::filter(&self.$module, cycle.pod, node, &mut |reason: &Reason| {
+                    if let (_, Some(reason)) = $module::$plugin::evaluate(class, &node.node.info) {
+                        reasons.push(reason);
+                    }
+                    $module::$plugin::filter(&self.$module, cycle.pod, node, &mut |reason| {
                         reasons.push(reason.clone());
                     });
                 )+
@@ -169,9 +215,18 @@ macro_rules! plugins {
             }
 
             /// Returns the total score of each node.
-            pub(crate) fn scores(&self, cycle: &SchedulingCycle<'_>, nodes: &[Candidate<'_>]) -> Vec<i64> {
-                let score = |node| 0 $(+ $module::$plugin::WEIGHT * $module::$plugin::score(cycle.pod, node))+;
-                let mut totals: Vec<i64> = nodes.iter().map(score).collect();
+            pub(crate) fn scores(
+                &self,
+                cycle: &SchedulingCycle<'_>,
+                nodes: &[Candidate<'_>],
+            ) -> Vec<i64> {
+                let mut totals = Vec::with_capacity(nodes.len());
+                for node in nodes {
+                    let mut sum = 0;
+                    $(sum += $module::$plugin::WEIGHT * $module::$plugin::score(cycle.pod, node);)+
+                    totals.push(sum);
+                }
+
                 $($module::$plugin::add_scores(&self.$module, cycle, nodes, &mut totals);)+
                 totals
             }

@@ -44,15 +44,17 @@ pub struct PodInfo {
     pub may_preempt: bool,
     /// Node on which pods were preempted for this pod.
     pub nominated_node: Option<Arc<str>>,
-    /// Creation time in seconds since 1970. Among pods of equal priority, younger ones are preempted first.
+    /// Creation time in seconds since 1970. Among pods of equal priority, younger pods are
+    /// preempted first.
     pub created: i64,
     /// Node to which the pod is bound.
     pub node: Option<Arc<str>>,
     /// Whether the pod is being deleted.
     pub terminating: bool,
-    /// Time until which a drain or the rebalancer requests a replacement for the pod, like [`Self::created`]; or 0.
+    /// Unix time until which a drain or the rebalancer requests a replacement for the pod, or 0
+    /// without a request.
     pub surge_until: i64,
-    /// Whether the pod was created to replace one on a lost node.
+    /// Whether the pod was created to replace a pod on a lost node.
     pub replaces_lost_pod: bool,
     /// Whether the pod has the phase Pending: its containers have not all started.
     pub starting: bool,
@@ -66,7 +68,7 @@ pub struct PodInfo {
     pub requests: PodRequests,
     /// Requested host ports.
     pub ports: Vec<HostPort>,
-    /// Interfaces that the node must have, for those of the pod on the LAN.
+    /// Interfaces that the node must have as parents of the pod's LAN interfaces.
     pub lan_parents: Box<[String]>,
     /// MAC and IP addresses on the LAN.
     pub lan_addresses: Box<[String]>,
@@ -74,7 +76,8 @@ pub struct PodInfo {
     pub claims: Vec<ClaimUse>,
     /// ResourceClaims.
     pub device_claims: Vec<DeviceClaimUse>,
-    /// Requests of containers that a DeviceClass may provide, in the order in which the containers start.
+    /// Requests of containers that a DeviceClass may provide, in the order in which the containers
+    /// start.
     pub extended_requests: Vec<ExtendedRequest>,
     /// Name of the ResourceClaim for extended resources in the status.
     pub extended_claim: Option<String>,
@@ -106,13 +109,14 @@ pub struct DeviceClaimUse {
     pub is_generated: bool,
 }
 
-/// Part of a pod that determines, together with a node alone, cached filter results. Pods with equal ids share them.
+/// Properties of a pod that can be checked against a node without looking at other pods. Pods of
+/// the same class share the cached results of these checks.
 #[derive(Clone, Debug)]
 pub struct EquivalenceClass {
     /// Canonical text of the class.
     pub id: Arc<str>,
-    /// Canonical text of the node selector, the node affinity, the architectures and the tolerations. Most workloads have
-    /// the same one.
+    /// Canonical text of the node selector, the node affinity, the architectures and the
+    /// tolerations. Most workloads have the same text, so it is the key of the cached results.
     pub node_rules_id: Arc<str>,
     /// Node selector and required node affinity.
     pub required: RequiredNodeAffinity,
@@ -146,6 +150,7 @@ impl PodInfo {
         let surge_until = pod
             .annotation(SURGE_UNTIL)
             .and_then(|time| api::time::parse(time).ok());
+
         Self {
             key: Object::key(pod),
             uid: Object::uid(pod).to_owned(),
@@ -170,16 +175,16 @@ impl PodInfo {
                 .scheduler_name
                 .clone()
                 .unwrap_or_else(|| "default-scheduler".to_owned()),
-            requests: PodRequests::of(pod),
+            requests: PodRequests::read(pod),
             ports: ports(spec),
-            lan_parents: list(pod, PARENTS),
-            lan_addresses: list(pod, ADDRESSES),
+            lan_parents: network_annotation(pod, PARENTS),
+            lan_addresses: network_annotation(pod, ADDRESSES),
             claims: claims(pod),
             device_claims: pod_device_claims(pod)
-                .map(|it| DeviceClaimUse {
-                    entry: it.entry.to_owned(),
-                    claim: it.claim.map(str::to_owned),
-                    is_generated: it.template.is_some(),
+                .map(|claim| DeviceClaimUse {
+                    entry: claim.entry.to_owned(),
+                    claim: claim.claim.map(str::to_owned),
+                    is_generated: claim.template.is_some(),
                 })
                 .collect(),
             extended_requests: ExtendedRequest::read_all(pod),
@@ -196,10 +201,14 @@ impl PodInfo {
         !self.device_claims.is_empty() || !self.extended_requests.is_empty()
     }
 
-    /// Returns whether the pod has a preferred pod affinity or anti-affinity, or a preferred spread constraint of its own.
+    /// Returns whether the pod has a preferred pod affinity or anti-affinity, or a preferred spread
+    /// constraint of its own.
     pub(crate) fn prefers_domains(&self) -> bool {
         !self.affinity.preferred.is_empty()
-            || self.spread.iter().any(|it| !it.required && !it.is_default)
+            || self
+                .spread
+                .iter()
+                .any(|spread| !spread.required && !spread.is_default)
     }
 
     /// Returns whether the pod uses resources of a node.
@@ -215,11 +224,15 @@ fn ports(spec: &PodSpec) -> Vec<HostPort> {
     ports
 }
 
-/// Returns the items of an annotation that are separated by commas. It counts only for a pod with networks, which Pod
-/// Security restricts. Otherwise any pod could reserve the address of another namespace.
-fn list(pod: &Pod, annotation: &str) -> Box<[String]> {
-    let value = pod.annotation(annotation).filter(|_| has_networks(pod));
-    value
+/// Returns the comma-separated items of an annotation about the pod's networks.
+fn network_annotation(pod: &Pod, annotation: &str) -> Box<[String]> {
+    // Pod Security restricts which pods have networks. Without this check, any pod could reserve an
+    // address of another namespace.
+    if !has_networks(pod) {
+        return Box::default();
+    }
+
+    pod.annotation(annotation)
         .unwrap_or_default()
         .split_terminator(',')
         .map(str::to_owned)
@@ -227,14 +240,14 @@ fn list(pod: &Pod, annotation: &str) -> Box<[String]> {
 }
 
 fn claims(pod: &Pod) -> Vec<ClaimUse> {
-    let key = |name: &str| ObjectKey::new(Object::namespace(pod), name);
-    let claims = pod_claims(pod).map(|claim| ClaimUse {
-        key: key(&claim.name),
-        is_ephemeral: claim.is_ephemeral,
-    });
-    let mut claims: Vec<ClaimUse> = claims.collect();
-    claims.sort_by(|one, other| one.key.cmp(&other.key));
-    claims.dedup_by(|one, other| one.key == other.key);
+    let mut claims: Vec<ClaimUse> = pod_claims(pod)
+        .map(|claim| ClaimUse {
+            key: ObjectKey::new(Object::namespace(pod), &*claim.name),
+            is_ephemeral: claim.is_ephemeral,
+        })
+        .collect();
+    claims.sort_by(|left, right| left.key.cmp(&right.key));
+    claims.dedup_by(|left, right| left.key == right.key);
     claims
 }
 
@@ -245,15 +258,23 @@ impl EquivalenceClass {
         let architectures = pod.annotation(ARCHITECTURES);
         let runtime_handler = pod.annotation(RUNTIME_HANDLER).map(str::to_owned);
         let built_in_feature = missing_feature(pod);
+
         let affinity = spec
             .affinity
             .as_ref()
             .and_then(|affinity| affinity.node_affinity.as_ref());
-        let preferred = affinity.and_then(|affinity| {
-            affinity
-                .preferred_during_scheduling_ignored_during_execution
-                .as_ref()
-        });
+        let mut preferred = Vec::new();
+        if let Some(affinity) = affinity
+            && let Some(preferences) =
+                &affinity.preferred_during_scheduling_ignored_during_execution
+        {
+            for preference in preferences {
+                if let Some(term) = component::node_selector_term(&preference.preference) {
+                    preferred.push((i64::from(preference.weight), term));
+                }
+            }
+        }
+
         let containers = spec
             .init_containers
             .iter()
@@ -263,6 +284,8 @@ impl EquivalenceClass {
             .filter_map(|container| container.image.clone())
             .collect();
         images.sort();
+
+        // Serialize the rules, so that equal classes have equal IDs.
         let required = component::required_node_affinity(spec);
         let tolerations = spec.tolerations.clone().unwrap_or_default();
         let rules = (
@@ -273,6 +296,7 @@ impl EquivalenceClass {
         );
         // Serializing derived types cannot fail.
         let rules = serde_json::to_string(&rules).unwrap_or_default();
+
         Self {
             id: Arc::from(format!(
                 "{rules}{images:?}{runtime_handler:?}{built_in_feature:?}"
@@ -280,14 +304,7 @@ impl EquivalenceClass {
             node_rules_id: Arc::from(rules),
             required,
             architectures: architectures.map(str::to_owned),
-            preferred: preferred
-                .into_iter()
-                .flatten()
-                .filter_map(|preference| {
-                    let term = component::node_selector_term(&preference.preference)?;
-                    Some((i64::from(preference.weight), term))
-                })
-                .collect(),
+            preferred,
             tolerations,
             images,
             runtime_handler,
@@ -297,8 +314,12 @@ impl EquivalenceClass {
 
     /// Returns the architecture of a node with these labels, if the images are known to lack it.
     pub fn missing_architecture<'a>(&self, labels: &'a Labels) -> Option<&'a str> {
-        let own = labels.get(ARCHITECTURE_LABEL)?.as_str();
-        (!supports(self.architectures.as_ref()?, own)).then_some(own)
+        let architecture = labels.get(ARCHITECTURE_LABEL)?.as_str();
+        if supports(self.architectures.as_ref()?, architecture) {
+            None
+        } else {
+            Some(architecture)
+        }
     }
 
     /// Returns whether the pod tolerates the taint.

@@ -1,5 +1,10 @@
-//! Preemption: selects pods of lower priority to delete, so that an unschedulable pod fits on their node.
+//! Preemption: selects pods of lower priority to delete, so that an unschedulable pod fits on their
+//! node.
 //! <https://kubernetes.io/docs/concepts/scheduling-eviction/pod-priority-preemption/>
+//!
+//! The unschedulable pod is the *preemptor*, and the pods to delete are its *victims*. For each
+//! node, the search takes pods out of the cache, runs the filters, and puts the pods back. Its only
+//! lasting effect is the nomination of the cheapest node. The caller deletes the victims.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -45,6 +50,18 @@ pub enum NoPreemption {
     NotHelpful,
 }
 
+/// Criteria for the choice of a node, the most important first, as in kube-scheduler. The lowest
+/// cost wins.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Cost {
+    budget_violations: usize,
+    highest_priority: Option<i32>,
+    priority_sum: i64,
+    victims: usize,
+    /// Creation time of the oldest victim. Younger victims are cheaper.
+    oldest_victim: Reverse<Option<i64>>,
+}
+
 /// PodDisruptionBudget with a compiled selector.
 struct Budget<'a> {
     object: &'a PodDisruptionBudget,
@@ -54,60 +71,59 @@ struct Budget<'a> {
 // === impl SchedulerCache ===
 
 impl SchedulerCache {
-    /// Selects victims for an unschedulable pod, and nominates their node for it. Budgets are only violated if there
-    /// is no other way.
+    /// Selects victims for an unschedulable pod, and nominates their node for it. Budgets are only
+    /// violated if there is no other way.
     ///
     /// # Errors
-    /// If no pod is to be deleted. An earlier nomination is withdrawn, unless the pod waits for its victims.
+    /// If no pod is to be deleted. An earlier nomination is withdrawn, unless the pod waits for its
+    /// victims.
     pub fn preempt<'a>(
         &mut self,
         pod: &Arc<PodInfo>,
         budgets: impl IntoIterator<Item = &'a PodDisruptionBudget>,
     ) -> Result<Preemption, NoPreemption> {
         self.prepare(pod);
-        // As in the last attempt of `schedule`.
+        // Count the pods that are being replaced, as the last attempt of `schedule` did.
         let copy = self.counting_leaving_pods(pod);
         let preemptor: &PodInfo = copy.as_ref().unwrap_or(pod.as_ref());
+
+        // Keep waiting if an earlier preemption will make enough room. Otherwise start again.
         if let Some(victim) = self.terminating_victim(preemptor) {
             return Err(NoPreemption::Waiting(victim.key.to_string()));
         }
         if let Some(nomination) = self.nominations.get_mut(&pod.key) {
             nomination.node = None;
         }
-        if self
-            .cluster
-            .counts
-            .lowest_priority()
-            .is_none_or(|lowest| lowest >= pod.priority)
-        {
+
+        let lowest_priority = self.cluster.counts.lowest_priority();
+        if lowest_priority.is_none_or(|lowest| lowest >= pod.priority) {
             return Err(NoPreemption::NoVictims);
         }
-        let has_victims = |index: &usize| {
-            self.cluster.slots[*index]
-                .pods
-                .iter()
-                .any(|it| it.priority < pod.priority)
-        };
-        let nodes: Vec<usize> = self
-            .cluster
-            .names
-            .values()
-            .copied()
-            .filter(has_victims)
-            .collect();
         if !pod.may_preempt {
             return Err(NoPreemption::Never);
         }
+
+        // Collect candidates until there are enough, and at least one respects all budgets.
+        let nodes: Vec<usize> = self.cluster.names.values().copied().collect();
         let budgets: Vec<Budget> = budgets.into_iter().map(Budget::new).collect();
         let mut candidates: Vec<Preemption> = Vec::new();
         for index in nodes {
-            candidates.extend(self.select_victims(preemptor, index, &budgets));
+            let pods = &self.cluster.slots[index].pods;
+            if pods.iter().all(|placed| placed.priority >= pod.priority) {
+                continue;
+            }
+            if let Some(candidate) = self.select_victims(preemptor, index, &budgets) {
+                candidates.push(candidate);
+            }
             if candidates.len() >= MIN_CANDIDATES
-                && candidates.iter().any(|it| it.budget_violations == 0)
+                && candidates
+                    .iter()
+                    .any(|candidate| candidate.budget_violations == 0)
             {
                 break;
             }
         }
+
         let best = candidates
             .into_iter()
             .min_by_key(Preemption::cost)
@@ -120,79 +136,76 @@ impl SchedulerCache {
         Ok(best)
     }
 
-    /// Returns a terminating pod of the nominated node, if the pod will fit there once all of these are gone.
+    /// Returns a terminating pod of the nominated node, if the preemptor will fit there once all
+    /// terminating pods are gone.
     fn terminating_victim(&mut self, pod: &PodInfo) -> Option<Arc<PodInfo>> {
         let index = *self.cluster.names.get(self.nominated_node(&pod.key)?)?;
         let mut terminating = self.cluster.slots[index].pods.clone();
-        terminating.retain(|other| other.terminating);
-        terminating
-            .iter()
-            .for_each(|other| self.cluster.subtract_usage(other, index));
+        terminating.retain(|placed| placed.terminating);
+
+        for victim in &terminating {
+            self.cluster.subtract_usage(victim, index);
+        }
         let will_fit = self.check_node(pod, index).is_empty();
-        terminating
-            .iter()
-            .for_each(|other| self.cluster.add_usage(other, index));
+        for victim in &terminating {
+            self.cluster.add_usage(victim, index);
+        }
+
+        if !will_fit {
+            return None;
+        }
         terminating
             .into_iter()
-            .min_by_key(|other| other.key.clone())
-            .filter(|_| will_fit)
+            .min_by_key(|victim| victim.key.clone())
     }
 
-    /// Removes all pods of lower priority from a node, and then keeps as many as possible, the most important first.
+    /// Selects the victims on one node. Returns `None` if preemption cannot make the pod fit there.
     fn select_victims(
         &mut self,
         pod: &PodInfo,
         index: usize,
         budgets: &[Budget],
     ) -> Option<Preemption> {
-        if self
-            .check_node(pod, index)
+        let reasons = self.check_node(pod, index);
+        if reasons
             .iter()
             .any(|reason| !reason.rule.resolved_by_preemption)
         {
             return None;
         }
-        if !PodVolumes::of(&self.cluster.storage, pod)
-            .certainly_fit(&self.cluster.slots[index].info)
-        {
+        let volumes = PodVolumes::new(&self.cluster.storage, pod);
+        if !volumes.certainly_fit(&self.cluster.slots[index].info) {
             return None;
         }
-        let mut others = self.cluster.slots[index].pods.clone();
-        others.retain(|other| other.priority < pod.priority);
-        others
-            .iter()
-            .for_each(|other| self.cluster.subtract_usage(other, index));
+
+        // Remove all pods of lower priority, and give up if even that is not enough.
+        let mut candidates = self.cluster.slots[index].pods.clone();
+        candidates.retain(|candidate| candidate.priority < pod.priority);
+        for candidate in &candidates {
+            self.cluster.subtract_usage(candidate, index);
+        }
         if !self.check_node(pod, index).is_empty() {
-            others
-                .iter()
-                .for_each(|other| self.cluster.add_usage(other, index));
+            for candidate in &candidates {
+                self.cluster.add_usage(candidate, index);
+            }
             return None;
         }
-        // The least important pods come first, and use up the budgets.
-        others.sort_by_key(|other| {
-            (
-                !other.terminating,
-                other.priority,
-                Reverse(other.created),
-                other.key.clone(),
-            )
-        });
-        let mut others: Vec<_> = exceed_budgets(&others, budgets)
-            .into_iter()
-            .zip(others)
-            .collect();
-        others.sort_by_key(|(exceeds_budget, _)| *exceeds_budget);
+
+        // Put back as many pods as possible. The rest are the victims.
         let mut victims = Vec::new();
-        for (_, other) in others.into_iter().rev() {
-            self.cluster.add_usage(&other, index);
+        for candidate in most_important_first(candidates, budgets) {
+            self.cluster.add_usage(&candidate, index);
             if !self.check_node(pod, index).is_empty() {
-                self.cluster.subtract_usage(&other, index);
-                victims.push(other);
+                self.cluster.subtract_usage(&candidate, index);
+                victims.push(candidate);
             }
         }
-        victims
-            .iter()
-            .for_each(|victim| self.cluster.add_usage(victim, index));
+
+        // The victims keep their resources until they have terminated.
+        for victim in &victims {
+            self.cluster.add_usage(victim, index);
+        }
+
         let budget_violations = exceed_budgets(&victims, budgets)
             .into_iter()
             .filter(|exceeds| *exceeds)
@@ -205,17 +218,41 @@ impl SchedulerCache {
     }
 }
 
-/// Returns for each pod whether its deletion exceeds a budget, if the pods are deleted in this order.
+/// Sorts pods in the order in which they are spared. Pods whose deletion would exceed a budget come
+/// first.
+fn most_important_first(mut pods: Vec<Arc<PodInfo>>, budgets: &[Budget]) -> Vec<Arc<PodInfo>> {
+    // Let the least important pods use up the budgets.
+    pods.sort_by_key(|pod| {
+        (
+            !pod.terminating,
+            pod.priority,
+            Reverse(pod.created),
+            pod.key.clone(),
+        )
+    });
+    let exceeds = exceed_budgets(&pods, budgets);
+
+    let mut pods: Vec<_> = pods.into_iter().zip(exceeds).collect();
+    pods.sort_by_key(|(_, exceeds_budget)| *exceeds_budget);
+    pods.into_iter().rev().map(|(pod, _)| pod).collect()
+}
+
+/// Returns for each pod whether its deletion exceeds a budget, if the pods are deleted in this
+/// order.
 fn exceed_budgets(pods: &[Arc<PodInfo>], budgets: &[Budget]) -> Vec<bool> {
     let mut exceeds = vec![false; pods.len()];
     for budget in budgets {
-        let counted = pods
-            .iter()
-            .zip(&mut exceeds)
-            .filter(|(pod, _)| budget.counts(pod));
-        counted
-            .skip(budget.disruptions_allowed())
-            .for_each(|(_, exceeds)| *exceeds = true);
+        let mut disruptions_left = budget.disruptions_allowed();
+        for (index, pod) in pods.iter().enumerate() {
+            if !budget.counts(pod) {
+                continue;
+            }
+            if disruptions_left > 0 {
+                disruptions_left -= 1;
+            } else {
+                exceeds[index] = true;
+            }
+        }
     }
     exceeds
 }
@@ -223,22 +260,23 @@ fn exceed_budgets(pods: &[Arc<PodInfo>], budgets: &[Budget]) -> Vec<bool> {
 // === impl Preemption ===
 
 impl Preemption {
-    /// Returns the criteria for the choice of a node, in the order of kube-scheduler. Terminating pods cost nothing.
-    fn cost(&self) -> impl Ord + use<> {
+    /// Returns the cost of deleting the victims. Victims that are terminating already cost nothing.
+    fn cost(&self) -> Cost {
         let running = || self.victims.iter().filter(|victim| !victim.terminating);
         let highest_priority = running().map(|victim| victim.priority).max();
         // The offset makes all priorities positive, so that each victim adds to the sum.
-        let sum: i64 = running()
+        let priority_sum = running()
             .map(|victim| i64::from(victim.priority) - i64::from(i32::MIN))
             .sum();
         let oldest = running().map(|victim| victim.created).min();
-        (
-            self.budget_violations,
+
+        Cost {
+            budget_violations: self.budget_violations,
             highest_priority,
-            sum,
-            running().count(),
-            Reverse(oldest),
-        )
+            priority_sum,
+            victims: running().count(),
+            oldest_victim: Reverse(oldest),
+        }
     }
 }
 

@@ -1,5 +1,13 @@
-//! Scheduling queue: active pods by priority and age, pods in backoff, and unschedulable pods, which wait for a
-//! cluster change.
+//! Queue of the pods that wait for a node.
+//!
+//! Each pod is in one state:
+//!
+//! - *Gated*: it has scheduling gates, or its ResourceClaims have not been generated.
+//! - *Active*: it waits for its turn, by priority and then by arrival.
+//! - *In flight*: [`SchedulingQueue::pop`] has returned it, and the caller must report the result.
+//! - *Backoff*: an attempt failed, and the pod becomes active after an exponential delay.
+//! - *Unschedulable*: it fits on no node. It is retried after a cluster change that may help, or
+//!   after five minutes, but never before its backoff has ended.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,13 +32,18 @@ const MAX_UNSCHEDULABLE_DURATION: Duration = Duration::from_secs(300);
 #[derive(Debug, Default)]
 pub struct SchedulingQueue {
     entries: BTreeMap<ObjectKey, QueuedPodInfo>,
+    /// Active pods, by priority and order of arrival.
     active: BTreeSet<(Reverse<i32>, u64, ObjectKey)>,
+    /// Pods in backoff, by the end of their backoff.
     backoff: BTreeSet<(MonotonicTime, ObjectKey)>,
+    /// Unschedulable pods, by the time of their last attempt.
     unschedulable: BTreeSet<(MonotonicTime, ObjectKey)>,
-    /// Superset of the changes that unschedulable pods wait for. Other changes need not look at each pod.
+    /// Superset of the changes that unschedulable pods wait for. Other changes need not look at
+    /// each pod.
     awaited: ClusterEvents,
     /// Number of pods in the state `Gated`.
     gated: usize,
+    /// Number of arrivals so far.
     sequence: u64,
 }
 
@@ -82,41 +95,28 @@ impl SchedulingQueue {
         Self::default()
     }
 
-    /// Adds or updates a pod without a node. An unschedulable pod is retried if the update may make it schedulable.
+    /// Adds or updates a pod without a node. An unschedulable pod is retried if the update may make
+    /// it schedulable.
     pub fn set(&mut self, pod: Arc<PodInfo>, now: MonotonicTime) {
         let key = pod.key.clone();
-        // As in Kubernetes, a pod does not fail to schedule only because its ResourceClaims are still to be generated.
+        // As in Kubernetes, a pod does not fail to schedule only because its ResourceClaims are
+        // still to be generated.
         let gated = pod.gated || pod.device_claims.iter().any(|used| used.claim.is_none());
-        let Some(entry) = self
-            .entries
-            .get_mut(&key)
-            .filter(|entry| entry.pod.uid == pod.uid)
-        else {
-            self.remove(&key);
-            self.sequence += 1;
-            let entry = QueuedPodInfo {
-                pod,
-                arrival: self.sequence,
-                failures: 0,
-                attempts: SchedulingAttempts {
-                    count: 0,
-                    queued_at: now,
-                    started_at: now,
-                },
-                not_before: now,
-                resolved_by: ClusterEvents::none(),
-                state: QueueState::Gated,
-            };
-            self.entries.insert(key.clone(), entry);
-            self.gated += 1;
-            if !gated {
-                self.move_to(&key, QueueState::Active);
+        let entry = match self.entries.get_mut(&key) {
+            Some(entry) if entry.pod.uid == pod.uid => entry,
+            _ => {
+                self.insert_gated(pod, now);
+                if !gated {
+                    self.move_to(&key, QueueState::Active);
+                }
+                return;
             }
-            return;
         };
+
         let changed = may_become_schedulable(&entry.pod, &pod);
         let state = entry.state;
         if state == QueueState::Active && entry.pod.priority != pod.priority {
+            // The priority is part of the key in `active`, so take the pod out while it changes.
             self.move_to(&key, QueueState::Gated);
             if let Some(entry) = self.entries.get_mut(&key) {
                 entry.pod = pod;
@@ -124,6 +124,7 @@ impl SchedulingQueue {
             self.move_to(&key, QueueState::Active);
             return;
         }
+
         entry.pod = pod;
         match state {
             QueueState::Gated if !gated => {
@@ -135,24 +136,51 @@ impl SchedulingQueue {
         }
     }
 
+    /// Adds a pod in the state `Gated`. It replaces an earlier pod with the same name.
+    fn insert_gated(&mut self, pod: Arc<PodInfo>, now: MonotonicTime) {
+        let key = pod.key.clone();
+        self.remove(&key);
+
+        self.sequence += 1;
+        let entry = QueuedPodInfo {
+            pod,
+            arrival: self.sequence,
+            failures: 0,
+            attempts: SchedulingAttempts {
+                count: 0,
+                queued_at: now,
+                started_at: now,
+            },
+            not_before: now,
+            resolved_by: ClusterEvents::none(),
+            state: QueueState::Gated,
+        };
+        self.entries.insert(key, entry);
+        self.gated += 1;
+    }
+
     /// Removes a pod, because it was deleted or has a node.
     pub fn remove(&mut self, key: &ObjectKey) {
+        // A pod in flight is in none of the sets.
         self.move_to(key, QueueState::InFlight);
         self.entries.remove(key);
     }
 
-    /// Returns the next pod to schedule. Report its result with `bound`, `failed` or `unschedulable`.
+    /// Returns the next pod to schedule. Report its result with `bound`, `failed` or
+    /// `unschedulable`.
     pub fn pop(&mut self, now: MonotonicTime) -> Option<Arc<PodInfo>> {
         self.advance(now);
         let (_, _, key) = self.active.first()?.clone();
         self.move_to(&key, QueueState::InFlight);
+
         let entry = self.entries.get_mut(&key)?;
         entry.attempts.count = entry.attempts.count.saturating_add(1);
         entry.attempts.started_at = now;
         Some(Arc::clone(&entry.pod))
     }
 
-    /// Records that the pod fits on no node. It waits for one of the cluster changes in `resolved_by`.
+    /// Records that the pod fits on no node. It waits for one of the cluster changes in
+    /// `resolved_by`.
     pub fn unschedulable(
         &mut self,
         key: &ObjectKey,
@@ -182,8 +210,8 @@ impl SchedulingQueue {
         }
     }
 
-    /// Requeues unschedulable pods that wait for one of these changes and for which `hint` returns true. The others now
-    /// fail for a different reason, so any node change may requeue them later.
+    /// Requeues the unschedulable pods that wait for one of these changes, and for which `hint`
+    /// returns `true`.
     pub fn move_to_active_or_backoff(
         &mut self,
         changes: ClusterEvents,
@@ -193,6 +221,8 @@ impl SchedulingQueue {
         if !self.awaited.intersects(changes) {
             return;
         }
+
+        // Rebuild `awaited` from the pods that stay unschedulable.
         self.awaited = ClusterEvents::none();
         let mut requeued = Vec::new();
         for (_, key) in &self.unschedulable {
@@ -206,10 +236,12 @@ impl SchedulingQueue {
                     requeued.push(key.clone());
                     continue;
                 }
+                // The pod may now fail for a different reason, so any change of a node can help it.
                 entry.resolved_by = entry.resolved_by.with(ClusterEvents::SINGLE_NODE);
             }
             self.awaited = self.awaited.with(entry.resolved_by);
         }
+
         for key in requeued {
             self.requeue(&key, now);
         }
@@ -255,16 +287,19 @@ impl SchedulingQueue {
             .filter(|entry| entry.state == QueueState::InFlight && entry.pod.uid == uid)
     }
 
+    /// Requeues the pods whose waiting time has ended.
     fn advance(&mut self, now: MonotonicTime) {
-        while let Some((_, key)) = self.backoff.first().filter(|(at, _)| *at <= now).cloned() {
+        while let Some((not_before, key)) = self.backoff.first()
+            && *not_before <= now
+        {
+            let key = key.clone();
             self.move_to(&key, QueueState::Active);
         }
-        while let Some((_, key)) = self
-            .unschedulable
-            .first()
-            .filter(|(since, _)| since.saturating_add(MAX_UNSCHEDULABLE_DURATION) <= now)
-            .cloned()
+
+        while let Some((since, key)) = self.unschedulable.first()
+            && since.saturating_add(MAX_UNSCHEDULABLE_DURATION) <= now
         {
+            let key = key.clone();
             self.requeue(&key, now);
         }
     }
@@ -281,25 +316,38 @@ impl SchedulingQueue {
         self.move_to(key, state);
     }
 
+    /// Changes the state of a pod, and moves it to the set for that state.
     fn move_to(&mut self, key: &ObjectKey, state: QueueState) {
         let Some(entry) = self.entries.get_mut(key) else {
             return;
         };
         let order = (Reverse(entry.pod.priority), entry.arrival, key.clone());
+
         match entry.state {
-            QueueState::Active => _ = self.active.remove(&order),
-            QueueState::Backoff => _ = self.backoff.remove(&(entry.not_before, key.clone())),
+            QueueState::Active => {
+                self.active.remove(&order);
+            }
+            QueueState::Backoff => {
+                self.backoff.remove(&(entry.not_before, key.clone()));
+            }
             QueueState::Unschedulable(since) => {
-                _ = self.unschedulable.remove(&(since, key.clone()))
+                self.unschedulable.remove(&(since, key.clone()));
             }
             QueueState::Gated => self.gated -= 1,
             QueueState::InFlight => {}
         }
+
         entry.state = state;
         match state {
-            QueueState::Active => _ = self.active.insert(order),
-            QueueState::Backoff => _ = self.backoff.insert((entry.not_before, key.clone())),
-            QueueState::Unschedulable(since) => _ = self.unschedulable.insert((since, key.clone())),
+            QueueState::Active => {
+                self.active.insert(order);
+            }
+            QueueState::Backoff => {
+                self.backoff.insert((entry.not_before, key.clone()));
+            }
+            QueueState::Unschedulable(since) => {
+                self.unschedulable.insert((since, key.clone()));
+            }
             QueueState::Gated => self.gated += 1,
             QueueState::InFlight => {}
         }
@@ -317,13 +365,15 @@ impl QueuedPodInfo {
     }
 }
 
-/// Returns whether an update can make a pod schedulable. Its status and most of its metadata do not matter.
+/// Returns whether an update can make a pod schedulable. Its status and most of its metadata do not
+/// matter.
 fn may_become_schedulable(old: &PodInfo, new: &PodInfo) -> bool {
     old.labels != new.labels
         || old.equivalence_class.id != new.equivalence_class.id
         || old.requests != new.requests
         || old.ports != new.ports
-        || (&old.lan_parents, &old.lan_addresses) != (&new.lan_parents, &new.lan_addresses)
+        || old.lan_parents != new.lan_parents
+        || old.lan_addresses != new.lan_addresses
         || old.device_claims != new.device_claims
 }
 

@@ -68,13 +68,13 @@ impl Resources {
         self.extended.retain(|_, amount| *amount != 0);
     }
 
-    fn combine(&mut self, other: &Self, with: fn(i64, i64) -> i64) {
-        self.cpu = with(self.cpu, other.cpu);
-        self.memory = with(self.memory, other.memory);
-        self.storage = with(self.storage, other.storage);
+    fn combine(&mut self, other: &Self, operation: fn(i64, i64) -> i64) {
+        self.cpu = operation(self.cpu, other.cpu);
+        self.memory = operation(self.memory, other.memory);
+        self.storage = operation(self.storage, other.storage);
         for (name, amount) in &other.extended {
-            let own = self.extended.entry(Arc::clone(name)).or_insert(0);
-            *own = with(*own, *amount);
+            let total = self.extended.entry(Arc::clone(name)).or_insert(0);
+            *total = operation(*total, *amount);
         }
     }
 }
@@ -83,24 +83,21 @@ impl Resources {
 
 impl PodRequests {
     /// Returns the requests of a pod.
-    pub fn of(pod: &Pod) -> Self {
+    pub fn read(pod: &Pod) -> Self {
         let mut resources = component::pod_resources(pod, ResourceKind::Requests);
         let exact = resources.effective();
-        let mut defaults = ResourceList::from([
-            (
-                "cpu",
-                Quantity::from_milli(DEFAULT_MILLI_CPU, QuantityFormat::DecimalSi),
-            ),
-            (
-                "memory",
-                Quantity::from_value(DEFAULT_MEMORY_BYTES, QuantityFormat::BinarySi),
-            ),
-        ]);
+
+        // For scoring, containers without requests count with defaults, so that such pods spread
+        // too.
+        let cpu = Quantity::from_milli(DEFAULT_MILLI_CPU, QuantityFormat::DecimalSi);
+        let memory = Quantity::from_value(DEFAULT_MEMORY_BYTES, QuantityFormat::BinarySi);
+        let mut defaults = ResourceList::from([("cpu", cpu), ("memory", memory)]);
         if !resources.pod_level.is_empty() {
             defaults.retain(|name, _| !exact.contains_key(name));
         }
         resources.set_defaults(&defaults);
         let scored = Resources::read(&resources.effective());
+
         Self {
             exact: Resources::read(&exact),
             non_zero_cpu: scored.cpu,

@@ -1,4 +1,8 @@
-//! Scheduling decision: filters the nodes, then selects the one with the highest score.
+//! Scheduling decision: filters the nodes, then selects the node with the highest score.
+//!
+//! A node is *feasible* if it passes all filters. In a large cluster, the search ends when it has
+//! enough feasible nodes, so it may miss the best node. But a pod is never reported as
+//! unschedulable while an unchecked node could fit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,14 +17,15 @@ use crate::plugins::{self, Candidate, ExceededSpread, NodeFit, PluginStates, Sch
 use crate::pod::PodInfo;
 use crate::score;
 
-/// The search for nodes ends when this many were checked and [`MIN_FEASIBLE_NODES`] of them fit. This keeps decisions
-/// fast in large clusters, like `percentageOfNodesToScore` of kube-scheduler.
+/// The search for nodes ends when this many were checked and [`MIN_FEASIBLE_NODES`] of them fit.
+/// This keeps decisions fast in large clusters, like `percentageOfNodesToScore` of kube-scheduler.
 /// <https://kubernetes.io/docs/concepts/scheduling-eviction/scheduler-perf-tuning/>
 const MIN_NODES_TO_CHECK: usize = 200;
 /// Replaces [`MIN_NODES_TO_CHECK`] for a pod with preferences, which only a few nodes may satisfy.
 const MIN_NODES_TO_CHECK_WITH_PREFERENCES: usize = 750;
-/// Distances between the indexes of checked nodes. The nodes of a pool or zone join together and have adjacent indexes,
-/// so a search must not stay among them. A prime that does not divide the number of nodes reaches each of them once.
+/// Distances between the indexes of checked nodes. The nodes of a pool or zone join together and
+/// have adjacent indexes, so a search must not stay among them. A prime that does not divide the
+/// number of nodes reaches each of them once.
 const STRIDES: [usize; 3] = [101, 103, 107];
 /// Number of nodes that fit which is enough to choose from. The same as in kube-scheduler.
 const MIN_FEASIBLE_NODES: usize = 100;
@@ -40,7 +45,8 @@ pub enum ScheduleResult {
 // === impl SchedulerCache ===
 
 impl SchedulerCache {
-    /// Selects a node for a pod. Changes only cached results; call [`SchedulerCache::assume`] to apply the decision.
+    /// Selects a node for a pod. Changes only cached results; call [`SchedulerCache::assume`] to
+    /// apply the decision.
     pub fn schedule(&mut self, pod: &PodInfo, rng: &mut impl Rng) -> (ScheduleResult, Diagnosis) {
         if let Some(node) = self.only_node_if_it_fits(pod) {
             let diagnosis = Diagnosis {
@@ -62,37 +68,36 @@ impl SchedulerCache {
             return (ScheduleResult::Unschedulable, diagnosis);
         }
 
-        // A pod that replaces one that is being moved prefers the node that was chosen for the move.
+        // The replacement of a moved pod prefers the node that the rebalancer chose.
         let target = self.replacement_target.take_if(|(moved, _)| {
             moved.key.namespace == pod.key.namespace && moved.labels == pod.labels
         });
         let target = target.as_ref().map(|(_, node)| node);
 
-        let decision = self.select_node(pod, target, rng);
-        if decision.0 == ScheduleResult::Unschedulable
+        let (result, diagnosis) = self.select_node(pod, target, rng);
+        if result == ScheduleResult::Unschedulable
             && let Some(pod) = self.counting_leaving_pods(pod)
         {
             return self.select_node(&pod, target, rng);
         }
-        decision
+        (result, diagnosis)
     }
 
-    /// Returns a copy of a pod for whose spread constraints the pods that are being replaced count; `None` if there are
-    /// no such pods. It is used if the pod fits on no node: the domain that they leave may have no room.
+    /// Returns a copy of a pod whose spread constraints also count the pods that are being
+    /// replaced, or `None` if there are no such pods.
+    ///
+    /// Normally these pods do not count, which sends a replacement to the domain that they leave.
+    /// The copy is for a second attempt, in case that domain has no room.
     pub(crate) fn counting_leaving_pods(&self, pod: &PodInfo) -> Option<PodInfo> {
-        let cluster = &self.cluster;
-        let has_leaving = pod
-            .spread
-            .iter()
-            .filter(|spread| spread.required)
-            .any(|spread| {
-                let mut surging =
-                    cluster
-                        .counts
-                        .surging(&spread.term.pods, pod.created, &cluster.namespaces);
-                pod.replaces_lost_pod || surging.next().is_some()
-            });
-        has_leaving.then(|| replacing_none(pod))
+        let counts = &self.cluster.counts;
+        let namespaces = &self.cluster.namespaces;
+        for spread in pod.spread.iter().filter(|spread| spread.required) {
+            let mut surging = counts.surging(&spread.term.pods, pod.created, namespaces);
+            if pod.replaces_lost_pod || surging.next().is_some() {
+                return Some(replacing_none(pod));
+            }
+        }
+        None
     }
 
     /// Filters and scores the nodes, and prefers `target`. Call [`SchedulerCache::prepare`] first.
@@ -110,47 +115,49 @@ impl SchedulerCache {
         let cycle = self.cycle(pod);
         let plugins = PluginStates::pre_filter(&cycle);
 
-        // Filter the nodes. In a large cluster only some are checked, from the preferred or a random one on.
-        let nominated = self.nominated_node(&pod.key).or(target);
-        let nominated = nominated
+        // Filter the nodes. In a large cluster only some are checked, starting at the preferred
+        // node or at random.
+        let preferred = self
+            .nominated_node(&pod.key)
+            .or(target)
             .and_then(|name| self.cluster.names.get(name))
             .copied();
-        let first = match nominated {
-            _ if cycle.nodes.len() <= min_nodes_to_check(pod) => 0,
-            Some(index) => index,
-            None => rng.random_range(0..cycle.nodes.len()),
+        let first = if cycle.nodes.len() <= min_nodes_to_check(pod) {
+            0
+        } else {
+            preferred.unwrap_or_else(|| rng.random_range(0..cycle.nodes.len()))
         };
         let feasible = find_feasible_nodes(&cycle, &plugins, first, &reserved, &mut diagnosis);
         diagnosis.feasible = feasible.len();
 
-        // The preferred node wins if the pod fits there. Scores are needed only to choose among several.
-        let nominated =
-            nominated.and_then(|index| feasible.iter().find(|each| each.index == index));
-        let chosen = match feasible.as_slice() {
-            _ if nominated.is_some() => nominated,
-            [] | [_] => feasible.first(),
-            nodes => score::choose(&plugins.scores(&cycle, nodes), rng)
-                .and_then(|position| nodes.get(position)),
+        // The preferred node wins if the pod fits there. Scores are needed only to choose among
+        // several.
+        let preferred =
+            preferred.and_then(|index| feasible.iter().find(|node| node.index == index));
+        let chosen = if preferred.is_some() {
+            preferred
+        } else if feasible.len() <= 1 {
+            feasible.first()
+        } else {
+            let scores = plugins.scores(&cycle, &feasible);
+            score::choose(&scores, rng).and_then(|position| feasible.get(position))
         };
 
-        match chosen {
-            Some(chosen) => (
-                ScheduleResult::Bind {
-                    node: Arc::clone(&chosen.node.info.name),
-                },
-                diagnosis,
-            ),
-            None => (ScheduleResult::Unschedulable, diagnosis),
-        }
+        let result = match chosen {
+            Some(chosen) => ScheduleResult::Bind {
+                node: Arc::clone(&chosen.node.info.name),
+            },
+            None => ScheduleResult::Unschedulable,
+        };
+        (result, diagnosis)
     }
 
-    /// Returns the node of a pod that can run on only one, without looking at other nodes. `None` if the pod does not fit
-    /// there, or if spread constraints or nominated pods must be considered.
+    /// Fast path for a pod whose affinity allows a single node, such as a DaemonSet's pod. Returns
+    /// that node, or `None` if the pod does not fit there, or if spread constraints or nominated
+    /// pods must be considered.
     fn only_node_if_it_fits(&mut self, pod: &PodInfo) -> Option<Arc<str>> {
-        let index = *self
-            .cluster
-            .names
-            .get(pod.equivalence_class.required.only_node()?)?;
+        let name = pod.equivalence_class.required.only_node()?;
+        let index = *self.cluster.names.get(name)?;
         if !pod.spread.is_empty() || self.nominated_pods(pod).any(|(node, _)| node == index) {
             return None;
         }
@@ -161,19 +168,25 @@ impl SchedulerCache {
             ..self.cycle(pod)
         };
         let node = &cycle.nodes[index];
-        let fit = NodeFit::of(&pod.equivalence_class, &node.info);
+        let fit = NodeFit::evaluate(&pod.equivalence_class, &node.info);
         let candidate = Candidate {
             index,
             node,
             cached: &fit.cached,
         };
+
         let fits = fit.reason.is_none()
             && plugins::check_pod(&self.cluster, pod).is_none()
             && PluginStates::pre_filter(&cycle).filter(pod, &candidate, |_| {});
-        fits.then(|| Arc::clone(&node.info.name))
+        if fits {
+            Some(Arc::clone(&node.info.name))
+        } else {
+            None
+        }
     }
 
-    /// Returns the reasons of all plugins against each node, by its name. The pod fits on the nodes without any.
+    /// Returns the reasons of all plugins against each node, by its name. The pod fits on the nodes
+    /// without any.
     ///
     /// # Errors
     /// Returns the reason why the pod fits on no node at all.
@@ -211,31 +224,36 @@ impl SchedulerCache {
         nodes
     }
 
-    /// Returns the first required spread constraint of a placed pod that all placed pods together exceed.
+    /// Returns the first required spread constraint of a placed pod that all placed pods together
+    /// exceed.
     pub fn exceeded_spread(&mut self, key: &ObjectKey) -> Option<ExceededSpread> {
         let pod = self.unbound_copy(key)?;
         self.prepare(&pod);
         plugins::exceeded_spread(&self.cycle(&pod))
     }
 
-    /// Returns the node that a copy of a placed pod would get. `None` also if the pod belongs to another scheduler.
+    /// Returns the node that a copy of a placed pod would get. `None` also if the pod belongs to
+    /// another scheduler.
     pub(crate) fn schedule_replacement(
         &mut self,
         key: &ObjectKey,
         scheduler: &str,
         rng: &mut impl Rng,
     ) -> Option<Arc<str>> {
-        let pod = self
-            .unbound_copy(key)
-            .filter(|pod| pod.scheduler == scheduler)?;
-        match self.schedule(&pod, rng).0 {
+        let pod = self.unbound_copy(key)?;
+        if pod.scheduler != scheduler {
+            return None;
+        }
+
+        let (result, _) = self.schedule(&pod, rng);
+        match result {
             ScheduleResult::Bind { node } => Some(node),
             ScheduleResult::Unschedulable => None,
         }
     }
 
-    /// Returns whether `target` would be better for a placed pod than its node, if the pod, its `usage` and the `leaving`
-    /// pods were not there.
+    /// Returns whether `target` would be better for a placed pod than its node, if the pod, its
+    /// `usage` and the `leaving` pods were not there.
     pub(crate) fn prefers_node(
         &mut self,
         target: &str,
@@ -243,61 +261,67 @@ impl SchedulerCache {
         usage: NodeUsage,
         leaving: &[ObjectKey],
     ) -> bool {
-        let placement = |key: &ObjectKey| {
-            let placed = self.cluster.pods.get(key)?;
-            Some((Arc::clone(&placed.info), placed.slot?))
-        };
-        let (Some(pod), Some((_, source))) = (self.unbound_copy(key), placement(key)) else {
+        let Some(pod) = self.unbound_copy(key) else {
             return false;
         };
-        let absent: Vec<_> = leaving.iter().chain([key]).filter_map(placement).collect();
+        let Some((_, source)) = self.placement(key) else {
+            return false;
+        };
+        let absent: Vec<_> = leaving
+            .iter()
+            .chain([key])
+            .filter_map(|key| self.placement(key))
+            .collect();
         self.prepare(&pod);
 
         // Take the pods and the measured usage off their nodes for the comparison.
-        absent
-            .iter()
-            .for_each(|(other, index)| self.cluster.subtract_usage(other, *index));
+        for (absent_pod, index) in &absent {
+            self.cluster.subtract_usage(absent_pod, *index);
+        }
         let measured = self.cluster.slots[source].measured;
-        self.cluster.slots[source].measured = measured.map(|all| NodeUsage {
-            cpu_millis: all.cpu_millis.saturating_sub(usage.cpu_millis),
-            memory_bytes: all.memory_bytes.saturating_sub(usage.memory_bytes),
+        self.cluster.slots[source].measured = measured.map(|total| NodeUsage {
+            cpu_millis: total.cpu_millis.saturating_sub(usage.cpu_millis),
+            memory_bytes: total.memory_bytes.saturating_sub(usage.memory_bytes),
         });
 
         // Compare, and restore the cache.
         let target = self.cluster.names.get(target).copied();
         let is_better = target.is_some_and(|target| self.scores_higher(&pod, target, source));
         self.cluster.slots[source].measured = measured;
-        absent
-            .iter()
-            .for_each(|(other, index)| self.cluster.add_usage(other, *index));
+        for (absent_pod, index) in &absent {
+            self.cluster.add_usage(absent_pod, *index);
+        }
         is_better
     }
 
-    /// Returns whether a pod fits on the node with the index `target`, and has a lower score or does not fit on `source`.
+    /// Returns a placed pod and the index of its node.
+    fn placement(&self, key: &ObjectKey) -> Option<(Arc<PodInfo>, usize)> {
+        let placed = self.cluster.pods.get(key)?;
+        Some((Arc::clone(&placed.info), placed.slot?))
+    }
+
+    /// Returns whether a pod fits on the node with the index `target`, and has a lower score or
+    /// does not fit on `source`.
     fn scores_higher(&self, pod: &PodInfo, target: usize, source: usize) -> bool {
         let cycle = self.cycle(pod);
         let plugins = PluginStates::pre_filter(&cycle);
-        let fits =
-            |index: &usize| cycle.nodes[*index].live && cycle.node_fits[*index].reason.is_none();
 
-        let candidates = (0..cycle.nodes.len())
-            .filter(fits)
-            .map(|index| cycle.candidate(index));
-        let feasible: Vec<_> = candidates
+        let feasible: Vec<_> = (0..cycle.nodes.len())
+            .filter(|&index| cycle.nodes[index].live && cycle.node_fits[index].reason.is_none())
+            .map(|index| cycle.candidate(index))
             .filter(|node| plugins.filter(pod, node, |_| {}))
             .collect();
 
         let scores = plugins.scores(&cycle, &feasible);
-        let score = |index: usize| {
-            feasible
-                .iter()
-                .position(|node| node.index == index)
-                .map(|at| scores[at])
-        };
-        score(target) > score(source)
+        let position = |index| feasible.iter().position(|node| node.index == index);
+        match (position(target), position(source)) {
+            (Some(target), Some(source)) => scores[target] > scores[source],
+            (Some(_), None) => true,
+            (None, _) => false,
+        }
     }
 
-    /// Returns a new pod like a placed one.
+    /// Returns a copy of a placed pod without its node.
     fn unbound_copy(&self, key: &ObjectKey) -> Option<PodInfo> {
         Some(PodInfo {
             node: None,
@@ -310,53 +334,62 @@ impl SchedulerCache {
             cluster: &self.cluster,
             pod,
             nodes: &self.cluster.slots,
-            node_fits: self.node_fits.of(&pod.equivalence_class),
+            node_fits: self.node_fits.get(&pod.equivalence_class),
         }
     }
 
-    /// Returns the other pods that `pod` must leave room for, with the indexes of their nominated nodes.
+    /// Returns the other pods that `pod` must leave room for, with the indexes of their nominated
+    /// nodes.
     fn nominated_pods(&self, pod: &PodInfo) -> impl Iterator<Item = (usize, &Arc<PodInfo>)> {
-        let others = self
-            .nominations
-            .values()
-            .filter(|it| it.pod.priority >= pod.priority && it.pod.key != pod.key);
-        others
-            .filter_map(|other| Some((*self.cluster.names.get(other.node.as_ref()?)?, &other.pod)))
+        self.nominations.values().filter_map(|nomination| {
+            if nomination.pod.priority < pod.priority || nomination.pod.key == pod.key {
+                return None;
+            }
+            let index = self.cluster.names.get(nomination.node.as_ref()?)?;
+            Some((*index, &nomination.pod))
+        })
     }
 
     /// Returns the nominated nodes of other pods on which the pod does not fit, with the reasons.
     fn reserved_nodes(&mut self, pod: &PodInfo) -> BTreeMap<usize, Vec<Reason>> {
         let nodes: BTreeSet<usize> = self.nominated_pods(pod).map(|(index, _)| index).collect();
-        let checked = nodes
-            .into_iter()
-            .map(|index| (index, self.check_node(pod, index)));
-        checked.filter(|(_, reasons)| !reasons.is_empty()).collect()
+        let mut reserved = BTreeMap::new();
+        for index in nodes {
+            let reasons = self.check_node(pod, index);
+            if !reasons.is_empty() {
+                reserved.insert(index, reasons);
+            }
+        }
+        reserved
     }
 
-    /// Returns the reasons why a pod does not fit on a node. Call [`SchedulerCache::prepare`] first.
+    /// Returns the reasons why a pod does not fit on a node. Call [`SchedulerCache::prepare`]
+    /// first.
     ///
-    /// The pod must fit with and without the pods that are nominated for the node, because they may not come.
+    /// The pod must fit with and without the pods that are nominated for the node, because they may
+    /// not come.
     pub(crate) fn check_node(&mut self, pod: &PodInfo, index: usize) -> Vec<Reason> {
         let reasons = self.run_filters(pod, index);
-        let nominated = self.nominated_pods(pod).filter(|(node, _)| *node == index);
-        let nominated: Vec<Arc<PodInfo>> = nominated.map(|(_, other)| Arc::clone(other)).collect();
+        let nominated: Vec<Arc<PodInfo>> = self
+            .nominated_pods(pod)
+            .filter(|(node, _)| *node == index)
+            .map(|(_, nominee)| Arc::clone(nominee))
+            .collect();
         if nominated.is_empty() || !reasons.is_empty() {
             return reasons;
         }
 
         // Check again with the nominated pods on the node.
-        for other in &nominated {
-            other
-                .affinity
-                .anti_affinity
-                .iter()
-                .for_each(|term| self.cluster.number_domains(&term.topology));
-            self.cluster.add_usage(other, index);
+        for nominee in &nominated {
+            for term in &nominee.affinity.anti_affinity {
+                self.cluster.number_domains(&term.topology);
+            }
+            self.cluster.add_usage(nominee, index);
         }
         let reasons = self.run_filters(pod, index);
-        nominated
-            .iter()
-            .for_each(|other| self.cluster.subtract_usage(other, index));
+        for nominee in &nominated {
+            self.cluster.subtract_usage(nominee, index);
+        }
         reasons
     }
 
@@ -375,33 +408,46 @@ impl SchedulerCache {
         reasons
     }
 
-    /// Returns whether a change of this node may make a pod schedulable that waits for `resolved_by`. Checks this node
-    /// only.
+    /// Returns whether a change of this node may make a pod schedulable that waits for
+    /// `resolved_by`. Checks this node only.
     pub fn queueing_hint(&self, node: &str, pod: &PodInfo, resolved_by: ClusterEvents) -> bool {
-        // Only constraints relative to other pods can be resolved by the removal of a node, or by a change of another
-        // node.
+        // A pod that waits for the removal of a node has constraints relative to other pods. A
+        // change of this node can then make it fit elsewhere, so checking this node is not enough.
         if resolved_by.intersects(ClusterEvents::NODE_REMOVED) {
             return true;
         }
 
-        self.cluster.node(node).is_some_and(|node| {
-            let fit = NodeFit::of(&pod.equivalence_class, &node.info);
-            let candidate = Candidate {
-                index: 0,
-                node,
-                cached: &fit.cached,
-            };
-            let has_victims =
-                || pod.may_preempt && node.pods.iter().any(|other| other.priority < pod.priority);
-            let plugins = PluginStates::for_queueing_hint(&self.cluster);
-            fit.reason.is_none() && (plugins.filter(pod, &candidate, |_| {}) || has_victims())
-        })
+        let Some(node) = self.cluster.node(node) else {
+            return false;
+        };
+        let fit = NodeFit::evaluate(&pod.equivalence_class, &node.info);
+        if fit.reason.is_some() {
+            return false;
+        }
+
+        let candidate = Candidate {
+            index: 0,
+            node,
+            cached: &fit.cached,
+        };
+        let plugins = PluginStates::for_queueing_hint(&self.cluster);
+        if plugins.filter(pod, &candidate, |_| {}) {
+            return true;
+        }
+
+        // The pod does not fit now, but preemption may make room.
+        pod.may_preempt
+            && node
+                .pods
+                .iter()
+                .any(|placed| placed.priority < pod.priority)
     }
 }
 
 /// Returns a copy that replaces no pod, so that all pods count for its spread constraints.
 fn replacing_none(pod: &PodInfo) -> PodInfo {
     PodInfo {
+        // No request for a replacement lasts beyond this time.
         created: i64::MAX,
         replaces_lost_pod: false,
         ..pod.clone()
@@ -416,8 +462,18 @@ fn min_nodes_to_check(pod: &PodInfo) -> usize {
     }
 }
 
-/// Returns nodes on which the pod fits, and counts the reasons against the others that it checks. Begins at the index
-/// `first`. If no node fits, all were checked.
+/// Returns each index below `count` once, in steps of `stride` from `first`. The stride must be
+/// coprime with `count`, and not larger.
+fn strided_indexes(first: usize, stride: usize, count: usize) -> impl Iterator<Item = usize> {
+    std::iter::successors(Some(first), move |index| {
+        let next = index + stride;
+        Some(if next < count { next } else { next - count })
+    })
+    .take(count)
+}
+
+/// Returns nodes on which the pod fits, and counts the reasons against the others that it checks.
+/// Begins at the index `first`. If no node fits, all were checked.
 fn find_feasible_nodes<'a>(
     cycle: &SchedulingCycle<'a>,
     plugins: &PluginStates<'_>,
@@ -429,20 +485,15 @@ fn find_feasible_nodes<'a>(
     let min_checked = min_nodes_to_check(cycle.pod);
     let mut feasible = Vec::with_capacity(count.min(min_checked));
 
-    let stride = STRIDES
-        .into_iter()
-        .find(|it| count > min_checked && !count.is_multiple_of(*it))
-        .unwrap_or(1);
-    let next = |index: &usize| {
-        Some(
-            (index + stride)
-                .checked_sub(count)
-                .unwrap_or(index + stride),
-        )
+    let stride = if count > min_checked {
+        STRIDES
+            .into_iter()
+            .find(|stride| !count.is_multiple_of(*stride))
+            .unwrap_or(1)
+    } else {
+        1
     };
-    let indexes = std::iter::successors(Some(first), next)
-        .take(count)
-        .filter(|index| cycle.nodes[*index].live);
+    let indexes = strided_indexes(first, stride, count).filter(|index| cycle.nodes[*index].live);
 
     for (checked, index) in indexes.enumerate() {
         if checked >= min_checked && feasible.len() >= MIN_FEASIBLE_NODES {
@@ -454,7 +505,11 @@ fn find_feasible_nodes<'a>(
             diagnosis.count(reason);
         } else if plugins.filter(cycle.pod, &candidate, |reason| diagnosis.count(reason)) {
             match reserved.get(&index) {
-                Some(reasons) => reasons.iter().for_each(|reason| diagnosis.count(reason)),
+                Some(reasons) => {
+                    for reason in reasons {
+                        diagnosis.count(reason);
+                    }
+                }
                 None => feasible.push(candidate),
             }
         }

@@ -2,18 +2,17 @@
 
 use rand::Rng;
 
-/// Returns the position of the highest score. Chooses randomly among equal ones, by reservoir sampling.
+/// Returns the position of the highest score. Breaks ties at random, by reservoir sampling.
 pub(crate) fn choose(scores: &[i64], rng: &mut impl Rng) -> Option<usize> {
     let best = *scores.iter().max()?;
     let mut chosen = None;
-    let mut equal = 0_u32;
-    for (position, _) in scores
-        .iter()
-        .enumerate()
-        .filter(|(_, score)| **score == best)
-    {
-        equal += 1;
-        if equal == 1 || rng.random_range(0..equal) == 0 {
+    let mut ties = 0_u32;
+    for (position, &score) in scores.iter().enumerate() {
+        if score != best {
+            continue;
+        }
+        ties += 1;
+        if ties == 1 || rng.random_range(0..ties) == 0 {
             chosen = Some(position);
         }
     }
@@ -31,12 +30,14 @@ pub(crate) fn add_relative_to_max<N>(
     if max == 0 {
         return;
     }
+
     for (total, node) in totals.iter_mut().zip(nodes) {
         *total += weight * percent(value(node), max);
     }
 }
 
-/// Adds the value of each node as a percentage of the range from minimum to maximum, times the weight.
+/// Adds the value of each node as a percentage of the range from minimum to maximum, times the
+/// weight.
 pub(crate) fn add_relative_to_range<N>(
     totals: &mut [i64],
     nodes: &[N],
@@ -49,13 +50,15 @@ pub(crate) fn add_relative_to_range<N>(
     if max == min {
         return;
     }
+
     for (total, value) in totals.iter_mut().zip(values) {
         *total += weight * percent(value - min, max - min);
     }
 }
 
-/// Returns `100 * part / whole`. Uses floating point, because this runs for each node of each decision, and integer
-/// division takes several times as long. Both values are far below 2^53, so this is exact.
+/// Returns `100 * part / whole`. Uses floating point, because this runs for each node of each
+/// decision, and integer division takes several times as long. Both values are far below 2^53, so
+/// this is exact.
 pub(crate) fn percent(part: i64, whole: i64) -> i64 {
     (part as f64 * 100.0 / whole as f64) as i64
 }

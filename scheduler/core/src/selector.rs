@@ -48,15 +48,16 @@ impl NamespaceSelector {
         }
     }
 
-    /// Compiles the namespaces of an affinity term. Without names and selector, it is the pod's own namespace.
+    /// Compiles the namespaces of an affinity term. Without names and selector, it is the pod's own
+    /// namespace.
     pub fn read(
         named: Option<&Vec<String>>,
         selected: Option<&meta::LabelSelector>,
-        own: &str,
+        pod_namespace: &str,
     ) -> Self {
         let named: BTreeSet<String> = named.into_iter().flatten().cloned().collect();
         if named.is_empty() && selected.is_none() {
-            return Self::only(own);
+            return Self::only(pod_namespace);
         }
         Self {
             named,
@@ -66,20 +67,20 @@ impl NamespaceSelector {
 
     /// Returns the namespace, if only one can match.
     fn single(&self) -> Option<&str> {
-        self.named
-            .first()
-            .filter(|_| self.named.len() == 1 && self.selected.is_none())
-            .map(String::as_str)
+        if self.named.len() != 1 || self.selected.is_some() {
+            return None;
+        }
+        self.named.first().map(String::as_str)
     }
 
-    fn contains(&self, namespace: &str, known: &BTreeMap<String, Labels>) -> bool {
+    fn contains(&self, namespace: &str, namespace_labels: &BTreeMap<String, Labels>) -> bool {
         if self.named.contains(namespace) {
             return true;
         }
         let Some(selector) = &self.selected else {
             return false;
         };
-        selector.matches(known.get(namespace).unwrap_or(&Labels::new()))
+        selector.matches(namespace_labels.get(namespace).unwrap_or(&Labels::new()))
     }
 }
 
@@ -91,6 +92,7 @@ impl PodSelector {
         conditions: Vec<(NamespaceSelector, LabelSelector)>,
         exclude_terminating: bool,
     ) -> Self {
+        // The ID has the form `NAMESPACE,~NAMESPACE_SELECTOR|POD_SELECTOR;` for each condition.
         let mut id = String::new();
         if exclude_terminating {
             id.push('+');
@@ -108,6 +110,7 @@ impl PodSelector {
             write_id(selector, &mut id);
             id.push(';');
         }
+
         Self {
             conditions,
             exclude_terminating,
@@ -120,10 +123,10 @@ impl PodSelector {
         &self,
         namespace: &str,
         labels: &Labels,
-        known: &BTreeMap<String, Labels>,
+        namespace_labels: &BTreeMap<String, Labels>,
     ) -> bool {
         self.conditions.iter().all(|(namespaces, selector)| {
-            namespaces.contains(namespace, known) && selector.matches(labels)
+            namespaces.contains(namespace, namespace_labels) && selector.matches(labels)
         })
     }
 
@@ -134,7 +137,8 @@ impl PodSelector {
             .find_map(|(namespaces, _)| namespaces.single())
     }
 
-    /// Returns labels that each matching pod has, as namespace, key and value. There are none for several namespaces.
+    /// Returns the labels that every matching pod must have, as namespace, key and value. Returns
+    /// nothing if pods of several namespaces can match.
     pub(crate) fn required_labels(&self) -> impl Iterator<Item = (&str, &str, &str)> {
         let namespace = self.only_namespace();
         let labels = self
@@ -152,35 +156,35 @@ impl PodSelector {
     }
 }
 
-/// Adds requirements for the pod's own values of these labels (`matchLabelKeys`), or with `same` false for other values
-/// (`mismatchLabelKeys`).
+/// Adds a requirement for each of `keys`, with the value that the pod has in `labels`. The operator
+/// is `In` for `matchLabelKeys`, and `NotIn` for `mismatchLabelKeys`.
 pub fn with_label_keys(
-    selector: LabelSelector,
+    mut selector: LabelSelector,
     keys: Option<&Vec<String>>,
     labels: &Labels,
-    same: bool,
+    operator: SelectorOperator,
 ) -> LabelSelector {
-    let operator = if same {
-        SelectorOperator::In
-    } else {
-        SelectorOperator::NotIn
+    let Some(keys) = keys else {
+        return selector;
     };
-    let found = keys
-        .into_iter()
-        .flatten()
-        .filter_map(|key| labels.get_key_value(key));
-    found.fold(selector, |selector, (key, value)| {
-        selector.and(Requirement {
-            key: key.clone(),
-            operator,
-            values: vec![value.clone()],
-        })
-    })
+    for key in keys {
+        if let Some(value) = labels.get(key) {
+            selector = selector.and(Requirement {
+                key: key.clone(),
+                operator,
+                values: vec![value.clone()],
+            });
+        }
+    }
+    selector
 }
 
 /// Appends the canonical text of a selector.
 fn write_id(selector: &LabelSelector, out: &mut String) {
-    let is_nothing = selector.requirements().is_empty() && !selector.is_everything();
+    // The selectors for everything and for nothing both lack requirements, but need different IDs.
+    if selector.requirements().is_empty() && !selector.is_everything() {
+        out.push('!');
+    }
     // Writing to a String cannot fail.
-    let _ = write!(out, "{}{selector}", if is_nothing { "!" } else { "" });
+    let _ = write!(out, "{selector}");
 }

@@ -1,10 +1,12 @@
-//! State machine of the scheduler. Production, `orlop plan` and the simulator run it, and only add their I/O.
+//! State machine of the scheduler. Production, `orlop plan` and the simulator run it, and only add
+//! their I/O.
 //!
 //! The caller repeats these steps:
 //!
 //! 1. Pass changes of objects and results of requests to [`Scheduler::handle_event`].
 //! 2. Call [`Scheduler::handle_timeout`].
-//! 3. Call [`Scheduler::schedule_one`] until it returns false, or until it is time to look for events again.
+//! 3. Call [`Scheduler::schedule_one`] until it returns false, or until it is time to look for
+//!    events again.
 //! 4. Unless [`Scheduler::can_schedule`], wait for an event or for [`Scheduler::poll_timeout`].
 //!
 //! Each step can add actions, which [`Scheduler::poll_action`] returns.
@@ -36,7 +38,7 @@ use crate::diagnosis::ClusterEvents;
 use crate::queue::SchedulingQueue;
 use crate::rebalancer::{RebalanceAction, Rebalancer, RebalancerInput};
 
-/// Name of the scheduler for pods that request no other one.
+/// Name of the scheduler for pods without a `schedulerName`.
 pub const DEFAULT_SCHEDULER_NAME: &str = "default-scheduler";
 
 /// Scheduler: its cache, its queue, and the number of its requests in flight.
@@ -57,8 +59,8 @@ pub struct Scheduler {
 // === impl Scheduler ===
 
 impl Scheduler {
-    /// Creates the scheduler for pods with this `schedulerName`. It takes no pod from the queue while `max_in_flight`
-    /// requests have no result.
+    /// Creates the scheduler for pods with this `schedulerName`. It takes no pod from the queue
+    /// while `max_in_flight` requests have no result.
     pub fn new(name: &str, max_in_flight: usize) -> Self {
         Self {
             name: name.to_owned(),
@@ -67,7 +69,8 @@ impl Scheduler {
         }
     }
 
-    /// Handles an event. It schedules no pod, so that a decision can be based on all events that have arrived.
+    /// Handles an event. It schedules no pod, so that a decision can be based on all events that
+    /// have arrived.
     pub fn handle_event(&mut self, event: SchedulerEvent<'_>, now: MonotonicTime) {
         match event {
             SchedulerEvent::PodApplied(pod) => self.set_pod(pod, now),
@@ -92,7 +95,8 @@ impl Scheduler {
         }
     }
 
-    /// Ends the waits for volumes that are over, and drops stale measurements. It may be called at any time.
+    /// Ends the waits for volumes that are over, and drops stale measurements. It may be called at
+    /// any time.
     pub fn handle_timeout(&mut self, now: MonotonicTime) {
         self.end_volume_waits(now);
         self.cache.expire_usage(now);
@@ -103,26 +107,28 @@ impl Scheduler {
         self.actions.pop_front()
     }
 
-    /// Returns when to call [`Self::handle_timeout`] and [`Self::schedule_one`] if there is no event.
+    /// Returns when to call [`Self::handle_timeout`] and [`Self::schedule_one`] if there is no
+    /// event.
     pub fn poll_timeout(&self) -> Option<MonotonicTime> {
-        // At the limit of requests in flight, only a result lets the next pod start.
-        let queue = self
-            .queue
-            .poll_timeout()
-            .filter(|_| self.may_start_attempt());
+        let volume_timeout = self.cache.volume_wait_timeout();
+        // At the limit of requests in flight, only a result lets the next pod start, so the queue
+        // needs no timer.
+        if !self.may_start_attempt() {
+            return volume_timeout;
+        }
 
-        queue
-            .into_iter()
-            .chain(self.cache.volume_wait_timeout())
-            .min()
+        let timeouts = [self.queue.poll_timeout(), volume_timeout];
+        timeouts.into_iter().flatten().min()
     }
 
-    /// Whether [`Self::schedule_one`] has a pod to schedule, without waiting for an event or a timeout.
+    /// Whether [`Self::schedule_one`] has a pod to schedule, without waiting for an event or a
+    /// timeout.
     pub fn can_schedule(&self) -> bool {
         self.queue.has_ready() && self.may_start_attempt()
     }
 
-    /// Whether a pod waits for nothing but its turn. Only then a [`SchedulerEvent::Usage`] affects a decision.
+    /// Returns whether a pod is due for an attempt. Otherwise the caller need not send
+    /// [`SchedulerEvent::Usage`].
     pub fn has_due_pods(&self, now: MonotonicTime) -> bool {
         self.queue.has_ready() || self.queue.poll_timeout().is_some_and(|at| at <= now)
     }
@@ -156,7 +162,8 @@ impl Scheduler {
         self.is_synced && self.in_flight < self.max_in_flight
     }
 
-    /// Requeues the unschedulable pods that these changes may help. `node` is the only node that has changed, if known.
+    /// Requeues the unschedulable pods that these changes may help. `node` is the only node that
+    /// has changed, if known.
     fn requeue(&mut self, changes: ClusterEvents, node: Option<&str>, now: MonotonicTime) {
         let cache = &self.cache;
         self.queue

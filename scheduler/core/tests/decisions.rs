@@ -1,4 +1,5 @@
-//! Scheduling decisions as text fixtures: a cluster, pods in order, and the selected nodes or the reasons.
+//! Scheduling decisions as text fixtures: a cluster, pods in order, and the selected nodes or the
+//! reasons.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -40,8 +41,8 @@ fn text(value: &Value) -> Value {
     )
 }
 
-/// `node NAME cpu=4 memory=8Gi pods=110 labels=a:b taint=key:value:Effect cordoned=true images=name|size`, and as JSON
-/// `handlers=…`.
+/// `node NAME cpu=4 memory=8Gi pods=110 labels=a:b taint=key:value:Effect cordoned=true images=name|size`,
+/// and as JSON `handlers=…`.
 fn node(name: &str, fields: &Map<String, Value>) -> Value {
     let mut allocatable = json!({"cpu": "4", "memory": "8Gi", "pods": "110"});
     for resource in [
@@ -80,8 +81,8 @@ fn node(name: &str, fields: &Map<String, Value>) -> Value {
     })
 }
 
-/// `pod NAME cpu=1 memory=1Gi labels=a:b select=a:b port=80 on=NODE ns=NAME image=x owner=KIND`, and as JSON
-/// `affinity=…`, `tolerations=…`, `spread=…`, `annotations=…`.
+/// `pod NAME cpu=1 memory=1Gi labels=a:b select=a:b port=80 on=NODE ns=NAME image=x owner=KIND`,
+/// and as JSON `affinity=…`, `tolerations=…`, `spread=…`, `annotations=…`.
 fn pod(name: &str, fields: &Map<String, Value>) -> PodInfo {
     let mut requests = json!({});
     for resource in ["cpu", "memory", "ephemeral-storage", "example.com/gpu"] {

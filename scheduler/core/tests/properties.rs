@@ -1,5 +1,5 @@
-//! Property tests: no node is overcommitted, anti-affinity is respected, and a cache that was updated incrementally
-//! decides like a newly built one, and preemptions are minimal.
+//! Property tests: no node is overcommitted, anti-affinity is respected, and a cache that was
+//! updated incrementally decides like a newly built one, and preemptions are minimal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -126,13 +126,15 @@ fn check_anti_affinity(nodes: &BTreeMap<String, NodeInfo>, placed: &PlacedPods, 
         let Some(other_node) = nodes.get(&**at) else {
             continue;
         };
-        let same = pod.labels == other_pod.labels;
+        if pod.labels != other_pod.labels {
+            continue;
+        }
         let terms = pod
             .affinity
             .anti_affinity
             .iter()
             .chain(&other_pod.affinity.anti_affinity);
-        for term in terms.filter(|_| same) {
+        for term in terms {
             let domain = nodes[&**on].labels.get(&*term.topology);
             let other_domain = other_node.labels.get(&*term.topology);
             assert!(
@@ -157,7 +159,8 @@ fn rebuild(nodes: &BTreeMap<String, NodeInfo>, placed: &PlacedPods) -> Scheduler
     cluster
 }
 
-/// Compares a preemption with all sets of pods of lower priority on one node whose deletion lets the pod fit there.
+/// Compares a preemption with all sets of pods of lower priority on one node whose deletion lets
+/// the pod fit there.
 fn check_preemption(
     nodes: &BTreeMap<String, NodeInfo>,
     placed: &PlacedPods,

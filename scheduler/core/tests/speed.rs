@@ -1,5 +1,5 @@
-//! Measures scheduling decisions per second. Run with `cargo test --release -p scheduler-core --test main speed --
-//! --ignored --nocapture`.
+//! Measures scheduling decisions per second. Run with
+//! `cargo test --release -p scheduler-core --test main speed -- --ignored --nocapture`.
 
 use std::sync::Arc;
 use std::time::Instant;

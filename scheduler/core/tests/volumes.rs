@@ -1,4 +1,5 @@
-//! Scheduling of pods with claims, on the nodes `a` and `b`. Each node is in the zone with its name.
+//! Scheduling of pods with claims, on the nodes `a` and `b`. Each node is in the zone with its
+//! name.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -480,7 +481,7 @@ fn no_pod_is_preempted_for_a_local_volume_that_may_not_fit() {
         cluster.claim("c", size);
         let preemption = cluster.cache.preempt(&pod("urgent", &["c"], 1), []).ok();
         assert_eq!(
-            preemption.as_ref().map(|it| &*it.node),
+            preemption.as_ref().map(|preemption| &*preemption.node),
             expected,
             "{allocation} {size}"
         );

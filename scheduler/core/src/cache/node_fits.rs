@@ -1,5 +1,5 @@
-//! Cache of the plugins' results that depend only on a node and a pod's equivalence class. They are computed again when
-//! the node changes.
+//! Cache of the plugins' results that depend only on a node and a pod's equivalence class. They are
+//! computed again when the node changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ const MAX_CLASSES: usize = 256;
 #[derive(Debug, Default)]
 pub(crate) struct EquivalenceCache {
     classes: BTreeMap<Arc<str>, CachedClass>,
+    /// Counter of uses, which orders the classes for eviction.
     clock: u64,
 }
 
@@ -22,8 +23,8 @@ pub(crate) struct EquivalenceCache {
 struct CachedClass {
     per_slot: Vec<NodeFit>,
     /// Version of the nodes for which the results are valid.
-    nodes: u64,
-    used: u64,
+    cluster_version: u64,
+    last_used: u64,
 }
 
 // === impl EquivalenceCache ===
@@ -36,30 +37,36 @@ impl EquivalenceCache {
         let id = &class.node_rules_id;
         self.clock += 1;
         if !self.classes.contains_key(id) && self.classes.len() >= MAX_CLASSES {
-            let oldest = self
-                .classes
-                .iter()
-                .min_by_key(|(_, cached)| cached.used)
-                .map(|(id, _)| Arc::clone(id));
-            oldest.and_then(|id| self.classes.remove(&id));
+            self.evict_least_recently_used();
         }
+
         let cached = self.classes.entry(Arc::clone(id)).or_default();
-        cached.used = self.clock;
-        if cached.nodes == version {
+        cached.last_used = self.clock;
+        if cached.cluster_version == version {
             return;
         }
-        cached.nodes = version;
+
+        // Evaluate only the nodes that have changed.
+        cached.cluster_version = version;
         cached.per_slot.resize_with(slots.len(), NodeFit::default);
         for (fit, slot) in cached.per_slot.iter_mut().zip(slots) {
             if slot.live && fit.version != slot.version {
-                *fit = NodeFit::of(class, &slot.info);
+                *fit = NodeFit::evaluate(class, &slot.info);
                 fit.version = slot.version;
             }
         }
     }
 
+    fn evict_least_recently_used(&mut self) {
+        let oldest = self.classes.iter().min_by_key(|(_, class)| class.last_used);
+        if let Some((id, _)) = oldest {
+            let id = Arc::clone(id);
+            self.classes.remove(&id);
+        }
+    }
+
     /// Returns the results of a class, by node index.
-    pub(crate) fn of(&self, class: &EquivalenceClass) -> &[NodeFit] {
+    pub(crate) fn get(&self, class: &EquivalenceClass) -> &[NodeFit] {
         self.classes
             .get(&class.node_rules_id)
             .map(|cached| cached.per_slot.as_slice())

@@ -1,7 +1,7 @@
 //! Pods that have a node, but are bound to it only when their claims are bound.
 //!
-//! The scheduler reserves existing volumes for these claims, or tells their provisioners the node. The binder does the
-//! rest. Meanwhile the pod is assumed, so its resources stay reserved.
+//! The scheduler reserves existing volumes for these claims, or tells their provisioners the node.
+//! The binder does the rest. Meanwhile the pod is assumed, so its resources stay reserved.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,9 +28,16 @@ const BIND_TIMEOUT: Duration = Duration::from_secs(600);
 /// Pods that wait for their claims.
 #[derive(Debug, Default)]
 pub(super) struct VolumeWaits {
-    pods: BTreeMap<ObjectKey, (Arc<PodInfo>, Arc<str>, MonotonicTime)>,
+    pods: BTreeMap<ObjectKey, VolumeWait>,
     /// Earliest time at which a wait may end; `None` if no pod waits.
     next_check: Option<MonotonicTime>,
+}
+
+#[derive(Debug)]
+struct VolumeWait {
+    pod: Arc<PodInfo>,
+    node: Arc<str>,
+    deadline: MonotonicTime,
 }
 
 /// Merge patch of a claim or volume. It contains the resourceVersion that the decision is based on.
@@ -47,9 +54,10 @@ pub struct VolumePatch {
 pub struct VolumeWaitResult {
     /// The pod, which is still assumed unless it was deleted.
     pub pod: Arc<PodInfo>,
-    /// Its node.
+    /// Node that was selected for the pod.
     pub node: Arc<str>,
-    /// `Ok` if the pod can be bound. Otherwise record an event, forget the pod, and schedule it again.
+    /// `Ok` if the pod can be bound. Otherwise record an event, forget the pod, and schedule it
+    /// again.
     pub result: Result<(), VolumeWaitError>,
 }
 
@@ -84,8 +92,9 @@ impl SchedulerCache {
         self.volume_waits.check_soon();
     }
 
-    /// Assumes the volumes for the unbound claims of a pod that was just scheduled. Returns `None` if the pod can be
-    /// bound now. Otherwise send the patches, and wait until [`Self::poll_volume_waits`] returns the pod.
+    /// Assumes the volumes for the unbound claims of a pod that was just scheduled. Returns `None`
+    /// if the pod can be bound now. Otherwise send the patches, and wait until
+    /// [`Self::poll_volume_waits`] returns the pod.
     pub fn assume_volumes(
         &mut self,
         pod: &Arc<PodInfo>,
@@ -96,10 +105,15 @@ impl SchedulerCache {
             return None;
         }
         let info = &self.cluster.node(node)?.info;
-        let assignments = PodVolumes::of(&self.cluster.storage, pod)
+        let assignments = PodVolumes::new(&self.cluster.storage, pod)
             .assign(info)
-            .ok()
-            .filter(|all| !all.is_empty())?;
+            .ok()?;
+        if assignments.is_empty() {
+            return None;
+        }
+
+        // Reserve each existing volume for its claim, and select the node for each claim that needs
+        // provisioning.
         let mut patches = Vec::new();
         let mut volumes = Vec::new();
         let mut claims = Vec::new();
@@ -112,7 +126,8 @@ impl SchedulerCache {
                     volumes.push(volume);
                 }
                 None if selected_node(claim).is_none() => {
-                    let patch = json!({"metadata": {"annotations": {SELECTED_NODE: &**node}}});
+                    let patch =
+                        json!({"metadata": {"annotations": {SELECTED_NODE: node.to_string()}}});
                     patches.push(VolumePatch::new(claim, patch));
                     let mut claim = PersistentVolumeClaim::clone(claim);
                     let annotations = claim.metadata.annotations.get_or_insert_default();
@@ -122,27 +137,31 @@ impl SchedulerCache {
                 _ => {}
             }
         }
-        volumes.into_iter().for_each(|volume| {
-            self.cluster
-                .storage
-                .assume_volume(&volume.key().name, Some(volume))
-        });
-        claims
-            .into_iter()
-            .for_each(|claim| self.cluster.storage.assume_claim(&claim.key(), Some(claim)));
-        let wait = (
-            Arc::clone(pod),
-            Arc::clone(node),
-            now.saturating_add(BIND_TIMEOUT),
-        );
+
+        // Later decisions must see these changes before the watches report them.
+        let storage = &mut self.cluster.storage;
+        for volume in volumes {
+            storage.assume_volume(&volume.key().name, Some(volume));
+        }
+        for claim in claims {
+            storage.assume_claim(&claim.key(), Some(claim));
+        }
+
+        let wait = VolumeWait {
+            pod: Arc::clone(pod),
+            node: Arc::clone(node),
+            deadline: now.saturating_add(BIND_TIMEOUT),
+        };
         self.volume_waits.pods.insert(pod.key.clone(), wait);
         self.volume_waits.check_soon();
         Some(patches)
     }
 
-    /// Undoes what was assumed about a patch that has failed. If it was applied nevertheless, the watch reports that.
+    /// Undoes what was assumed about a patch that has failed. If it was applied nevertheless, the
+    /// watch reports that.
     pub fn forget_volume_patch(&mut self, patch: &VolumePatch) {
         let key = &patch.target.key;
+        // Claims have a namespace, and volumes do not.
         match key.namespace_opt() {
             Some(_) => self.cluster.storage.assume_claim(key, None),
             None => self.cluster.storage.assume_volume(&key.name, None),
@@ -161,22 +180,24 @@ impl SchedulerCache {
         if self.volume_waits.next_check.is_none_or(|at| at > now) {
             return ended;
         }
+
         let mut waits = std::mem::take(&mut self.volume_waits.pods);
-        waits.retain(|_, (pod, node, deadline)| {
-            let result = match self.are_claims_bound(pod, node) {
-                Ok(false) if now < *deadline => return true,
-                Ok(false) => Err(WaitFailure::TimedOut),
-                result => result.map(drop),
+        waits.retain(|_, wait| {
+            let result = match self.are_claims_bound(&wait.pod, &wait.node) {
+                Ok(true) => Ok(()),
+                Ok(false) if now < wait.deadline => return true,
+                Ok(false) => Err(VolumeWaitError(WaitFailure::TimedOut)),
+                Err(failure) => Err(VolumeWaitError(failure)),
             };
-            let result = result.map_err(VolumeWaitError);
             ended.push(VolumeWaitResult {
-                pod: Arc::clone(pod),
-                node: Arc::clone(node),
+                pod: Arc::clone(&wait.pod),
+                node: Arc::clone(&wait.node),
                 result,
             });
             false
         });
-        let next_check = waits.values().map(|(.., deadline)| *deadline).min();
+
+        let next_check = waits.values().map(|wait| wait.deadline).min();
         self.volume_waits = VolumeWaits {
             pods: waits,
             next_check,
@@ -184,21 +205,18 @@ impl SchedulerCache {
         ended
     }
 
-    /// Returns whether all claims of a pod are bound, or why the pod cannot run on the node any more.
+    /// Returns whether all claims of a pod are bound, or why the pod cannot run on the node any
+    /// more.
     fn are_claims_bound(&self, pod: &PodInfo, node: &str) -> Result<bool, WaitFailure> {
-        let placed = self
-            .cluster
-            .pods
-            .get(&pod.key)
-            .filter(|placed| placed.assumed && placed.info.uid == pod.uid);
-        let slot = placed
-            .ok_or(WaitFailure::PodDeleted)?
-            .slot
-            .and_then(|index| self.cluster.slots.get(index));
-        let labels = &slot
-            .ok_or_else(|| WaitFailure::NodeDeleted(node.to_owned()))?
-            .info
-            .labels;
+        let placed = match self.cluster.pods.get(&pod.key) {
+            Some(placed) if placed.assumed && placed.info.uid == pod.uid => placed,
+            _ => return Err(WaitFailure::PodDeleted),
+        };
+        let Some(slot) = placed.slot.and_then(|index| self.cluster.slots.get(index)) else {
+            return Err(WaitFailure::NodeDeleted(node.to_owned()));
+        };
+        let labels = &slot.info.labels;
+
         let mut are_bound = true;
         for used in &pod.claims {
             let claim = usable_claim(&self.cluster.storage, pod, used)?;
@@ -227,7 +245,11 @@ impl SchedulerCache {
 impl VolumeWaits {
     /// Makes the next poll check the waiting pods.
     pub(super) fn check_soon(&mut self) {
-        self.next_check = (!self.pods.is_empty()).then_some(MonotonicTime::ZERO);
+        self.next_check = if self.pods.is_empty() {
+            None
+        } else {
+            Some(MonotonicTime::ZERO)
+        };
     }
 
     /// Makes the next poll end the wait of a removed pod.

@@ -1,5 +1,10 @@
-//! Pod counts per node, updated as pods come and go: pods that match a selector, and pods with their own affinity
-//! terms.
+//! Counts of pods per node, which are updated as pods come and go, so that no decision has to visit
+//! all pods.
+//!
+//! Affinity works in both directions, so there are two kinds of counts:
+//!
+//! - For each selector that a recent decision used: the placed pods that match it.
+//! - For each affinity term of a placed pod: the placed pods that have this term.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,11 +33,17 @@ pub(crate) struct PodCounts {
     surging: BTreeMap<ObjectKey, (Arc<PodInfo>, usize)>,
     /// Number of pods by priority.
     priorities: BTreeMap<i32, i32>,
+    /// Counter of uses, which orders the selectors for eviction.
     clock: u64,
 }
 
-/// Selector id, topology key and effect of an affinity term.
-type TermId = (Arc<str>, Arc<str>, TermEffect);
+/// Identity of an affinity term. The replicas of a workload have equal terms.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct TermId {
+    selector: Arc<str>,
+    topology: Arc<str>,
+    effect: TermEffect,
+}
 
 /// Number of pods that match a selector.
 #[derive(Debug)]
@@ -41,7 +52,7 @@ struct SelectorCount {
     per_node: NodeCounts,
     bucket: Bucket,
     /// Time of the last use, for the LRU eviction.
-    used: u64,
+    last_used: u64,
 }
 
 /// Effect of a placed pod's affinity term on a new pod that matches it.
@@ -79,53 +90,54 @@ impl PodCounts {
         } else if pod.surge_until > 0 {
             self.surging.remove(&pod.key);
         }
+
         let with_priority = self.priorities.entry(pod.priority).or_default();
         *with_priority += delta;
         if *with_priority == 0 {
             self.priorities.remove(&pod.priority);
         }
+
         for id in self.matching_index.candidates(pod) {
-            if let Some(count) = self
-                .matching
-                .get_mut(id)
-                .filter(|it| selects(&it.pods, pod, namespaces))
+            if let Some(count) = self.matching.get_mut(id)
+                && selects(&count.pods, pod, namespaces)
             {
                 count.per_node.add(index, delta);
             }
         }
-        let affinity = &pod.affinity;
-        let forbids = affinity
-            .anti_affinity
-            .iter()
-            .map(|term| (TermEffect::Forbids, term));
+
+        for term in &pod.affinity.anti_affinity {
+            self.update_term(term, TermEffect::Forbids, index, delta);
+        }
         // A required affinity also counts as a preference of weight 1 in the other direction.
-        let requires = affinity
-            .affinity
-            .iter()
-            .map(|term| (TermEffect::Weighs(1), term));
-        let weighs = affinity
-            .preferred
-            .iter()
-            .map(|(weight, term)| (TermEffect::Weighs(*weight), term));
-        for (effect, term) in forbids.chain(requires).chain(weighs) {
-            let id = (
-                Arc::clone(&term.pods.id),
-                Arc::clone(&term.topology),
-                effect,
-            );
-            let count = self
-                .term_counts
-                .entry(id.clone())
-                .or_insert_with(|| TermCount {
-                    term: term.clone(),
-                    per_node: NodeCounts::default(),
-                    bucket: self.term_index.insert(&term.pods, id.clone()),
-                });
-            count.per_node.add(index, delta);
-            if count.per_node.as_slice().is_empty() {
-                self.term_index.remove(count.bucket, &id);
-                self.term_counts.remove(&id);
-            }
+        for term in &pod.affinity.affinity {
+            self.update_term(term, TermEffect::Weighs(1), index, delta);
+        }
+        for (weight, term) in &pod.affinity.preferred {
+            self.update_term(term, TermEffect::Weighs(*weight), index, delta);
+        }
+    }
+
+    /// Changes the number of pods with an affinity term on a node, and drops the term with its last
+    /// pod.
+    fn update_term(&mut self, term: &AffinityTerm, effect: TermEffect, index: usize, delta: i32) {
+        let id = TermId {
+            selector: Arc::clone(&term.pods.id),
+            topology: Arc::clone(&term.topology),
+            effect,
+        };
+        let count = self
+            .term_counts
+            .entry(id.clone())
+            .or_insert_with(|| TermCount {
+                term: term.clone(),
+                per_node: NodeCounts::default(),
+                bucket: self.term_index.insert(&term.pods, id.clone()),
+            });
+
+        count.per_node.add(index, delta);
+        if count.per_node.as_slice().is_empty() {
+            self.term_index.remove(count.bucket, &id);
+            self.term_counts.remove(&id);
         }
     }
 
@@ -137,32 +149,36 @@ impl PodCounts {
     ) {
         self.clock += 1;
         if let Some(count) = self.matching.get_mut(&pods.id) {
-            count.used = self.clock;
+            count.last_used = self.clock;
             return;
         }
         if self.matching.len() >= MAX_SELECTORS {
-            let oldest = self.matching.values().map(|count| count.used).min();
-            self.remove_selectors(|count| Some(count.used) == oldest);
+            let oldest = self.matching.values().map(|count| count.last_used).min();
+            self.remove_selectors(|count| Some(count.last_used) == oldest);
         }
+
+        // Count the pods that are placed already. `update` counts all later changes.
         let mut per_node = NodeCounts::default();
-        let groups = self.groups.of(pods.only_namespace());
-        for (_, counts) in groups.filter(|(pod, _)| selects(pods, pod, namespaces)) {
-            counts
-                .as_slice()
-                .iter()
-                .for_each(|(index, count)| per_node.add(*index, *count));
+        for (pod, counts) in self.groups.in_namespace(pods.only_namespace()) {
+            if selects(pods, pod, namespaces) {
+                for &(index, count) in counts.as_slice() {
+                    per_node.add(index, count);
+                }
+            }
         }
+
         let bucket = self.matching_index.insert(pods, Arc::clone(&pods.id));
         let count = SelectorCount {
             pods: Arc::clone(pods),
             per_node,
             bucket,
-            used: self.clock,
+            last_used: self.clock,
         };
         self.matching.insert(Arc::clone(&pods.id), count);
     }
 
-    /// Returns the indexes of the nodes that have matching pods, with their numbers.
+    /// Returns pairs of a node index and the number of matching pods there. Call [`Self::ensure`]
+    /// first.
     pub(crate) fn matching(&self, pods: &PodSelector) -> &[(usize, i32)] {
         self.matching
             .get(&pods.id)
@@ -170,19 +186,17 @@ impl PodCounts {
             .unwrap_or_default()
     }
 
-    /// Returns the node index of each matching pod for which a replacement is requested at `time`, in seconds since 1970.
+    /// Returns the node index of each matching pod for which a replacement is requested at `time`,
+    /// in seconds since 1970.
     pub(crate) fn surging<'a>(
         &'a self,
         pods: &'a PodSelector,
         time: i64,
         namespaces: &'a BTreeMap<String, Labels>,
     ) -> impl Iterator<Item = usize> {
-        let requested = self
-            .surging
+        self.surging
             .values()
-            .filter(move |(pod, _)| pod.surge_until > time);
-        requested
-            .filter(|(pod, _)| selects(pods, pod, namespaces))
+            .filter(move |(pod, _)| pod.surge_until > time && selects(pods, pod, namespaces))
             .map(|(_, index)| *index)
     }
 
@@ -195,7 +209,7 @@ impl PodCounts {
         let counts = self
             .term_index
             .candidates(pod)
-            .filter_map(|id| Some((id.2, self.term_counts.get(id)?)));
+            .filter_map(|id| Some((id.effect, self.term_counts.get(id)?)));
         counts.filter(|(_, count)| {
             count
                 .term
@@ -222,6 +236,8 @@ impl PodCounts {
 }
 
 fn selects(selector: &PodSelector, pod: &PodInfo, namespaces: &BTreeMap<String, Labels>) -> bool {
-    !(selector.exclude_terminating && pod.terminating)
-        && selector.matches(&pod.key.namespace, &pod.labels, namespaces)
+    if selector.exclude_terminating && pod.terminating {
+        return false;
+    }
+    selector.matches(&pod.key.namespace, &pod.labels, namespaces)
 }

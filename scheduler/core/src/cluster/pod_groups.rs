@@ -1,5 +1,5 @@
-//! Placed pods, grouped by what selectors can see of them. The replicas of a workload are one group, so a new selector
-//! is compared with each workload instead of each pod.
+//! Placed pods, grouped by what selectors can see of them. The replicas of a workload are one
+//! group, so a new selector is compared with each workload instead of each pod.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,29 +11,38 @@ use crate::selector::Labels;
 #[derive(Debug, Default)]
 pub(crate) struct NodeCounts(Vec<(usize, i32)>);
 
-/// Groups by namespace. Each has one pod that stands for all of its pods.
+/// Groups by namespace. Each group keeps one pod as a representative for matching.
 #[derive(Debug, Default)]
 pub(super) struct PodGroups(BTreeMap<Arc<str>, Groups>);
 
 /// Groups of a namespace.
 type Groups = BTreeMap<GroupId, (Arc<PodInfo>, NodeCounts)>;
 
-/// Whether the pods of a group are terminating, and their labels.
-type GroupId = (bool, Arc<Labels>);
+/// Everything that a selector can see of a pod, apart from its namespace.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct GroupId {
+    terminating: bool,
+    labels: Arc<Labels>,
+}
 
 // === impl NodeCounts ===
 
 impl NodeCounts {
-    /// Returns the indexes of the nodes that have pods, with their numbers.
+    /// Returns pairs of a node index and the number of pods there.
     pub(crate) fn as_slice(&self) -> &[(usize, i32)] {
         &self.0
     }
 
     pub(super) fn add(&mut self, index: usize, delta: i32) {
         match self.0.binary_search_by_key(&index, |(index, _)| *index) {
-            Ok(at) if self.0[at].1 + delta == 0 => drop(self.0.remove(at)),
-            Ok(at) => self.0[at].1 += delta,
-            Err(at) => self.0.insert(at, (index, delta)),
+            Ok(position) => {
+                let (_, count) = &mut self.0[position];
+                *count += delta;
+                if *count == 0 {
+                    self.0.remove(position);
+                }
+            }
+            Err(position) => self.0.insert(position, (index, delta)),
         }
     }
 }
@@ -44,11 +53,15 @@ impl PodGroups {
     /// Counts a pod that was added to (`delta` 1) or removed from (-1) a node.
     pub(super) fn update(&mut self, pod: &Arc<PodInfo>, index: usize, delta: i32) {
         let groups = self.0.entry(Arc::clone(&pod.key.namespace)).or_default();
-        let id = (pod.terminating, Arc::clone(&pod.labels));
+        let id = GroupId {
+            terminating: pod.terminating,
+            labels: Arc::clone(&pod.labels),
+        };
         let (_, counts) = groups
             .entry(id.clone())
             .or_insert_with(|| (Arc::clone(pod), NodeCounts::default()));
         counts.add(index, delta);
+
         if counts.0.is_empty() {
             groups.remove(&id);
         }
@@ -57,8 +70,9 @@ impl PodGroups {
         }
     }
 
-    /// Returns one pod and the counts of each group in a namespace; in all namespaces for `None`.
-    pub(super) fn of(
+    /// Returns the representative and the counts of each group in a namespace. `None` means all
+    /// namespaces.
+    pub(super) fn in_namespace(
         &self,
         namespace: Option<&str>,
     ) -> impl Iterator<Item = (&PodInfo, &NodeCounts)> {
@@ -91,11 +105,11 @@ mod tests {
         groups.update(&pod("b", 0), 0, 1);
         (0..5).for_each(|number| groups.update(&pod("a", number), number % 2, 1));
         let counts: Vec<_> = groups
-            .of(Some("a"))
+            .in_namespace(Some("a"))
             .map(|(_, counts)| counts.as_slice())
             .collect();
         assert_eq!(counts, [[(0, 3), (1, 2)]]);
-        assert_eq!(groups.of(None).count(), 2);
+        assert_eq!(groups.in_namespace(None).count(), 2);
         (0..5).for_each(|number| groups.update(&pod("a", number), number % 2, -1));
         assert_eq!(groups.0.len(), 1);
     }

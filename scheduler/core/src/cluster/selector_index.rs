@@ -1,4 +1,8 @@
 //! Index that finds the selectors which may match a pod, without checking all selectors.
+//!
+//! A selector such as `app=web,tier=front` can only match pods with both labels, so it is filed
+//! under one of them. A pod's candidates are the selectors under any of its labels. The caller
+//! still has to evaluate each candidate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -6,7 +10,8 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use crate::pod::PodInfo;
 use crate::selector::PodSelector;
 
-/// Hash of a namespace and a label. `None` for selectors that require no label, and may match any pod.
+/// Hash of a namespace and a label. `None` for selectors that require no label, and may match any
+/// pod.
 pub(super) type Bucket = Option<u64>;
 
 /// Ids of selectors, each under one label that it requires.
@@ -22,7 +27,8 @@ impl<Id> Default for SelectorIndex<Id> {
 }
 
 impl<Id: Ord> SelectorIndex<Id> {
-    /// Adds a selector under the label that has the fewest others, because workloads often share a label.
+    /// Adds a selector under the required label with the fewest selectors so far, because many
+    /// workloads can share a label.
     pub(super) fn insert(&mut self, selector: &PodSelector, id: Id) -> Bucket {
         let hashes = selector
             .required_labels()
@@ -34,11 +40,11 @@ impl<Id: Ord> SelectorIndex<Id> {
 
     /// Removes a selector from the bucket that [`Self::insert`] has returned.
     pub(super) fn remove(&mut self, bucket: Bucket, id: &Id) {
-        if self
-            .0
-            .get_mut(&bucket)
-            .is_some_and(|ids| ids.remove(id) && ids.is_empty())
-        {
+        let Some(ids) = self.0.get_mut(&bucket) else {
+            return;
+        };
+        ids.remove(id);
+        if ids.is_empty() {
             self.0.remove(&bucket);
         }
     }
@@ -50,13 +56,12 @@ impl<Id: Ord> SelectorIndex<Id> {
     ) -> impl Iterator<Item = &'a Id> + use<'a, Id> {
         let mut buckets: BTreeSet<Bucket> = BTreeSet::new();
         if !self.0.is_empty() {
-            buckets.extend(
-                pod.labels
-                    .iter()
-                    .map(|(key, value)| Some(hash(&pod.key.namespace, key, value))),
-            );
+            for (key, value) in pod.labels.iter() {
+                buckets.insert(Some(hash(&pod.key.namespace, key, value)));
+            }
             buckets.insert(None);
         }
+
         buckets
             .into_iter()
             .filter_map(|bucket| self.0.get(&bucket))

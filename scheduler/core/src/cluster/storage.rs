@@ -1,4 +1,5 @@
-//! Claims, volumes and the other storage objects that affect scheduling, including assumed reservations.
+//! Claims, volumes and the other storage objects that affect scheduling, including assumed
+//! reservations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,7 +53,8 @@ pub struct StorageChange {
 pub(crate) struct StorageCache {
     claims: BTreeMap<ObjectKey, Assumable<Arc<PersistentVolumeClaim>>>,
     volumes: BTreeMap<String, Assumable<VolumeInfo>>,
-    /// Names of the volumes by the claim for which they are reserved; `None` for those without a `claimRef`.
+    /// Pairs of a claim and the name of a volume that is reserved for it. The claim is `None` for
+    /// volumes without a `claimRef`.
     reservations: BTreeSet<(Option<ObjectKey>, String)>,
     classes: BTreeMap<String, Arc<StorageClass>>,
     pub(crate) drivers: BTreeMap<String, Arc<CSIDriver>>,
@@ -68,7 +70,8 @@ pub(crate) struct StorageCache {
 #[derive(Debug)]
 struct Assumable<T> {
     observed: T,
-    /// Valid until the watch reports another revision: the write requires the observed one.
+    /// Dropped when the watch reports another revision. The write requires the observed revision,
+    /// so it has either happened by then, or never will.
     assumed: Option<T>,
 }
 
@@ -94,7 +97,10 @@ pub(crate) struct Capacity {
 
 impl StorageChange {
     /// Converts a change that an informer reports. `None` if no object has changed.
-    pub fn of<K>(change: CacheChange<K>, variant: fn(Arc<K>) -> StorageObject) -> Option<Self> {
+    pub fn from_cache_change<K>(
+        change: CacheChange<K>,
+        variant: fn(Arc<K>) -> StorageObject,
+    ) -> Option<Self> {
         match change {
             CacheChange::Applied { new, .. } => Some(Self {
                 object: variant(new),
@@ -108,7 +114,8 @@ impl StorageChange {
         }
     }
 
-    /// Returns whether the change may make a pod schedulable that was rejected because of its volumes.
+    /// Returns whether the change may make a pod schedulable that was rejected because of its
+    /// volumes.
     pub fn may_help(&self, pod: &PodInfo) -> bool {
         let uses = |key: ObjectKey| pod.claims.iter().any(|claim| claim.key == key);
         match &self.object {
@@ -137,32 +144,33 @@ impl StorageChange {
 impl StorageCache {
     pub(crate) fn apply(&mut self, change: &StorageChange) {
         match &change.object {
-            StorageObject::Claim(it) => {
-                change.store(&mut self.claims, it.key(), Assumable::new(it.clone()))
+            StorageObject::Claim(claim) => {
+                change.store(&mut self.claims, claim.key(), Assumable::new(claim.clone()));
             }
-            StorageObject::Volume(it) => self.update_volume(it.name(), |volumes| {
-                change.store(
-                    volumes,
-                    it.name().to_owned(),
-                    Assumable::new(VolumeInfo::new(it.clone())),
-                );
+            StorageObject::Volume(volume) => self.update_volume(volume.name(), |volumes| {
+                let info = VolumeInfo::new(volume.clone());
+                change.store(volumes, volume.name().to_owned(), Assumable::new(info));
             }),
-            StorageObject::Class(it) => {
-                change.store(&mut self.classes, it.name().to_owned(), it.clone())
+            StorageObject::Class(class) => {
+                change.store(&mut self.classes, class.name().to_owned(), class.clone());
             }
-            StorageObject::Driver(it) => {
-                change.store(&mut self.drivers, it.name().to_owned(), it.clone())
+            StorageObject::Driver(driver) => {
+                change.store(&mut self.drivers, driver.name().to_owned(), driver.clone());
             }
-            StorageObject::CsiNode(it) => {
-                change.store(&mut self.csi_nodes, it.name().to_owned(), it.clone())
+            StorageObject::CsiNode(node) => {
+                change.store(&mut self.csi_nodes, node.name().to_owned(), node.clone());
             }
-            StorageObject::Capacity(it) => {
-                change.store(&mut self.capacities, it.key(), Capacity::new(it))
+            StorageObject::Capacity(capacity) => {
+                change.store(
+                    &mut self.capacities,
+                    capacity.key(),
+                    Capacity::new(capacity),
+                );
             }
-            StorageObject::Attachment(it) => {
-                let key = (it.spec.node_name.clone(), it.name().to_owned());
-                let volume = it
-                    .spec
+            StorageObject::Attachment(attachment) => {
+                let spec = &attachment.spec;
+                let key = (spec.node_name.clone(), attachment.name().to_owned());
+                let volume = spec
                     .source
                     .persistent_volume_name
                     .clone()
@@ -173,7 +181,7 @@ impl StorageCache {
     }
 
     pub(crate) fn claim(&self, key: &ObjectKey) -> Option<&PersistentVolumeClaim> {
-        self.claims.get(key).map(|claim| &**claim.latest())
+        self.claims.get(key).map(|claim| claim.latest().as_ref())
     }
 
     pub(crate) fn volume(&self, name: &str) -> Option<&VolumeInfo> {
@@ -201,14 +209,15 @@ impl StorageCache {
             .filter(|volume| is_reserved_for(&volume.object, claim))
     }
 
-    /// Returns the volumes whose `claimRef` has this namespace and name, or those without one.
+    /// Returns the volumes whose `claimRef` names `claim`. For `None`, returns the volumes without
+    /// a `claimRef`.
     pub(crate) fn with_claim_ref(
         &self,
         claim: Option<ObjectKey>,
     ) -> impl Iterator<Item = &VolumeInfo> {
         let entries = self.reservations.range((claim.clone(), String::new())..);
         entries
-            .take_while(move |(each, _)| *each == claim)
+            .take_while(move |(claim_ref, _)| *claim_ref == claim)
             .filter_map(|(_, name)| self.volume(name))
     }
 
@@ -216,7 +225,7 @@ impl StorageCache {
     pub(crate) fn attached_to<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a VolumeInfo> {
         let entries = self.attachments.range((node.to_owned(), String::new())..);
         entries
-            .take_while(move |((each, _), _)| each == node)
+            .take_while(move |((node_name, _), _)| node_name == node)
             .filter_map(|(_, volume)| self.volume(volume))
     }
 
@@ -226,14 +235,16 @@ impl StorageCache {
     }
 
     pub(super) fn add_user(&mut self, pod: &PodInfo) {
-        pod.claims
-            .iter()
-            .for_each(|claim| *self.users.entry(claim.key.clone()).or_default() += 1);
+        for claim in &pod.claims {
+            *self.users.entry(claim.key.clone()).or_default() += 1;
+        }
     }
 
     pub(super) fn remove_user(&mut self, pod: &PodInfo) {
         for claim in &pod.claims {
-            if let Some(count @ 2..) = self.users.remove(&claim.key) {
+            if let Some(count) = self.users.remove(&claim.key)
+                && count > 1
+            {
                 self.users.insert(claim.key.clone(), count - 1);
             }
         }
@@ -261,17 +272,18 @@ impl StorageCache {
         name: &str,
         change: impl FnOnce(&mut BTreeMap<String, Assumable<VolumeInfo>>),
     ) {
-        let entry = |cache: &Self| {
-            cache
-                .volume(name)
-                .map(|volume| (claim_key(&volume.object), name.to_owned()))
-        };
-        if let Some(old) = entry(self) {
-            self.reservations.remove(&old);
+        if let Some(entry) = self.reservation_entry(name) {
+            self.reservations.remove(&entry);
         }
         change(&mut self.volumes);
-        let new = entry(self);
-        self.reservations.extend(new);
+        if let Some(entry) = self.reservation_entry(name) {
+            self.reservations.insert(entry);
+        }
+    }
+
+    fn reservation_entry(&self, name: &str) -> Option<(Option<ObjectKey>, String)> {
+        let volume = self.volume(name)?;
+        Some((claim_key(&volume.object), name.to_owned()))
     }
 }
 

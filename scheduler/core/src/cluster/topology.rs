@@ -1,4 +1,8 @@
-//! Topology domains: the values of a node label, numbered, and the domain of each node.
+//! Maps nodes to their topology domains.
+//!
+//! A *topology* is a node label, such as `topology.kubernetes.io/zone`. A *domain* is the set of
+//! nodes with the same value of that label. Domains are numbered, so that plugins can count pods in
+//! vectors instead of maps.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,6 +12,8 @@ use crate::selector::Labels;
 
 /// Domain of nodes without the label.
 pub(crate) const NO_DOMAIN: u32 = u32::MAX;
+/// Number of domains beyond two per node that a topology may accumulate before it is rebuilt.
+const SPARE_DOMAINS: usize = 64;
 
 /// Cache of the topologies in use.
 #[derive(Debug, Default)]
@@ -19,6 +25,7 @@ pub(crate) struct TopologyCache {
 #[derive(Debug, Default)]
 pub(crate) struct TopologyDomains {
     key: Arc<str>,
+    /// Domain number by label value.
     values: BTreeMap<String, u32>,
     /// Domain by node index.
     by_slot: Vec<u32>,
@@ -27,10 +34,12 @@ pub(crate) struct TopologyDomains {
 // === impl TopologyCache ===
 
 impl TopologyCache {
+    /// Numbers the domains of a topology, unless they are cached.
     pub(super) fn ensure(&mut self, key: &Arc<str>, slots: &[NodeState]) {
         if self.known.contains_key(key) {
             return;
         }
+
         let mut topology = TopologyDomains {
             key: Arc::clone(key),
             ..TopologyDomains::default()
@@ -43,10 +52,10 @@ impl TopologyCache {
 
     /// Updates the labels of a node; `None` if it was deleted.
     pub(super) fn set(&mut self, index: usize, labels: Option<&Labels>) {
-        // Domains are never renumbered. Drop a topology when most of its domains are unused; it is rebuilt when
-        // needed.
+        // Domains are never renumbered. Drop a topology when most of its domains are unused; it is
+        // rebuilt when needed.
         self.known
-            .retain(|_, topology| topology.values.len() <= 2 * topology.by_slot.len() + 64);
+            .retain(|_, topology| topology.size() <= 2 * topology.by_slot.len() + SPARE_DOMAINS);
         for topology in self.known.values_mut() {
             topology.set(index, labels);
         }
@@ -65,7 +74,7 @@ impl TopologyDomains {
         self.by_slot.get(index).copied().unwrap_or(NO_DOMAIN)
     }
 
-    /// Returns the number of domains, including unused ones.
+    /// Returns the number of domains, including domains without nodes.
     pub(crate) fn size(&self) -> usize {
         self.values.len()
     }
@@ -74,7 +83,7 @@ impl TopologyDomains {
     pub(crate) fn value(&self, domain: usize) -> Option<&str> {
         self.values
             .iter()
-            .find(|(_, it)| usize::try_from(**it) == Ok(domain))
+            .find(|(_, number)| usize::try_from(**number) == Ok(domain))
             .map(|(value, _)| value.as_str())
     }
 
@@ -88,7 +97,7 @@ impl TopologyDomains {
     /// Adds counts per node, times a factor, to sums per domain.
     pub(crate) fn add_to(&self, sums: &mut [i64], per_node: &[(usize, i32)], factor: i64) {
         for (index, count) in per_node {
-            if let Some(sum) = domain_of(sums, self.domain(*index)) {
+            if let Some(sum) = domain_entry(sums, self.domain(*index)) {
                 *sum += i64::from(*count) * factor;
             }
         }
@@ -98,17 +107,16 @@ impl TopologyDomains {
         if self.by_slot.len() <= index {
             self.by_slot.resize(index + 1, NO_DOMAIN);
         }
-        let next = u32::try_from(self.values.len()).unwrap_or(NO_DOMAIN);
-        let value = labels.and_then(|labels| labels.get(&*self.key));
-        self.by_slot[index] = value.map_or(NO_DOMAIN, |value| {
-            *self.values.entry(value.clone()).or_insert(next)
-        });
+
+        let next_domain = u32::try_from(self.values.len()).unwrap_or(NO_DOMAIN);
+        self.by_slot[index] = match labels.and_then(|labels| labels.get(&*self.key)) {
+            Some(value) => *self.values.entry(value.clone()).or_insert(next_domain),
+            None => NO_DOMAIN,
+        };
     }
 }
 
-/// Returns the value of a domain.
-pub(crate) fn domain_of<T>(values: &mut [T], domain: u32) -> Option<&mut T> {
-    usize::try_from(domain)
-        .ok()
-        .and_then(|domain| values.get_mut(domain))
+/// Returns a domain's entry in a slice with one entry per domain, or `None` for [`NO_DOMAIN`].
+pub(crate) fn domain_entry<T>(values: &mut [T], domain: u32) -> Option<&mut T> {
+    values.get_mut(usize::try_from(domain).ok()?)
 }

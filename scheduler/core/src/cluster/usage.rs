@@ -1,4 +1,8 @@
 //! Measured usage of nodes, and the pods that a measurement does not include yet.
+//!
+//! Measurements lag behind decisions. If only they counted, a burst of pods would all go to the
+//! node that looks idle. So a pod's requests are added to the measurement until its containers have
+//! run for [`MEASUREMENT_DELAY`].
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -15,9 +19,11 @@ use crate::score::percent;
 const MAX_AGE: Duration = Duration::from_secs(5);
 /// Time from the start of a pod's containers until the smoothed usage of its node includes them.
 const MEASUREMENT_DELAY: Duration = Duration::from_secs(10);
-/// Share of a node that is assumed for each pod in addition to its requests, in percent. It is small because most pods
-/// without requests are nearly idle.
+/// Share of a node that is assumed for each pod in addition to its requests, in percent. It is
+/// small because most pods without requests are nearly idle.
 const PERCENT_PER_POD: i64 = 1;
+/// Upper bound of a utilization, in percent.
+const MAX_UTILIZATION: i64 = 1000;
 
 /// Usage of a node in percent of its capacity. An estimate can exceed 100.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,15 +64,14 @@ pub(crate) struct UsageDeadlines {
 // === impl ClusterState ===
 
 impl ClusterState {
-    /// Replaces all measurements by those in heartbeats that were read at `read_at`.
+    /// Replaces all measurements with the usage in `heartbeats`, which were read at `read_at`.
     pub(crate) fn set_usage(&mut self, heartbeats: &[NodeHeartbeat], read_at: MonotonicTime) {
-        self.slots.iter_mut().for_each(|slot| slot.measured = None);
+        self.clear_measurements();
         self.usage_deadlines.stale_at = Some(read_at.saturating_add(MAX_AGE));
-        for heartbeat in heartbeats
-            .iter()
-            .filter(|it| Duration::from_millis(it.age_millis) <= MAX_AGE)
-        {
-            if let Some(&index) = self.names.get(heartbeat.node.as_str()) {
+
+        for heartbeat in heartbeats {
+            let is_fresh = Duration::from_millis(heartbeat.age_millis) <= MAX_AGE;
+            if is_fresh && let Some(&index) = self.names.get(heartbeat.node.as_str()) {
                 self.slots[index].measured = heartbeat.usage;
             }
         }
@@ -74,15 +79,21 @@ impl ClusterState {
 
     /// Drops stale measurements, and the estimates for pods that the measurements include by now.
     pub(crate) fn expire_usage(&mut self, now: MonotonicTime) {
-        let deadlines = &mut self.usage_deadlines;
-        if deadlines.stale_at.take_if(|at| *at <= now).is_some() {
-            self.slots.iter_mut().for_each(|slot| slot.measured = None);
+        if let Some(stale_at) = self.usage_deadlines.stale_at
+            && stale_at <= now
+        {
+            self.usage_deadlines.stale_at = None;
+            self.clear_measurements();
         }
-        let just_started = std::mem::take(&mut deadlines.just_started);
+
+        // Start the delay of the pods that have started since the last call.
+        let deadlines = &mut self.usage_deadlines;
         let measured_at = now.saturating_add(MEASUREMENT_DELAY);
-        deadlines
-            .started
-            .extend(just_started.into_iter().map(|key| (measured_at, key)));
+        for key in std::mem::take(&mut deadlines.just_started) {
+            deadlines.started.push_back((measured_at, key));
+        }
+
+        // Stop estimating the pods whose delay has passed.
         let due = deadlines.started.partition_point(|(at, _)| *at <= now);
         for (_, key) in deadlines.started.drain(..due) {
             let Some(placed) = self.pods.get_mut(&key) else {
@@ -94,6 +105,12 @@ impl ClusterState {
                     self.slots[index].unmeasured.update(&placed.info, -1);
                 }
             }
+        }
+    }
+
+    fn clear_measurements(&mut self) {
+        for slot in &mut self.slots {
+            slot.measured = None;
         }
     }
 
@@ -111,16 +128,20 @@ impl ClusterState {
 // === impl NodeState ===
 
 impl NodeState {
-    /// Returns the measured utilization plus an estimate for the pods that it does not include. `None` without a fresh
-    /// measurement.
+    /// Returns the measured utilization plus an estimate for the pods that it does not include.
+    /// `None` without a fresh measurement.
     pub(crate) fn estimated_utilization(&self) -> Option<Utilization> {
         let measured = self.measured?;
         let pods = &self.unmeasured;
-        let plus = |used: u64, requests: i64| used.saturating_add(requests.max(0).unsigned_abs());
         let Utilization { cpu, memory } = self.utilization(NodeUsage {
-            cpu_millis: plus(measured.cpu_millis, pods.cpu_requests),
-            memory_bytes: plus(measured.memory_bytes, pods.memory_requests),
+            cpu_millis: measured
+                .cpu_millis
+                .saturating_add_signed(pods.cpu_requests.max(0)),
+            memory_bytes: measured
+                .memory_bytes
+                .saturating_add_signed(pods.memory_requests.max(0)),
         });
+
         let extra = pods.count * PERCENT_PER_POD;
         Some(Utilization {
             cpu: cpu + extra,
@@ -130,19 +151,19 @@ impl NodeState {
 
     /// Converts an amount of CPU and memory to shares of this node, each at most 1000%.
     pub(crate) fn utilization(&self, usage: NodeUsage) -> Utilization {
-        let share = |used: u64, capacity: i64| {
-            let used = i64::try_from(used).unwrap_or(i64::MAX);
-            if capacity > 0 {
-                percent(used, capacity).min(1000)
-            } else {
-                0
-            }
-        };
         Utilization {
-            cpu: share(usage.cpu_millis, self.info.cpu_capacity),
-            memory: share(usage.memory_bytes, self.info.memory_capacity),
+            cpu: percent_used(usage.cpu_millis, self.info.cpu_capacity),
+            memory: percent_used(usage.memory_bytes, self.info.memory_capacity),
         }
     }
+}
+
+fn percent_used(used: u64, capacity: i64) -> i64 {
+    if capacity <= 0 {
+        return 0;
+    }
+    let used = i64::try_from(used).unwrap_or(i64::MAX);
+    percent(used, capacity).min(MAX_UTILIZATION)
 }
 
 // === impl Utilization ===

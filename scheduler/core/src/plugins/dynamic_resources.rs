@@ -1,5 +1,5 @@
-//! DynamicResources: the ResourceClaims of a pod must be allocated for its node, or the node must have devices for
-//! them. Prefers nodes that satisfy earlier alternatives of `firstAvailable`.
+//! DynamicResources: the ResourceClaims of a pod must be allocated for its node, or the node must
+//! have devices for them. Prefers nodes that satisfy earlier alternatives of `firstAvailable`.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::diagnosis::Reason;
 use crate::pod::PodInfo;
 use crate::score::add_relative_to_range;
 
-/// The plugin.
+/// Plugin that applies the result of the search for devices.
 pub(crate) struct DynamicResources;
 
 impl Plugin for DynamicResources {
@@ -18,21 +18,31 @@ impl Plugin for DynamicResources {
     /// Rank of the allocation by node, or why there is none. `None` for a pod without claims.
     type State<'a> = Option<&'a BTreeMap<usize, Result<usize, Reason>>>;
 
-    /// Searches once per decision, because the result does not depend on the pods that preemption removes.
+    /// Searches once per decision, because the result does not depend on the pods that preemption
+    /// removes.
     fn request_counts(cluster: &mut ClusterState, pod: &PodInfo) {
         let required = &pod.equivalence_class.required;
-        let nodes = cluster.slots.iter().enumerate();
-        let nodes =
-            nodes.filter(|(_, node)| node.live && required.matches(&node.info.name, &node.info.labels));
-        cluster.devices.decide(pod, nodes.map(|(index, node)| (index, &node.info)));
+        let nodes = cluster
+            .slots
+            .iter()
+            .enumerate()
+            .filter(|(_, node)| node.live && required.matches(&node.info.name, &node.info.labels))
+            .map(|(index, node)| (index, &node.info));
+        cluster.devices.decide(pod, nodes);
     }
 
     fn check_pod(cluster: &ClusterState, _: &PodInfo) -> Option<Reason> {
-        cluster.devices.decision.as_ref()?.as_ref().err().cloned()
+        match &cluster.devices.decision {
+            Some(Err(reason)) => Some(reason.clone()),
+            _ => None,
+        }
     }
 
     fn pre_filter<'a>(cycle: &SchedulingCycle<'a>) -> Self::State<'a> {
-        cycle.cluster.devices.decision.as_ref()?.as_ref().ok()
+        match &cycle.cluster.devices.decision {
+            Some(Ok(by_node)) => Some(by_node),
+            _ => None,
+        }
     }
 
     fn filter(
@@ -41,7 +51,9 @@ impl Plugin for DynamicResources {
         node: &Candidate<'_>,
         reject: &mut impl FnMut(&Reason),
     ) {
-        if let Some(Err(reason)) = by_node.and_then(|by_node| by_node.get(&node.index)) {
+        if let Some(by_node) = by_node
+            && let Some(Err(reason)) = by_node.get(&node.index)
+        {
             reject(reason);
         }
     }
@@ -57,6 +69,8 @@ impl Plugin for DynamicResources {
             Some(Ok(rank)) => i64::try_from(*rank).unwrap_or(0),
             _ => 0,
         };
+
+        // A lower rank is better, so it is negated.
         add_relative_to_range(totals, nodes, Self::WEIGHT, |node| -rank(node));
     }
 }

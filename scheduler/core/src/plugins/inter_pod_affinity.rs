@@ -20,20 +20,28 @@ const RESOLVED_BY: ClusterEvents = ClusterEvents::NODE_LABELS
 
 static AFFINITY: Rule = Rule::new(NAME, "node(s) didn't match pod affinity rules", RESOLVED_BY);
 
-static ANTI_AFFINITY: Rule =
-    Rule::new(NAME, "node(s) didn't match pod anti-affinity rules", RESOLVED_BY).or_preemption();
+static ANTI_AFFINITY: Rule = Rule::new(
+    NAME,
+    "node(s) didn't match pod anti-affinity rules",
+    RESOLVED_BY,
+)
+.or_preemption();
 
 /// The anti-affinity of an existing pod matches this pod.
-static EXISTING_ANTI_AFFINITY: Rule =
-    Rule::new(NAME, "node(s) didn't satisfy existing pods anti-affinity rules", RESOLVED_BY).or_preemption();
+static EXISTING_ANTI_AFFINITY: Rule = Rule::new(
+    NAME,
+    "node(s) didn't satisfy existing pods anti-affinity rules",
+    RESOLVED_BY,
+)
+.or_preemption();
 
 /// Affinity data for one pod to schedule, by domain.
 #[derive(Default)]
 pub(crate) struct AffinityState<'a> {
     /// Per required affinity term: the number of pods that match all terms.
     required: Vec<DomainSums<'a>>,
-    /// No existing pod matches the required affinity terms, but this pod matches them itself: it may be the first of
-    /// its group.
+    /// No existing pod matches the required affinity terms, but this pod matches them itself: it
+    /// may be the first of its group.
     is_first: bool,
     /// Per required anti-affinity term: the number of matching pods.
     forbidden: Vec<DomainSums<'a>>,
@@ -51,7 +59,7 @@ struct DomainSums<'a> {
     reason: Reason,
 }
 
-/// The plugin.
+/// Plugin that applies the affinity terms of the pod, and the terms of placed pods that select it.
 pub(crate) struct InterPodAffinity;
 
 impl Plugin for InterPodAffinity {
@@ -60,48 +68,79 @@ impl Plugin for InterPodAffinity {
     type State<'a> = AffinityState<'a>;
 
     fn request_counts(cluster: &mut ClusterState, pod: &PodInfo) {
-        let PodAffinity { affinity, affinity_all, anti_affinity, preferred } = &pod.affinity;
-        for term in anti_affinity.iter().chain(preferred.iter().map(|(_, term)| term)) {
+        let PodAffinity {
+            affinity,
+            affinity_all,
+            anti_affinity,
+            preferred,
+        } = &pod.affinity;
+        for term in anti_affinity
+            .iter()
+            .chain(preferred.iter().map(|(_, term)| term))
+        {
             cluster.count_pods(&term.pods);
             cluster.number_domains(&term.topology);
         }
-        affinity_all.iter().for_each(|all| cluster.count_pods(all));
-        affinity.iter().for_each(|term| cluster.number_domains(&term.topology));
+        if let Some(selector) = affinity_all {
+            cluster.count_pods(selector);
+        }
+        for term in affinity {
+            cluster.number_domains(&term.topology);
+        }
+
+        // The terms of placed pods are always counted, but their topologies may not be cached.
         let terms = cluster.counts.terms_selecting(pod, &cluster.namespaces);
-        let topologies: Vec<_> = terms.map(|(_, placed)| Arc::clone(&placed.term.topology)).collect();
-        topologies.iter().for_each(|topology| cluster.number_domains(topology));
+        let topologies: Vec<_> = terms
+            .map(|(_, placed)| Arc::clone(&placed.term.topology))
+            .collect();
+        for topology in &topologies {
+            cluster.number_domains(topology);
+        }
     }
 
     fn pre_filter<'a>(cycle: &SchedulingCycle<'a>) -> AffinityState<'a> {
         let cluster = cycle.cluster;
         let pod = cycle.pod;
-        let PodAffinity { affinity, affinity_all, anti_affinity, preferred } = &pod.affinity;
-        let sums = |term: &'a AffinityTerm, pods: &PodSelector, rule: &'static Rule| {
-            let topology = cluster.topologies.get(&term.topology)?;
-            let reason = rule.violated_for(Arc::clone(&term.topology));
-            Some(DomainSums { topology, sums: topology.sum(cluster.counts.matching(pods)), reason })
-        };
+        let PodAffinity {
+            affinity,
+            affinity_all,
+            anti_affinity,
+            preferred,
+        } = &pod.affinity;
         let mut state = AffinityState::default();
-        if let Some(all) = affinity_all {
-            state.required = affinity.iter().filter_map(|term| sums(term, all, &AFFINITY)).collect();
-            state.is_first = state.required.iter().all(|term| term.sums.iter().all(|count| *count == 0))
-                && all.matches(&pod.key.namespace, &pod.labels, &cluster.namespaces);
+
+        // Count the placed pods that the pod's own terms select.
+        if let Some(selector) = affinity_all {
+            state.required = affinity
+                .iter()
+                .filter_map(|term| DomainSums::count(cluster, term, selector, &AFFINITY))
+                .collect();
+            state.is_first = state.required.iter().all(DomainSums::is_zero)
+                && selector.matches(&pod.key.namespace, &pod.labels, &cluster.namespaces);
         }
-        let forbidden = anti_affinity.iter().filter_map(|term| sums(term, &term.pods, &ANTI_AFFINITY));
-        state.forbidden = forbidden.collect();
+        state.forbidden = anti_affinity
+            .iter()
+            .filter_map(|term| DomainSums::count(cluster, term, &term.pods, &ANTI_AFFINITY))
+            .collect();
         for (weight, term) in preferred {
             if let Some(topology) = cluster.topologies.get(&term.topology) {
                 let counts = cluster.counts.matching(&term.pods);
-                add(&mut state.weights, term, topology, counts, *weight);
+                add_counts(&mut state.weights, term, topology, counts, *weight);
             }
         }
+
+        // Count the placed pods whose terms select this pod.
         for (effect, placed) in cluster.counts.terms_selecting(pod, &cluster.namespaces) {
             let term = &placed.term;
             let counts = placed.per_node.as_slice();
-            let Some(topology) = cluster.topologies.get(&term.topology) else { continue };
+            let Some(topology) = cluster.topologies.get(&term.topology) else {
+                continue;
+            };
             match effect {
-                TermEffect::Weighs(weight) => add(&mut state.weights, term, topology, counts, weight),
-                TermEffect::Forbids => add(&mut state.excluded, term, topology, counts, 1),
+                TermEffect::Weighs(weight) => {
+                    add_counts(&mut state.weights, term, topology, counts, weight)
+                }
+                TermEffect::Forbids => add_counts(&mut state.excluded, term, topology, counts, 1),
             }
         }
         state
@@ -114,16 +153,20 @@ impl Plugin for InterPodAffinity {
         reject: &mut impl FnMut(&Reason),
     ) {
         let index = candidate.index;
-        let lacks_pods = |term: &&DomainSums<'_>| {
-            term.topology.domain(index) == NO_DOMAIN || (!state.is_first && term.sum(index) <= 0)
-        };
-        let violated = state
-            .required
-            .iter()
-            .find(lacks_pods)
-            .or_else(|| state.forbidden.iter().find(|term| term.sum(index) > 0))
-            .or_else(|| state.excluded.values().find(|term| term.sum(index) > 0));
-        violated.into_iter().for_each(|term| reject(&term.reason));
+        for term in &state.required {
+            if term.topology.domain(index) == NO_DOMAIN || (!state.is_first && term.sum(index) <= 0)
+            {
+                reject(&term.reason);
+                return;
+            }
+        }
+
+        for term in state.forbidden.iter().chain(state.excluded.values()) {
+            if term.sum(index) > 0 {
+                reject(&term.reason);
+                return;
+            }
+        }
     }
 
     fn add_scores(
@@ -134,31 +177,56 @@ impl Plugin for InterPodAffinity {
     ) {
         if !state.weights.is_empty() {
             add_relative_to_range(totals, nodes, Self::WEIGHT, |node| {
-                state.weights.values().map(|term| term.sum(node.index)).sum()
+                state
+                    .weights
+                    .values()
+                    .map(|term| term.sum(node.index))
+                    .sum()
             });
         }
     }
 }
 
 /// Adds the pod counts of a term, times a factor, to the sums of its topology.
-fn add<'a>(
-    to: &mut BTreeMap<&'a str, DomainSums<'a>>,
+fn add_counts<'a>(
+    by_topology: &mut BTreeMap<&'a str, DomainSums<'a>>,
     term: &'a AffinityTerm,
     topology: &'a TopologyDomains,
     per_node: &[(usize, i32)],
     factor: i64,
 ) {
-    let domains = to.entry(&term.topology).or_insert_with(|| DomainSums {
-        topology,
-        sums: vec![0; topology.size()],
-        reason: EXISTING_ANTI_AFFINITY.violated_for(Arc::clone(&term.topology)),
-    });
+    let domains = by_topology
+        .entry(&term.topology)
+        .or_insert_with(|| DomainSums {
+            topology,
+            sums: vec![0; topology.size()],
+            reason: EXISTING_ANTI_AFFINITY.violated_for(Arc::clone(&term.topology)),
+        });
     topology.add_to(&mut domains.sums, per_node, factor);
 }
 
 // === impl DomainSums ===
 
-impl DomainSums<'_> {
+impl<'a> DomainSums<'a> {
+    /// Counts the pods that match `pods` in each domain of a term's topology.
+    fn count(
+        cluster: &'a ClusterState,
+        term: &AffinityTerm,
+        pods: &PodSelector,
+        rule: &'static Rule,
+    ) -> Option<Self> {
+        let topology = cluster.topologies.get(&term.topology)?;
+        Some(Self {
+            topology,
+            sums: topology.sum(cluster.counts.matching(pods)),
+            reason: rule.violated_for(Arc::clone(&term.topology)),
+        })
+    }
+
+    fn is_zero(&self) -> bool {
+        self.sums.iter().all(|sum| *sum == 0)
+    }
+
     /// Returns the sum for the domain of a node; 0 if it has none.
     fn sum(&self, index: usize) -> i64 {
         let domain = usize::try_from(self.topology.domain(index)).unwrap_or(usize::MAX);

@@ -1,10 +1,11 @@
-//! NetworkAttachments: a pod with an interface on the LAN needs its parent, and is the only one with its addresses.
-//! Kubernetes has no such plugin.
+//! NetworkAttachments: a pod with an interface on the LAN needs a node with the parent interface,
+//! and no other pod may use its LAN addresses. Kubernetes has no such plugin.
 
 use api_typed::network_attachment::{ANY_PARENT, INTERFACE_LABEL};
 
 use super::{Candidate, Plugin, SchedulingCycle};
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
+use crate::node::NodeInfo;
 use crate::pod::PodInfo;
 
 static NO_PARENT: Rule = Rule::new(
@@ -19,19 +20,25 @@ static IN_USE: Rule = Rule::new(
     ClusterEvents::POD_REMOVED.with(ClusterEvents::NODE_REMOVED),
 );
 
-/// The plugin.
+/// Filter for pods with interfaces on the LAN.
 pub(crate) struct NetworkAttachments;
 
 impl Plugin for NetworkAttachments {
     type Cached = ();
-    /// Address of the pod that another one has. Terminating pods and those of lost nodes count.
+    /// Reason to reject all nodes, if another pod uses an address of this pod. Terminating pods and
+    /// pods on lost nodes count too.
     type State<'a> = Option<Reason>;
 
     fn pre_filter<'a>(cycle: &SchedulingCycle<'a>) -> Self::State<'a> {
-        let others = || cycle.cluster.pods.values().filter(|other| other.info.key != cycle.pod.key);
-        let mut addresses = cycle.pod.lan_addresses.iter();
-        let used = addresses.find(|it| others().any(|other| other.info.lan_addresses.contains(it)))?;
-        Some(IN_USE.violated_for(used.as_str()))
+        for address in &cycle.pod.lan_addresses {
+            let is_in_use = cycle.cluster.pods.values().any(|placed| {
+                placed.info.key != cycle.pod.key && placed.info.lan_addresses.contains(address)
+            });
+            if is_in_use {
+                return Some(IN_USE.violated_for(address.as_str()));
+            }
+        }
+        None
     }
 
     fn filter(
@@ -40,14 +47,25 @@ impl Plugin for NetworkAttachments {
         candidate: &Candidate<'_>,
         reject: &mut impl FnMut(&Reason),
     ) {
-        let own = || candidate.node.info.labels.keys().filter_map(|key| key.strip_prefix(INTERFACE_LABEL));
-        let is_missing = |parent: &str| !own().any(|name| name == parent || parent == ANY_PARENT);
-        if let Some(parent) = pod.lan_parents.iter().find(|parent| is_missing(parent)) {
+        let node = &candidate.node.info;
+        let missing_parent = pod
+            .lan_parents
+            .iter()
+            .find(|parent| !has_parent(node, parent));
+        if let Some(parent) = missing_parent {
             reject(&NO_PARENT.violated_for(parent.as_str()));
         } else if let Some(reason) = in_use {
             reject(reason);
         }
     }
+}
+
+/// Returns whether the labels of a node announce a matching parent interface.
+fn has_parent(node: &NodeInfo, parent: &str) -> bool {
+    node.labels
+        .keys()
+        .filter_map(|key| key.strip_prefix(INTERFACE_LABEL))
+        .any(|interface| interface == parent || parent == ANY_PARENT)
 }
 
 #[cfg(test)]
@@ -62,7 +80,13 @@ mod tests {
     fn reasons(cache: &mut SchedulerCache, parent: &str) -> String {
         let pod = json!({"metadata": {"name": "new", "annotations": {NETWORKS: "lan", PARENTS: parent, ADDRESSES: "y"}}});
         let pod = cache.pod_info(&serde_json::from_value(pod).unwrap());
-        cache.check_all_nodes(&pod).unwrap().values().flatten().map(ToString::to_string).collect()
+        cache
+            .check_all_nodes(&pod)
+            .unwrap()
+            .values()
+            .flatten()
+            .map(ToString::to_string)
+            .collect()
     }
 
     #[test]
@@ -71,7 +95,10 @@ mod tests {
         let metadata = json!({"name": "a", "labels": {"interface.orlop.dev/eth1": "true"}});
         let node = json!({"metadata": metadata, "status": {"allocatable": {"pods": "110"}}});
         cache.set_node(&serde_json::from_value(node).unwrap());
-        assert_eq!(reasons(&mut cache, "eth2"), "node(s) didn't have the parent interface eth2");
+        assert_eq!(
+            reasons(&mut cache, "eth2"),
+            "node(s) didn't have the parent interface eth2"
+        );
         assert_eq!(reasons(&mut cache, "*"), "");
 
         let metadata = json!({"namespace": "other", "name": "old", "annotations": {NETWORKS: "lan", ADDRESSES: "x,y"},

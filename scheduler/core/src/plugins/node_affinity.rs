@@ -1,4 +1,5 @@
-//! NodeAffinity: selects nodes by label, with `nodeSelector`, `nodeAffinity` and the architectures of the images.
+//! NodeAffinity: selects nodes by label, with `nodeSelector`, `nodeAffinity` and the architectures
+//! of the images.
 
 use super::{Candidate, Plugin, SchedulingCycle};
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
@@ -18,7 +19,7 @@ static OTHER_ARCHITECTURE: Rule = Rule::new(
     ClusterEvents::NODE_LABELS,
 );
 
-/// The plugin.
+/// Plugin that filters nodes by the required terms, and scores them by the preferred terms.
 pub(crate) struct NodeAffinity;
 
 /// How well a node matches the node selector and the node affinity of a pod.
@@ -36,18 +37,30 @@ impl Plugin for NodeAffinity {
     type State<'a> = ();
 
     fn evaluate(class: &EquivalenceClass, node: &NodeInfo) -> (NodeMatch, Option<Reason>) {
-        let violated = if class.required.matches(&node.name, &node.labels) {
-            class.missing_architecture(&node.labels).map(|_| OTHER_ARCHITECTURE.violated())
-        } else {
+        let reason = if !class.required.matches(&node.name, &node.labels) {
             Some(NOT_SELECTED.violated())
+        } else if class.missing_architecture(&node.labels).is_some() {
+            Some(OTHER_ARCHITECTURE.violated())
+        } else {
+            None
         };
-        let is_selected = violated.is_none();
-        let preferred = class.preferred.iter().filter(|(_, term)| term.matches(&node.name, &node.labels));
-        let found = NodeMatch { is_selected, preference: preferred.map(|(weight, _)| weight).sum() };
-        (found, violated)
+
+        let preference = class
+            .preferred
+            .iter()
+            .filter(|(_, term)| term.matches(&node.name, &node.labels))
+            .map(|(weight, _)| weight)
+            .sum();
+        let node_match = NodeMatch {
+            is_selected: reason.is_none(),
+            preference,
+        };
+        (node_match, reason)
     }
 
     fn add_scores((): &(), _: &SchedulingCycle<'_>, nodes: &[Candidate<'_>], totals: &mut [i64]) {
-        add_relative_to_max(totals, nodes, Self::WEIGHT, |node| node.cached.node_affinity.preference);
+        add_relative_to_max(totals, nodes, Self::WEIGHT, |node| {
+            node.cached.node_affinity.preference
+        });
     }
 }

@@ -4,10 +4,13 @@ use super::{Candidate, Plugin};
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
 use crate::pod::PodInfo;
 
-static OTHER_NODE: Rule =
-    Rule::new("NodeName", "node(s) didn't match the requested node name", ClusterEvents::none());
+static OTHER_NODE: Rule = Rule::new(
+    "NodeName",
+    "node(s) didn't match the requested node name",
+    ClusterEvents::none(),
+);
 
-/// The plugin.
+/// Filter for pods that name their node.
 pub(crate) struct NodeName;
 
 impl Plugin for NodeName {
@@ -15,7 +18,9 @@ impl Plugin for NodeName {
     type State<'a> = ();
 
     fn filter((): &(), pod: &PodInfo, candidate: &Candidate<'_>, reject: &mut impl FnMut(&Reason)) {
-        if pod.node.as_ref().is_some_and(|requested| *requested != candidate.node.info.name) {
+        if let Some(requested) = &pod.node
+            && *requested != candidate.node.info.name
+        {
             reject(&OTHER_NODE.violated());
         }
     }

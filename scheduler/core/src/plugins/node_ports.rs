@@ -11,7 +11,7 @@ static IN_USE: Rule = Rule::new(
 )
 .or_preemption();
 
-/// The plugin.
+/// Filter for pods with host ports.
 pub(crate) struct NodePorts;
 
 impl Plugin for NodePorts {
@@ -19,9 +19,11 @@ impl Plugin for NodePorts {
     type State<'a> = ();
 
     fn filter((): &(), pod: &PodInfo, candidate: &Candidate<'_>, reject: &mut impl FnMut(&Reason)) {
-        let used = &candidate.node.ports;
-        if let Some(port) = pod.ports.iter().find(|port| used.iter().any(|used| used.conflicts(port))) {
-            reject(&IN_USE.violated_for(port.port.to_string()));
+        for port in &pod.ports {
+            if candidate.node.ports.iter().any(|used| used.conflicts(port)) {
+                reject(&IN_USE.violated_for(port.port.to_string()));
+                return;
+            }
         }
     }
 }

@@ -1,9 +1,10 @@
-//! NodeResourcesBalancedAllocation: prefers nodes where the shares of used CPU and memory are similar.
+//! NodeResourcesBalancedAllocation: prefers nodes where the shares of used CPU and memory are
+//! similar.
 
 use super::{Candidate, Plugin};
 use crate::pod::PodInfo;
 
-/// The plugin.
+/// Plugin that scores a node by how evenly its resources would be requested with the pod.
 pub(crate) struct NodeResourcesBalancedAllocation;
 
 impl Plugin for NodeResourcesBalancedAllocation {
@@ -17,15 +18,22 @@ impl Plugin for NodeResourcesBalancedAllocation {
         if requested.cpu == 0 && requested.memory == 0 {
             return 0;
         }
-        let share = |allocatable: i64, requested: i64| {
-            (allocatable > 0).then(|| (requested as f64 / allocatable as f64).min(1.0))
-        };
-        let cpu = share(node.info.allocatable.cpu, node.used.cpu + requested.cpu);
-        let memory = share(node.info.allocatable.memory, node.used.memory + requested.memory);
+
+        let allocatable = &node.info.allocatable;
+        let cpu = requested_share(node.used.cpu + requested.cpu, allocatable.cpu);
+        let memory = requested_share(node.used.memory + requested.memory, allocatable.memory);
         match (cpu, memory) {
             // The standard deviation of two values is half their difference.
             (Some(cpu), Some(memory)) => ((1.0 - (cpu - memory).abs() / 2.0) * 100.0) as i64,
             _ => 100,
         }
     }
+}
+
+/// Returns the requested share of a resource, at most 1, or `None` if the node lacks the resource.
+fn requested_share(requested: i64, allocatable: i64) -> Option<f64> {
+    if allocatable <= 0 {
+        return None;
+    }
+    Some((requested as f64 / allocatable as f64).min(1.0))
 }

@@ -8,12 +8,19 @@ use crate::node::NodeInfo;
 use crate::pod::EquivalenceClass;
 
 /// Taint of cordoned nodes. Pods that tolerate it are scheduled nevertheless.
-const TAINT: Taint<&str> = Taint { key: "node.kubernetes.io/unschedulable", value: "", effect: NO_SCHEDULE };
+const TAINT: Taint<&str> = Taint {
+    key: "node.kubernetes.io/unschedulable",
+    value: "",
+    effect: NO_SCHEDULE,
+};
 
-static CORDONED: Rule =
-    Rule::new("NodeUnschedulable", "node(s) were unschedulable", ClusterEvents::NODE_UNCORDONED);
+static CORDONED: Rule = Rule::new(
+    "NodeUnschedulable",
+    "node(s) were unschedulable",
+    ClusterEvents::NODE_UNCORDONED,
+);
 
-/// The plugin.
+/// Filter for nodes with `spec.unschedulable`.
 pub(crate) struct NodeUnschedulable;
 
 impl Plugin for NodeUnschedulable {
@@ -21,7 +28,10 @@ impl Plugin for NodeUnschedulable {
     type State<'a> = ();
 
     fn evaluate(class: &EquivalenceClass, node: &NodeInfo) -> ((), Option<Reason>) {
-        let is_rejected = node.unschedulable && !class.tolerates(&TAINT);
-        ((), is_rejected.then(|| CORDONED.violated()))
+        if node.unschedulable && !class.tolerates(&TAINT) {
+            ((), Some(CORDONED.violated()))
+        } else {
+            ((), None)
+        }
     }
 }

@@ -7,7 +7,7 @@ use api_typed::object::Object;
 use api_typed::storage::csi_source;
 
 use super::{Candidate, Plugin, SchedulingCycle};
-use crate::cluster::{StorageCache, VolumeInfo};
+use crate::cluster::{NodeState, StorageCache, VolumeInfo};
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
 use crate::pod::PodInfo;
 
@@ -18,13 +18,17 @@ static TOO_MANY: Rule = Rule::new(
 )
 .or_preemption();
 
-static NO_DRIVER: Rule =
-    Rule::new("NodeVolumeLimits", "{} CSI driver is not installed on the node", ClusterEvents::STORAGE);
+static NO_DRIVER: Rule = Rule::new(
+    "NodeVolumeLimits",
+    "{} CSI driver is not installed on the node",
+    ClusterEvents::STORAGE,
+);
 
-/// The plugin.
+/// Filter for pods with CSI volumes.
 pub(crate) struct NodeVolumeLimits;
 
-/// Driver of a volume, and its handle. For a volume that does not exist yet, the uid of its claim is the handle.
+/// Driver of a volume, and its handle. For a volume that does not exist yet, the uid of its claim
+/// is the handle.
 type VolumeId<'a> = (&'a str, &'a str);
 
 impl Plugin for NodeVolumeLimits {
@@ -38,7 +42,11 @@ impl Plugin for NodeVolumeLimits {
         for (driver, handle) in volumes_of(storage, cycle.pod) {
             by_driver.entry(driver).or_default().insert(handle);
         }
-        (!by_driver.is_empty()).then_some((storage, by_driver))
+
+        if by_driver.is_empty() {
+            return None;
+        }
+        Some((storage, by_driver))
     }
 
     fn filter(
@@ -47,38 +55,64 @@ impl Plugin for NodeVolumeLimits {
         candidate: &Candidate<'_>,
         reject: &mut impl FnMut(&Reason),
     ) {
-        let Some((storage, by_driver)) = state else { return };
+        let Some((storage, by_driver)) = state else {
+            return;
+        };
         let node = candidate.node;
-        let installed =
-            storage.csi_nodes.get(&*node.info.name).map(|it| &it.spec.drivers[..]).unwrap_or_default();
+        let installed_drivers = match storage.csi_nodes.get(&*node.info.name) {
+            Some(csi_node) => csi_node.spec.drivers.as_slice(),
+            None => &[],
+        };
+
         for (driver, needed) in by_driver {
-            let Some(installed) = installed.iter().find(|it| it.name == *driver) else {
-                if storage
-                    .drivers
-                    .get(*driver)
-                    .is_some_and(|it| it.spec.prevent_pod_scheduling_if_missing == Some(true))
+            let Some(installed) = installed_drivers.iter().find(|entry| entry.name == *driver)
+            else {
+                if let Some(csi_driver) = storage.drivers.get(*driver)
+                    && csi_driver.spec.prevent_pod_scheduling_if_missing == Some(true)
                 {
-                    return reject(&NO_DRIVER.violated_for(*driver));
+                    reject(&NO_DRIVER.violated_for(*driver));
+                    return;
                 }
                 continue;
             };
-            let Some(limit) = installed.allocatable.as_ref().and_then(|it| usize::try_from(it.count?).ok())
-            else {
+            let count = installed
+                .allocatable
+                .as_ref()
+                .and_then(|allocatable| allocatable.count);
+            let Some(Ok(limit)) = count.map(usize::try_from) else {
                 continue;
             };
-            let of_pods = node.pods.iter().flat_map(|pod| volumes_of(storage, pod));
-            let all = of_pods.chain(storage.attached_to(&node.info.name).filter_map(id_of));
-            let present: BTreeSet<&str> =
-                all.filter(|(each, _)| each == driver).map(|(_, handle)| handle).collect();
+
+            // Volumes that are on the node already do not count again.
+            let present = handles_on_node(storage, node, driver);
             let added = needed.difference(&present).count();
             if added > 0 && present.len() + added > limit {
-                return reject(&TOO_MANY.violated());
+                reject(&TOO_MANY.violated());
+                return;
             }
         }
     }
 }
 
-fn volumes_of<'a>(storage: &'a StorageCache, pod: &'a PodInfo) -> impl Iterator<Item = VolumeId<'a>> {
+/// Returns the handles of a driver's volumes that the pods of a node use, or that are still
+/// attached to the node.
+fn handles_on_node<'a>(
+    storage: &'a StorageCache,
+    node: &'a NodeState,
+    driver: &str,
+) -> BTreeSet<&'a str> {
+    let used = node.pods.iter().flat_map(|pod| volumes_of(storage, pod));
+    let attached = storage.attached_to(&node.info.name).filter_map(id_of);
+    used.chain(attached)
+        .filter(|(volume_driver, _)| *volume_driver == driver)
+        .map(|(_, handle)| handle)
+        .collect()
+}
+
+fn volumes_of<'a>(
+    storage: &'a StorageCache,
+    pod: &'a PodInfo,
+) -> impl Iterator<Item = VolumeId<'a>> {
     pod.claims.iter().filter_map(|used| {
         let claim = storage.claim(&used.key)?;
         match storage.volume_of(claim) {

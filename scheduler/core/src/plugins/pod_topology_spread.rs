@@ -1,10 +1,17 @@
 //! PodTopologySpread: distributes matching pods evenly over the domains of a topology.
+//!
+//! The *skew* of a domain is its number of matching pods minus the lowest number in any domain. A
+//! required constraint rejects the nodes on which the pod would raise the skew above `maxSkew`. A
+//! preferred constraint only lowers the scores of nodes in fuller domains.
+//!
+//! Only *eligible* nodes count: they have the topology labels, and satisfy the constraint's
+//! policies for node affinity and taints.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{Candidate, Plugin, SchedulingCycle};
-use crate::cluster::{ClusterState, NO_DOMAIN, TopologyDomains, domain_of};
+use crate::cluster::{ClusterState, NO_DOMAIN, TopologyDomains, domain_entry};
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
 use crate::pod::{PodInfo, SpreadConstraint};
 use crate::score::percent;
@@ -53,11 +60,13 @@ pub struct ExceededSpread {
     pub index: usize,
     /// Domain with the most pods, and their number.
     pub most: (String, i64),
-    /// Domain with the fewest pods, and their number; `None` if there are fewer domains than `minDomains`.
+    /// Domain with the fewest pods, and their number; `None` if there are fewer domains than
+    /// `minDomains`.
     pub fewest: Option<(String, i64)>,
 }
 
-/// The plugin.
+/// Plugin that filters nodes by the required constraints, and scores them by the preferred
+/// constraints.
 pub(crate) struct PodTopologySpread;
 
 impl Plugin for PodTopologySpread {
@@ -73,15 +82,17 @@ impl Plugin for PodTopologySpread {
     }
 
     fn pre_filter<'a>(cycle: &SchedulingCycle<'a>) -> Vec<RequiredSpread<'a>> {
-        let constraints = count(cycle, true).into_iter().map(|domains| {
-            let topology = &domains.spread.term.topology;
-            RequiredSpread {
-                too_many: TOO_MANY_IN_DOMAIN.violated_for(Arc::clone(topology)),
-                no_label: NO_TOPOLOGY_LABEL.violated_for(Arc::clone(topology)),
-                min: domains.fewest().map_or(0, |(_, count)| count),
-                domains,
-            }
-        });
+        let constraints = count_pods(cycle, |spread| spread.required)
+            .into_iter()
+            .map(|domains| {
+                let topology = &domains.spread.term.topology;
+                RequiredSpread {
+                    too_many: TOO_MANY_IN_DOMAIN.violated_for(Arc::clone(topology)),
+                    no_label: NO_TOPOLOGY_LABEL.violated_for(Arc::clone(topology)),
+                    min: domains.fewest().map_or(0, |(_, count)| count),
+                    domains,
+                }
+            });
         constraints.collect()
     }
 
@@ -91,17 +102,24 @@ impl Plugin for PodTopologySpread {
         candidate: &Candidate<'_>,
         reject: &mut impl FnMut(&Reason),
     ) {
-        let violated = constraints.iter().find_map(|RequiredSpread { domains, min, too_many, no_label }| {
+        for constraint in constraints {
+            let domains = &constraint.domains;
             if domains.topology.domain(candidate.index) == NO_DOMAIN {
-                return Some(no_label);
+                reject(&constraint.no_label);
+                return;
             }
-            let after = domains.count(candidate.index) + i64::from(domains.spread.matches_self);
-            (after - min > domains.spread.max_skew).then_some(too_many)
-        });
-        violated.into_iter().for_each(reject);
+
+            let count_with_pod =
+                domains.count(candidate.index) + i64::from(domains.spread.matches_self);
+            if count_with_pod - constraint.min > domains.spread.max_skew {
+                reject(&constraint.too_many);
+                return;
+            }
+        }
     }
 
-    /// Scores nodes higher if their domains have fewer pods. This applies the preferred constraints.
+    /// Scores nodes higher if their domains have fewer pods. This applies the preferred
+    /// constraints.
     fn add_scores(
         _: &Vec<RequiredSpread<'_>>,
         cycle: &SchedulingCycle<'_>,
@@ -109,72 +127,112 @@ impl Plugin for PodTopologySpread {
         totals: &mut [i64],
     ) {
         let constraints: Vec<(DomainCounts<'_>, f64)> =
-            count(cycle, false).into_iter().map(|domains| domains.with_weight(nodes)).collect();
+            count_pods(cycle, |spread| !spread.required)
+                .into_iter()
+                .map(|domains| domains.with_weight(nodes))
+                .collect();
         if constraints.is_empty() {
             return;
         }
-        let raw_scores: Vec<Option<i64>> =
-            nodes.iter().map(|node| raw_score(&constraints, node.index)).collect();
+
+        let raw_scores: Vec<Option<i64>> = nodes
+            .iter()
+            .map(|node| raw_score(&constraints, node.index))
+            .collect();
         let min = raw_scores.iter().flatten().min().copied().unwrap_or(0);
         let max = raw_scores.iter().flatten().max().copied().unwrap_or(0);
-        for (total, score) in totals.iter_mut().zip(raw_scores) {
-            *total += Self::WEIGHT
-                * match score {
-                    None => 0,
-                    Some(_) if max == 0 => 100,
-                    Some(score) => percent(max + min - score, max),
-                };
+
+        // Invert the raw scores, so that the emptiest domain scores 100.
+        for (total, raw_score) in totals.iter_mut().zip(raw_scores) {
+            let score = match raw_score {
+                None => 0,
+                Some(_) if max == 0 => 100,
+                Some(score) => percent(max + min - score, max),
+            };
+            *total += Self::WEIGHT * score;
         }
     }
 }
 
 /// Returns the first required constraint of the cycle's pod that the placed pods exceed.
 pub(crate) fn exceeded_spread(cycle: &SchedulingCycle<'_>) -> Option<ExceededSpread> {
-    count(cycle, true).into_iter().find_map(|domains| {
-        let most = domains.eligible().max_by_key(|(_, count)| *count)?;
-        let fewest = domains.fewest();
-        if most.1 - fewest.map_or(0, |(_, count)| count) <= domains.spread.max_skew {
-            return None;
-        }
-        let named = |(domain, count)| (domains.topology.value(domain).unwrap_or_default().to_owned(), count);
-        let index = cycle.pod.spread.iter().position(|it| std::ptr::eq(it, domains.spread))?;
-        Some(ExceededSpread { index, most: named(most), fewest: fewest.map(named) })
-    })
+    count_pods(cycle, |spread| spread.required)
+        .into_iter()
+        .find_map(|domains| {
+            let (fullest_domain, max) = domains.eligible().max_by_key(|(_, count)| *count)?;
+            let fewest = domains.fewest();
+            let min = fewest.map_or(0, |(_, count)| count);
+            if max - min <= domains.spread.max_skew {
+                return None;
+            }
+
+            let index = cycle
+                .pod
+                .spread
+                .iter()
+                .position(|spread| std::ptr::eq(spread, domains.spread))?;
+            Some(ExceededSpread {
+                index,
+                most: (domains.name(fullest_domain), max),
+                fewest: fewest.map(|(domain, count)| (domains.name(domain), count)),
+            })
+        })
 }
 
-/// Counts the pods of each required or preferred constraint on its eligible nodes.
-fn count<'a>(cycle: &SchedulingCycle<'a>, required: bool) -> Vec<DomainCounts<'a>> {
-    let chosen = cycle.pod.spread.iter().filter(|spread| spread.required == required);
-    let mut constraints: Vec<DomainCounts<'a>> = chosen
-        .filter_map(|spread| {
-            let topology = cycle.cluster.topologies.get(&spread.term.topology)?;
-            Some(DomainCounts { spread, topology, counts: vec![0; topology.size()], present: Vec::new() })
-        })
-        .collect();
-    let topologies: Vec<&TopologyDomains> =
-        constraints.iter().map(|constraint| constraint.topology).collect();
-    for DomainCounts { spread, topology, counts, present } in &mut constraints {
-        let pods = cycle.cluster.counts.matching(&spread.term.pods);
-        let other_topologies: Vec<_> =
-            topologies.iter().filter(|it| !std::ptr::eq(**it, *topology)).collect();
-        // A deleted node has no domain.
-        let eligible_domain = |index: usize| {
-            let is_eligible = cycle.node_fits.get(index).is_some_and(|fit| {
-                (!spread.honor_affinity || fit.cached.node_affinity.is_selected)
-                    && (!spread.honor_taints || !fit.cached.taint_toleration.forbid)
-                    && other_topologies.iter().all(|topology| topology.domain(index) != NO_DOMAIN)
+/// Counts the matching pods on eligible nodes, for each of the pod's constraints that `include`
+/// accepts.
+fn count_pods<'a>(
+    cycle: &SchedulingCycle<'a>,
+    include: fn(&SpreadConstraint) -> bool,
+) -> Vec<DomainCounts<'a>> {
+    let mut constraints = Vec::new();
+    for spread in &cycle.pod.spread {
+        if include(spread)
+            && let Some(topology) = cycle.cluster.topologies.get(&spread.term.topology)
+        {
+            constraints.push(DomainCounts {
+                spread,
+                topology,
+                counts: vec![0; topology.size()],
+                present: Vec::new(),
             });
-            if is_eligible { topology.domain(index) } else { NO_DOMAIN }
+        }
+    }
+    let topologies: Vec<&TopologyDomains> = constraints
+        .iter()
+        .map(|constraint| constraint.topology)
+        .collect();
+
+    for DomainCounts {
+        spread,
+        topology,
+        counts,
+        present,
+    } in &mut constraints
+    {
+        let pods = cycle.cluster.counts.matching(&spread.term.pods);
+        let mut other_topologies = topologies.clone();
+        other_topologies.retain(|entry| !std::ptr::eq(*entry, *topology));
+        // Deleted nodes need no check, because they have no domain.
+        let eligible_domain = |index: usize| {
+            if is_eligible(cycle, spread, &other_topologies, index) {
+                topology.domain(index)
+            } else {
+                NO_DOMAIN
+            }
         };
+
         for (index, count) in pods {
-            if let Some(sum) = domain_of(counts, eligible_domain(*index)) {
+            if let Some(sum) = domain_entry(counts, eligible_domain(*index)) {
                 *sum += i64::from(*count);
             }
         }
-        if required {
+
+        // The minimum of a required constraint includes eligible domains without pods.
+        if spread.required {
             *present = vec![false; topology.size()];
             for index in 0..cycle.nodes.len() {
-                if let Some(present) = domain_of(present, eligible_domain(index)) {
+                if let Some(present) = domain_entry(present, eligible_domain(index)) {
                     *present = true;
                 }
             }
@@ -184,11 +242,35 @@ fn count<'a>(cycle: &SchedulingCycle<'a>, required: bool) -> Vec<DomainCounts<'a
     constraints
 }
 
-/// Subtracts the pods that are deleted when their replacements are available. If they counted, the replacements would
-/// go to all domains alike, and the domain that they leave would end with too few pods.
+/// Returns whether a node satisfies the policies of a constraint, and has the labels of the pod's
+/// other constraints.
+fn is_eligible(
+    cycle: &SchedulingCycle<'_>,
+    spread: &SpreadConstraint,
+    other_topologies: &[&TopologyDomains],
+    index: usize,
+) -> bool {
+    let Some(fit) = cycle.node_fits.get(index) else {
+        return false;
+    };
+    if spread.honor_affinity && !fit.cached.node_affinity.is_selected {
+        return false;
+    }
+    if spread.honor_taints && fit.cached.taint_toleration.forbid {
+        return false;
+    }
+    other_topologies
+        .iter()
+        .all(|topology| topology.domain(index) != NO_DOMAIN)
+}
+
+/// Subtracts the pods that are deleted when their replacements are available. If they counted, the
+/// replacements would go to all domains alike, and the domain that they leave would end with too
+/// few pods.
 ///
-/// They still count in a domain without a node for the pod. No replacement could be scheduled otherwise. If its
-/// nodes only lack room, `SchedulerCache::schedule` makes a second attempt in which they count.
+/// They still count in a domain without a node for the pod. No replacement could be scheduled
+/// otherwise. If its nodes only lack room, `SchedulerCache::schedule` makes a second attempt in
+/// which they count.
 fn subtract_leaving_pods(
     cycle: &SchedulingCycle<'_>,
     spread: &SpreadConstraint,
@@ -198,19 +280,39 @@ fn subtract_leaving_pods(
     let cluster = cycle.cluster;
     let pods = &spread.term.pods;
     let is_lost = |index: usize| cycle.pod.replaces_lost_pod && cycle.nodes[index].info.is_lost();
-    let lost = cluster.counts.matching(pods).iter().copied().filter(|(index, _)| is_lost(*index));
-    // The request of a cancelled drain is never removed, so only those count that had not ended when the pod was created.
-    let surging = cluster.counts.surging(pods, cycle.pod.created, &cluster.namespaces);
-    let surging = surging.filter(|index| !is_lost(*index)).map(|index| (index, 1));
-    let leaving: Vec<(usize, i32)> = lost.chain(surging).collect();
+
+    let mut leaving = Vec::new();
+    for &(index, count) in cluster.counts.matching(pods) {
+        if is_lost(index) {
+            leaving.push((index, count));
+        }
+    }
+    // A cancelled drain never removes its request, so ignore requests that expired before this pod
+    // was created.
+    for index in cluster
+        .counts
+        .surging(pods, cycle.pod.created, &cluster.namespaces)
+    {
+        if !is_lost(index) {
+            leaving.push((index, 1));
+        }
+    }
     if leaving.is_empty() {
         return;
     }
-    let usable = cycle.node_fits.iter().enumerate().filter(|(_, fit)| fit.reason.is_none());
-    let usable: BTreeSet<u32> = usable.map(|(index, _)| eligible_domain(index)).collect();
+
+    let usable_domains: BTreeSet<u32> = cycle
+        .node_fits
+        .iter()
+        .enumerate()
+        .filter(|(_, fit)| fit.reason.is_none())
+        .map(|(index, _)| eligible_domain(index))
+        .collect();
     for (index, count) in leaving {
         let domain = eligible_domain(index);
-        if let Some(sum) = domain_of(counts, domain).filter(|_| usable.contains(&domain)) {
+        if usable_domains.contains(&domain)
+            && let Some(sum) = domain_entry(counts, domain)
+        {
             *sum -= i64::from(count);
         }
     }
@@ -235,31 +337,48 @@ fn raw_score(constraints: &[(DomainCounts<'_>, f64)], index: usize) -> Option<i6
 // === impl DomainCounts ===
 
 impl<'a> DomainCounts<'a> {
+    /// Returns the label value of a domain.
+    fn name(&self, domain: usize) -> String {
+        self.topology.value(domain).unwrap_or_default().to_owned()
+    }
+
+    /// Returns the number of pods in the domain of the node with this index.
     fn count(&self, index: usize) -> i64 {
         let domain = usize::try_from(self.topology.domain(index)).unwrap_or(usize::MAX);
         self.counts.get(domain).copied().unwrap_or(0)
     }
 
-    /// Returns the domains of a required constraint that have an eligible node, each with its number of pods.
+    /// Returns the domains of a required constraint that have an eligible node, each with its
+    /// number of pods.
     fn eligible(&self) -> impl Iterator<Item = (usize, i64)> {
-        let domains = self.present.iter().zip(&self.counts).enumerate();
-        domains.filter(|(_, (present, _))| **present).map(|(domain, (_, count))| (domain, *count))
+        (0..self.present.len())
+            .filter(|domain| self.present[*domain])
+            .map(|domain| (domain, self.counts[domain]))
     }
 
-    /// Returns the eligible domain with the fewest pods; `None` if there are fewer than `minDomains`.
+    /// Returns the eligible domain with the fewest pods; `None` if there are fewer than
+    /// `minDomains`.
     fn fewest(&self) -> Option<(usize, i64)> {
-        let number = || i64::try_from(self.eligible().count()).unwrap_or(i64::MAX);
-        let has_enough = self.spread.min_domains.is_none_or(|min| number() >= min);
-        self.eligible().min_by_key(|(_, count)| *count).filter(|_| has_enough)
+        if let Some(min_domains) = self.spread.min_domains {
+            let domains = i64::try_from(self.eligible().count()).unwrap_or(i64::MAX);
+            if domains < min_domains {
+                return None;
+            }
+        }
+        self.eligible().min_by_key(|(_, count)| *count)
     }
 
-    /// Adds the weight of a preferred constraint. It depends on the number of domains with nodes that fit.
+    /// Adds the weight of a preferred constraint. It depends on the number of domains with nodes
+    /// that fit.
     fn with_weight(self, nodes: &[Candidate<'_>]) -> (DomainCounts<'a>, f64) {
         let mut seen = vec![false; self.topology.size()];
         let mut domains = 0_u32;
         for node in nodes {
-            if let Some(seen) = domain_of(&mut seen, self.topology.domain(node.index)) {
-                domains += u32::from(!std::mem::replace(seen, true));
+            if let Some(seen) = domain_entry(&mut seen, self.topology.domain(node.index))
+                && !*seen
+            {
+                *seen = true;
+                domains += 1;
             }
         }
         (self, (f64::from(domains) + 2.0).ln())

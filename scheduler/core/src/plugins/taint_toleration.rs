@@ -8,18 +8,21 @@ use crate::node::NodeInfo;
 use crate::pod::EquivalenceClass;
 use crate::score::percent;
 
-static UNTOLERATED: Rule =
-    Rule::new("TaintToleration", "node(s) had untolerated taint {}", ClusterEvents::NODE_TAINTS);
+static UNTOLERATED: Rule = Rule::new(
+    "TaintToleration",
+    "node(s) had untolerated taint {}",
+    ClusterEvents::NODE_TAINTS,
+);
 
-/// The plugin.
+/// Plugin that filters or scores nodes, depending on the effect of their taints.
 pub(crate) struct TaintToleration;
 
 /// Taints of a node that a pod does not tolerate.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct UntoleratedTaints {
-    /// Whether there is one with the effect NoSchedule or NoExecute.
+    /// Whether any of these taints has the effect NoSchedule or NoExecute.
     pub(crate) forbid: bool,
-    /// Number of those with the effect PreferNoSchedule.
+    /// Number of these taints with the effect PreferNoSchedule.
     pub(crate) discourage: i64,
 }
 
@@ -29,14 +32,19 @@ impl Plugin for TaintToleration {
     type State<'a> = ();
 
     fn evaluate(class: &EquivalenceClass, node: &NodeInfo) -> (UntoleratedTaints, Option<Reason>) {
-        let untolerated = node.taints.iter().filter(|taint| !class.tolerates(taint));
-        let (discourage, forbid): (Vec<_>, Vec<_>) =
-            untolerated.partition(|taint| taint.effect == PREFER_NO_SCHEDULE);
-        let reason = forbid
-            .first()
-            .map(|taint| UNTOLERATED.violated_for(format!("{{{}: {}}}", taint.key, taint.value)));
-        let discourage = i64::try_from(discourage.len()).unwrap_or(i64::MAX);
-        (UntoleratedTaints { forbid: reason.is_some(), discourage }, reason)
+        let mut untolerated = UntoleratedTaints::default();
+        let mut reason = None;
+        for taint in node.taints.iter().filter(|taint| !class.tolerates(taint)) {
+            if taint.effect == PREFER_NO_SCHEDULE {
+                untolerated.discourage += 1;
+            } else if !untolerated.forbid {
+                // The message names only the first taint.
+                untolerated.forbid = true;
+                let subject = format!("{{{}: {}}}", taint.key, taint.value);
+                reason = Some(UNTOLERATED.violated_for(subject));
+            }
+        }
+        (untolerated, reason)
     }
 
     /// Scores nodes higher if they have fewer taints with the effect PreferNoSchedule.
@@ -44,7 +52,12 @@ impl Plugin for TaintToleration {
         let count = |node: &Candidate<'_>| node.cached.taint_toleration.discourage;
         let max = nodes.iter().map(count).max().unwrap_or(0);
         for (total, node) in totals.iter_mut().zip(nodes) {
-            *total += Self::WEIGHT * if max == 0 { 100 } else { 100 - percent(count(node), max) };
+            let score = if max == 0 {
+                100
+            } else {
+                100 - percent(count(node), max)
+            };
+            *total += Self::WEIGHT * score;
         }
     }
 }

@@ -3,15 +3,17 @@
 use std::sync::Arc;
 
 use api::selector::LabelSelector;
+use api::selector::SelectorOperator::{In, NotIn};
 use api_typed::component;
-use k8s_openapi::api::core::v1::{PodAffinityTerm, PodSpec, WeightedPodAffinityTerm};
+use k8s_openapi::api::core::v1::{PodAffinityTerm, PodSpec};
 
 use crate::selector::{AffinityTerm, Labels, NamespaceSelector, PodSelector, with_label_keys};
 
 /// Affinity of a pod to other pods.
 #[derive(Clone, Debug, Default)]
 pub struct PodAffinity {
-    /// Required affinity terms. Each has its own topology, but a pod only counts if it matches all terms.
+    /// Required affinity terms. Each has its own topology, but a pod only counts if it matches all
+    /// terms.
     pub affinity: Vec<AffinityTerm>,
     /// Selector for pods that match all required affinity terms.
     pub affinity_all: Option<Arc<PodSelector>>,
@@ -29,67 +31,70 @@ impl PodAffinity {
         let Some(affinity) = &spec.affinity else {
             return Self::default();
         };
-        let condition = |term: &PodAffinityTerm| condition(term, namespace, labels);
-        let read = |term: &PodAffinityTerm| AffinityTerm {
-            pods: Arc::new(PodSelector::new(vec![condition(term)], false)),
-            topology: Arc::from(term.topology_key.as_str()),
-        };
-        let weigh = |sign: i64| {
-            move |one: &WeightedPodAffinityTerm| {
-                (sign * i64::from(one.weight), read(&one.pod_affinity_term))
+        let compile = |term| compile_term(term, namespace, labels);
+        let mut compiled = Self::default();
+
+        if let Some(rules) = &affinity.pod_affinity {
+            if let Some(terms) = &rules.required_during_scheduling_ignored_during_execution
+                && !terms.is_empty()
+            {
+                compiled.affinity = terms.iter().map(compile).collect();
+                let conditions = terms
+                    .iter()
+                    .map(|term| condition(term, namespace, labels))
+                    .collect();
+                compiled.affinity_all = Some(Arc::new(PodSelector::new(conditions, false)));
             }
-        };
-        let near = affinity.pod_affinity.as_ref();
-        let far = affinity.pod_anti_affinity.as_ref();
-        let required = near.and_then(|near| {
-            near.required_during_scheduling_ignored_during_execution
-                .as_deref()
-        });
-        let forbidden = far.and_then(|far| {
-            far.required_during_scheduling_ignored_during_execution
-                .as_deref()
-        });
-        let preferred = near.and_then(|near| {
-            near.preferred_during_scheduling_ignored_during_execution
-                .as_deref()
-        });
-        let avoided = far.and_then(|far| {
-            far.preferred_during_scheduling_ignored_during_execution
-                .as_deref()
-        });
-        let required = required.unwrap_or_default();
-        let all = || {
-            Arc::new(PodSelector::new(
-                required.iter().map(condition).collect(),
-                false,
-            ))
-        };
-        let preferred = preferred.unwrap_or_default().iter().map(weigh(1));
-        Self {
-            affinity: required.iter().map(read).collect(),
-            affinity_all: (!required.is_empty()).then(all),
-            anti_affinity: forbidden.unwrap_or_default().iter().map(read).collect(),
-            preferred: preferred
-                .chain(avoided.unwrap_or_default().iter().map(weigh(-1)))
-                .collect(),
+            if let Some(preferences) = &rules.preferred_during_scheduling_ignored_during_execution {
+                for preference in preferences {
+                    let weight = i64::from(preference.weight);
+                    let term = compile(&preference.pod_affinity_term);
+                    compiled.preferred.push((weight, term));
+                }
+            }
         }
+
+        if let Some(rules) = &affinity.pod_anti_affinity {
+            if let Some(terms) = &rules.required_during_scheduling_ignored_during_execution {
+                compiled.anti_affinity = terms.iter().map(compile).collect();
+            }
+            if let Some(preferences) = &rules.preferred_during_scheduling_ignored_during_execution {
+                for preference in preferences {
+                    let weight = i64::from(preference.weight);
+                    let term = compile(&preference.pod_affinity_term);
+                    compiled.preferred.push((-weight, term));
+                }
+            }
+        }
+
+        // The cache keeps this value for every pod.
+        compiled.preferred.shrink_to_fit();
+        compiled
     }
 }
 
+fn compile_term(term: &PodAffinityTerm, namespace: &str, labels: &Labels) -> AffinityTerm {
+    let conditions = vec![condition(term, namespace, labels)];
+    AffinityTerm {
+        pods: Arc::new(PodSelector::new(conditions, false)),
+        topology: Arc::from(term.topology_key.as_str()),
+    }
+}
+
+/// Returns what a term selects. `namespace` and `labels` belong to the pod that has the term.
 fn condition(
     term: &PodAffinityTerm,
     namespace: &str,
     labels: &Labels,
 ) -> (NamespaceSelector, LabelSelector) {
     let selector = component::label_selector(term.label_selector.as_ref());
-    let selector = with_label_keys(selector, term.match_label_keys.as_ref(), labels, true);
-    let selector = with_label_keys(selector, term.mismatch_label_keys.as_ref(), labels, false);
-    (
-        NamespaceSelector::read(
-            term.namespaces.as_ref(),
-            term.namespace_selector.as_ref(),
-            namespace,
-        ),
-        selector,
-    )
+    let selector = with_label_keys(selector, term.match_label_keys.as_ref(), labels, In);
+    let selector = with_label_keys(selector, term.mismatch_label_keys.as_ref(), labels, NotIn);
+
+    let namespaces = NamespaceSelector::read(
+        term.namespaces.as_ref(),
+        term.namespace_selector.as_ref(),
+        namespace,
+    );
+    (namespaces, selector)
 }

@@ -16,17 +16,20 @@ pub struct ExtendedRequest {
     pub resource: String,
     /// Number of devices, at least 1.
     pub count: i64,
-    /// Whether the container ends before the next one starts: it is an init container, and no sidecar.
+    /// Whether the container exits before the next container starts: it is an init container, and
+    /// not a sidecar.
     pub is_init: bool,
 }
 
 // === impl ExtendedRequest ===
 
 impl ExtendedRequest {
+    /// Returns the requests of all containers, in the order in which the containers start.
     pub(super) fn read_all(pod: &Pod) -> Vec<Self> {
         let Some(spec) = &pod.spec else {
             return Vec::new();
         };
+
         let resources = component::pod_resources(pod, ResourceKind::Requests);
         let containers = spec
             .init_containers
@@ -37,6 +40,7 @@ impl ExtendedRequest {
             .init_containers
             .iter()
             .chain(&resources.containers);
+
         let mut requests = Vec::new();
         for (index, (container, amounts)) in containers.zip(amounts).enumerate() {
             for (position, (resource, amount)) in amounts.desired.iter().enumerate() {

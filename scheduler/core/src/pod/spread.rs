@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use api::selector::LabelSelector;
+use api::selector::SelectorOperator::In;
 use api_typed::component;
 use api_typed::object::Object as _;
 use k8s_openapi::Resource as _;
@@ -17,6 +18,14 @@ const PER_REPLICA_LABELS: [&str; 2] = [
     "statefulset.kubernetes.io/pod-name",
     "apps.kubernetes.io/pod-index",
 ];
+/// Kinds of controllers whose pods are spread by default.
+const SPREAD_BY_DEFAULT: [&str; 3] = [
+    ReplicaSet::KIND,
+    StatefulSet::KIND,
+    ReplicationController::KIND,
+];
+/// `maxSkew` of the default constraint, as kube-scheduler has it for host names.
+const DEFAULT_MAX_SKEW: i64 = 3;
 
 /// Topology spread constraint.
 #[derive(Clone, Debug)]
@@ -42,7 +51,7 @@ pub struct SpreadConstraint {
 // === impl SpreadConstraint ===
 
 impl SpreadConstraint {
-    /// Compiles the constraints of a pod. Without any, the default one applies.
+    /// Compiles the constraints of a pod. If the pod has none, the default constraint applies.
     pub fn read_all(spec: &PodSpec, meta: &ObjectMeta, labels: &Labels) -> Vec<Self> {
         let namespace = meta.namespace();
         match spec.topology_spread_constraints.as_deref() {
@@ -51,33 +60,30 @@ impl SpreadConstraint {
                 .collect(),
             Some(constraints) => constraints
                 .iter()
-                .map(|one| Self::read(one, namespace, labels))
+                .map(|constraint| Self::read(constraint, namespace, labels))
                 .collect(),
         }
     }
 
-    /// Returns the default constraint: replicas of a workload are spread over nodes as a preference. `None` if the
-    /// pod belongs to no such workload.
+    /// Returns the default constraint: replicas of a workload are spread over nodes as a
+    /// preference. `None` if the pod belongs to no such workload.
     fn default_for_replicas(meta: &ObjectMeta, namespace: &str, labels: &Labels) -> Option<Self> {
         let owner = meta.controller()?;
-        if ![
-            ReplicaSet::KIND,
-            StatefulSet::KIND,
-            ReplicationController::KIND,
-        ]
-        .contains(&&*owner.kind)
-        {
+        if !SPREAD_BY_DEFAULT.contains(&owner.kind.as_str()) {
             return None;
         }
-        let common = labels
+
+        // The replicas are the pods with the same labels.
+        let shared_keys = labels
             .keys()
             .filter(|key| !PER_REPLICA_LABELS.contains(&key.as_str()))
             .cloned()
             .collect();
-        let selector = with_label_keys(LabelSelector::everything(), Some(&common), labels, true);
+        let selector = with_label_keys(LabelSelector::everything(), Some(&shared_keys), labels, In);
+
         Some(Self {
             term: term(namespace, selector, "kubernetes.io/hostname"),
-            max_skew: 3,
+            max_skew: DEFAULT_MAX_SKEW,
             min_domains: None,
             required: false,
             honor_affinity: true,
@@ -89,8 +95,8 @@ impl SpreadConstraint {
 
     fn read(constraint: &TopologySpreadConstraint, namespace: &str, labels: &Labels) -> Self {
         let selector = component::label_selector(constraint.label_selector.as_ref());
-        let selector =
-            with_label_keys(selector, constraint.match_label_keys.as_ref(), labels, true);
+        let selector = with_label_keys(selector, constraint.match_label_keys.as_ref(), labels, In);
+
         Self {
             matches_self: selector.matches(labels),
             term: term(namespace, selector, &constraint.topology_key),
@@ -104,7 +110,7 @@ impl SpreadConstraint {
     }
 }
 
-/// Pods that are being deleted do not count.
+/// Returns the term that counts the matching pods of a namespace, except for terminating pods.
 fn term(namespace: &str, selector: LabelSelector, topology: &str) -> AffinityTerm {
     let pods = PodSelector::new(vec![(NamespaceSelector::only(namespace), selector)], true);
     AffinityTerm {

@@ -59,8 +59,8 @@ fn unschedulable_pod_waits_for_relevant_change_and_backoff() {
     assert_eq!(pop(&mut queue, SECOND).as_deref(), Some("a"));
 }
 
-/// An uncordoned node keeps its taint for a moment. The pod failed because of `unschedulable`, but then waits for the
-/// removal of the taint.
+/// An uncordoned node keeps its taint for a moment. The pod failed because of `unschedulable`, but
+/// then waits for the removal of the taint.
 #[test]
 fn pod_is_requeued_for_reason_hidden_by_first_one() {
     let mut queue = SchedulingQueue::new();

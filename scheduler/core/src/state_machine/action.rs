@@ -18,8 +18,10 @@ use crate::pod::PodInfo;
 use crate::preemption::Preemption;
 use crate::queue::SchedulingAttempts;
 
-/// Effect that the caller executes. Only the first three have a result; the next attempt repeats the other writes if
-/// they have failed.
+/// Effect that the caller executes.
+///
+/// The caller must report the results of `Bind`, `PatchVolume` and `ReserveClaims`. If another
+/// write fails, the pod's next attempt repeats it.
 #[derive(Debug)]
 pub enum SchedulerAction {
     /// Bind a pod. If the outcome is unknown, continue as [`crate::binding::BindAttempt`] says.
@@ -32,17 +34,20 @@ pub enum SchedulerAction {
     DeleteVictim(Box<VictimDeletion>),
     /// Set the status of an unschedulable pod.
     UpdateStatus(StatusUpdate),
-    /// Start to pass the changes of devices. Until their first lists are complete, pods with ResourceClaims are
-    /// unschedulable, and there are no actions for such claims. Returned at most once.
+    /// Start to pass the changes of devices. Until their first lists are complete, pods with
+    /// ResourceClaims are unschedulable, and there are no actions for such claims. Returned at most
+    /// once.
     WatchDevices,
-    /// Deallocate and delete the ResourceClaims that earlier attempts have left, unless the pod has been bound.
+    /// Deallocate and delete the ResourceClaims that earlier attempts have left, unless the pod has
+    /// been bound.
     DeleteStaleClaims {
         /// Unschedulable pod.
         pod: Arc<PodInfo>,
-        /// Its claims.
+        /// Claims to delete.
         claims: Vec<ObjectKey>,
     },
-    /// Deallocate ResourceClaims that keep a pod from the nodes with room, unless it has been bound.
+    /// Deallocate ResourceClaims that keep a pod from the nodes with room, unless it has been
+    /// bound.
     DeallocateClaims {
         /// Unschedulable pod.
         pod: Arc<PodInfo>,
@@ -53,7 +58,7 @@ pub enum SchedulerAction {
     RecordEvent(PodEvent),
     /// Count an attempt that has ended.
     RecordAttempt {
-        /// How it has ended.
+        /// Result of the attempt.
         result: AttemptResult,
         /// Attempts of the pod; `None` if it has left the queue.
         attempts: Option<SchedulingAttempts>,
@@ -62,7 +67,8 @@ pub enum SchedulerAction {
     RecordPreemption {
         /// Unschedulable pod.
         preemptor: Arc<PodInfo>,
-        /// Node and victims, including those that already terminate; `None` if nothing is preempted.
+        /// Node and victims, including pods that are terminating already; `None` if nothing is
+        /// preempted.
         preemption: Option<Preemption>,
     },
 }
@@ -70,9 +76,9 @@ pub enum SchedulerAction {
 /// Binding of an assumed pod.
 #[derive(Debug)]
 pub struct BindRequest {
-    /// The pod.
+    /// Pod to bind.
     pub pod: Arc<PodInfo>,
-    /// Its node.
+    /// Node that was selected for the pod.
     pub node: Arc<str>,
     /// Copied from the queue, because the pod can leave it before the result arrives.
     pub(super) attempts: Option<SchedulingAttempts>,
@@ -81,7 +87,7 @@ pub struct BindRequest {
 /// Patch that binds a PersistentVolumeClaim of an assumed pod.
 #[derive(Debug)]
 pub struct VolumeRequest {
-    /// The pod.
+    /// Pod that waits for the claim.
     pub pod: Arc<PodInfo>,
     pub(super) patch: VolumePatch,
 }
@@ -89,7 +95,7 @@ pub struct VolumeRequest {
 /// Writes of the ResourceClaims of an assumed pod.
 #[derive(Debug)]
 pub struct ClaimsRequest {
-    /// The pod.
+    /// Pod that uses the claims.
     pub pod: Arc<PodInfo>,
     /// Writes for its extended resources, which come first.
     pub extended: Option<ExtendedClaim>,
@@ -112,7 +118,7 @@ pub struct VictimDeletion {
 /// Kubernetes event about a pod.
 #[derive(Debug)]
 pub struct PodEvent {
-    /// The pod.
+    /// Pod that the event is about.
     pub pod: Arc<PodInfo>,
     /// Type of the event.
     pub kind: EventType,
@@ -241,7 +247,8 @@ impl PodEvent {
     }
 
     pub(super) fn preempted(victim: Arc<PodInfo>, preemptor: &PodInfo, node: &str) -> Self {
-        // The name of the preemptor is not for users of other namespaces.
+        // The message has only the preemptor's UID, because users of other namespaces must not
+        // learn its name.
         let message = format!("Preempted by pod {} on node {node}", preemptor.uid);
         Self {
             pod: victim,

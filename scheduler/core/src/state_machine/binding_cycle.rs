@@ -1,5 +1,5 @@
-//! Binding cycle of a pod that has a node: binds its volumes, reserves its ResourceClaims, and then binds the pod. After
-//! a failure, the node is freed and the pod returns to the queue.
+//! Binding cycle of a pod that has a node: binds its volumes, reserves its ResourceClaims, and then
+//! binds the pod. After a failure, the node is freed and the pod returns to the queue.
 
 use std::sync::Arc;
 
@@ -57,38 +57,7 @@ impl Scheduler {
         self.in_flight = self.in_flight.saturating_sub(1);
 
         match result {
-            RequestResult::Bind(
-                BindRequest {
-                    pod,
-                    node,
-                    attempts,
-                },
-                Ok(()),
-            ) => {
-                self.queue.bound(&pod.key, &pod.uid);
-                self.actions.extend([
-                    SchedulerAction::RecordAttempt {
-                        result: AttemptResult::Scheduled,
-                        attempts,
-                    },
-                    SchedulerAction::RecordEvent(PodEvent::scheduled(pod, &node)),
-                ]);
-            }
-            RequestResult::Bind(
-                BindRequest {
-                    pod,
-                    node,
-                    attempts,
-                },
-                Err(error),
-            ) => {
-                self.actions.push_back(SchedulerAction::RecordAttempt {
-                    result: AttemptResult::Error,
-                    attempts,
-                });
-                self.retry(&pod, &node, now);
-                self.report_request_error(pod, &error);
-            }
+            RequestResult::Bind(request, result) => self.finish_binding(request, result, now),
             // The pod waits until the watch shows its claims as bound.
             RequestResult::Volume(_, Ok(())) => {}
             RequestResult::Volume(request, Err(error)) => {
@@ -110,6 +79,39 @@ impl Scheduler {
                     Ok(()) => self.bind(pod, node),
                     Err(error) => self.fail(pod, &node, error.to_string(), now),
                 }
+            }
+        }
+    }
+
+    fn finish_binding(
+        &mut self,
+        request: BindRequest,
+        result: Result<(), ClientError>,
+        now: MonotonicTime,
+    ) {
+        let BindRequest {
+            pod,
+            node,
+            attempts,
+        } = request;
+
+        match result {
+            Ok(()) => {
+                self.queue.bound(&pod.key, &pod.uid);
+                self.actions.push_back(SchedulerAction::RecordAttempt {
+                    result: AttemptResult::Scheduled,
+                    attempts,
+                });
+                let event = PodEvent::scheduled(pod, &node);
+                self.actions.push_back(SchedulerAction::RecordEvent(event));
+            }
+            Err(error) => {
+                self.actions.push_back(SchedulerAction::RecordAttempt {
+                    result: AttemptResult::Error,
+                    attempts,
+                });
+                self.retry(&pod, &node, now);
+                self.report_request_error(pod, &error);
             }
         }
     }
@@ -151,10 +153,8 @@ impl Scheduler {
         });
 
         self.retry(&pod, node, now);
-        self.actions
-            .push_back(SchedulerAction::RecordEvent(PodEvent::failed_scheduling(
-                pod, message,
-            )));
+        let event = PodEvent::failed_scheduling(pod, message);
+        self.actions.push_back(SchedulerAction::RecordEvent(event));
     }
 
     /// Frees the node of an assumed pod that was not bound, and returns the pod to the queue.

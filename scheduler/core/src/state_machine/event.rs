@@ -16,7 +16,8 @@ use crate::devices::DeviceChange;
 
 /// Change of an object, measurement, or result of a request.
 pub enum SchedulerEvent<'a> {
-    /// A pod is new or has changed. The scheduler copies only what it needs, so the caller can keep its pods packed.
+    /// A pod is new or has changed. The scheduler copies only what it needs, so the caller can keep
+    /// its pods packed.
     PodApplied(&'a Pod),
     /// A pod was deleted.
     PodDeleted(&'a ObjectKey),
@@ -30,8 +31,8 @@ pub enum SchedulerEvent<'a> {
     Storage(StorageChange),
     /// Change of an object of Dynamic Resource Allocation.
     Devices(DeviceChange),
-    /// The first lists of all kinds, except those of devices, have been passed completely. No pod is scheduled before,
-    /// because nodes would seem to have room.
+    /// The caller has passed the complete first list of each kind, apart from the kinds for
+    /// devices. No pod is scheduled before this event, because nodes would seem to have room.
     Synced,
     /// Measured usage of the nodes.
     Usage {

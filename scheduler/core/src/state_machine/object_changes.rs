@@ -1,4 +1,5 @@
-//! Changes of API objects: each updates the cache, and requeues the unschedulable pods that it may help.
+//! Changes of API objects: each updates the cache, and requeues the unschedulable pods that it may
+//! help.
 
 use std::sync::Arc;
 
@@ -18,9 +19,9 @@ impl Scheduler {
     pub(super) fn set_pod(&mut self, pod: &Pod, now: MonotonicTime) {
         let info = self.cache.pod_info(pod);
         let is_pending = info.node.is_none() && !info.terminating && !info.finished;
-        let is_own = info.scheduler == self.name;
+        let is_responsible = info.scheduler == self.name;
 
-        if is_pending && is_own {
+        if is_pending && is_responsible {
             if info.may_use_claims() && !self.watches_devices {
                 self.watches_devices = true;
                 self.actions.push_back(SchedulerAction::WatchDevices);
@@ -30,10 +31,11 @@ impl Scheduler {
             self.queue.remove(&info.key);
         }
 
-        // The nominations of other schedulers are only known from the status.
+        // The nominations of other schedulers are known only from the pod's status, so the status
+        // overrides the cache.
         let node = self.cache.node_of(&info.key).cloned();
         let is_outdated = is_pending
-            && !is_own
+            && !is_responsible
             && self.cache.nominated_node(&info.key) != info.nominated_node.as_ref();
         let released = if is_outdated {
             self.cache.remove_pod(&info.key)

@@ -14,7 +14,8 @@ use crate::schedule::ScheduleResult;
 // === impl Scheduler ===
 
 impl Scheduler {
-    /// Makes the decision for the next pod. Returns false if there is none, or if no further request may be in flight.
+    /// Makes the decision for the next pod. Returns false if there is none, or if no further
+    /// request may be in flight.
     pub fn schedule_one(&mut self, now: ClockReading, mut rng: &mut dyn RngCore) -> bool {
         if !self.may_start_attempt() {
             return false;
@@ -96,20 +97,20 @@ impl Scheduler {
             },
         ]);
 
-        match &result {
+        match result {
             Ok(preemption) => {
-                self.delete_victims(pod, preemption, now);
+                self.delete_victims(pod, &preemption, now);
                 // The next attempt repeats deletions that have failed.
                 self.queue.failed(&pod.key, &pod.uid, now.moment);
+                Ok(())
             }
-            Err(reason) => self.queue.unschedulable(
-                &pod.key,
-                &pod.uid,
-                reason.resolved_by(diagnosis),
-                now.moment,
-            ),
+            Err(reason) => {
+                let resolved_by = reason.resolved_by(diagnosis);
+                self.queue
+                    .unschedulable(&pod.key, &pod.uid, resolved_by, now.moment);
+                Err(reason)
+            }
         }
-        result.map(drop)
     }
 
     fn delete_victims(
@@ -118,11 +119,11 @@ impl Scheduler {
         preemption: &Preemption,
         now: ClockReading,
     ) {
-        for victim in preemption
-            .victims
-            .iter()
-            .filter(|victim| !victim.terminating)
-        {
+        for victim in &preemption.victims {
+            if victim.terminating {
+                continue;
+            }
+
             let event = PodEvent::preempted(Arc::clone(victim), preemptor, &preemption.node);
             self.actions.push_back(SchedulerAction::RecordEvent(event));
 

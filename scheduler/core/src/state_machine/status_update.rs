@@ -43,8 +43,8 @@ impl StatusUpdate {
         }
     }
 
-    /// Returns the patch for the latest known version of the pod. `None` if the pod already has this status, or was
-    /// bound or replaced in the meantime.
+    /// Returns the patch for the latest known version of the pod. `None` if the pod already has
+    /// this status, or was bound or replaced in the meantime.
     pub fn write(&self, current: &Pod, now: ClockReading) -> Option<ApiWrite> {
         if current.uid() != self.pod.uid || node_name(current).is_some() || self.is_written(current)
         {
@@ -81,11 +81,11 @@ impl StatusUpdate {
     }
 
     fn is_written(&self, current: &Pod) -> bool {
-        let has_condition = current.condition("PodScheduled").is_some_and(|known| {
-            known.status == "False"
-                && known.reason.as_deref() == Some("Unschedulable")
-                && known.message.as_ref() == Some(&self.message)
-                && known.observed_generation == current.metadata.generation
+        let has_condition = current.condition("PodScheduled").is_some_and(|condition| {
+            condition.status == "False"
+                && condition.reason.as_deref() == Some("Unschedulable")
+                && condition.message.as_ref() == Some(&self.message)
+                && condition.observed_generation == current.metadata.generation
         });
         let nominated_node = current
             .status
