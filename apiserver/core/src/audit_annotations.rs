@@ -10,10 +10,12 @@ use parking_lot::{Mutex, MutexGuard};
 pub(crate) const DECISION: &str = "authorization.k8s.io/decision";
 /// Key of the reason for the authorization decision.
 pub(crate) const REASON: &str = "authorization.k8s.io/reason";
-/// Prefix of the keys with the patches of webhooks. They contain data of the object, so they need the level `Request`.
+/// Prefix of the keys with the patches of webhooks. They contain data of the object, so they need
+/// the level `Request`.
 pub(crate) const PATCH_PREFIX: &str = "patch.webhook.admission.k8s.io/";
 
-/// Annotations of one request, shared by all clones. The default discards them, for requests that are not audited.
+/// Annotations of one request, shared by all clones. The default discards them, for requests that
+/// are not audited.
 #[derive(Clone, Debug, Default)]
 pub struct AuditAnnotations(Option<Arc<Mutex<BTreeMap<String, String>>>>);
 
@@ -30,7 +32,8 @@ impl AuditAnnotations {
         self.0.is_some()
     }
 
-    /// Adds an annotation unless its key exists: a webhook cannot replace the decision of the authorizer.
+    /// Adds an annotation unless its key exists: a webhook cannot replace the decision of the
+    /// authorizer.
     pub(crate) fn add(&self, key: impl Display, value: impl Display) {
         if let Some(mut entries) = self.lock() {
             entries

@@ -1,5 +1,5 @@
-//! Authenticates bearer tokens: checks signature, validity period, audience, and the objects that a token is bound
-//! to.
+//! Authenticates bearer tokens: checks signature, validity period, audience, and the objects that a
+//! token is bound to.
 
 use std::collections::BTreeMap;
 
@@ -29,9 +29,9 @@ pub const EXTRA_NODE_UID: &str = "authentication.kubernetes.io/node-uid";
 /// Key in the user's `extra`: id of the token.
 pub const EXTRA_CREDENTIAL: &str = "authentication.kubernetes.io/credential-id";
 
-/// Allowed clock difference in seconds. A token also stays valid this long after the `deletionTimestamp` of an
-/// object that it is bound to.
-const LEEWAY: i64 = 60;
+/// Allowed clock difference in seconds. A token also stays valid this long after the
+/// `deletionTimestamp` of an object that it is bound to.
+const LEEWAY_SECONDS: i64 = 60;
 
 /// Reason why a token is rejected.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -60,7 +60,8 @@ pub enum TokenError {
     /// A required claim is missing.
     #[error("token has no claim {0:?}")]
     Claim(&'static str),
-    /// The service account, pod, secret or node was deleted, or replaced by another one with the same name.
+    /// The service account, pod, secret or node was deleted, or replaced by another one with the
+    /// same name.
     #[error("the {kind} {name:?} that the token is bound to has been deleted or replaced")]
     BoundObjectGone {
         /// Kind of the object.
@@ -71,6 +72,10 @@ pub enum TokenError {
 }
 
 /// Authenticates a token for the API server itself.
+///
+/// # Errors
+///
+/// Fails unless the token is a valid bootstrap token, or [`verify`] accepts it.
 pub fn authenticate(
     snapshot: &Snapshot,
     config: &ApiServerConfig,
@@ -83,7 +88,13 @@ pub fn authenticate(
     verify(snapshot, config, token, &config.audiences, now).map(|(user, _)| user)
 }
 
-/// Returns the user of `token`, and those of `audiences` that the token is for.
+/// Returns the user of a service account token, and the subset of `audiences` that the token is
+/// for.
+///
+/// # Errors
+///
+/// Fails if the signature, issuer, validity period or audience is wrong, or if an object that the
+/// token is bound to no longer exists.
 pub fn verify(
     snapshot: &Snapshot,
     config: &ApiServerConfig,
@@ -91,14 +102,8 @@ pub fn verify(
     audiences: &[String],
     now: Timestamp,
 ) -> Result<(User, Vec<String>), TokenError> {
-    check_claims(
-        snapshot,
-        config,
-        token,
-        &jwt::verify(&config.signing_keys, token)?,
-        audiences,
-        now,
-    )
+    let claims = jwt::verify(&config.signing_keys, token)?;
+    check_claims(snapshot, config, token, &claims, audiences, now)
 }
 
 /// Like [`verify`], for a token with these claims whose signature is known to be valid.
@@ -115,6 +120,7 @@ pub(crate) fn check_claims(
         let shared = shared_audiences(&config.audiences.as_slice().into(), audiences)?;
         return Ok((token_secret::user(snapshot, token, claims, now)?, shared));
     }
+
     if claims["iss"].as_str() != Some(&config.issuer) {
         return Err(TokenError::Issuer);
     }
@@ -123,19 +129,20 @@ pub(crate) fn check_claims(
     }
     if claims["nbf"]
         .as_i64()
-        .is_some_and(|from| now.as_second() + LEEWAY < from)
+        .is_some_and(|not_before| now.as_second() + LEEWAY_SECONDS < not_before)
     {
         return Err(TokenError::NotYetValid);
     }
+
     let shared = shared_audiences(&claims["aud"], audiences)?;
     Ok((bound_user(snapshot, claims, now)?, shared))
 }
 
-/// Returns those of `audiences` that a claim names. Fails if there is none.
+/// Returns the subset of `audiences` that the `aud` claim names. Fails if the subset is empty.
 fn shared_audiences(claim: &Value, audiences: &[String]) -> Result<Vec<String>, TokenError> {
     let is_for = |audience: &str| match claim {
-        Value::String(one) => one == audience,
-        Value::Array(all) => all.iter().any(|a| a.as_str() == Some(audience)),
+        Value::String(name) => name == audience,
+        Value::Array(names) => names.iter().any(|name| name.as_str() == Some(audience)),
         _ => false,
     };
     let shared: Vec<String> = audiences
@@ -163,6 +170,7 @@ fn bound_user(snapshot: &Snapshot, claims: &Value, now: Timestamp) -> Result<Use
         .as_str()
         .ok_or(TokenError::Claim("kubernetes.io.serviceaccount.name"))?;
     check_bound("serviceaccounts", "service account", namespace, account)?;
+
     let mut extra = BTreeMap::new();
     if private["pod"].is_object() {
         check_bound("pods", "pod", namespace, &private["pod"])?;
@@ -183,6 +191,7 @@ fn bound_user(snapshot: &Snapshot, claims: &Value, now: Timestamp) -> Result<Use
     if let Some(id) = claims["jti"].as_str() {
         extra.insert(EXTRA_CREDENTIAL.into(), vec![format!("JTI={id}")]);
     }
+
     let uid = account["uid"].as_str().unwrap_or_default().to_owned();
     Ok(User {
         uid,
@@ -197,7 +206,8 @@ fn add_extra(extra: &mut BTreeMap<String, Vec<String>>, key: &str, value: &Value
     }
 }
 
-/// Checks that the referenced object still exists with the same UID, and has not passed its `deletionTimestamp`.
+/// Checks that the referenced object still exists with the same UID, and has not passed its
+/// `deletionTimestamp`.
 fn check_bound_object(
     snapshot: &Snapshot,
     plural: &str,
@@ -218,7 +228,8 @@ fn check_bound_object(
         .and_then(|json| json_scan::text(json, &["metadata", "deletionTimestamp"]));
     let deleted = deletion
         .and_then(|time| time.parse::<Timestamp>().ok())
-        .is_some_and(|time| time.as_second() + LEEWAY < now.as_second());
+        .is_some_and(|time| time.as_second() + LEEWAY_SECONDS < now.as_second());
+
     match uid {
         Some(uid) if !deleted && reference["uid"].as_str() == Some(&uid) => Ok(()),
         _ => Err(TokenError::BoundObjectGone {

@@ -57,8 +57,8 @@ impl<'a> AuthzAttributes<'a> {
         }
     }
 
-    /// Returns the attributes of a request. `method_verb` is the lower-case HTTP method, the verb of non-resource
-    /// requests.
+    /// Returns the attributes of a request. `method_verb` is the lower-case HTTP method, the verb
+    /// of non-resource requests.
     pub fn of(info: &'a RequestInfo, method_verb: &'a str) -> AuthzAttributes<'a> {
         if !info.is_resource {
             return AuthzAttributes {
@@ -82,9 +82,10 @@ impl<'a> AuthzAttributes<'a> {
 
     /// Returns the resource with its subresource, such as `pods/log`.
     pub fn full_resource(&self) -> String {
-        match self.subresource.is_empty() {
-            true => self.resource.to_owned(),
-            false => format!("{}/{}", self.resource, self.subresource),
+        if self.subresource.is_empty() {
+            self.resource.to_owned()
+        } else {
+            format!("{}/{}", self.resource, self.subresource)
         }
     }
 }

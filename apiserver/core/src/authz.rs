@@ -1,5 +1,8 @@
-//! Authorization: `system:masters` may do everything, the node authorizer checks nodes, and RBAC applies to
-//! everyone.
+//! Authorization decides whether a user may make a request.
+//!
+//! The group `system:masters` may do everything, and a node whose name another host has taken may
+//! do nothing. For all other users, a request is allowed if one of three authorizers allows it: the
+//! authorizer for preview logins, the [`node`] authorizer, or RBAC.
 
 use api::status::{GroupResource, Status};
 
@@ -30,6 +33,8 @@ pub fn authorize(
     if previews::allows(state.snapshot, user, attributes) {
         return AuthzDecision::Allow("login for previews".to_owned());
     }
+
+    // If RBAC does not allow the request either, report the reason of the node authorizer.
     let mut reason = String::new();
     if let Some(node) = user.node() {
         match node::authorize(state, node, attributes) {
@@ -43,7 +48,11 @@ pub fn authorize(
     }
 }
 
-/// Checks that a user may make a request. The error is the 403 response.
+/// Checks that a user may make a request.
+///
+/// # Errors
+///
+/// Returns the 403 response if no authorizer allows the request.
 pub fn check(
     state: &ClusterState<'_>,
     user: &User,
@@ -53,6 +62,10 @@ pub fn check(
 }
 
 /// Like [`check`], and records the decision for the audit log.
+///
+/// # Errors
+///
+/// Returns the 403 response if no authorizer allows the request.
 pub fn check_audited(
     state: &ClusterState<'_>,
     user: &User,
@@ -70,7 +83,7 @@ pub fn check_audited(
     }
 }
 
-/// Records a decision for the audit log. The first one of a request stays.
+/// Records a decision for the audit log. Only the first decision of a request is kept.
 pub fn audit_decision(is_allowed: bool, audit: &AuditAnnotations) {
     audit.add(DECISION, if is_allowed { "allow" } else { "forbid" });
 }

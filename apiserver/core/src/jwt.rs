@@ -61,6 +61,10 @@ impl KeyPair {
 
 impl SigningKey {
     /// Parses a private key: P-256 in PKCS#8 format (DER). `random` is used for signatures.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`JwtError::Key`] if the key has another format or curve.
     pub fn parse(
         private_key: &[u8],
         random: impl SecureRandom + Send + Sync + 'static,
@@ -74,6 +78,10 @@ impl SigningKey {
     }
 
     /// Creates an Ed25519 key from a 32 byte seed. Its signatures are deterministic.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`JwtError::Key`] if the seed has another length.
     pub fn from_seed(seed: &[u8]) -> Result<SigningKey, JwtError> {
         let pair = Ed25519KeyPair::from_seed_unchecked(seed).map_err(|_| JwtError::Key)?;
         Ok(SigningKey::new(KeyPair::EdDsa(pair)))
@@ -104,14 +112,19 @@ impl SigningKey {
     }
 
     /// Creates a token with these claims.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`JwtError::Random`] if the source of random numbers fails.
     pub fn sign(&self, claims: &Value) -> Result<String, JwtError> {
         let header = json!({"alg": self.algorithm(), "kid": self.id, "typ": "JWT"});
         let mut token = BASE64.encode(header.to_string());
         token.push('.');
         BASE64.encode_string(claims.to_string(), &mut token);
+
         let signature = match &*self.pair {
             KeyPair::Es256(pair, random) => pair
-                .sign(&**random, token.as_bytes())
+                .sign(random.as_ref(), token.as_bytes())
                 .map_err(|_| JwtError::Random)?,
             KeyPair::EdDsa(pair) => pair.sign(token.as_bytes()),
         };
@@ -125,12 +138,17 @@ impl SigningKey {
         let public = self.pair.public_key();
         let mut jwk = match *self.pair {
             // An uncompressed point: one byte for the format, then both coordinates.
-            KeyPair::Es256(..) => json!({"kty": "EC", "crv": "P-256",
-                "x": BASE64.encode(&public[1..33]), "y": BASE64.encode(&public[33..])}),
+            KeyPair::Es256(..) => json!({
+                "kty": "EC",
+                "crv": "P-256",
+                "x": BASE64.encode(&public[1..33]),
+                "y": BASE64.encode(&public[33..]),
+            }),
             KeyPair::EdDsa(_) => {
                 json!({"kty": "OKP", "crv": "Ed25519", "x": BASE64.encode(public)})
             }
         };
+
         jwk["alg"] = self.algorithm().into();
         jwk["use"] = "sig".into();
         jwk["kid"] = self.id().into();
@@ -149,12 +167,18 @@ impl SigningKey {
 }
 
 /// Returns the claims of `token` if one of `keys` signed it.
+///
+/// # Errors
+///
+/// Fails if the token is malformed, or if none of the keys has its algorithm and verifies its
+/// signature.
 pub fn verify(keys: &[SigningKey], token: &str) -> Result<Value, JwtError> {
     let (message, signature) = token.rsplit_once('.').ok_or(JwtError::Malformed)?;
     let (header, claims) = message.split_once('.').ok_or(JwtError::Malformed)?;
     let decode = |part: &str| BASE64.decode(part).map_err(|_| JwtError::Malformed);
     let header: Value =
         serde_json::from_slice(&decode(header)?).map_err(|_| JwtError::Malformed)?;
+
     let mut keys = keys
         .iter()
         .filter(|key| header["alg"] == key.algorithm())
@@ -162,6 +186,7 @@ pub fn verify(keys: &[SigningKey], token: &str) -> Result<Value, JwtError> {
     if keys.peek().is_none() {
         return Err(JwtError::Algorithm);
     }
+
     let signature = decode(signature)?;
     if !keys.any(|key| key.verifies(message.as_bytes(), &signature)) {
         return Err(JwtError::Signature);

@@ -1,4 +1,7 @@
 //! Creates the records of logins, and decides whether a login is still valid (ADR 074).
+//!
+//! A *login* is a user whose client certificate contains the UID of its *record*, a Secret.
+//! Deleting the record revokes the certificate.
 
 use admin_types::logins::{
     CREATOR_KEY, Login, LoginRequest, NAMESPACE, PREVIEWS, SECRET_TYPE, USER_KEY, USER_PREFIX,
@@ -20,7 +23,8 @@ use crate::{json_scan, storage_keys, system_objects};
 
 /// Whether the user is a login whose record was deleted. `false` for all other users.
 ///
-/// A record that is created again has another UID, and a finalizer does not keep one valid.
+/// A record that is created again has another UID, so it does not revive the login. A terminating
+/// record counts as deleted.
 pub fn is_revoked(snapshot: &Snapshot, user: &User) -> bool {
     if !user.name.starts_with(USER_PREFIX) {
         return false;
@@ -79,8 +83,8 @@ pub fn create(
     Ok((Login { user, uid }, txn))
 }
 
-/// Returns the login whose certificate the caller may renew. It comes from the certificate, not from the content of the
-/// record, so whoever can write Secrets cannot change its permissions.
+/// Returns the login whose certificate the caller may renew. It comes from the certificate, not
+/// from the content of the record, so whoever can write Secrets cannot change its permissions.
 ///
 /// # Errors
 /// If the caller is no valid login.

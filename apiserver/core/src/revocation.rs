@@ -1,6 +1,6 @@
-//! Decides whether a credential that has authenticated a user still does (ADR 073).
+//! Decides whether a credential that has authenticated a user is still valid (ADR 073).
 //!
-//! The server asks for each request, and regularly for each open connection and stream.
+//! The server checks this for each request, and regularly for each open connection and stream.
 
 use std::sync::OnceLock;
 
@@ -25,13 +25,14 @@ use crate::{jwt, logins, node_names};
 /// Reason why a credential does not authenticate its user any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Revocation {
-    /// The certificate or token has expired, its CA or signing key was pruned, or its bound object was deleted.
+    /// The certificate or token has expired, its CA or signing key was pruned, or its bound object
+    /// was deleted.
     Invalid,
     /// The login was revoked.
     Login,
     /// The server was removed from the cluster.
     ServerRemoved,
-    /// The certificate of a node is outside its validity, and allows only this.
+    /// The certificate of a node is outside its validity period, and allows only the given access.
     NodeOutOfDate(NodeAccess),
     /// The deletion of the Node was requested.
     NodeDeleted,
@@ -42,25 +43,33 @@ pub enum Revocation {
 /// Bearer token that has authenticated a request.
 pub struct Token {
     text: String,
-    /// Id of the signing key, and the claims. They are looked up once, so that later checks verify no signature.
+    /// Id of the signing key, and the claims. They are looked up once, so that later checks verify
+    /// no signature.
     signed: OnceLock<Option<(String, Value)>>,
 }
 
 /// Checks a client certificate of a trusted CA.
 ///
 /// The start of the validity is left to the handshake: a clock that is set back revokes nothing.
+///
+/// # Errors
+///
+/// Returns why the certificate no longer authenticates the user.
 pub fn check_certificate(
     snapshot: &Snapshot,
     user: &User,
     key: &CertifiedKey,
     now: Timestamp,
 ) -> Result<(), Revocation> {
-    let Some(node) = user.node().filter(|_| !user.uid.is_empty()) else {
-        return if now > key.not_after {
-            Err(Revocation::Invalid)
-        } else {
-            check_login(snapshot, user)
-        };
+    // Only a node with a UID is bound to a claim on its name.
+    let node = match user.node() {
+        Some(node) if !user.uid.is_empty() => node,
+        _ => {
+            if now > key.not_after {
+                return Err(Revocation::Invalid);
+            }
+            return check_login(snapshot, user);
+        }
     };
 
     let access = node_keys::access(snapshot, user, key, now);
@@ -71,13 +80,14 @@ pub fn check_certificate(
     match node_names::claimed_by(snapshot, node) {
         Some(uid) if uid == user.uid => Ok(()),
         Some(_) => Err(Revocation::NodeReplaced),
-        // The node of a local cluster has the UID of its Node, and no claim in a backup from before its first renewal.
+        // The node of a local cluster has the UID of its Node, and no claim in a backup from before
+        // its first renewal.
         None if node_names::active_node_uid(snapshot, node).as_ref() == Some(&user.uid) => Ok(()),
         None => Err(Revocation::NodeDeleted),
     }
 }
 
-/// Checks that the user is no revoked login.
+/// Checks that the user is not a revoked login.
 fn check_login(snapshot: &Snapshot, user: &User) -> Result<(), Revocation> {
     if logins::is_revoked(snapshot, user) {
         Err(Revocation::Login)
@@ -86,7 +96,8 @@ fn check_login(snapshot: &Snapshot, user: &User) -> Result<(), Revocation> {
     }
 }
 
-/// Whether `caller` is still allowed to make a long-running request. `headers` may impersonate another user.
+/// Whether `caller` is still allowed to make a long-running request. `headers` may impersonate
+/// another user.
 pub fn is_authorized(
     state: &ClusterState<'_>,
     caller: &User,
@@ -95,7 +106,8 @@ pub fn is_authorized(
 ) -> bool {
     let method = info.method_verb();
     let attributes = AuthzAttributes::of(info, &method);
-    // Also over a WebSocket, which is opened with GET.
+
+    // These streams need the verb `create` even over a WebSocket, which is opened with GET.
     let needs_create =
         is_for_pods(info) && matches!(attributes.subresource, "exec" | "attach" | "portforward");
     let create = AuthzAttributes {
@@ -121,7 +133,7 @@ fn is_for_pods(info: &RequestInfo) -> bool {
 // === impl Revocation ===
 
 impl Revocation {
-    /// Whether a server can come to this result only because its state lags behind.
+    /// Whether this result could be caused by a server whose state lags behind.
     pub fn may_be_stale(self) -> bool {
         !matches!(
             self,
@@ -131,15 +143,22 @@ impl Revocation {
 
     /// Whether the user may still make this request, without impersonation.
     pub fn allows(self, user: &User, info: &RequestInfo) -> bool {
-        let Some(node) = user.node().filter(|_| self != Self::Invalid) else {
+        if self == Self::Invalid {
+            return false;
+        }
+        let Some(node) = user.node() else {
             return false;
         };
 
+        // The CA is public.
+        if info.path == admin_types::CA {
+            return true;
+        }
+
         match self {
-            // The CA is public.
-            _ if info.path == admin_types::CA => true,
             Self::NodeOutOfDate(NodeAccess::Renewal) => info.path == admin_types::CERTIFICATE,
-            // The agent must see that its pods are deleted, and stop them: their replacements may use the same data.
+            // The agent must see that its pods are deleted, and stop them: their replacements may
+            // use the same data.
             Self::NodeDeleted => {
                 is_for_pods(info)
                     && matches!(info.verb, RequestVerb::List | RequestVerb::Watch)
@@ -149,7 +168,8 @@ impl Revocation {
         }
     }
 
-    /// Returns the response to a request of the user. `certificate` is that of a node.
+    /// Returns the response to a request of the user. `certificate` is the user's certificate if
+    /// the user is a node.
     pub fn rejection(
         self,
         user: &User,
@@ -164,7 +184,9 @@ impl Revocation {
             }
             (Self::NodeDeleted, _) => node_names::must_join(node),
             (Self::NodeReplaced, _) => {
-                let why = "another host has joined as this node; stop the agent, run `orlop reset`, then start the agent with --join, a new --token and another --node-name";
+                let why = "another host has joined as this node; stop the agent, run `orlop \
+                    reset`, then start the agent with --join, a new --token and another \
+                    --node-name";
                 Status::forbidden(
                     GroupResource {
                         group: "",
@@ -199,7 +221,12 @@ impl Token {
         }
     }
 
-    /// Checks a token of the cluster: a bootstrap token, or that of a service account.
+    /// Checks a token of the cluster: a bootstrap token or a service account token.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Revocation::Invalid`] if the token has expired, or if its signing key or an object
+    /// that it depends on is gone.
     pub fn check(
         &self,
         snapshot: &Snapshot,
@@ -239,6 +266,10 @@ impl Token {
 }
 
 /// Checks the ID token of an OIDC issuer. The server cannot know more than its expiry.
+///
+/// # Errors
+///
+/// Returns [`Revocation::Invalid`] if the token has expired.
 pub fn check_id_token(token: &str, now: Timestamp) -> Result<(), Revocation> {
     if oidc::has_expired(token, now) {
         Err(Revocation::Invalid)

@@ -44,7 +44,8 @@ impl User {
         }
     }
 
-    /// Returns the user of a client certificate: the common name and the organizations of its subject.
+    /// Returns the user of a client certificate: the common name and the organizations of its
+    /// subject.
     pub fn from_certificate(common_name: &str, organizations: &[String]) -> User {
         User::authenticated(common_name, organizations)
     }
@@ -52,7 +53,7 @@ impl User {
     /// Returns a user with these groups and `system:authenticated`.
     pub fn authenticated(name: &str, groups: &[String]) -> User {
         let mut groups = groups.to_vec();
-        if !groups.iter().any(|g| g == AUTHENTICATED) {
+        if !groups.iter().any(|group| group == AUTHENTICATED) {
             groups.push(AUTHENTICATED.into());
         }
         User {
@@ -78,20 +79,24 @@ impl User {
         self.in_group(MASTERS) || self.in_group(admin_types::logins::ADMINISTRATORS)
     }
 
-    /// Whether the load of other users must not delay this one: an administrator, or the sender of alerts.
+    /// Whether the load of other users must not delay this user: an administrator, or the sender of
+    /// alerts.
     pub fn is_exempt_from_limits(&self) -> bool {
         self.is_administrator() || self.name == ALERTS
     }
 
     /// Whether the user belongs to `group`.
     pub fn in_group(&self, group: &str) -> bool {
-        self.groups.iter().any(|g| g == group)
+        self.groups.iter().any(|name| name == group)
     }
 
     /// Returns the name of the node if the user is a node agent.
     pub fn node(&self) -> Option<&str> {
         let node = self.name.strip_prefix("system:node:")?;
-        (self.in_group(NODES) && !node.is_empty()).then_some(node)
+        if !self.in_group(NODES) || node.is_empty() {
+            return None;
+        }
+        Some(node)
     }
 
     /// Returns the user as the `UserInfo` of `authentication.k8s.io/v1`.

@@ -1,4 +1,5 @@
-//! Bodies of requests and responses in audit events. They are logged as JSON, whatever their encoding is.
+//! Bodies of requests and responses in audit events. They are logged as JSON, whatever their
+//! encoding is.
 
 use serde_json::{Map, Value};
 
@@ -27,17 +28,23 @@ impl AuditedBody {
         {
             return AuditedBody::default();
         }
+
         let is_patch = request.info.verb == RequestVerb::Patch;
         let is_logged = settings.level >= AuditLevel::Request;
-        let document = match is_patch {
-            true if !is_logged => None,
-            true => object::parse(&request.body)
-                .or_else(|| body::apply_config(request, &mut Vec::new()).ok()),
-            false => body::document(request, &mut Vec::new()).ok(),
+        let document = if !is_patch {
+            // Error ignored: the event is logged without an invalid body.
+            body::document(request, &mut Vec::new()).ok()
+        } else if is_logged {
+            // Error ignored: the event is logged without an invalid patch.
+            object::parse(&request.body)
+                .or_else(|| body::apply_config(request, &mut Vec::new()).ok())
+        } else {
+            None
         };
         let Some(document) = document else {
             return AuditedBody::default();
         };
+
         let identity: &[&str] = if is_patch {
             &[]
         } else {
@@ -51,13 +58,14 @@ impl AuditedBody {
         }
     }
 
-    /// Decodes the body of the response to a request for a resource, or that of an error.
+    /// Decodes the body of an error response, or of the response to a request for a resource.
     pub fn of_response(bytes: &[u8], settings: &AuditSettings) -> AuditedBody {
         // Error ignored: the event is logged without a body that is neither JSON nor protobuf.
         let document = object::parse(bytes).or_else(|| api::protobuf::decode_response(bytes).ok());
         let Some(document) = document else {
             return AuditedBody::default();
         };
+
         let is_status = document["kind"] == "Status" && document["apiVersion"] == "v1";
         let fields: &[&str] = if is_status {
             &["status", "message", "reason", "details"]
@@ -73,7 +81,8 @@ impl AuditedBody {
     }
 }
 
-/// Whether a response can quote logs, which are never audited, and objects that the policy may have excluded.
+/// Whether a response can quote logs, which are never audited, and objects that the policy may have
+/// excluded.
 fn quotes_other_resources(document: &Value) -> bool {
     let group = document["apiVersion"]
         .as_str()
@@ -82,25 +91,28 @@ fn quotes_other_resources(document: &Value) -> bool {
         && (document["kind"] == "Explanation" || document["kind"] == "Plan")
 }
 
+/// Copies the named fields, except for missing fields and empty strings.
 fn select(value: &Value, fields: &[&str]) -> Map<String, Value> {
-    let field = |name: &&str| {
-        Some((
-            (*name).to_owned(),
-            value.get(name).filter(|field| *field != "")?.clone(),
-        ))
-    };
-    fields.iter().filter_map(field).collect()
+    let mut selected = Map::new();
+    for &name in fields {
+        if let Some(field) = value.get(name)
+            && field != ""
+        {
+            selected.insert(name.to_owned(), field.clone());
+        }
+    }
+    selected
 }
 
 fn encode(mut document: Value, settings: &AuditSettings) -> String {
     if settings.omit_managed_fields {
         remove_managed_fields(&mut document, "/metadata");
         for (list, metadata) in [("items", "/metadata"), ("rows", "/object/metadata")] {
-            let items = document.get_mut(list).and_then(Value::as_array_mut);
-            items
-                .into_iter()
-                .flatten()
-                .for_each(|item| remove_managed_fields(item, metadata));
+            if let Some(Value::Array(items)) = document.get_mut(list) {
+                for item in items {
+                    remove_managed_fields(item, metadata);
+                }
+            }
         }
     }
     document.to_string()

@@ -1,4 +1,5 @@
-//! The audit `Event` of one request. It is completed while the request is handled, and encoded at each stage.
+//! The audit `Event` of one request. It is completed while the request is handled, and encoded at
+//! each stage.
 
 use std::net::IpAddr;
 
@@ -67,6 +68,7 @@ impl AuditEvent {
             "sourceIPs": source_ips(request.headers, request.peer),
             "requestReceivedTimestamp": api::time::format_micro(request.received),
         });
+
         if let Some(agent) = request.headers.get(header::USER_AGENT) {
             fields["userAgent"] = truncate(agent.as_bytes(), MAX_USER_AGENT).into();
         }
@@ -84,6 +86,7 @@ impl AuditEvent {
                 .map(|(field, value)| (field, truncate(value.as_bytes(), MAX_REFERENCE_FIELD)))
                 .collect();
         }
+
         AuditEvent {
             settings,
             is_authenticated: request.user.is_some(),
@@ -114,8 +117,8 @@ impl AuditEvent {
         self.request = body;
     }
 
-    /// Whether [`AuditEvent::set_response`] needs the body of a response with this status code. Other paths than those
-    /// of resources return keys and backups, which must never be logged.
+    /// Whether [`AuditEvent::set_response`] needs the body of a response with this status code.
+    /// Non-resource paths can return keys and backups, which must never be logged.
     pub fn needs_response_body(&self, code: u16) -> bool {
         code >= 400
             || (self.settings.level == AuditLevel::RequestResponse
@@ -138,16 +141,21 @@ impl AuditEvent {
         if self.settings.omit_stages.contains(&stage) {
             return None;
         }
+
         let mut annotations = self.annotations.to_map();
         annotations.retain(|key, _| {
             self.settings.level >= AuditLevel::Request || !key.starts_with(PATCH_PREFIX)
         });
         // Users without permissions must not be able to fill the log with bodies.
-        let request = Some(&self.request).filter(|_| {
-            annotations
-                .get(DECISION)
-                .is_some_and(|value| value == "allow")
-        });
+        let is_authorized = annotations
+            .get(DECISION)
+            .is_some_and(|value| value == "allow");
+        let request = if is_authorized {
+            Some(&self.request)
+        } else {
+            None
+        };
+
         let mut event = self.fields.clone();
         event["stage"] = json!(stage);
         event["stageTimestamp"] = api::time::format_micro(now).into();
@@ -164,6 +172,7 @@ impl AuditEvent {
         if !annotations.is_empty() {
             event["annotations"] = json!(annotations);
         }
+
         // The bodies are JSON already: append them before the closing brace.
         let mut line = event.to_string();
         line.pop();
@@ -206,8 +215,8 @@ fn truncate(text: &[u8], limit: usize) -> String {
     )
 }
 
-/// Returns the addresses in `X-Forwarded-For` and `X-Real-Ip`, then that of the connection. Clients can forge all but
-/// the last one.
+/// Returns the addresses in `X-Forwarded-For` and `X-Real-Ip`, followed by the peer address of the
+/// connection. Clients can forge all but the peer address.
 fn source_ips(headers: &HeaderMap, peer: IpAddr) -> Vec<IpAddr> {
     let text = |name: &str| {
         headers

@@ -1,5 +1,5 @@
-//! The audit `Policy`: the first rule that matches a request decides what is logged (`pkg/audit/policy` in
-//! `k8s.io/apiserver`).
+//! The audit `Policy`: the first rule that matches a request decides what is logged
+//! (`pkg/audit/policy` in `k8s.io/apiserver`).
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -61,6 +61,21 @@ pub struct AuditSettings {
 #[error("{0}")]
 pub struct AuditPolicyError(String);
 
+/// Reason why a rule is invalid. The message starts with the name of the field.
+#[derive(Debug, thiserror::Error)]
+enum RuleError {
+    #[error("level: must be one of None, Metadata, Request, RequestResponse")]
+    MissingLevel,
+    #[error("nonResourceURLs: cannot be combined with resources or namespaces")]
+    UrlsWithResources,
+    #[error("nonResourceURLs: {0:?} must begin with /, and only end with *")]
+    InvalidUrl(String),
+    #[error("resources: {0:?} is not the name of an API group")]
+    InvalidGroup(String),
+    #[error("resources: resourceNames requires at least one resource")]
+    NamesWithoutResource,
+}
+
 /// A rule. Empty lists match everything.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -101,10 +116,12 @@ impl AuditPolicy {
                 "expected `apiVersion: {API_VERSION}` and `kind: Policy`"
             )));
         }
+
         // Fields without a value, such as `users:`, count as absent.
         api::json::remove_nulls(&mut document);
         let policy: AuditPolicy = serde_json::from_value(document)
             .map_err(|error| AuditPolicyError(error.to_string()))?;
+
         if policy.rules.is_empty() {
             return Err(AuditPolicyError(
                 "rules: at least one rule is required".to_owned(),
@@ -117,8 +134,8 @@ impl AuditPolicy {
         Ok(policy)
     }
 
-    /// Returns what is logged about a request; `None` if nothing is. `user` is the user before impersonation, or `None`
-    /// if authentication has failed.
+    /// Returns what is logged about a request; `None` if nothing is. `user` is the user before
+    /// impersonation, or `None` if authentication has failed.
     pub fn evaluate(&self, user: Option<&User>, info: &RequestInfo) -> Option<AuditSettings> {
         let method = info.method_verb();
         let attributes = AuthzAttributes::of(info, &method);
@@ -137,20 +154,19 @@ impl AuditPolicy {
 // === impl Rule ===
 
 impl Rule {
-    fn validate(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), RuleError> {
         if self.level.is_none() {
-            return Err("level: must be one of None, Metadata, Request, RequestResponse".into());
+            return Err(RuleError::MissingLevel);
         }
         if self.is_for_resources() && !self.non_resource_urls.is_empty() {
-            return Err("nonResourceURLs: cannot be combined with resources or namespaces".into());
+            return Err(RuleError::UrlsWithResources);
         }
         for url in self.non_resource_urls.iter().filter(|url| *url != "*") {
             if !url.starts_with('/') || url.strip_suffix('*').unwrap_or(url).contains('*') {
-                return Err(format!(
-                    "nonResourceURLs: {url:?} must begin with /, and only end with *"
-                ));
+                return Err(RuleError::InvalidUrl(url.clone()));
             }
         }
+
         for GroupResources {
             group,
             resources,
@@ -158,12 +174,10 @@ impl Rule {
         } in &self.resources
         {
             if !matches!(group.as_str(), "" | "*") && !api::names::is_dns1123_subdomain(group) {
-                return Err(format!(
-                    "resources: {group:?} is not the name of an API group"
-                ));
+                return Err(RuleError::InvalidGroup(group.clone()));
             }
             if resources.is_empty() && !resource_names.is_empty() {
-                return Err("resources: resourceNames requires at least one resource".into());
+                return Err(RuleError::NamesWithoutResource);
             }
         }
         Ok(())
@@ -174,11 +188,11 @@ impl Rule {
     }
 
     fn matches_user(&self, user: Option<&User>) -> bool {
-        empty_or_any(&self.users, |name| {
-            user.is_some_and(|user| user.name == *name)
-        }) && empty_or_any(&self.user_groups, |group| {
-            user.is_some_and(|user| user.in_group(group))
-        })
+        let Some(user) = user else {
+            return self.users.is_empty() && self.user_groups.is_empty();
+        };
+        empty_or_any(&self.users, |name| user.name == *name)
+            && empty_or_any(&self.user_groups, |group| user.in_group(group))
     }
 
     fn matches_request(&self, request: &AuthzAttributes<'_>) -> bool {
@@ -209,8 +223,10 @@ impl GroupResources {
             && empty_or_any(&self.resources, |pattern| match pattern.split_once('/') {
                 None => pattern == "*" || (pattern == resource && subresource.is_empty()),
                 Some((name, "*")) => name == resource,
-                Some((name, below)) => {
-                    (name == "*" || name == resource) && !below.is_empty() && below == subresource
+                Some((name, subresource_pattern)) => {
+                    (name == "*" || name == resource)
+                        && !subresource_pattern.is_empty()
+                        && subresource_pattern == subresource
                 }
             })
     }

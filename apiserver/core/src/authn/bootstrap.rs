@@ -1,8 +1,8 @@
 //! Bootstrap tokens (`ID.SECRET`), which authenticate machines that have no certificate yet.
 //!
 //! Each token is a Secret `bootstrap-token-ID` in kube-system
-//! (<https://kubernetes.io/docs/reference/access-authn-authz/bootstrap-tokens/>). So tokens can be listed and
-//! revoked like any other object.
+//! (<https://kubernetes.io/docs/reference/access-authn-authz/bootstrap-tokens/>). So tokens can be
+//! listed and revoked like any other object.
 
 use admin_types::bootstrap_token::{GROUP, SECRET_PREFIX, SECRET_TYPE, SINGLE_USE};
 use api::status::Status;
@@ -40,12 +40,14 @@ pub(super) fn user(
     if !valid {
         return Err(TokenError::Bootstrap);
     }
+
     if let Some(expiration) = data("expiration") {
         let until: Timestamp = expiration.parse().map_err(|_| TokenError::Bootstrap)?;
         if now >= until {
             return Err(TokenError::BootstrapExpired);
         }
     }
+
     let mut groups = vec![GROUP.to_owned()];
     let extra_groups = data("auth-extra-groups").unwrap_or_default();
     let is_bootstrap_group = |group: &&str| {
@@ -63,22 +65,25 @@ pub(super) fn user(
     Ok(User::authenticated(&format!("{USER_PREFIX}{id}"), &groups))
 }
 
-/// Returns the transaction that deletes the token of `user`, if it has one that is for a single use.
+/// Returns the transaction that deletes the token of `user`; `None` unless the user has
+/// authenticated with a single-use token.
 ///
 /// # Errors
 /// If the token was deleted since it has authenticated the user.
 pub fn consume(snapshot: &Snapshot, user: &User) -> Result<Option<Txn>, ApiError> {
-    let id = user
-        .name
-        .strip_prefix(USER_PREFIX)
-        .filter(|_| user.in_group(GROUP));
-    let Some(key) = id.map(secret_key) else {
+    let Some(id) = user.name.strip_prefix(USER_PREFIX) else {
         return Ok(None);
     };
+    if !user.in_group(GROUP) {
+        return Ok(None);
+    }
+
+    let key = secret_key(id);
     let entry = snapshot.get(&key).ok_or_else(Status::unauthorized)?;
     if data(&entry.value(), SINGLE_USE).as_deref() != Some("true") {
         return Ok(None);
     }
+
     let txn = Txn::delete(key.clone());
     Ok(Some(txn.with_condition(
         key,
@@ -103,11 +108,11 @@ fn data(secret: &[u8], field: &str) -> Option<String> {
 }
 
 /// Compares two secrets in constant time.
-fn equal_in_constant_time(left: &[u8], valid: &[u8]) -> bool {
-    left.len() == valid.len()
+fn equal_in_constant_time(left: &[u8], right: &[u8]) -> bool {
+    left.len() == right.len()
         && left
             .iter()
-            .zip(valid)
+            .zip(right)
             .fold(0, |differs, (a, b)| differs | (a ^ b))
             == 0
 }

@@ -1,4 +1,5 @@
-//! User impersonation: evaluates the `Impersonate-` headers, and checks that the caller may impersonate the user.
+//! User impersonation: evaluates the `Impersonate-` headers, and checks that the caller may
+//! impersonate the user.
 
 use http::{HeaderMap, HeaderName};
 
@@ -30,14 +31,16 @@ pub fn impersonated_user(
     headers: &HeaderMap,
 ) -> Result<User, ApiError> {
     let requested = parse_headers(headers)?;
-    let user = AuthzAttributes::new("impersonate", "", "users");
+
+    // Each part of the identity needs its own permission.
+    let impersonate = AuthzAttributes::new("impersonate", "", "users");
     match service_account(&requested.name) {
         Some((namespace, name)) => {
             let attributes = AuthzAttributes {
                 resource: "serviceaccounts",
                 namespace,
                 name,
-                ..user
+                ..impersonate
             };
             authz::check(state, caller, &attributes)?;
         }
@@ -46,10 +49,11 @@ pub fn impersonated_user(
             caller,
             &AuthzAttributes {
                 name: &requested.name,
-                ..user
+                ..impersonate
             },
         )?,
     }
+
     for group in &requested.groups {
         authz::check(
             state,
@@ -57,25 +61,27 @@ pub fn impersonated_user(
             &AuthzAttributes {
                 resource: "groups",
                 name: group,
-                ..user
+                ..impersonate
             },
         )?;
     }
+
     if !requested.uid.is_empty() {
         let attributes = AuthzAttributes {
             group: AUTHENTICATION,
             resource: "uids",
             name: &requested.uid,
-            ..user
+            ..impersonate
         };
         authz::check(state, caller, &attributes)?;
     }
+
     for (key, values) in &requested.extra {
         for value in values {
             let extra = AuthzAttributes {
                 group: AUTHENTICATION,
                 resource: "userextras",
-                ..user
+                ..impersonate
             };
             authz::check(
                 state,
@@ -114,6 +120,7 @@ fn parse_headers(headers: &HeaderMap) -> Result<User, ApiError> {
             }
         }
     }
+
     if user.name.is_empty() {
         return Err(errors::bad_request(
             "requested impersonation of groups, uid or extra without impersonating a user",
@@ -134,18 +141,22 @@ fn service_account(user: &str) -> Option<(&str, &str)> {
     let (namespace, name) = user
         .strip_prefix("system:serviceaccount:")?
         .split_once(':')?;
-    (!namespace.is_empty() && !name.is_empty() && !name.contains(':')).then_some((namespace, name))
+    if namespace.is_empty() || name.is_empty() || name.contains(':') {
+        return None;
+    }
+    Some((namespace, name))
 }
 
 fn add_default_groups(user: User) -> User {
-    let mut user = match (user.groups.is_empty(), service_account(&user.name)) {
-        (true, Some((namespace, name))) => User {
+    let mut user = match service_account(&user.name) {
+        Some((namespace, name)) if user.groups.is_empty() => User {
             uid: user.uid.clone(),
             extra: user.extra.clone(),
             ..User::service_account(namespace, name)
         },
         _ => user,
     };
+
     let default_group = if user.name == ANONYMOUS {
         UNAUTHENTICATED
     } else {
@@ -167,7 +178,8 @@ mod tests {
     use crate::jwt::SigningKey;
     use crate::user::MASTERS;
 
-    /// Impersonates a user with these headers. `expected` is `name groups`, or the status code of the error.
+    /// Impersonates a user with these headers. `expected` is `name groups`, or the status code of
+    /// the error.
     fn check(caller: &User, headers: &[(&str, &str)], expected: &str) {
         let snapshot = Snapshot::default();
         let derived = StateIndexes::build(&snapshot);
@@ -212,7 +224,8 @@ mod tests {
         check(
             &admin,
             &[("Impersonate-User", "system:serviceaccount:ns:robot")],
-            "system:serviceaccount:ns:robot system:serviceaccounts,system:serviceaccounts:ns,system:authenticated",
+            "system:serviceaccount:ns:robot \
+             system:serviceaccounts,system:serviceaccounts:ns,system:authenticated",
         );
         check(
             &admin,

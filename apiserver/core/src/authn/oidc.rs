@@ -39,7 +39,8 @@ pub struct OidcIssuer {
     pub required: BTreeMap<String, String>,
     /// Accepted signing algorithms.
     pub algorithms: Vec<JwsAlgorithm>,
-    /// CA certificates for the issuer's server, PEM. `None`: those of the host.
+    /// CA certificates for the issuer's server in PEM format. With `None`, the host's CAs are
+    /// trusted.
     pub authority: Option<String>,
 }
 
@@ -162,40 +163,45 @@ impl OidcIssuer {
         ) {
             return Err(IdTokenError::UnknownKey);
         }
+
         self.check(&claims, now)?;
         self.user(&claims)
     }
 
     fn check(&self, claims: &Value, now: Timestamp) -> Result<(), IdTokenError> {
-        let claim = |name: &str| IdTokenError::Claim(name.to_owned());
+        let invalid_claim = |name: &str| IdTokenError::Claim(name.to_owned());
         if claims["iss"].as_str() != Some(&self.url) {
-            return Err(claim("iss"));
+            return Err(invalid_claim("iss"));
         }
+
         let seconds = |value: &Value| value.as_f64().map(|seconds| seconds as i64);
-        if now.as_second() >= seconds(&claims["exp"]).ok_or_else(|| claim("exp"))? {
+        if now.as_second() >= seconds(&claims["exp"]).ok_or_else(|| invalid_claim("exp"))? {
             return Err(IdTokenError::Expired);
         }
-        if seconds(&claims["nbf"]).is_some_and(|from| now.as_second() + LEEWAY_SECONDS < from) {
+        if seconds(&claims["nbf"])
+            .is_some_and(|not_before| now.as_second() + LEEWAY_SECONDS < not_before)
+        {
             return Err(IdTokenError::NotYet);
         }
+
         let audiences = strings(&claims["aud"]).unwrap_or_default();
         if !self
             .audiences
             .iter()
-            .any(|own| audiences.iter().any(|audience| audience == own))
+            .any(|accepted| audiences.iter().any(|audience| audience == accepted))
         {
             return Err(IdTokenError::Audience(self.audiences.clone()));
         }
+
         for (name, wanted) in &self.required {
-            let found = claims[name.as_str()].as_str().ok_or_else(|| claim(name))?;
+            let found = claims[name.as_str()]
+                .as_str()
+                .ok_or_else(|| invalid_claim(name))?;
             if found != wanted {
-                let claim = name.clone();
-                let found = found.to_owned();
-                let wanted = wanted.clone();
                 return Err(IdTokenError::Required {
-                    claim,
-                    found,
-                    wanted,
+                    claim: name.clone(),
+                    found: found.to_owned(),
+                    wanted: wanted.clone(),
                 });
             }
         }
@@ -203,40 +209,46 @@ impl OidcIssuer {
     }
 
     fn user(&self, claims: &Value) -> Result<User, IdTokenError> {
-        let claim = |name: &str| IdTokenError::Claim(name.to_owned());
+        let invalid_claim = |name: &str| IdTokenError::Claim(name.to_owned());
         let name = claims[self.username.claim.as_str()].as_str();
         let name = name
             .filter(|name| !name.is_empty())
-            .ok_or_else(|| claim(&self.username.claim))?;
+            .ok_or_else(|| invalid_claim(&self.username.claim))?;
         if self.username.claim == "email"
-            && claims.get("email_verified").is_some_and(|it| *it != true)
+            && claims
+                .get("email_verified")
+                .is_some_and(|verified| *verified != true)
         {
             return Err(IdTokenError::Unverified);
         }
         let name = format!("{}{name}", self.username.prefix);
+
         let mut groups = Vec::new();
         if let Some(mapping) = &self.groups
             && let Some(value) = claims.get(&mapping.claim).filter(|value| !value.is_null())
         {
-            let named = strings(value).ok_or_else(|| claim(&mapping.claim))?;
+            let names = strings(value).ok_or_else(|| invalid_claim(&mapping.claim))?;
             groups.extend(
-                named
+                names
                     .into_iter()
                     .map(|group| format!("{}{group}", mapping.prefix)),
             );
         }
-        // RBAC rules of the cluster trust names with this prefix.
+
+        // RBAC rules of the cluster trust names with this prefix, so an issuer must not assign
+        // them.
         if let Some(reserved) = std::iter::once(&name)
             .chain(&groups)
             .find(|name| name.starts_with("system:"))
         {
             return Err(IdTokenError::Name(reserved.clone()));
         }
+
         let mut user = User::authenticated(&name, &groups);
         if let Some(uid) = &self.uid {
             user.uid = claims[uid.as_str()]
                 .as_str()
-                .ok_or_else(|| claim(uid))?
+                .ok_or_else(|| invalid_claim(uid))?
                 .to_owned();
         }
         if let Some(id) = claims["jti"].as_str().filter(|id| !id.is_empty()) {
@@ -250,10 +262,10 @@ impl OidcIssuer {
 /// Converts a string or a list of strings to a list.
 fn strings(value: &Value) -> Option<Vec<String>> {
     match value {
-        Value::String(one) => Some(vec![one.clone()]),
-        Value::Array(all) => all
+        Value::String(text) => Some(vec![text.clone()]),
+        Value::Array(items) => items
             .iter()
-            .map(|each| each.as_str().map(str::to_owned))
+            .map(|item| item.as_str().map(str::to_owned))
             .collect(),
         _ => None,
     }

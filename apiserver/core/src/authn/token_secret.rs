@@ -1,5 +1,5 @@
-//! Tokens in Secrets of the type `kubernetes.io/service-account-token`. They have the claims of Kubernetes' legacy
-//! tokens, and are valid as long as their Secret contains them.
+//! Tokens in Secrets of the type `kubernetes.io/service-account-token`. They have the claims of
+//! Kubernetes' legacy tokens, and are valid as long as their Secret contains them.
 
 use api::component::token_secret::TOKEN;
 use base64::Engine as _;
@@ -54,6 +54,8 @@ pub(super) fn user(
     let secret = claim(SECRET)?;
     let account = claim(ACCOUNT)?;
     let uid = claim(ACCOUNT_UID)?;
+
+    // Deleting the Secret, or replacing its token, revokes the token.
     let stored = snapshot
         .get(&storage_keys::object("", "secrets", namespace, secret))
         .map(|entry| entry.value());
@@ -67,6 +69,7 @@ pub(super) fn user(
             name: secret.to_owned(),
         });
     }
+
     let reference = json!({"name": account, "uid": uid});
     check_bound_object(
         snapshot,

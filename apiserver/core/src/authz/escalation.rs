@@ -1,4 +1,8 @@
 //! RBAC privilege escalation check: users can grant only permissions that they have themselves.
+//!
+//! A granted rule may be covered by several of the user's rules together. So it is split into
+//! *pieces*, rules for one verb on one resource or path, and each piece must be covered by a single
+//! rule. The verbs `escalate` and `bind` exempt a user from the check.
 
 use api::json::fields::items;
 use api::kind::Kind;
@@ -30,65 +34,77 @@ pub(crate) fn check(
     if call.user.in_group(MASTERS) {
         return Ok(());
     }
+
     let is_one_of = |kinds: [&Kind; 2]| kinds.into_iter().any(|kind| call.is(kind));
     let is_role = is_one_of([kinds::ROLE, kinds::CLUSTER_ROLE]);
     let is_binding = is_one_of([kinds::ROLE_BINDING, kinds::CLUSTER_ROLE_BINDING]);
-    match (is_role, is_binding) {
-        (true, _) => {
-            let unchanged = old.is_some_and(|old| {
-                old["rules"] == new["rules"] && old["aggregationRule"] == new["aggregationRule"]
-            });
-            if unchanged || is_allowed(call, "escalate", &call.resource.plural, meta(new, "name")) {
-                return Ok(());
-            }
-            if new["aggregationRule"].is_object() {
-                return check_covered(call, new, &everything());
-            }
-            check_covered(call, new, &rules(&new["rules"]))
-        }
-        (_, true) => {
-            if old.is_some_and(|old| {
-                old["roleRef"] == new["roleRef"] && old["subjects"] == new["subjects"]
-            }) {
-                return Ok(());
-            }
-            let text = |field: &str| {
-                new["roleRef"][field]
-                    .as_str()
-                    .unwrap_or_default()
-                    .to_owned()
-            };
-            let reference = RoleRef {
-                kind: text("kind"),
-                name: text("name"),
-            };
-            let granted_kind = if reference.kind == kinds::ROLE.names.kind {
-                kinds::ROLE
-            } else {
-                kinds::CLUSTER_ROLE
-            };
-            let resource = granted_kind.names.plural;
-            if may_bind(call, resource, &reference.name) {
-                return Ok(());
-            }
-            let granted = call
-                .state
-                .derived
-                .rules()
-                .role(&reference, call.namespace())
-                .ok_or_else(|| {
-                    ApiError::from(Status::not_found(
-                        api::status::GroupResource {
-                            group: GROUP,
-                            resource,
-                        },
-                        &reference.name,
-                    ))
-                })?;
-            check_covered(call, new, granted)
-        }
-        _ => Ok(()),
+    if is_role {
+        check_role(call, new, old)
+    } else if is_binding {
+        check_binding(call, new, old)
+    } else {
+        Ok(())
     }
+}
+
+fn check_role(call: &RequestContext<'_>, new: &Value, old: Option<&Value>) -> Result<(), ApiError> {
+    let unchanged = old.is_some_and(|old| {
+        old["rules"] == new["rules"] && old["aggregationRule"] == new["aggregationRule"]
+    });
+    if unchanged || is_allowed(call, "escalate", &call.resource.plural, meta(new, "name")) {
+        return Ok(());
+    }
+
+    // An aggregated role can collect the rules of any other role.
+    if new["aggregationRule"].is_object() {
+        return check_covered(call, new, &everything());
+    }
+    check_covered(call, new, &rules(&new["rules"]))
+}
+
+fn check_binding(
+    call: &RequestContext<'_>,
+    new: &Value,
+    old: Option<&Value>,
+) -> Result<(), ApiError> {
+    if old.is_some_and(|old| old["roleRef"] == new["roleRef"] && old["subjects"] == new["subjects"])
+    {
+        return Ok(());
+    }
+
+    let text = |field: &str| {
+        new["roleRef"][field]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned()
+    };
+    let reference = RoleRef {
+        kind: text("kind"),
+        name: text("name"),
+    };
+    let granted_kind = if reference.kind == kinds::ROLE.names.kind {
+        kinds::ROLE
+    } else {
+        kinds::CLUSTER_ROLE
+    };
+    let resource = granted_kind.names.plural;
+    if may_bind(call, resource, &reference.name) {
+        return Ok(());
+    }
+
+    let Some(granted) = call
+        .state
+        .derived
+        .rules()
+        .role(&reference, call.namespace())
+    else {
+        let roles = api::status::GroupResource {
+            group: GROUP,
+            resource,
+        };
+        return Err(Status::not_found(roles, &reference.name).into());
+    };
+    check_covered(call, new, granted)
 }
 
 /// Whether the user may bind a role of this resource without having its permissions.
@@ -107,24 +123,25 @@ pub(crate) fn check_binding_to(
 
 /// Returns rules that allow every request.
 pub(crate) fn everything() -> Vec<PolicyRule> {
-    let all = || vec!["*".to_owned()];
+    let wildcard = || vec!["*".to_owned()];
     vec![
         PolicyRule {
-            verbs: all(),
-            api_groups: all(),
-            resources: all(),
+            verbs: wildcard(),
+            api_groups: wildcard(),
+            resources: wildcard(),
             ..PolicyRule::default()
         },
         PolicyRule {
-            verbs: all(),
-            non_resource_urls: all(),
+            verbs: wildcard(),
+            non_resource_urls: wildcard(),
             ..PolicyRule::default()
         },
     ]
 }
 
 fn rules(value: &Value) -> Vec<PolicyRule> {
-    // Error ignored: the authorizer decodes the same type, and a role with an invalid rule grants nothing.
+    // Error ignored: the authorizer decodes the same type, and a role with an invalid rule grants
+    // nothing.
     items(value)
         .iter()
         .filter_map(|rule| serde_json::from_value(rule.clone()).ok())
@@ -150,6 +167,7 @@ fn check_covered(
         work::charge(user_rules.len() * RULE_WORK);
         user_rules.iter().any(|held| covers(held, rule))
     };
+
     // Most rules are covered by one that the user has. Only the others have to be split.
     let remaining: Vec<&PolicyRule> = granted
         .iter()
@@ -160,16 +178,18 @@ fn check_covered(
         .fold(0usize, |sum, rule| sum.saturating_add(piece_count(rule)));
     if pieces > MAX_PIECES {
         let why = format!(
-            "cannot check whether user {:?} has these permissions: the rules stand for {pieces} combinations of verb, resource and name; at most {MAX_PIECES} can be checked",
+            "cannot check whether user {:?} has these permissions: the rules stand for {pieces} \
+             combinations of verb, resource and name; at most {MAX_PIECES} can be checked",
             call.user.name
         );
         return Err(call.forbidden(meta(new, "name"), why));
     }
+
     let mut missing: Vec<String> = remaining
         .into_iter()
         .flat_map(split)
         .filter(|rule| !is_held(rule))
-        .map(|r| format_rule(&r))
+        .map(|rule| format_rule(&rule))
         .collect();
     if missing.len() > MAX_REPORTED {
         let more = missing.len() - MAX_REPORTED;
@@ -230,32 +250,36 @@ fn split(rule: &PolicyRule) -> Vec<PolicyRule> {
 }
 
 /// Whether a rule of the user covers a rule for one verb and one resource or path.
-fn covers(own: &PolicyRule, piece: &PolicyRule) -> bool {
-    let all = |own: &[String], piece: &[String]| {
-        piece.iter().all(|p| own.iter().any(|o| o == "*" || o == p))
+fn covers(held: &PolicyRule, piece: &PolicyRule) -> bool {
+    let covers_all = |held: &[String], piece: &[String]| {
+        piece.iter().all(|value| {
+            held.iter()
+                .any(|allowed| allowed == "*" || allowed == value)
+        })
     };
-    if !all(&own.verbs, &piece.verbs) {
+    if !covers_all(&held.verbs, &piece.verbs) {
         return false;
     }
     if let Some(url) = piece.non_resource_urls.first() {
-        return own
+        return held
             .non_resource_urls
             .iter()
             .any(|pattern| pattern == url || path_matches(pattern, url));
     }
-    let named = own.resource_names.is_empty()
+
+    let covers_names = held.resource_names.is_empty()
         || (!piece.resource_names.is_empty()
             && piece
                 .resource_names
                 .iter()
-                .all(|n| own.resource_names.contains(n)));
-    named
-        && all(&own.api_groups, &piece.api_groups)
+                .all(|name| held.resource_names.contains(name)));
+    covers_names
+        && covers_all(&held.api_groups, &piece.api_groups)
         && piece.resources.iter().all(|resource| {
-            let (plain, sub) = resource.split_once('/').unwrap_or((resource, ""));
-            own.resources
-                .iter()
-                .any(|o| o == resource || resource_matches(o, plain, sub))
+            let (parent, subresource) = resource.split_once('/').unwrap_or((resource, ""));
+            held.resources.iter().any(|allowed| {
+                allowed == resource || resource_matches(allowed, parent, subresource)
+            })
         })
 }
 

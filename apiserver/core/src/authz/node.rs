@@ -1,4 +1,5 @@
-//! Node authorizer: an agent may read what the pods on its node need, and write the objects of its node.
+//! Node authorizer: an agent may read what the pods on its node need, and write the objects of its
+//! node.
 
 use api::component::pod_references;
 use api_typed::network_attachment;
@@ -11,7 +12,7 @@ use crate::{json_scan, pod_identity, storage_keys};
 mod volumes;
 
 /// Permissions of every node, as (verbs, group, resource).
-const ALWAYS: &[(&[&str], &str, &str)] = &[
+const STATIC_PERMISSIONS: &[(&[&str], &str, &str)] = &[
     (&["create"], "authentication.k8s.io", "tokenreviews"),
     (
         &["create"],
@@ -100,13 +101,13 @@ pub fn authorize(
             authorize_certificate_request(state, node, attributes)
         }
         (orlop_registry::GROUP, orlop_registry::IMAGES) => authorize_pull(state, node, attributes),
-        _ => always(attributes),
+        _ => authorize_static(attributes),
     }
 }
 
-fn always(attributes: &AuthzAttributes<'_>) -> AuthzDecision {
+fn authorize_static(attributes: &AuthzAttributes<'_>) -> AuthzDecision {
     let resource = attributes.full_resource();
-    let allowed = ALWAYS.iter().any(|(verbs, group, name)| {
+    let allowed = STATIC_PERMISSIONS.iter().any(|(verbs, group, name)| {
         *group == attributes.group && *name == resource && verbs.contains(&attributes.verb)
     });
     if allowed { allow() } else { no_opinion("") }
@@ -126,8 +127,9 @@ fn allow() -> AuthzDecision {
     AuthzDecision::Allow(String::new())
 }
 
-/// Whether a request reads only the Secrets in which controllers publish the configuration of the gateway. These contain
-/// the certificates that are served, so nodes need no access to the Secrets of Ingresses and Gateways.
+/// Whether a request reads only the Secrets in which controllers publish the configuration of the
+/// gateway. These contain the certificates that are served, so nodes need no access to the Secrets
+/// of Ingresses and Gateways.
 fn selects_gateway_fragments(attributes: &AuthzAttributes<'_>) -> bool {
     matches!(attributes.verb, "list" | "watch")
         && attributes.namespace == "kube-system"
@@ -135,7 +137,8 @@ fn selects_gateway_fragments(attributes: &AuthzAttributes<'_>) -> bool {
         && attributes.field_selector == "type=orlop.dev/gateway"
 }
 
-/// Secrets, ConfigMaps, claims and networks: a node may read single objects that one of its pods refers to.
+/// Secrets, ConfigMaps, claims and networks: a node may read single objects that one of its pods
+/// refers to.
 fn authorize_referenced(
     state: &ClusterState<'_>,
     node: &str,
@@ -150,8 +153,8 @@ fn authorize_referenced(
     check_reference(state, node, attributes)
 }
 
-/// Images: a node may pull those of the namespaces in which it has a pod. The pod need not name the image, since a build
-/// pulls its base images.
+/// Images: a node may pull from the namespaces in which it has a pod. The pod need not name the
+/// image, since a build pulls its base images.
 fn authorize_pull(
     state: &ClusterState<'_>,
     node: &str,
@@ -166,15 +169,16 @@ fn authorize_pull(
     no_opinion(format!("node '{node}' has no pod of this namespace"))
 }
 
-/// Whether a pod of the namespace is bound to the node. Mirror pods do not count, because nodes create them.
+/// Whether a pod of the namespace is bound to the node. Mirror pods do not count, because nodes
+/// create them.
 pub fn has_pod_in(state: &ClusterState<'_>, node: &str, namespace: &str) -> bool {
-    let any = memchr::memmem::Finder::new("");
+    let match_all = memchr::memmem::Finder::new("");
     !namespace.is_empty()
-        && pods_in(state, node, namespace, &any).any(|pod| !pod_references::is_mirror(&pod))
+        && pods_in(state, node, namespace, &match_all).any(|pod| !pod_references::is_mirror(&pod))
 }
 
-/// Service accounts: a node may read those of its pods and create tokens for them. Admission checks that each token
-/// is bound to a pod, and has an audience that the pod uses.
+/// Service accounts: a node may read the accounts of its pods and create tokens for them. Admission
+/// checks that each token is bound to a pod, and has an audience that the pod uses.
 fn authorize_service_account(
     state: &ClusterState<'_>,
     node: &str,
@@ -198,16 +202,17 @@ fn check_reference(
     node: &str,
     attributes: &AuthzAttributes<'_>,
 ) -> AuthzDecision {
-    // Claims of ephemeral volumes are named after the pod and the volume, so their name is not in the pod.
+    // Claims of ephemeral volumes are named after the pod and the volume, so their name is not in
+    // the pod.
     let is_claim = attributes.resource == "persistentvolumeclaims";
     let mention = memchr::memmem::Finder::new(if is_claim { "" } else { attributes.name });
-    let found = pods_in(state, node, attributes.namespace, &mention).any(|pod| {
+    let is_referenced = pods_in(state, node, attributes.namespace, &mention).any(|pod| {
         !pod_references::is_mirror(&pod)
-            && pod_references::references(&pod)
-                .iter()
-                .any(|it| it.resource == attributes.resource && it.name == attributes.name)
+            && pod_references::references(&pod).iter().any(|reference| {
+                reference.resource == attributes.resource && reference.name == attributes.name
+            })
     });
-    if found {
+    if is_referenced {
         allow()
     } else {
         no_relationship(node)
@@ -219,7 +224,7 @@ fn authorize_pods(
     node: &str,
     attributes: &AuthzAttributes<'_>,
 ) -> AuthzDecision {
-    let own = || {
+    let is_on_node = || {
         let key = storage_keys::object("", "pods", attributes.namespace, attributes.name);
         state.derived.node_of(&key) == Some(node)
     };
@@ -228,18 +233,20 @@ fn authorize_pods(
         ("", "list" | "watch") => {
             no_opinion("can only list/watch pods with spec.nodeName field selector")
         }
-        ("", "get") | ("", "delete") if own() => allow(),
-        ("status", "update" | "patch") if own() => allow(),
+        ("", "get") | ("", "delete") if is_on_node() => allow(),
+        ("status", "update" | "patch") if is_on_node() => allow(),
         ("", "create") | ("eviction", "create") => allow(),
         // The pod is deleted already. The agent gets a 404, which reveals nothing else.
-        ("", "get" | "delete") | ("status", "update" | "patch") if !exists(state, attributes) => {
+        ("", "get" | "delete") | ("status", "update" | "patch")
+            if !pod_exists(state, attributes) =>
+        {
             allow()
         }
         _ => no_relationship(node),
     }
 }
 
-fn exists(state: &ClusterState<'_>, attributes: &AuthzAttributes<'_>) -> bool {
+fn pod_exists(state: &ClusterState<'_>, attributes: &AuthzAttributes<'_>) -> bool {
     state
         .snapshot
         .get(&storage_keys::object(
@@ -251,7 +258,7 @@ fn exists(state: &ClusterState<'_>, attributes: &AuthzAttributes<'_>) -> bool {
         .is_some()
 }
 
-/// PodCertificateRequests: a node may read its own. NodeRestriction checks those that it creates.
+/// PodCertificateRequests: a node may read its own. NodeRestriction checks new objects.
 fn authorize_certificate_request(
     state: &ClusterState<'_>,
     node: &str,
@@ -270,7 +277,7 @@ fn authorize_certificate_request(
     }
 }
 
-/// ResourceSlices: a node may read and write its own. NodeRestriction checks those that it creates.
+/// ResourceSlices: a node may read and write its own. NodeRestriction checks new objects.
 fn authorize_resource_slice(
     state: &ClusterState<'_>,
     node: &str,
@@ -302,8 +309,8 @@ fn names_node(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttributes
         attributes.name,
     );
     let stored = state.snapshot.get(&key);
-    stored.is_some_and(|it| {
-        json_scan::text(&it.value(), &["spec", "nodeName"]).as_deref() == Some(node)
+    stored.is_some_and(|entry| {
+        json_scan::text(&entry.value(), &["spec", "nodeName"]).as_deref() == Some(node)
     })
 }
 
@@ -327,8 +334,9 @@ fn authorize_node(node: &str, attributes: &AuthzAttributes<'_>) -> AuthzDecision
     }
 }
 
-/// Leases: a node may write only its own Lease, which is its heartbeat. All nodes may read all Leases: these contain
-/// the revision of the services that each proxy has applied, and a pod is stopped only when no proxy routes to it.
+/// Leases: a node may write only its own Lease, which is its heartbeat. All nodes may read all
+/// Leases: these contain the revision of the services that each proxy has applied, and a pod is
+/// stopped only when no proxy routes to it.
 fn authorize_lease(node: &str, attributes: &AuthzAttributes<'_>) -> AuthzDecision {
     if attributes.namespace != "kube-node-lease" {
         return no_opinion("can only access leases in the \"kube-node-lease\" system namespace");
@@ -336,7 +344,7 @@ fn authorize_lease(node: &str, attributes: &AuthzAttributes<'_>) -> AuthzDecisio
     match attributes.verb {
         "create" => allow(),
         "get" | "update" | "patch" | "delete" if attributes.name == node => allow(),
-        _ if matches!(attributes.verb, "get" | "list" | "watch") => allow(),
+        "get" | "list" | "watch" => allow(),
         _ => no_opinion("can only access node lease with the same name as the requesting node"),
     }
 }

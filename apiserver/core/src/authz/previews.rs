@@ -9,7 +9,8 @@ use crate::authorizer::AuthzAttributes;
 use crate::user::User;
 use crate::{json_scan, storage_keys};
 
-/// Whether the user is such a login, and may make the request. The admission plugin Preview limits its writes.
+/// Returns whether the user is a login for previews that may make the request. The admission plugin
+/// Preview limits the content of its writes.
 pub(super) fn allows(snapshot: &Snapshot, user: &User, attributes: &AuthzAttributes<'_>) -> bool {
     let Some(prefix) = preview_prefix(&user.name) else {
         return false;
@@ -36,13 +37,15 @@ pub(super) fn allows(snapshot: &Snapshot, user: &User, attributes: &AuthzAttribu
         return false;
     }
 
-    // A deployment reads before it creates its namespace. A watch could outlast the creation by somebody else.
+    // `orlop deploy` reads before it creates its namespace, so reads in a missing namespace are
+    // allowed. Watches are not: they could still be open when somebody else creates the namespace.
     let Some(entry) = snapshot.get(&storage_keys::object("", namespaces, "", name)) else {
         let is_read = matches!(verb, "get" | "list") && subresource.is_empty();
         return is_read || (is_namespace && matches!(verb, "get" | "delete"));
     };
+
     let stored = entry.value();
     let creator = json_scan::text(&stored, &["metadata", "annotations", CREATOR]);
-    let is_own = creator.as_deref() == Some(user.name.as_str());
-    is_namespace && is_own && matches!(verb, "get" | "patch" | "delete")
+    let is_creator = creator.as_deref() == Some(user.name.as_str());
+    is_namespace && is_creator && matches!(verb, "get" | "patch" | "delete")
 }

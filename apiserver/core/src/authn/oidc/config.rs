@@ -1,4 +1,5 @@
-//! Configuration of OIDC issuers: the `--oidc-*` flags of kube-apiserver, or an `AuthenticationConfiguration`.
+//! Configuration of OIDC issuers: the `--oidc-*` flags of kube-apiserver, or an
+//! `AuthenticationConfiguration`.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +17,8 @@ pub struct OidcOptions {
     pub client_id: String,
     /// `--oidc-username-claim`. Default: `sub`.
     pub username_claim: Option<String>,
-    /// `--oidc-username-prefix`; `-` disables the prefix. Default: the issuer's URL and `#`, or no prefix for the
-    /// claim `email`.
+    /// `--oidc-username-prefix`; `-` disables the prefix. Default: the issuer's URL and `#`, or no
+    /// prefix for the claim `email`.
     pub username_prefix: Option<String>,
     /// `--oidc-groups-claim`.
     pub groups_claim: Option<String>,
@@ -69,6 +70,7 @@ impl OidcOptions {
                 "must be set with --oidc-issuer-url",
             ));
         }
+
         let claim = self.username_claim.unwrap_or_else(|| "sub".to_owned());
         let prefix = match self
             .username_prefix
@@ -80,6 +82,7 @@ impl OidcOptions {
             None if claim == "email" => String::new(),
             None => format!("{}#", self.issuer_url),
         };
+
         let mut required = BTreeMap::new();
         for pair in &self.required_claims {
             let (name, value) = pair.split_once('=').ok_or_else(|| {
@@ -90,6 +93,7 @@ impl OidcOptions {
             })?;
             required.insert(name.to_owned(), value.to_owned());
         }
+
         let mut algorithms = Vec::new();
         for name in &self.signing_algorithms {
             let known = JwsAlgorithm::parse(name);
@@ -100,6 +104,7 @@ impl OidcOptions {
         if algorithms.is_empty() {
             algorithms.push(JwsAlgorithm::RS256);
         }
+
         let groups_prefix = self.groups_prefix.unwrap_or_default();
         Ok(OidcIssuer {
             url: self.issuer_url,
@@ -119,12 +124,9 @@ impl OidcOptions {
 }
 
 fn check_url(field: &str, url: &str) -> Result<(), OidcConfigError> {
-    match url
-        .strip_prefix("https://")
-        .is_some_and(|rest| !rest.is_empty() && !rest.contains(['?', '#', '@']))
-    {
-        true => Ok(()),
-        false => Err(invalid(field, format!("{url:?} is not an https URL"))),
+    match url.strip_prefix("https://") {
+        Some(rest) if !rest.is_empty() && !rest.contains(['?', '#', '@']) => Ok(()),
+        _ => Err(invalid(field, format!("{url:?} is not an https URL"))),
     }
 }
 
@@ -208,28 +210,36 @@ pub fn issuers(text: &str) -> Result<Vec<OidcIssuer>, OidcConfigError> {
             "unexpected apiVersion or kind: {found}"
         )));
     }
+
     let issuers: Vec<OidcIssuer> = document
         .jwt
         .into_iter()
         .enumerate()
         .map(issuer)
         .collect::<Result<_, _>>()?;
-    for (at, each) in issuers.iter().enumerate() {
-        if issuers[..at].iter().any(|other| other.url == each.url) {
-            return Err(invalid(format!("jwt[{at}].issuer.url"), "Duplicate value"));
+    for (index, current) in issuers.iter().enumerate() {
+        if issuers[..index]
+            .iter()
+            .any(|earlier| earlier.url == current.url)
+        {
+            return Err(invalid(
+                format!("jwt[{index}].issuer.url"),
+                "Duplicate value",
+            ));
         }
     }
     Ok(issuers)
 }
 
-fn issuer((at, document): (usize, JwtAuthenticator)) -> Result<OidcIssuer, OidcConfigError> {
-    let field = |name: &str| format!("jwt[{at}].{name}");
+fn issuer((index, document): (usize, JwtAuthenticator)) -> Result<OidcIssuer, OidcConfigError> {
+    let field = |name: &str| format!("jwt[{index}].{name}");
     let JwtAuthenticator {
         issuer,
         claim_mappings,
         claim_validation_rules,
         user_validation_rules,
     } = document;
+
     check_url(&field("issuer.url"), &issuer.url)?;
     if issuer.audiences.is_empty() {
         return Err(invalid(
@@ -250,6 +260,7 @@ fn issuer((at, document): (usize, JwtAuthenticator)) -> Result<OidcIssuer, OidcC
     if !claim_mappings.extra.is_empty() {
         return Err(invalid(field("claimMappings.extra"), NO_EXPRESSIONS));
     }
+
     let mapping = |name: &str, document: PrefixedClaim| -> Result<ClaimMapping, OidcConfigError> {
         let name = field(&format!("claimMappings.{name}"));
         match (document.claim, document.expression) {
@@ -264,23 +275,20 @@ fn issuer((at, document): (usize, JwtAuthenticator)) -> Result<OidcIssuer, OidcC
     if claim_mappings.username.claim.is_some() && claim_mappings.username.prefix.is_none() {
         return Err(invalid(
             field("claimMappings.username.prefix"),
-            "prefix is required when claim is set. It can be set to an empty string to disable prefixing",
+            "prefix is required when claim is set. It can be set to an empty string to disable \
+             prefixing",
         ));
     }
+
     let mut required = BTreeMap::new();
-    for (rule, each) in claim_validation_rules.into_iter().enumerate() {
-        match (each.claim, each.expression) {
-            (Some(claim), None) => {
-                drop(required.insert(claim, each.required_value.unwrap_or_default()))
-            }
-            _ => {
-                return Err(invalid(
-                    field(&format!("claimValidationRules[{rule}]")),
-                    NO_EXPRESSIONS,
-                ));
-            }
-        }
+    for (rule_index, rule) in claim_validation_rules.into_iter().enumerate() {
+        let (Some(claim), None) = (rule.claim, rule.expression) else {
+            let path = field(&format!("claimValidationRules[{rule_index}]"));
+            return Err(invalid(path, NO_EXPRESSIONS));
+        };
+        required.insert(claim, rule.required_value.unwrap_or_default());
     }
+
     Ok(OidcIssuer {
         username: mapping("username", claim_mappings.username)?,
         groups: claim_mappings

@@ -1,4 +1,5 @@
-//! Keys of an OIDC issuer (JSON Web Key Set, RFC 7517), and verification of their signatures (RFC 7518).
+//! Keys of an OIDC issuer (JSON Web Key Set, RFC 7517), and verification of their signatures (RFC
+//! 7518).
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
@@ -99,7 +100,8 @@ impl JwkSet {
         JwkSet(keys.filter_map(Jwk::parse).collect())
     }
 
-    /// Whether one of the keys made the signature. With an `id`, keys that have another id are skipped.
+    /// Whether one of the keys made the signature. With an `id`, keys that have another id are
+    /// skipped.
     pub fn verifies(
         &self,
         algorithm: JwsAlgorithm,
@@ -121,8 +123,9 @@ impl Jwk {
         if key["use"].as_str().is_some_and(|purpose| purpose != "sig") {
             return None;
         }
-        // Error ignored: RFC 7517, section 5, says to skip a key that is not understood.
+
         let part = |name: &str| {
+            // Error ignored: RFC 7517, section 5, says to skip a key that is not understood.
             BASE64
                 .decode(key[name].as_str()?.trim_end_matches('='))
                 .ok()
@@ -143,29 +146,32 @@ impl Jwk {
     }
 }
 
-/// Returns the uncompressed point (SEC 1), or `None` if a coordinate has the wrong length for the curve.
+/// Returns the uncompressed point (SEC 1), or `None` if a coordinate has the wrong length for the
+/// curve.
 fn curve(algorithm: JwsAlgorithm, length: usize, x: &[u8], y: &[u8]) -> Option<PublicKey> {
+    const UNCOMPRESSED_TAG: u8 = 4;
+
     if x.len() != length || y.len() != length {
         return None;
     }
-    let point = [&[4], x, y].concat();
+    let point = [&[UNCOMPRESSED_TAG], x, y].concat();
     Some(PublicKey::Curve { algorithm, point })
 }
 
 // === impl PublicKey ===
 
 impl PublicKey {
-    fn verifies(&self, with: JwsAlgorithm, message: &[u8], signature: &[u8]) -> bool {
+    fn verifies(&self, requested: JwsAlgorithm, message: &[u8], signature: &[u8]) -> bool {
         match self {
-            PublicKey::Rsa { modulus, exponent } => with.rsa().is_some_and(|parameters| {
+            PublicKey::Rsa { modulus, exponent } => requested.rsa().is_some_and(|parameters| {
                 let key = RsaPublicKeyComponents {
                     n: modulus,
                     e: exponent,
                 };
                 key.verify(parameters, message, signature).is_ok()
             }),
-            PublicKey::Curve { algorithm, point } if *algorithm == with => {
-                with.curve().is_some_and(|curve| {
+            PublicKey::Curve { algorithm, point } if *algorithm == requested => {
+                requested.curve().is_some_and(|curve| {
                     UnparsedPublicKey::new(curve, point)
                         .verify(message, signature)
                         .is_ok()

@@ -194,7 +194,10 @@ fn flags() -> OidcOptions {
 #[test]
 fn parses_authentication_configuration() {
     let found = issuers(
-        "apiVersion: apiserver.config.k8s.io/v1\nkind: AuthenticationConfiguration\njwt:\n- issuer:\n    url: https://a.example.com\n    audiences: [x, y]\n  claimMappings:\n    username: {claim: sub, prefix: ''}\n    uid: {claim: id}\n  claimValidationRules:\n  - {claim: hd, requiredValue: example.com}\n",
+        "apiVersion: apiserver.config.k8s.io/v1\nkind: AuthenticationConfiguration\njwt:\n- \
+         issuer:\n    url: https://a.example.com\n    audiences: [x, y]\n  claimMappings:\n    \
+         username: {claim: sub, prefix: ''}\n    uid: {claim: id}\n  claimValidationRules:\n  - \
+         {claim: hd, requiredValue: example.com}\n",
     )
     .expect("issuers");
     assert_eq!(found[0].audiences, ["x", "y"]);
@@ -203,18 +206,21 @@ fn parses_authentication_configuration() {
     let error_of = |text: &str| issuers(text).expect_err("an error").to_string();
     let text = |rest: &str| {
         format!(
-            "{{apiVersion: apiserver.config.k8s.io/v1, kind: AuthenticationConfiguration, jwt: [{{{rest}}}]}}"
+            "{{apiVersion: apiserver.config.k8s.io/v1, kind: AuthenticationConfiguration, jwt: \
+             [{{{rest}}}]}}"
         )
     };
     let expression = error_of(&text(
-        "issuer: {url: 'https://a', audiences: [x]}, claimMappings: {username: {expression: claims.sub}}",
+        "issuer: {url: 'https://a', audiences: [x]}, claimMappings: {username: {expression: \
+         claims.sub}}",
     ));
     assert!(
         expression.starts_with("jwt[0].claimMappings.username: CEL"),
         "{expression}"
     );
     let plain = error_of(&text(
-        "issuer: {url: 'http://a', audiences: [x]}, claimMappings: {username: {claim: a, prefix: ''}}",
+        "issuer: {url: 'http://a', audiences: [x]}, claimMappings: {username: {claim: a, prefix: \
+         ''}}",
     ));
     assert_eq!(plain, "jwt[0].issuer.url: \"http://a\" is not an https URL");
     assert!(

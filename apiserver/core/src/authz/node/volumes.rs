@@ -1,5 +1,5 @@
-//! What a node may access to mount persistent volumes: the claims of its pods, their volumes, the Secrets that these
-//! name for nodes, its VolumeAttachments and its CSINode.
+//! What a node may access to mount persistent volumes: the claims of its pods, the volumes of those
+//! claims, the node Secrets of those volumes, and its own VolumeAttachments and CSINode.
 
 use api::component::pod_references;
 use serde_json::Value;
@@ -13,14 +13,16 @@ use crate::{json_scan, storage_keys};
 const CLAIMS: &str = "persistentvolumeclaims";
 const VOLUMES: &str = "persistentvolumes";
 
-/// Secrets of a CSI volume that the node passes to the driver. The others are for the driver's controller.
+/// Secrets of a CSI volume that the node passes to the driver. The others are for the driver's
+/// controller.
 const NODE_SECRETS: [&str; 3] = [
     "nodeStageSecretRef",
     "nodePublishSecretRef",
     "nodeExpandSecretRef",
 ];
 
-/// Claims: a node may read those of its pods, and write their status. NodeRestriction checks the fields.
+/// Claims: a node may read the claims of its pods, and write their status. NodeRestriction checks
+/// the fields.
 pub(super) fn authorize_claim(
     state: &ClusterState<'_>,
     node: &str,
@@ -34,7 +36,7 @@ pub(super) fn authorize_claim(
     }
 }
 
-/// Volumes: a node may read those that are reserved for a claim of its pods.
+/// Volumes: a node may read a volume that is reserved for a claim of one of its pods.
 pub(super) fn authorize_volume(
     state: &ClusterState<'_>,
     node: &str,
@@ -43,6 +45,7 @@ pub(super) fn authorize_volume(
     if !reads_one_object(attributes) {
         return no_opinion("can only read individual resources of this type");
     }
+
     let volume = stored(state, VOLUMES, "", attributes.name);
     let text = |field: &str| {
         volume["spec"]["claimRef"][field]
@@ -55,10 +58,11 @@ pub(super) fn authorize_volume(
         name: text("name"),
         ..*attributes
     };
-    match is_reserved_for(&volume, &stored(state, CLAIMS, claim.namespace, claim.name)) {
-        true => check_reference(state, node, &claim),
-        false => no_relationship(node),
+    let stored_claim = stored(state, CLAIMS, claim.namespace, claim.name);
+    if !is_reserved_for(&volume, &stored_claim) {
+        return no_relationship(node);
     }
+    check_reference(state, node, &claim)
 }
 
 /// Returns whether the request reads a Secret that the node needs for a volume of its pods.
@@ -67,28 +71,12 @@ pub(super) fn needs_secret(
     node: &str,
     attributes: &AuthzAttributes<'_>,
 ) -> bool {
-    let names_secret = |volume: &Value| {
-        let mut secrets = NODE_SECRETS
-            .iter()
-            .map(|field| &volume["spec"]["csi"][*field]);
-        secrets.any(|secret| {
-            secret["name"] == attributes.name && secret["namespace"] == attributes.namespace
-        })
-    };
-    let claim_needs_secret = |namespace: &str, name: &str| {
-        let claim = stored(state, CLAIMS, namespace, name);
-        let volume = stored(
-            state,
-            VOLUMES,
-            "",
-            claim["spec"]["volumeName"].as_str().unwrap_or_default(),
-        );
-        is_reserved_for(&volume, &claim) && names_secret(&volume)
-    };
     if !reads_one_object(attributes) || attributes.namespace.is_empty() {
         return false;
     }
-    // Both `persistentVolumeClaim` and `volumeClaimTemplate` contain this.
+
+    // Only parse pods with claims. Both `persistentVolumeClaim` and `volumeClaimTemplate` contain
+    // this text.
     let mention = memchr::memmem::Finder::new("olumeClaim");
     let pods = state
         .derived
@@ -101,10 +89,36 @@ pub(super) fn needs_secret(
         .filter(|pod| !pod_references::is_mirror(pod))
         .any(|pod| {
             let references = pod_references::references(&pod);
-            references.iter().any(|it| {
-                it.resource == CLAIMS && claim_needs_secret(meta(&pod, "namespace"), &it.name)
+            references.iter().any(|reference| {
+                reference.resource == CLAIMS
+                    && claim_needs_secret(
+                        state,
+                        meta(&pod, "namespace"),
+                        &reference.name,
+                        attributes,
+                    )
             })
         })
+}
+
+/// Returns whether the volume of a claim names the `requested` Secret for use by the node.
+fn claim_needs_secret(
+    state: &ClusterState<'_>,
+    namespace: &str,
+    claim_name: &str,
+    requested: &AuthzAttributes<'_>,
+) -> bool {
+    let claim = stored(state, CLAIMS, namespace, claim_name);
+    let volume_name = claim["spec"]["volumeName"].as_str().unwrap_or_default();
+    let volume = stored(state, VOLUMES, "", volume_name);
+    if !is_reserved_for(&volume, &claim) {
+        return false;
+    }
+
+    NODE_SECRETS.iter().any(|field| {
+        let secret = &volume["spec"]["csi"][*field];
+        secret["name"] == requested.name && secret["namespace"] == requested.namespace
+    })
 }
 
 /// VolumeAttachments: a node may read its own.
@@ -116,6 +130,7 @@ pub(super) fn authorize_attachment(
     if !reads_one_object(attributes) {
         return no_opinion("can only read individual resources of this type");
     }
+
     let key = storage_keys::object(attributes.group, attributes.resource, "", attributes.name);
     match state.snapshot.get(&key) {
         Some(entry)
@@ -123,7 +138,8 @@ pub(super) fn authorize_attachment(
         {
             allow()
         }
-        // The agent gets a 404, and knows that it has to wait. A watch could later deliver the object of another node.
+        // The agent gets a 404, and knows that it has to wait. A watch could later deliver the
+        // object of another node.
         None if attributes.verb == "get" => allow(),
         _ => no_relationship(node),
     }
@@ -148,7 +164,8 @@ fn reads_one_object(attributes: &AuthzAttributes<'_>) -> bool {
         && !attributes.name.is_empty()
 }
 
-/// Compares uids: anyone who may create claims can name any volume, or reuse the name of a deleted claim.
+/// Returns whether a volume is reserved for a claim. This compares UIDs, because anyone who may
+/// create claims can name any volume, or reuse the name of a deleted claim.
 fn is_reserved_for(volume: &Value, claim: &Value) -> bool {
     claim.is_object() && volume["spec"]["claimRef"]["uid"] == claim["metadata"]["uid"]
 }
