@@ -1,7 +1,9 @@
-//! Aggregation layer: plans requests for the APIs that other servers serve, as kube-aggregator does.
+//! Aggregation layer: plans requests for the APIs that other servers serve, as kube-aggregator
+//! does.
 //!
-//! The leader checks each server, and stores its [`availability`] and its resources ([`discovered`]). So discovery
-//! never waits for another server, and requests for an unavailable one fail immediately.
+//! The leader checks each server, and stores its [`availability`] and its resources
+//! ([`discovered`]). So discovery never waits for another server, and requests for an unavailable
+//! one fail immediately.
 
 use std::sync::Arc;
 
@@ -23,7 +25,8 @@ pub mod availability;
 pub mod discovered;
 pub mod front_proxy;
 
-/// Request to the server of an aggregated API. Method and body are those of the client.
+/// Request to the server of an aggregated API. The client's method and body are passed on
+/// unchanged.
 #[derive(Debug)]
 pub struct ForwardedRequest {
     /// The API.
@@ -36,8 +39,13 @@ pub struct ForwardedRequest {
     pub headers: HeaderMap,
 }
 
-/// Authorizes and plans a request for an aggregated API; `None` for other requests. Any snapshot is recent enough,
-/// because the resource versions in the request are those of the other server.
+/// Authorizes and plans a request for an aggregated API; `None` for other requests. Any snapshot is
+/// recent enough, because the resource versions in the request belong to the other server.
+///
+/// # Errors
+///
+/// Returns 403 if the user is not authorized, 400 if the path or the user's identity cannot be
+/// forwarded safely, and 503 if the API is unavailable.
 pub fn plan(
     state: &ClusterState<'_>,
     request: &ParsedRequest,
@@ -60,15 +68,15 @@ pub fn plan(
     )?;
     check_path(info)?;
 
-    let route = availability::route(state.snapshot, &api.service)
-        .ok()
-        .filter(|_| api.is_available);
-    let route = route.ok_or_else(|| {
-        let name = &api.name;
-        Status::unavailable(format!(
-            "service unavailable: see the condition Available of APIService {name}"
-        ))
-    })?;
+    let route = match availability::route(state.snapshot, &api.service) {
+        Ok(route) if api.is_available => route,
+        _ => {
+            let name = &api.name;
+            let why =
+                format!("service unavailable: see the condition Available of APIService {name}");
+            return Err(Status::unavailable(why).into());
+        }
+    };
 
     // The other server gets the authenticated user in the headers of a front proxy.
     let mut headers = headers::forwarded_request_headers(&request.headers);
@@ -85,8 +93,11 @@ pub fn plan(
     }))
 }
 
-/// Returns the headers of the response to the client. Rejects redirects, which clients could follow with their
-/// credentials (CVE-2022-3172).
+/// Returns the headers of the response to the client.
+///
+/// # Errors
+///
+/// Returns 502 for a redirect, which clients could follow with their credentials (CVE-2022-3172).
 pub fn response_headers(status: StatusCode, received: &HeaderMap) -> Result<HeaderMap, ApiError> {
     if status.is_redirection() && received.contains_key(header::LOCATION) {
         let message = "the backend attempted to redirect this request, which is not permitted";
@@ -112,7 +123,8 @@ fn requested_version(info: &RequestInfo) -> Option<(&str, &str, &str)> {
     }
 }
 
-/// Rejects paths in which the other server could find another resource than the one that was authorized.
+/// Rejects paths in which the other server could find another resource than the one that was
+/// authorized.
 fn check_path(info: &RequestInfo) -> Result<(), ApiError> {
     let authorized = info
         .path

@@ -1,5 +1,5 @@
-//! Bootstrap objects, which each cluster has. [`bootstrap_txns`] runs when a server starts, [`reconcile_txns`]
-//! while it runs.
+//! Bootstrap objects, which each cluster has. [`bootstrap_txns`] runs when a server starts,
+//! [`reconcile_txns`] while it runs.
 //!
 //! Both return nothing if the objects are up to date.
 
@@ -51,7 +51,8 @@ pub struct ReconcileInput<'a> {
     pub front_proxy_authority: &'a str,
 }
 
-/// Cheap marker of changes. While it stays the same, the bootstrap objects rarely need reconciliation.
+/// Cheap marker of changes. While it stays the same, the bootstrap objects rarely need
+/// reconciliation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeMarker(Vec<u64>);
 
@@ -62,8 +63,8 @@ pub fn change_marker(derived: &StateIndexes) -> ChangeMarker {
     ChangeMarker(revisions.into_iter().chain(counts).collect())
 }
 
-/// Returns transactions that re-create missing bootstrap objects and update the published information about the
-/// cluster. Empty if nothing has to change.
+/// Returns transactions that re-create missing bootstrap objects and update the published
+/// information about the cluster. Empty if nothing has to change.
 pub fn reconcile_txns(
     snapshot: &Snapshot,
     input: &ReconcileInput<'_>,
@@ -82,6 +83,7 @@ pub fn reconcile_txns(
     }
     planner.api_services(api_services::desired(&input.derived.crds().groups()));
     planner.service_addresses();
+
     let mut config_maps = vec![cluster_info::authentication(
         input.authority,
         input.front_proxy_authority,
@@ -93,8 +95,8 @@ pub fn reconcile_txns(
     planner.txns
 }
 
-/// Returns transactions that create missing bootstrap objects and restore missing RBAC rules. Empty if nothing has
-/// to change.
+/// Returns transactions that create missing bootstrap objects and restore missing RBAC rules. Empty
+/// if nothing has to change.
 pub fn bootstrap_txns(
     snapshot: &Snapshot,
     config: &ApiServerConfig,
@@ -117,8 +119,8 @@ pub fn bootstrap_txns(
     planner.txns
 }
 
-/// Returns transactions that set the endpoints of `default/kubernetes` to those of the servers whose address has the
-/// primary family, which is that of the Service. Empty if they are up to date.
+/// Returns transactions that set the endpoints of `default/kubernetes` to the `servers`. Only
+/// addresses of the cluster's primary IP family are used. Empty if the endpoints are up to date.
 pub fn endpoints(
     snapshot: &Snapshot,
     config: &ApiServerConfig,
@@ -142,12 +144,19 @@ fn copy_field(field: &'static str) -> impl Fn(&mut Value, &Value) {
 }
 
 fn priority_classes() -> [Value; 2] {
-    let class = |name: &str, value: i64, description: &str| json!({"metadata": {"name": name}, "value": value, "description": description});
+    let class = |name: &str, value: i64, description: &str| {
+        json!({
+            "metadata": {"name": name},
+            "value": value,
+            "description": description,
+        })
+    };
     [
         class(
             "system-cluster-critical",
             2_000_000_000,
-            "Used for system critical pods that must run in the cluster, but can be moved to another node if necessary.",
+            "Used for system critical pods that must run in the cluster, but can be moved to \
+             another node if necessary.",
         ),
         class(
             "system-node-critical",
@@ -157,6 +166,32 @@ fn priority_classes() -> [Value; 2] {
     ]
 }
 
+/// Restores the missing metadata, rules and subjects of a role or binding, and keeps all additions.
+/// An object with the annotation `autoupdate: "false"` is not changed.
+fn merge_role(stored: &mut Value, desired: &Value) {
+    if stored["metadata"]["annotations"][rbac_policy::AUTO_UPDATE] == "false" {
+        return;
+    }
+
+    for field in ["labels", "annotations"] {
+        if let Some(desired) = desired["metadata"][field].as_object() {
+            object::map_field_mut(object::meta_mut(stored), field).extend(desired.clone());
+        }
+    }
+
+    for list in ["rules", "subjects"] {
+        let missing: Vec<Value> = items(&desired[list])
+            .iter()
+            .filter(|item| !items(&stored[list]).contains(item))
+            .cloned()
+            .collect();
+        if !missing.is_empty() {
+            stored[list] = [items(&stored[list]), missing.as_slice()].concat().into();
+        }
+    }
+}
+
+/// Collects one transaction for each object that differs from its desired state.
 struct BootstrapPlanner<'a, 'i, 'r> {
     snapshot: &'a Snapshot,
     now: Timestamp,
@@ -190,8 +225,8 @@ impl BootstrapPlanner<'_, '_, '_> {
         }
     }
 
-    /// Plans the creation of an object. While its namespace is being deleted, nothing is planned; a later run
-    /// creates the object.
+    /// Plans the creation of an object. While its namespace is being deleted, nothing is planned; a
+    /// later run creates the object.
     fn add(&mut self, resource: &Resource, object: Value) {
         let namespace =
             storage_keys::object("", "namespaces", "", object::meta(&object, "namespace"));
@@ -201,6 +236,7 @@ impl BootstrapPlanner<'_, '_, '_> {
         if self.snapshot.get(&namespace).is_some_and(is_terminating) {
             return;
         }
+
         let compares = vec![Compare {
             key: system_objects::key(resource, &object),
             expect: Condition::Absent,
@@ -232,6 +268,7 @@ impl BootstrapPlanner<'_, '_, '_> {
         let Some(old) = object::parse(&entry.value()) else {
             return;
         };
+
         let mut new = old.clone();
         change(&mut new, &object);
         // Cannot fail for a built-in resource.
@@ -266,54 +303,46 @@ impl BootstrapPlanner<'_, '_, '_> {
         self.txns.push(Txn { compares, ops });
     }
 
-    /// Restores missing rules and subjects of a role or binding, and leaves additional ones. Objects with the
-    /// annotation `autoupdate: "false"` are not changed.
+    /// Creates a role or binding, or restores its missing parts.
     fn role(&mut self, kind: &str, role: Value) {
-        self.reconcile(
-            "rbac.authorization.k8s.io/v1",
-            kind,
-            role,
-            |stored, desired| {
-                if stored["metadata"]["annotations"][rbac_policy::AUTO_UPDATE] == "false" {
-                    return;
-                }
-                for field in ["labels", "annotations"] {
-                    if let Some(desired) = desired["metadata"][field].as_object() {
-                        object::map_field_mut(object::meta_mut(stored), field)
-                            .extend(desired.clone());
-                    }
-                }
-                for list in ["rules", "subjects"] {
-                    let missing: Vec<Value> = items(&desired[list])
-                        .iter()
-                        .filter(|item| !items(&stored[list]).contains(item))
-                        .cloned()
-                        .collect();
-                    if !missing.is_empty() {
-                        stored[list] = [items(&stored[list]), missing.as_slice()].concat().into();
-                    }
-                }
-            },
-        );
+        self.reconcile("rbac.authorization.k8s.io/v1", kind, role, merge_role);
     }
 
-    /// Creates the service `default/kubernetes` with the first address of the service range, and allocates this
-    /// address.
+    /// Creates the service `default/kubernetes` with the first address of the service range, and
+    /// allocates this address.
     fn kubernetes_service(&mut self, config: &ApiServerConfig) {
-        let first = config.kubernetes_service_ip().to_string();
-        let claim = storage_keys::service_ip(&first);
+        let cluster_ip = config.kubernetes_service_ip().to_string();
+        let claim = storage_keys::service_ip(&cluster_ip);
         let index = self.txns.len();
         self.create(
             "v1",
             "Service",
-            json!({"metadata": {"name": "kubernetes", "namespace": "default",
-                    "labels": {"component": "apiserver", "provider": "kubernetes"}},
-                "spec": {"type": "ClusterIP", "clusterIP": first, "clusterIPs": [first],
+            json!({
+                "metadata": {
+                    "name": "kubernetes",
+                    "namespace": "default",
+                    "labels": {"component": "apiserver", "provider": "kubernetes"},
+                },
+                "spec": {
+                    "type": "ClusterIP",
+                    "clusterIP": cluster_ip,
+                    "clusterIPs": [cluster_ip],
                     "ipFamilies": [config.primary_family().name()],
-                    "ipFamilyPolicy": "SingleStack", "sessionAffinity": "None",
-                    "ports": [{"name": "https", "port": 443, "protocol": "TCP",
-                        "targetPort": config.advertise.first().map_or(6443, |(_, port)| *port)}]}}),
+                    "ipFamilyPolicy": "SingleStack",
+                    "sessionAffinity": "None",
+                    "ports": [
+                        {
+                            "name": "https",
+                            "port": 443,
+                            "protocol": "TCP",
+                            "targetPort": config.advertise.first().map_or(6443, |(_, port)| *port),
+                        },
+                    ],
+                },
+            }),
         );
+
+        // If the Service is created, claim its address in the same transaction.
         if let Some(txn) = self.txns.get_mut(index) {
             txn.ops.extend(Txn::put(claim, "default/kubernetes").ops);
         }
@@ -321,8 +350,12 @@ impl BootstrapPlanner<'_, '_, '_> {
 
     /// Creates the ServiceCIDR of the cluster's service ranges.
     fn service_range(&mut self, config: &ApiServerConfig) {
-        let ready = json!({"type": service_cidr::READY, "status": "True", "reason": "",
-            "message": service_cidr::READY_MESSAGE});
+        let ready = json!({
+            "type": service_cidr::READY,
+            "status": "True",
+            "reason": "",
+            "message": service_cidr::READY_MESSAGE,
+        });
         let ready = condition::changed_at(ready, &api::time::format(self.now));
         let cidrs: Vec<String> = config
             .service_cidrs
@@ -332,9 +365,14 @@ impl BootstrapPlanner<'_, '_, '_> {
         self.create(
             "networking.k8s.io/v1",
             "ServiceCIDR",
-            json!({"metadata": {"name": service_cidr::DEFAULT_NAME, "finalizers": [service_cidr::FINALIZER]},
+            json!({
+                "metadata": {
+                    "name": service_cidr::DEFAULT_NAME,
+                    "finalizers": [service_cidr::FINALIZER],
+                },
                 "spec": {"cidrs": cidrs},
-                "status": {"conditions": [ready]}}),
+                "status": {"conditions": [ready]},
+            }),
         );
     }
 
@@ -345,12 +383,17 @@ impl BootstrapPlanner<'_, '_, '_> {
             let Some(address) = storage_keys::service_ip_of(claim) else {
                 continue;
             };
+
             let key = storage_keys::ip_address(address);
             let owner = entry.value();
             let owner = std::str::from_utf8(&owner).ok().and_then(ServiceRef::parse);
-            let (Some(owner), None) = (owner, snapshot.get(&key)) else {
+            let Some(owner) = owner else {
                 continue;
             };
+            if snapshot.get(&key).is_some() {
+                continue;
+            }
+
             let compares = vec![
                 Compare {
                     key: claim.clone(),
@@ -374,7 +417,7 @@ impl BootstrapPlanner<'_, '_, '_> {
         let planned = self.txns.len();
         // Keep manual changes to the spec, unless the object is mandatory or has the annotation
         // `apf.kubernetes.io/autoupdate-spec: "true"`.
-        let spec = |stored: &mut Value, desired: &Value| {
+        let reset_spec = |stored: &mut Value, desired: &Value| {
             let is_mandatory = flow_control::MANDATORY
                 .iter()
                 .any(|name| desired["metadata"]["name"] == *name);
@@ -384,13 +427,16 @@ impl BootstrapPlanner<'_, '_, '_> {
                 stored["spec"] = desired["spec"].clone();
             }
         };
+
         for level in flow_control::levels() {
-            self.reconcile(VERSION, "PriorityLevelConfiguration", level, spec);
+            self.reconcile(VERSION, "PriorityLevelConfiguration", level, reset_spec);
         }
         for schema in flow_control::schemas(&api::time::format(self.now)) {
-            self.reconcile(VERSION, "FlowSchema", schema, spec);
+            self.reconcile(VERSION, "FlowSchema", schema, reset_spec);
         }
-        // A FlowSchema is not dangling if its level is about to be re-created. The next run sees the result.
+
+        // A FlowSchema is not dangling if its level is about to be re-created. The next run sees
+        // the result.
         if self.txns.len() == planned
             && let Some(resource) = ResourceRegistry::builtin().by_type(VERSION, "FlowSchema")
         {
@@ -412,6 +458,7 @@ impl BootstrapPlanner<'_, '_, '_> {
             let exists = snapshot
                 .get(&[storage_keys::PRIORITY_LEVELS, level.as_bytes()].concat())
                 .is_some();
+
             let mut new = old.clone();
             condition::set_in_status(
                 &mut new["status"],
@@ -436,10 +483,11 @@ impl BootstrapPlanner<'_, '_, '_> {
         let label = |object: &Value| object["metadata"]["labels"][api_services::LABEL].clone();
         let key =
             |name: &str| storage_keys::object("apiregistration.k8s.io", "apiservices", "", name);
-        let names: BTreeSet<Bytes> = desired
+        let desired_keys: BTreeSet<Bytes> = desired
             .iter()
             .map(|object| key(object::meta(object, "name")))
             .collect();
+
         for object in desired {
             self.reconcile(
                 "apiregistration.k8s.io/v1",
@@ -452,9 +500,10 @@ impl BootstrapPlanner<'_, '_, '_> {
                 },
             );
         }
+
         for (key, entry) in snapshot
             .prefix(&key(""))
-            .filter(|(key, _)| !names.contains(*key))
+            .filter(|(key, _)| !desired_keys.contains(*key))
         {
             let is_ours = object::parse(&entry.value())
                 .is_some_and(|object| label(&object) == api_services::DYNAMIC);
@@ -466,8 +515,8 @@ impl BootstrapPlanner<'_, '_, '_> {
         }
     }
 
-    /// Updates the endpoints of `default/kubernetes`. All addresses of an EndpointSlice have the same port, so
-    /// servers with another port than the first one are left out.
+    /// Updates the endpoints of `default/kubernetes`. All addresses of an EndpointSlice have the
+    /// same port, so servers with another port than the first one are left out.
     fn endpoints(&mut self, servers: &[(IpAddr, u16)], family: IpFamily) {
         let Some((_, port)) = servers
             .iter()
@@ -478,20 +527,27 @@ impl BootstrapPlanner<'_, '_, '_> {
         };
         let mut addresses: Vec<String> = servers
             .iter()
-            .filter(|(ip, its)| family.has(*ip) && its == port)
+            .filter(|(ip, server_port)| family.has(*ip) && server_port == port)
             .map(|(ip, _)| ip.to_string())
             .collect();
         addresses.sort_unstable();
+
         let ips: Vec<Value> = addresses.iter().map(|ip| json!({"ip": ip})).collect();
         let ports = json!([{"name": "https", "port": port, "protocol": "TCP"}]);
         self.reconcile(
             "v1",
             "Endpoints",
-            json!({"metadata": {"name": "kubernetes", "namespace": "default",
-                    "labels": {"endpointslice.kubernetes.io/skip-mirror": "true"}},
-                "subsets": [{"addresses": ips, "ports": ports}]}),
+            json!({
+                "metadata": {
+                    "name": "kubernetes",
+                    "namespace": "default",
+                    "labels": {"endpointslice.kubernetes.io/skip-mirror": "true"},
+                },
+                "subsets": [{"addresses": ips, "ports": ports}],
+            }),
             copy_field("subsets"),
         );
+
         let endpoints: Vec<Value> = addresses
             .iter()
             .map(|ip| json!({"addresses": [ip], "conditions": {"ready": true}}))
@@ -499,9 +555,16 @@ impl BootstrapPlanner<'_, '_, '_> {
         self.reconcile(
             "discovery.k8s.io/v1",
             "EndpointSlice",
-            json!({"metadata": {"name": "kubernetes", "namespace": "default",
-                    "labels": {"kubernetes.io/service-name": "kubernetes"}},
-                "addressType": family.name(), "ports": ports, "endpoints": endpoints}),
+            json!({
+                "metadata": {
+                    "name": "kubernetes",
+                    "namespace": "default",
+                    "labels": {"kubernetes.io/service-name": "kubernetes"},
+                },
+                "addressType": family.name(),
+                "ports": ports,
+                "endpoints": endpoints,
+            }),
             move |stored, desired| {
                 stored["endpoints"] = desired["endpoints"].clone();
                 stored["ports"] = desired["ports"].clone();

@@ -1,4 +1,8 @@
 //! Cluster state that requests are planned on: a snapshot of the store, and its indexes.
+//!
+//! The *indexes* hold data that is derived from stored objects, such as parsed RBAC rules and the
+//! schemas of CRDs. They follow the events of the store, so their revision can differ slightly from
+//! the revision of the snapshot. Code that needs an exact match compares the two revisions.
 
 use std::sync::Arc;
 
@@ -41,8 +45,8 @@ pub struct ClusterState<'a> {
     pub config: &'a ApiServerConfig,
 }
 
-/// Indexes that are too expensive to build for each request. Cheap to clone. The store's observer calls
-/// [`StateIndexes::apply`] with each batch of events.
+/// Indexes that are too expensive to build for each request. Cheap to clone. The store's observer
+/// calls [`StateIndexes::apply`] with each batch of events.
 #[derive(Clone, Default)]
 pub struct StateIndexes {
     revision: u64,
@@ -75,22 +79,18 @@ impl<'a> ClusterState<'a> {
         version: &str,
         plural: &str,
     ) -> Option<ServedResource> {
-        let builtin = || ResourceRegistry::builtin().resource(group, version, plural);
-        let computed = || {
-            let registries = [metrics_registry::registry(), orlop_registry::registry()];
-            registries
-                .into_iter()
-                .find_map(|registry| registry.resource(group, version, plural))
-        };
-        match builtin().or_else(computed) {
-            Some(resource) => Some(ServedResource::Builtin(resource)),
-            None => self
-                .derived
-                .crds
-                .resource(group, version, plural)
-                .cloned()
-                .map(ServedResource::Custom),
+        for registry in [
+            ResourceRegistry::builtin,
+            metrics_registry::registry,
+            orlop_registry::registry,
+        ] {
+            if let Some(resource) = registry().resource(group, version, plural) {
+                return Some(ServedResource::Builtin(resource));
+            }
         }
+
+        let resource = self.derived.crds.resource(group, version, plural)?;
+        Some(ServedResource::Custom(resource.clone()))
     }
 
     /// Returns the other resources that serve the same objects, such as other versions.
@@ -99,13 +99,13 @@ impl<'a> ClusterState<'a> {
             ServedResource::Builtin(resource) => {
                 let registry = ResourceRegistry::builtin();
                 let storage = registry.storage_of(resource);
-                let same = |other: &&Resource| {
+                let shares_storage = |other: &&Resource| {
                     !std::ptr::eq(*other, *resource)
                         && std::ptr::eq(registry.storage_of(other), storage)
                 };
                 registry
                     .resources()
-                    .filter(same)
+                    .filter(shares_storage)
                     .map(ServedResource::Builtin)
                     .collect()
             }
@@ -139,14 +139,19 @@ impl<'a> ClusterState<'a> {
             .chain(orlop)
     }
 
-    /// Returns all served groups: of built-in resources, custom resources, aggregated APIs and resource metrics.
+    /// Returns all served groups: of built-in resources, custom resources, aggregated APIs and
+    /// resource metrics.
     pub(crate) fn groups(&self) -> Vec<ApiGroup> {
         self.derived.groups()
     }
 
-    /// Returns the number of objects below a prefix; `None` if indexes and snapshot have different revisions.
+    /// Returns the number of objects below a prefix; `None` if indexes and snapshot have different
+    /// revisions.
     pub(crate) fn object_count(&self, prefix: &str) -> Option<u64> {
-        (self.derived.revision() == self.snapshot.revision()).then(|| self.derived.count_of(prefix))
+        if self.derived.revision() != self.snapshot.revision() {
+            return None;
+        }
+        Some(self.derived.count_of(prefix))
     }
 }
 
@@ -159,11 +164,13 @@ impl StateIndexes {
             revision: snapshot.revision(),
             ..StateIndexes::default()
         };
+
         let mut rules = RbacIndex::default();
         for (key, entry) in snapshot.prefix(storage_keys::RBAC) {
             rules.put(key, &entry.value());
         }
         indexes.rules = Arc::new(rules);
+
         indexes.crds = Arc::new(CrdIndex::build(snapshot));
         for (key, entry) in snapshot.prefix(storage_keys::API_SERVICES) {
             indexes.aggregated.put(key, &entry.value());
@@ -173,8 +180,9 @@ impl StateIndexes {
             indexes.policies.put(key, &entry.value());
         }
         indexes.flow_control = Arc::new(FlowConfig::build(snapshot));
+
         for (key, _) in snapshot.prefix(b"/") {
-            indexes.count(key, true);
+            indexes.increment_counts(key);
         }
         for (key, entry) in snapshot.prefix(storage_keys::PODS) {
             indexes.index_pod(key, &entry.value());
@@ -182,8 +190,8 @@ impl StateIndexes {
         indexes
     }
 
-    /// Returns a copy for a simulation. A clone shares the cache of lists, which would then serve simulated objects
-    /// when the real store reaches the same revision.
+    /// Returns a copy for a simulation. A clone shares the cache of lists, which would then serve
+    /// simulated objects when the real store reaches the same revision.
     pub fn fork(&self) -> StateIndexes {
         StateIndexes {
             lists: ListCache::default(),
@@ -196,10 +204,11 @@ impl StateIndexes {
         for event in events {
             self.revision = event.revision;
             match &event.change {
-                KvChange::Put { previous: None, .. } => self.count(&event.key, true),
+                KvChange::Put { previous: None, .. } => self.increment_counts(&event.key),
                 KvChange::Put { .. } => {}
-                KvChange::Delete { .. } => self.count(&event.key, false),
+                KvChange::Delete { .. } => self.decrement_counts(&event.key),
             }
+
             if event.key.starts_with(storage_keys::PODS) {
                 match &event.change {
                     KvChange::Put { value, .. } => self.index_pod(&event.key, value),
@@ -263,22 +272,28 @@ impl StateIndexes {
     /// Returns all served groups.
     pub(crate) fn groups(&self) -> Vec<ApiGroup> {
         let mut groups = self.aggregated.merge_groups(self.crds.groups());
-        // Clients must not prefer a built-in version of the metrics to the one of an installed server.
+
+        // Clients must prefer the metrics of an installed server to the built-in metrics.
         for builtin in metrics_registry::registry().groups() {
             if groups.iter().all(|group| group.name != builtin.name) {
                 groups.push(builtin.clone());
             }
         }
+
         // CRDs can serve other resources and versions in the same group.
-        for own in orlop_registry::registry().groups() {
-            match groups.iter_mut().find(|group| group.name == own.name) {
+        for orlop_group in orlop_registry::registry().groups() {
+            match groups
+                .iter_mut()
+                .find(|group| group.name == orlop_group.name)
+            {
                 Some(group) => {
                     group
                         .versions
-                        .retain(|version| !own.versions.contains(version));
-                    group.versions = [own.versions.as_slice(), group.versions.as_slice()].concat();
+                        .retain(|version| !orlop_group.versions.contains(version));
+                    group.versions =
+                        [orlop_group.versions.as_slice(), group.versions.as_slice()].concat();
                 }
-                None => groups.push(own.clone()),
+                None => groups.push(orlop_group.clone()),
             }
         }
         groups
@@ -316,36 +331,38 @@ impl StateIndexes {
 
     /// Iterates over the keys of the pods that are bound to `node`.
     pub fn pods_of<'a>(&'a self, node: &str) -> impl Iterator<Item = &'a Bytes> + use<'a> {
-        let from: (Arc<str>, Bytes) = (node.into(), Bytes::new());
-        let node = from.0.clone();
+        let node: Arc<str> = node.into();
+        let from = (node.clone(), Bytes::new());
         self.pods_of_node
             .range(from..)
             .map(|(key, ())| key)
-            .take_while(move |(n, _)| *n == node)
+            .take_while(move |(pod_node, _)| *pod_node == node)
             .map(|(_, key)| key)
     }
 
     /// Returns the node that the pod at `key` is bound to.
     pub fn node_of(&self, key: &[u8]) -> Option<&str> {
-        self.node_of_pod.get(key).map(|node| &**node)
+        self.node_of_pod.get(key).map(Arc::as_ref)
     }
 
-    /// Updates the number of objects below "/group/resource/" and, for namespaced objects,
-    /// "/group/resource/namespace/".
-    fn count(&mut self, key: &Bytes, added: bool) {
-        let slashes = key
-            .iter()
-            .enumerate()
-            .filter(|(_, byte)| **byte == b'/')
-            .map(|(at, _)| at);
-        for slash in slashes.skip(2).take(2) {
-            let prefix = &key[..=slash];
-            match (self.counts.get_mut(prefix), added) {
-                (Some(count), true) => *count += 1,
-                (Some(count), false) if *count > 1 => *count -= 1,
-                (Some(_), false) => drop(self.counts.remove(prefix)),
-                (None, true) => drop(self.counts.insert(Bytes::copy_from_slice(prefix), 1)),
-                (None, false) => {}
+    fn increment_counts(&mut self, key: &[u8]) {
+        for prefix in counted_prefixes(key) {
+            if let Some(count) = self.counts.get_mut(prefix) {
+                *count += 1;
+            } else {
+                self.counts.insert(Bytes::copy_from_slice(prefix), 1);
+            }
+        }
+    }
+
+    fn decrement_counts(&mut self, key: &[u8]) {
+        for prefix in counted_prefixes(key) {
+            match self.counts.get_mut(prefix) {
+                Some(count) if *count > 1 => *count -= 1,
+                Some(_) => {
+                    self.counts.remove(prefix);
+                }
+                None => {}
             }
         }
     }
@@ -370,4 +387,11 @@ impl StateIndexes {
             self.pods_of_node.remove(&(node, key.clone()));
         }
     }
+}
+
+/// Returns the prefixes under which a key is counted: `/GROUP/RESOURCE/` and, for a namespaced
+/// object, `/GROUP/RESOURCE/NAMESPACE/`.
+fn counted_prefixes(key: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let slashes = memchr::memchr_iter(b'/', key);
+    slashes.skip(2).take(2).map(|slash| &key[..=slash])
 }

@@ -13,15 +13,18 @@ const DEFAULT_SERVICE_CIDR: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(1
 /// Settings of the API server. They are the same on every member.
 #[derive(Clone, Debug)]
 pub struct ApiServerConfig {
-    /// Ranges of service IPs: one for each IP family of the cluster, the primary one first. Must not be empty.
+    /// Ranges of service IPs: one for each IP family of the cluster, the primary one first. Must
+    /// not be empty.
     pub service_cidrs: Vec<IpNet>,
     /// First and last node port.
     pub node_ports: (u16, u16),
     /// Networks that Services may use in `spec.externalIPs`.
     pub allowed_external_ips: Vec<IpNet>,
-    /// `tolerationSeconds` for pods without a toleration of the taint `node.kubernetes.io/not-ready`.
+    /// `tolerationSeconds` for pods without a toleration of the taint
+    /// `node.kubernetes.io/not-ready`.
     pub default_not_ready_toleration_seconds: i64,
-    /// `tolerationSeconds` for pods without a toleration of the taint `node.kubernetes.io/unreachable`.
+    /// `tolerationSeconds` for pods without a toleration of the taint
+    /// `node.kubernetes.io/unreachable`.
     pub default_unreachable_toleration_seconds: i64,
     /// The DNS domain of the cluster.
     pub cluster_domain: String,
@@ -42,7 +45,8 @@ pub struct ApiServerConfig {
     pub event_ttl: jiff::SignedDuration,
     /// Maximum size of a request body, in bytes.
     pub max_body: usize,
-    /// Roles of the components that use a ServiceAccount in `kube-system`, for example the controllers.
+    /// Roles of the components that use a ServiceAccount in `kube-system`, for example the
+    /// controllers.
     pub component_roles: Vec<ComponentRole>,
 }
 
@@ -71,7 +75,8 @@ impl ApiServerConfig {
         }
     }
 
-    /// Returns the address of the service `default/kubernetes`: the first of the primary service range.
+    /// Returns the address of the service `default/kubernetes`: the first of the primary service
+    /// range.
     pub fn kubernetes_service_ip(&self) -> IpAddr {
         let primary = self
             .service_cidrs

@@ -23,7 +23,8 @@ pub(crate) fn respond(
     if !matches!(info.verb, RequestVerb::Get | RequestVerb::Head) {
         return Err(errors::no_such_path());
     }
-    let all = state.groups();
+
+    let served_groups = state.groups();
     let parts: Vec<&str> = info
         .path
         .split('/')
@@ -32,20 +33,24 @@ pub(crate) fn respond(
     let document = match parts.as_slice() {
         ["version"] => version(state),
         ["api"] => match aggregated_form(request)? {
-            Some(form) => return Ok(aggregated(state, &all, form, |group| group.name.is_empty())),
+            Some(form) => {
+                return Ok(aggregated(state, &served_groups, form, |group| {
+                    group.name.is_empty()
+                }));
+            }
             None => api_versions(state),
         },
         ["apis"] => match aggregated_form(request)? {
             Some(form) => {
-                return Ok(aggregated(state, &all, form, |group| {
+                return Ok(aggregated(state, &served_groups, form, |group| {
                     !group.name.is_empty()
                 }));
             }
-            None => groups(&all),
+            None => groups(&served_groups),
         },
         ["apis", name] => {
-            let found = all.iter().find(|group| group.name == *name);
-            let mut document = group(found.ok_or_else(errors::no_such_path)?);
+            let requested = served_groups.iter().find(|group| group.name == *name);
+            let mut document = group(requested.ok_or_else(errors::no_such_path)?);
             document["kind"] = "APIGroup".into();
             document["apiVersion"] = "v1".into();
             document
@@ -66,7 +71,7 @@ pub(crate) fn respond(
                 ..response
             });
         }
-        [] => paths(&all),
+        [] => paths(&served_groups),
         _ => return Err(errors::no_such_path()),
     };
     Ok(Response::document(StatusCode::OK, &document))
@@ -95,12 +100,18 @@ fn api_versions(state: &ClusterState<'_>) -> Value {
         .first()
         .map(|(ip, port)| std::net::SocketAddr::new(*ip, *port).to_string())
         .unwrap_or_default();
-    json!({"kind": "APIVersions", "versions": ["v1"],
-        "serverAddressByClientCIDRs": [{"clientCIDR": "0.0.0.0/0", "serverAddress": address}]})
+    json!({
+        "kind": "APIVersions",
+        "versions": ["v1"],
+        "serverAddressByClientCIDRs": [{"clientCIDR": "0.0.0.0/0", "serverAddress": address}],
+    })
 }
 
 fn group(group: &ApiGroup) -> Value {
-    let document = |version: &str| json!({"groupVersion": api_version(&group.name, version), "version": version});
+    let document = |version: &str| {
+        let group_version = api_version(&group.name, version);
+        json!({"groupVersion": group_version, "version": version})
+    };
     let versions: Vec<Value> = group
         .versions
         .iter()
@@ -110,8 +121,8 @@ fn group(group: &ApiGroup) -> Value {
     json!({"name": group.name, "versions": versions, "preferredVersion": preferred})
 }
 
-fn groups(all: &[ApiGroup]) -> Value {
-    let groups: Vec<Value> = all
+fn groups(served_groups: &[ApiGroup]) -> Value {
+    let groups: Vec<Value> = served_groups
         .iter()
         .filter(|group| !group.name.is_empty())
         .map(group)
@@ -120,35 +131,38 @@ fn groups(all: &[ApiGroup]) -> Value {
 }
 
 fn resources(state: &ClusterState<'_>, group: &str, version: &str) -> Result<Value, ApiError> {
-    let mut all = Vec::new();
+    let mut entries = Vec::new();
     for resource in state.of_version(group, version) {
-        all.push(resource_of(resource));
-        all.extend(resource.subresources.iter().map(|sub| {
+        entries.push(resource_entry(resource));
+        for subresource in &resource.subresources {
             let mut document = json!({
-                "name": format!("{}/{}", resource.plural, sub.name),
+                "name": format!("{}/{}", resource.plural, subresource.name),
                 "singularName": "",
                 "namespaced": resource.namespaced(),
-                "kind": sub.kind,
-                "verbs": verbs(&sub.verbs),
+                "kind": subresource.kind,
+                "verbs": verbs(&subresource.verbs),
             });
-            if (&sub.group, &sub.version) != (&resource.group, &resource.version) {
-                document["group"] = json!(sub.group);
-                document["version"] = json!(sub.version);
+            if (&subresource.group, &subresource.version) != (&resource.group, &resource.version) {
+                document["group"] = json!(subresource.group);
+                document["version"] = json!(subresource.version);
             }
-            document
-        }));
+            entries.push(document);
+        }
     }
-    if all.is_empty() {
+
+    if entries.is_empty() {
         return Err(errors::no_such_path());
     }
-    all.sort_by(|a, b| a["name"].as_str().cmp(&b["name"].as_str()));
-    Ok(
-        json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": api_version(group, version),
-        "resources": all}),
-    )
+    entries.sort_by(|a, b| a["name"].as_str().cmp(&b["name"].as_str()));
+    Ok(json!({
+        "kind": "APIResourceList",
+        "apiVersion": "v1",
+        "groupVersion": api_version(group, version),
+        "resources": entries,
+    }))
 }
 
-fn resource_of(resource: &Resource) -> Value {
+fn resource_entry(resource: &Resource) -> Value {
     let mut document = json!({
         "name": resource.plural,
         "singularName": resource.singular,
@@ -180,7 +194,8 @@ fn add_aliases(document: &mut Value, resource: &Resource) {
     }
 }
 
-/// Returns the value by which storage version migrators notice a new storage version. It equals that of Kubernetes.
+/// Returns the value by which storage version migrators notice a new storage version. Kubernetes
+/// computes the same value.
 fn storage_version_hash(resource: &Resource) -> String {
     let (group, version) = match &resource.stored_as {
         Some((group, version)) => (group, version),
@@ -191,14 +206,18 @@ fn storage_version_hash(resource: &Resource) -> String {
     base64::engine::general_purpose::STANDARD.encode(&digest.as_ref()[..8])
 }
 
+/// Returns the form of aggregated discovery that the client accepts; `None` for legacy discovery.
 fn aggregated_form(request: &ParsedRequest) -> Result<Option<OutputForm>, ApiError> {
     let form = negotiation::accept(&request.headers, false)?.form;
-    Ok(matches!(form, OutputForm::DiscoveryV2 | OutputForm::DiscoveryV2Beta1).then_some(form))
+    match form {
+        OutputForm::DiscoveryV2 | OutputForm::DiscoveryV2Beta1 => Ok(Some(form)),
+        _ => Ok(None),
+    }
 }
 
 fn aggregated(
     state: &ClusterState<'_>,
-    all: &[ApiGroup],
+    served_groups: &[ApiGroup],
     form: OutputForm,
     filter: impl Fn(&ApiGroup) -> bool,
 ) -> Response {
@@ -212,13 +231,18 @@ fn aggregated(
             "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
         ),
     };
-    let items: Vec<Value> = all
+
+    let items: Vec<Value> = served_groups
         .iter()
         .filter(|group| filter(group))
         .map(|group| group_discovery(state, group))
         .collect();
-    let document = json!({"kind": "APIGroupDiscoveryList", "apiVersion": format!("apidiscovery.k8s.io/{version}"),
-        "metadata": {}, "items": items});
+    let document = json!({
+        "kind": "APIGroupDiscoveryList",
+        "apiVersion": format!("apidiscovery.k8s.io/{version}"),
+        "metadata": {},
+        "items": items,
+    });
     Response {
         content_type,
         ..Response::document(StatusCode::OK, &document)
@@ -240,6 +264,7 @@ fn group_discovery(state: &ClusterState<'_>, group: &ApiGroup) -> Value {
             json!({"version": version, "resources": resources, "freshness": "Current"})
         })
         .collect();
+
     let mut metadata = json!({"creationTimestamp": null});
     if !group.name.is_empty() {
         metadata["name"] = json!(group.name);
@@ -250,7 +275,11 @@ fn group_discovery(state: &ClusterState<'_>, group: &ApiGroup) -> Value {
 fn resource_discovery(resource: &Resource) -> Value {
     let mut document = json!({
         "resource": resource.plural,
-        "responseKind": {"group": resource.group, "version": resource.version, "kind": resource.kind},
+        "responseKind": {
+            "group": resource.group,
+            "version": resource.version,
+            "kind": resource.kind,
+        },
         "scope": if resource.namespaced() { "Namespaced" } else { "Cluster" },
         "singularResource": resource.singular,
         "verbs": verbs(&resource.verbs),
@@ -260,15 +289,23 @@ fn resource_discovery(resource: &Resource) -> Value {
         document["subresources"] = resource
             .subresources
             .iter()
-            .map(|sub| {
-                json!({"subresource": sub.name, "verbs": verbs(&sub.verbs),
-                    "responseKind": {"group": sub.group, "version": sub.version, "kind": sub.kind}})
+            .map(|subresource| {
+                json!({
+                    "subresource": subresource.name,
+                    "verbs": verbs(&subresource.verbs),
+                    "responseKind": {
+                        "group": subresource.group,
+                        "version": subresource.version,
+                        "kind": subresource.kind,
+                    },
+                })
             })
             .collect();
     }
     document
 }
 
+/// Returns the OpenID Connect discovery document for service account tokens.
 fn issuer(state: &ClusterState<'_>) -> Value {
     let algorithms: BTreeSet<&str> = state
         .config
@@ -277,11 +314,16 @@ fn issuer(state: &ClusterState<'_>) -> Value {
         .map(|key| key.algorithm())
         .collect();
     let issuer = &state.config.issuer;
-    json!({"issuer": issuer, "jwks_uri": format!("{issuer}/openid/v1/jwks"), "response_types_supported": ["id_token"],
-        "subject_types_supported": ["public"], "id_token_signing_alg_values_supported": algorithms})
+    json!({
+        "issuer": issuer,
+        "jwks_uri": format!("{issuer}/openid/v1/jwks"),
+        "response_types_supported": ["id_token"],
+        "subject_types_supported": ["public"],
+        "id_token_signing_alg_values_supported": algorithms,
+    })
 }
 
-fn paths(all: &[ApiGroup]) -> Value {
+fn paths(served_groups: &[ApiGroup]) -> Value {
     let mut paths: Vec<String> = [
         "/api",
         "/api/v1",
@@ -296,14 +338,12 @@ fn paths(all: &[ApiGroup]) -> Value {
     ]
     .map(str::to_owned)
     .to_vec();
-    for group in all.iter().filter(|group| !group.name.is_empty()) {
+
+    for group in served_groups.iter().filter(|group| !group.name.is_empty()) {
         paths.push(format!("/apis/{}", group.name));
-        paths.extend(
-            group
-                .versions
-                .iter()
-                .map(|version| format!("/apis/{}/{version}", group.name)),
-        );
+        for version in &group.versions {
+            paths.push(format!("/apis/{}/{version}", group.name));
+        }
     }
     paths.sort();
     json!({"paths": paths})

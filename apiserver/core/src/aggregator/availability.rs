@@ -1,4 +1,5 @@
-//! Condition `Available` of APIServices, with the reasons of kube-aggregator (`pkg/controllers/status`).
+//! Condition `Available` of APIServices, with the reasons of kube-aggregator
+//! (`pkg/controllers/status`).
 
 use api::component::condition;
 use api::json::fields::items;
@@ -36,6 +37,10 @@ impl Unavailable {
 }
 
 /// Returns how to connect to the Service of an aggregated API.
+///
+/// # Errors
+///
+/// Fails if the Service does not exist, lacks the port, or has no ready endpoints.
 pub fn route(snapshot: &Snapshot, backend: &ServiceBackend) -> Result<WebhookRoute, Unavailable> {
     let ServiceBackend {
         namespace,
@@ -55,6 +60,7 @@ pub fn route(snapshot: &Snapshot, backend: &ServiceBackend) -> Result<WebhookRou
     {
         return Ok(WebhookRoute::ExternalName(host.to_owned()));
     }
+
     let Some(port_name) = service_endpoints::port_name(&service, (*port).into()) else {
         let message = format!("{subject} is not listening on port {port}");
         return Err(Unavailable {
@@ -66,15 +72,17 @@ pub fn route(snapshot: &Snapshot, backend: &ServiceBackend) -> Result<WebhookRou
     if !endpoints.is_empty() {
         return Ok(WebhookRoute::Endpoints(endpoints));
     }
-    let (reason, message) = match service_endpoints::slices(snapshot, namespace, name).is_empty() {
-        true => (
+
+    let (reason, message) = if service_endpoints::slices(snapshot, namespace, name).is_empty() {
+        (
             "EndpointsNotFound",
             format!("cannot find endpointslices for {subject}"),
-        ),
-        false => (
+        )
+    } else {
+        (
             "MissingEndpoints",
             format!("endpointslices for {subject} have no addresses with port name {port_name:?}"),
-        ),
+        )
     };
     Err(Unavailable { reason, message })
 }
@@ -91,8 +99,8 @@ pub fn check_headers() -> HeaderMap {
     headers
 }
 
-/// Returns the transaction that stores the result of a check. `None` if it is stored already, or if the APIService
-/// refers to another server by now.
+/// Returns the transaction that stores the result of a check. `None` if it is stored already, or if
+/// the APIService refers to another server by now.
 pub fn record_txn(
     snapshot: &Snapshot,
     checked: &AggregatedApi,
@@ -100,14 +108,20 @@ pub fn record_txn(
     now: Timestamp,
 ) -> Option<Txn> {
     let (stored, unchanged) = read(snapshot, &checked.name);
-    AggregatedApi::read(&stored).filter(|current| current.service == checked.service)?;
+    if AggregatedApi::read(&stored)?.service != checked.service {
+        return None;
+    }
+
     let (condition, discovered) = match result {
         Ok(discovered) => (["True", "Passed", "all checks passed"], discovered.clone()),
         Err(Unavailable { reason, message }) => {
             (["False", reason, message], DiscoveredApi::empty())
         }
     };
-    let mut ops = Vec::from_iter(set_condition(&stored, condition, now));
+    let mut ops = Vec::new();
+    if let Some(write) = set_condition(&stored, condition, now) {
+        ops.push(write);
+    }
     let key = storage_keys::discovered_api(&checked.name);
     if snapshot
         .get(&key)
@@ -119,13 +133,18 @@ pub fn record_txn(
             expires_at_ms: None,
         });
     }
-    (!ops.is_empty()).then(|| Txn {
+
+    if ops.is_empty() {
+        return None;
+    }
+    Some(Txn {
         compares: vec![unchanged],
         ops,
     })
 }
 
-/// Returns transactions that remove the results of checks for APIServices that were deleted or have become local.
+/// Returns transactions that remove the results of checks for APIServices that were deleted or have
+/// become local.
 pub fn cleanup_txns(snapshot: &Snapshot, now: Timestamp) -> Vec<Txn> {
     let mut txns = Vec::new();
     for (key, _) in snapshot.prefix(storage_keys::DISCOVERED_APIS) {
@@ -154,15 +173,12 @@ fn read(snapshot: &Snapshot, name: &str) -> (Value, Compare) {
     let expect = entry.map_or(Condition::Absent, |entry| {
         Condition::Revision(entry.mod_revision)
     });
-    (
-        entry
-            .and_then(|entry| object::parse(&entry.value()))
-            .unwrap_or_default(),
-        Compare { key, expect },
-    )
+    let stored = entry.and_then(|entry| object::parse(&entry.value()));
+    (stored.unwrap_or_default(), Compare { key, expect })
 }
 
-/// Returns the write that sets the condition and leaves the others; `None` if nothing changes, or `old` is null.
+/// Returns the write that sets the condition and leaves the others; `None` if nothing changes, or
+/// `old` is null.
 fn set_condition(old: &Value, [status, reason, message]: [&str; 3], now: Timestamp) -> Option<Op> {
     let resource =
         ResourceRegistry::builtin().by_type(old["apiVersion"].as_str()?, old["kind"].as_str()?)?;
@@ -173,6 +189,7 @@ fn set_condition(old: &Value, [status, reason, message]: [&str; 3], now: Timesta
     if conditions == items(&old["status"]["conditions"]) {
         return None;
     }
+
     let mut new = old.clone();
     new["status"] = json!({"conditions": conditions});
     system_objects::update_managed_fields(

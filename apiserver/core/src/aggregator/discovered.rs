@@ -1,4 +1,5 @@
-//! What the server of an aggregated API publishes: its resources, and the hash of its OpenAPI document.
+//! What the server of an aggregated API publishes: its resources, and the hash of its OpenAPI
+//! document.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,8 @@ const MAX_STORED_BYTES: usize = 1024 * 1024;
 #[derive(Clone, Debug)]
 pub struct DiscoveredApi(pub(super) Bytes);
 
-/// `APIResourceList`. Its types are checked, because one wrong value would break discovery for all clients.
+/// `APIResourceList`. Its types are checked, because one wrong value would break discovery for all
+/// clients.
 #[derive(Deserialize)]
 struct ResourceList {
     resources: Option<Vec<ListedResource>>,
@@ -46,46 +48,67 @@ impl DiscoveredApi {
         DiscoveredApi(Bytes::from_static(b"{}"))
     }
 
-    /// Converts a server's responses for `/apis/GROUP/VERSION` and `/openapi/v3`. The second one may be empty.
+    /// Converts a server's responses for `/apis/GROUP/VERSION` and `/openapi/v3`. `openapi_index`
+    /// may be empty.
     pub fn new(api: &AggregatedApi, resource_list: &[u8], openapi_index: &[u8]) -> DiscoveredApi {
         // Error ignored: OpenAPI is optional.
         let index: Value = serde_json::from_slice(openapi_index).unwrap_or_default();
         let url = index["paths"][api.path()]["serverRelativeURL"].as_str();
         let hash = url.map(|url| api::openapi::hash(url.as_bytes()));
-        // As in Kubernetes, a server with an invalid document is available, and its discovery is stale.
+
+        // As in Kubernetes, a server with an invalid document is available, and its discovery is
+        // stale.
         let Ok(list) = serde_json::from_slice::<ResourceList>(resource_list) else {
             return Self::empty();
         };
         let mut listed = list.resources.unwrap_or_default();
         // Some servers use a random order, which would cause a write after each check.
         listed.sort_by(|a, b| a.name.cmp(&b.name));
+
         let encode = |listed: &[ListedResource]| {
-            let encoded = json!({"openapi": hash, "resources": convert(api, listed)}).to_string();
-            (encoded.len() <= MAX_STORED_BYTES).then(|| DiscoveredApi(encoded.into()))
+            json!({"openapi": hash, "resources": convert(api, listed)}).to_string()
         };
-        encode(&listed).unwrap_or_else(|| {
-            // Metrics adapters list each metric as a subresource.
+        let mut encoded = encode(&listed);
+        if encoded.len() > MAX_STORED_BYTES {
+            // Metrics adapters list each metric as a subresource, so try without subresources.
             listed.retain(|resource| !resource.name.contains('/'));
-            encode(&listed).unwrap_or_else(Self::empty)
-        })
+            encoded = encode(&listed);
+        }
+        if encoded.len() > MAX_STORED_BYTES {
+            return Self::empty();
+        }
+        DiscoveredApi(encoded.into())
     }
 }
 
 /// Converts resources, sorted by name, to the form of aggregated discovery (KEP-3352).
 fn convert(api: &AggregatedApi, listed: &[ListedResource]) -> Vec<Value> {
     let mut resources = BTreeMap::<&str, (Value, Vec<Value>)>::new();
-    for each in listed {
-        let (name, subresource) = each.name.split_once('/').unwrap_or((&each.name, ""));
+    for item in listed {
+        let (name, subresource) = item.name.split_once('/').unwrap_or((&item.name, ""));
         // A resource without a kind only has subresources.
         let (resource, subresources) = resources.entry(name).or_insert_with(|| {
-            let scope = if each.namespaced { "Namespaced" } else { "Cluster" };
-            let resource = json!({"resource": name, "scope": scope, "singularResource": each.singular_name,
-                "responseKind": {"group": "", "version": "", "kind": ""}, "verbs": []});
+            let scope = if item.namespaced {
+                "Namespaced"
+            } else {
+                "Cluster"
+            };
+            let resource = json!({
+                "resource": name,
+                "scope": scope,
+                "singularResource": item.singular_name,
+                "responseKind": {"group": "", "version": "", "kind": ""},
+                "verbs": [],
+            });
             (resource, Vec::new())
         });
-        let kind = json!({"group": each.group.as_ref().unwrap_or(&api.group),
-            "version": each.version.as_ref().unwrap_or(&api.version), "kind": each.kind});
-        let verbs = json!(each.verbs.as_deref().unwrap_or_default());
+
+        let kind = json!({
+            "group": item.group.as_ref().unwrap_or(&api.group),
+            "version": item.version.as_ref().unwrap_or(&api.version),
+            "kind": item.kind,
+        });
+        let verbs = json!(item.verbs.as_deref().unwrap_or_default());
         if !subresource.is_empty() {
             subresources
                 .push(json!({"subresource": subresource, "responseKind": kind, "verbs": verbs}));
@@ -94,14 +117,15 @@ fn convert(api: &AggregatedApi, listed: &[ListedResource]) -> Vec<Value> {
         resource["responseKind"] = kind;
         resource["verbs"] = verbs;
         for (field, names) in [
-            ("shortNames", &each.short_names),
-            ("categories", &each.categories),
+            ("shortNames", &item.short_names),
+            ("categories", &item.categories),
         ] {
             if let Some(names) = names {
                 resource[field] = json!(names);
             }
         }
     }
+
     let join = |(mut resource, subresources): (Value, Vec<Value>)| {
         if !subresources.is_empty() {
             resource["subresources"] = subresources.into();
@@ -113,7 +137,10 @@ fn convert(api: &AggregatedApi, listed: &[ListedResource]) -> Vec<Value> {
 
 fn stored(snapshot: &Snapshot, api: &AggregatedApi) -> Option<Bytes> {
     let entry = snapshot.get(&storage_keys::discovered_api(&api.name))?;
-    api.is_available.then(|| entry.value())
+    if !api.is_available {
+        return None;
+    }
+    Some(entry.value())
 }
 
 /// Returns the entry of an API in aggregated discovery.

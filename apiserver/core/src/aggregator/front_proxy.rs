@@ -18,8 +18,8 @@ const UID: &str = "X-Remote-Uid";
 const GROUP: &str = "X-Remote-Group";
 const EXTRA_PREFIX: &str = "X-Remote-Extra-";
 
-/// Returns the entries of the ConfigMap `extension-apiserver-authentication` that describe the headers. `authority`
-/// contains the front proxy CAs in PEM format.
+/// Returns the entries of the ConfigMap `extension-apiserver-authentication` that describe the
+/// headers. `authority` contains the front proxy CAs in PEM format.
 pub(crate) fn config_map_data(authority: &str) -> Value {
     let list = |item: &str| json!([item]).to_string();
     json!({
@@ -32,37 +32,41 @@ pub(crate) fn config_map_data(authority: &str) -> Value {
     })
 }
 
-/// Replaces all identity headers with those of `user`.
+/// Replaces all identity headers with the identity of `user`.
 pub(super) fn set_user(headers: &mut HeaderMap, user: &User) -> Result<(), ApiError> {
     remove_prefixed(headers, "x-remote-");
     append(headers, USER, &user.name)?;
     if !user.uid.is_empty() {
         append(headers, UID, &user.uid)?;
     }
-    user.groups
-        .iter()
-        .try_for_each(|group| append(headers, GROUP, group))?;
+    for group in &user.groups {
+        append(headers, GROUP, group)?;
+    }
     for (key, values) in &user.extra {
         let name = format!("{EXTRA_PREFIX}{}", url_encoding::encode(key));
-        values
-            .iter()
-            .try_for_each(|value| append(headers, &name, value))?;
+        for value in values {
+            append(headers, &name, value)?;
+        }
     }
     Ok(())
 }
 
 fn append(headers: &mut HeaderMap, name: &str, text: &str) -> Result<(), ApiError> {
-    // The receiver removes white space around a value, which would result in another user or group.
-    let value = HeaderValue::from_bytes(text.as_bytes())
-        .ok()
-        .filter(|_| text.trim_ascii() == text);
-    let header = HeaderName::try_from(name).ok().zip(value);
-    match header.and_then(|(name, value)| headers.try_append(name, value).ok()) {
-        Some(_) => Ok(()),
-        None => Err(errors::bad_request(&format!(
+    let invalid = || {
+        errors::bad_request(&format!(
             "cannot forward the user's identity: {text:?} is not valid in the header {name}"
-        ))),
+        ))
+    };
+
+    // The receiver removes white space around a value, which would result in another user or group.
+    if text.trim_ascii() != text {
+        return Err(invalid());
     }
+
+    let value = HeaderValue::from_bytes(text.as_bytes()).map_err(|_| invalid())?;
+    let name = HeaderName::try_from(name).map_err(|_| invalid())?;
+    headers.try_append(name, value).map_err(|_| invalid())?;
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,14 +1,16 @@
-//! APIServices for the groups and versions that the server serves itself: built-in ones and custom resources. The
-//! resource metrics have none, because metrics-server and prometheus-adapter bring theirs.
+//! APIServices for the built-in and custom resources that this server serves itself. The resource
+//! metrics get no APIService, because metrics-server and prometheus-adapter install their own.
 //!
-//! Like kube-aggregator, the server marks the APIServices that it manages with a label. It does not change others.
+//! Like kube-aggregator, the server marks the APIServices that it manages with a label. It does not
+//! change others.
 
 use api::registry::{ApiGroup, ResourceRegistry};
 use serde_json::{Value, json};
 
-use crate::cluster_state::aggregated_apis::CRD_PRIORITIES;
+use crate::cluster_state::aggregated_apis::{CRD_GROUP_PRIORITY, CRD_VERSION_PRIORITY};
 
-/// Label of APIServices that the server manages: `onstart` if they always exist, `true` if they depend on CRDs.
+/// Label of APIServices that the server manages: `onstart` if they always exist, `true` if they
+/// depend on CRDs.
 pub(super) const LABEL: &str = "kube-aggregator.kubernetes.io/automanaged";
 /// Label value of APIServices that are created and deleted with the versions of CRDs.
 pub(super) const DYNAMIC: &str = "true";
@@ -16,7 +18,8 @@ pub(super) const DYNAMIC: &str = "true";
 /// Group of the APIService kind. It has no APIService itself.
 const OWN_GROUP: &str = "apiregistration.k8s.io";
 
-/// Priorities of the groups. Clients such as `kubectl api-resources` list groups with a higher priority first.
+/// Priorities of the groups. Clients such as `kubectl api-resources` list groups with a higher
+/// priority first.
 const PRIORITIES: &[(&str, u32)] = &[
     ("", 18000),
     ("apps", 17800),
@@ -43,15 +46,13 @@ const PRIORITIES: &[(&str, u32)] = &[
 
 /// Returns the APIServices of these groups.
 pub(super) fn desired(groups: &[ApiGroup]) -> Vec<Value> {
-    let served = groups.iter().filter(|group| group.name != OWN_GROUP);
-    served
-        .flat_map(|group| {
-            group
-                .versions
-                .iter()
-                .map(|version| api_service(&group.name, version))
-        })
-        .collect()
+    let mut services = Vec::new();
+    for group in groups.iter().filter(|group| group.name != OWN_GROUP) {
+        for version in &group.versions {
+            services.push(api_service(&group.name, version));
+        }
+    }
+    services
 }
 
 fn api_service(group: &str, version: &str) -> Value {
@@ -61,22 +62,31 @@ fn api_service(group: &str, version: &str) -> Value {
         .find(|known| known.name == group);
     let is_builtin =
         builtin.is_some_and(|known| known.versions.iter().any(|known| known == version));
+
     let group_priority = PRIORITIES.iter().find(|(known, _)| *known == group);
     let (group_priority, version_priority) = match group_priority {
-        // The core group has only one version.
         Some((_, priority)) if is_builtin => (*priority, version_priority(group, version)),
-        _ => CRD_PRIORITIES,
+        _ => (CRD_GROUP_PRIORITY, CRD_VERSION_PRIORITY),
     };
+
     let label = if is_builtin { "onstart" } else { DYNAMIC };
-    let mut spec = json!({"version": version, "groupPriorityMinimum": group_priority, "versionPriority": version_priority});
+    let mut spec = json!({
+        "version": version,
+        "groupPriorityMinimum": group_priority,
+        "versionPriority": version_priority,
+    });
     if !group.is_empty() {
         spec["group"] = group.into();
     }
-    json!({"metadata": {"name": format!("{version}.{group}"), "labels": {LABEL: label}}, "spec": spec})
+    json!({
+        "metadata": {"name": format!("{version}.{group}"), "labels": {LABEL: label}},
+        "spec": spec,
+    })
 }
 
 fn version_priority(group: &str, version: &str) -> u32 {
     match (group, version) {
+        // The core group has only one version.
         ("", _) => 1,
         ("autoscaling", "v2") => 30,
         ("flowcontrol.apiserver.k8s.io", "v1") => 21,

@@ -1,5 +1,5 @@
-//! ConfigMaps with information about the cluster: the CA for client certificates, and the address of the API
-//! server.
+//! ConfigMaps with information about the cluster: the CA for client certificates, and the address
+//! of the API server.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -8,16 +8,19 @@ use serde_json::{Value, json};
 use crate::aggregator::front_proxy;
 use crate::config::ApiServerConfig;
 
-/// Returns the ConfigMap with the CAs for client certificates. Extension API servers need it to authenticate users.
+/// Returns the ConfigMap with the CAs for client certificates. Extension API servers need it to
+/// authenticate users.
 pub(super) fn authentication(authority: &str, front_proxy_authority: &str) -> Value {
     let mut data = front_proxy::config_map_data(front_proxy_authority);
     data["client-ca-file"] = authority.into();
-    json!({"metadata": {"name": "extension-apiserver-authentication", "namespace": "kube-system"},
-        "data": data})
+    json!({
+        "metadata": {"name": "extension-apiserver-authentication", "namespace": "kube-system"},
+        "data": data,
+    })
 }
 
-/// Returns the ConfigMap `cluster-info`, as kubeadm publishes it: a kubeconfig without a user. `None` if the server
-/// advertises no address.
+/// Returns the ConfigMap `cluster-info`, as kubeadm publishes it: a kubeconfig without a user.
+/// `None` if the server advertises no address.
 pub(super) fn cluster_info(config: &ApiServerConfig, authority: &str) -> Option<Value> {
     let (ip, port) = config.advertise.first()?;
     let server = std::net::SocketAddr::new(*ip, *port);
@@ -34,8 +37,8 @@ pub(super) fn cluster_info(config: &ApiServerConfig, authority: &str) -> Option<
          kind: Config\n\
          users: null\n"
     );
-    Some(
-        json!({"metadata": {"name": "cluster-info", "namespace": "kube-public"},
-        "data": {"kubeconfig": kubeconfig}}),
-    )
+    Some(json!({
+        "metadata": {"name": "cluster-info", "namespace": "kube-public"},
+        "data": {"kubeconfig": kubeconfig},
+    }))
 }

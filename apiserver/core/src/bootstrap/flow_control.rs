@@ -1,4 +1,5 @@
-//! FlowSchemas and PriorityLevelConfigurations of kube-apiserver: the mandatory and the suggested ones.
+//! FlowSchemas and PriorityLevelConfigurations of kube-apiserver: the mandatory and the suggested
+//! ones.
 //!
 //! Source: <https://kubernetes.io/docs/concepts/cluster-administration/flow-control/#defaults>.
 
@@ -11,16 +12,61 @@ pub(super) const AUTO_UPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
 /// Names of objects whose `spec` is always reset to the default.
 pub(super) const MANDATORY: &[&str] = &["catch-all", "exempt"];
 
-/// Name, shares, lendable percentage, and the number, hand size and length of the queues.
-type PriorityLevelSpec = (&'static str, u32, u32, (u32, u32, u32));
+/// A suggested priority level. All of them are limited, and queue their requests.
+struct PriorityLevelSpec {
+    name: &'static str,
+    shares: u32,
+    lendable_percent: u32,
+    queues: u32,
+    hand_size: u32,
+}
+
+/// Maximum number of requests in each queue of the suggested levels.
+const QUEUE_LENGTH_LIMIT: u32 = 50;
 
 const LEVELS: &[PriorityLevelSpec] = &[
-    ("global-default", 20, 50, (128, 6, 50)),
-    ("leader-election", 10, 0, (16, 4, 50)),
-    ("node-high", 40, 25, (64, 6, 50)),
-    ("system", 30, 33, (64, 6, 50)),
-    ("workload-high", 40, 50, (128, 6, 50)),
-    ("workload-low", 100, 90, (128, 6, 50)),
+    PriorityLevelSpec {
+        name: "global-default",
+        shares: 20,
+        lendable_percent: 50,
+        queues: 128,
+        hand_size: 6,
+    },
+    PriorityLevelSpec {
+        name: "leader-election",
+        shares: 10,
+        lendable_percent: 0,
+        queues: 16,
+        hand_size: 4,
+    },
+    PriorityLevelSpec {
+        name: "node-high",
+        shares: 40,
+        lendable_percent: 25,
+        queues: 64,
+        hand_size: 6,
+    },
+    PriorityLevelSpec {
+        name: "system",
+        shares: 30,
+        lendable_percent: 33,
+        queues: 64,
+        hand_size: 6,
+    },
+    PriorityLevelSpec {
+        name: "workload-high",
+        shares: 40,
+        lendable_percent: 50,
+        queues: 128,
+        hand_size: 6,
+    },
+    PriorityLevelSpec {
+        name: "workload-low",
+        shares: 100,
+        lendable_percent: 90,
+        queues: 128,
+        hand_size: 6,
+    },
 ];
 
 /// Distinguisher methods of a FlowSchema.
@@ -182,24 +228,37 @@ fn metadata(name: &str) -> Value {
 /// Returns the PriorityLevelConfigurations.
 pub(super) fn levels() -> Vec<Value> {
     let level = |name: &str, spec: Value| json!({"metadata": metadata(name), "spec": spec});
-    let limited = |shares: u32, lent: u32, response: Value| {
-        json!({"type": "Limited", "limited":
-            {"nominalConcurrencyShares": shares, "lendablePercent": lent, "limitResponse": response}})
+    let limited = |shares: u32, lendable_percent: u32, response: Value| {
+        json!({
+            "type": "Limited",
+            "limited": {
+                "nominalConcurrencyShares": shares,
+                "lendablePercent": lendable_percent,
+                "limitResponse": response,
+            },
+        })
     };
-    let queue = |(queues, hand_size, length): (u32, u32, u32)| {
-        json!({"type": "Queue", "queuing":
-            {"queues": queues, "handSize": hand_size, "queueLengthLimit": length}})
-    };
-    let suggested = LEVELS
-        .iter()
-        .map(|(name, shares, lent, queues)| level(name, limited(*shares, *lent, queue(*queues))));
+
     let exempt =
         json!({"type": "Exempt", "exempt": {"nominalConcurrencyShares": 0, "lendablePercent": 0}});
-    let mandatory = [
+    let mut levels = vec![
         level("exempt", exempt),
         level("catch-all", limited(5, 0, json!({"type": "Reject"}))),
     ];
-    mandatory.into_iter().chain(suggested).collect()
+
+    for spec in LEVELS {
+        let queuing = json!({
+            "queues": spec.queues,
+            "handSize": spec.hand_size,
+            "queueLengthLimit": QUEUE_LENGTH_LIMIT,
+        });
+        let response = json!({"type": "Queue", "queuing": queuing});
+        levels.push(level(
+            spec.name,
+            limited(spec.shares, spec.lendable_percent, response),
+        ));
+    }
+    levels
 }
 
 /// Returns the FlowSchemas. `time` is the transition time of their conditions, in RFC 3339 format.
@@ -246,7 +305,12 @@ impl FlowSubjects {
     fn to_json(self) -> Value {
         let user = |name: &&str| json!({"kind": "User", "user": {"name": name}});
         let group = |name: &&str| json!({"kind": "Group", "group": {"name": name}});
-        let account = |name: &&str| json!({"kind": "ServiceAccount", "serviceAccount": {"name": name, "namespace": "kube-system"}});
+        let account = |name: &&str| {
+            json!({
+                "kind": "ServiceAccount",
+                "serviceAccount": {"name": name, "namespace": "kube-system"},
+            })
+        };
         match self {
             FlowSubjects::Groups(names) => names.iter().map(group).collect(),
             FlowSubjects::Accounts(users, accounts) => users
@@ -263,8 +327,12 @@ impl FlowSubjects {
 impl FlowRules {
     fn to_json(self) -> Value {
         let rule = |(verbs, group, resources, cluster_scope): &Resources| {
-            let mut rule = json!({"verbs": verbs, "apiGroups": [group], "resources": resources,
-                "namespaces": ["*"]});
+            let mut rule = json!({
+                "verbs": verbs,
+                "apiGroups": [group],
+                "resources": resources,
+                "namespaces": ["*"],
+            });
             if *cluster_scope {
                 rule["clusterScope"] = true.into();
             }

@@ -29,7 +29,8 @@ const EVENTS: RoleRuleSpec = (
     &["create", "patch", "update"],
 );
 
-/// Only `cluster-admin` may write these, because their pods bypass NetworkPolicies.
+/// Permission of `view` to read networks. Only `cluster-admin` may write them, because their pods
+/// bypass NetworkPolicies.
 const VIEW_NETWORKS: RoleRuleSpec = (
     &[network_attachment::GROUP],
     &[network_attachment::RESOURCE],
@@ -199,7 +200,8 @@ const CONTROLLER_MANAGER: &[RoleRuleSpec] = &[
     ),
 ];
 
-/// User of a kube-proxy in its own process. A proxy inside a node agent uses the identity of the node.
+/// User of a kube-proxy in its own process. A proxy inside a node agent uses the identity of the
+/// node.
 const KUBE_PROXY: &str = "system:kube-proxy";
 
 const NODE_PROXIER: &[RoleRuleSpec] = &[
@@ -225,8 +227,8 @@ const DNS: &[RoleRuleSpec] = &[
     (&["discovery.k8s.io"], &["endpointslices"], READ),
 ];
 
-/// Permissions of the process that simulates hollow nodes: it writes its nodes and the status of their pods. It
-/// does not read Secrets and ConfigMaps, because it starts no containers.
+/// Permissions of the process that simulates hollow nodes: it writes its nodes and the status of
+/// their pods. It does not read Secrets and ConfigMaps, because it starts no containers.
 const HOLLOW_NODES: &[RoleRuleSpec] = &[
     EVENTS,
     (&[""], &["nodes"], &["create", "get", "patch"]),
@@ -253,33 +255,35 @@ const AGGREGATION: ComponentRole = ComponentRole {
     }],
 };
 
-/// Returns all roles and bindings, each with its kind. `components` are those with a ServiceAccount in kube-system.
+/// Returns all roles and bindings, each with its kind. Each of the `components` gets a ClusterRole
+/// that is bound to its ServiceAccount in kube-system.
 pub(super) fn all(components: &[ComponentRole]) -> Vec<(&'static str, Value)> {
-    let mut all = cluster_roles();
-    all.extend(bindings());
-    all.extend(alerts::cluster_scoped());
-    all.extend(certificates::all());
-    all.extend(namespaced::all());
-    all.extend(registry::all());
+    let mut objects = cluster_roles();
+    objects.extend(bindings());
+    objects.extend(alerts::cluster_scoped());
+    objects.extend(certificates::all());
+    objects.extend(namespaced::all());
+    objects.extend(registry::all());
+
     for ComponentRole {
         service_account,
         rules,
     } in components.iter().chain([&AGGREGATION])
     {
         let role = format!("system:controller:{service_account}");
-        let own = rules
+        let component_rules = rules
             .iter()
-            .map(|each| rule(&(&[each.group], each.resources, each.verbs)));
-        let rules = own
+            .map(|spec| rule(&(&[spec.group], spec.resources, spec.verbs)));
+        let rules = component_rules
             .chain([EVENTS, LEADER_ELECTION].iter().map(rule))
             .collect();
-        all.push(("ClusterRole", cluster_role(&role, rules, json!({}))));
-        all.push((
+        objects.push(("ClusterRole", cluster_role(&role, rules, json!({}))));
+        objects.push((
             "ClusterRoleBinding",
             binding(&role, &[account(service_account)]),
         ));
     }
-    all
+    objects
 }
 
 const DISCOVERY: &[&str] = &[
@@ -320,8 +324,9 @@ const ISSUER_DISCOVERY: &[&str] = &[
     "/openid/v1/jwks/",
 ];
 
-/// Returns the rules of a default role for namespaces, without those of the roles that it includes.
-fn rules_of_role(role: DefaultRole) -> Vec<Value> {
+/// Returns the rules that a default role adds to the roles that it includes. For example, the
+/// result for `edit` lacks the rules of `view`.
+fn default_role_rules(role: DefaultRole) -> Vec<Value> {
     let mut rules = BTreeMap::<(&str, &[&str]), Vec<String>>::new();
     for resource in ResourceRegistry::builtin().resources() {
         let kind = resource.behavior;
@@ -341,17 +346,19 @@ fn rules_of_role(role: DefaultRole) -> Vec<Value> {
                     .push(name);
             }
         };
+
         grant(&kind.access, kind.verbs, resource.plural.to_string());
         if kind.access != Access::RESTRICTED {
-            for sub in kind.subresources {
+            for subresource in kind.subresources {
                 grant(
-                    &sub.access,
-                    sub.verbs,
-                    format!("{}/{}", resource.plural, sub.name),
+                    &subresource.access,
+                    subresource.verbs,
+                    format!("{}/{}", resource.plural, subresource.name),
                 );
             }
         }
     }
+
     let rule = |((group, verbs), mut resources): ((&str, &[&str]), Vec<String>)| {
         resources.sort_unstable();
         resources.dedup();
@@ -370,17 +377,18 @@ fn cluster_roles() -> Vec<(&'static str, Value)> {
         .collect()
 }
 
-/// Returns name, rules and labels of the roles for people, and of those that are aggregated into them.
+/// Returns name, rules and labels of the roles for people, and of the roles that are aggregated
+/// into them.
 fn user_facing_roles() -> Vec<(&'static str, Vec<Value>, Value)> {
     let metrics = || rules_of(METRICS);
     let view = [
-        rules_of_role(DefaultRole::View),
+        default_role_rules(DefaultRole::View),
         vec![rule(&registry::VIEW), rule(&VIEW_NETWORKS)],
     ]
     .concat();
-    let admin = rules_of_role(DefaultRole::Admin);
+    let admin = default_role_rules(DefaultRole::Admin);
     let edit = [
-        rules_of_role(DefaultRole::Edit),
+        default_role_rules(DefaultRole::Edit),
         vec![rule(&IMPERSONATE), rule(&registry::EDIT)],
     ]
     .concat();
@@ -423,7 +431,7 @@ fn user_facing_roles() -> Vec<(&'static str, Vec<Value>, Value)> {
     ]
 }
 
-/// Returns name and rules of the roles for components, and of those that all clients have.
+/// Returns name and rules of the roles for components, and of the roles that all clients have.
 fn system_roles() -> Vec<(&'static str, Vec<Value>)> {
     vec![
         ("system:discovery", vec![paths(DISCOVERY)]),
@@ -580,8 +588,11 @@ fn cluster_role(name: &str, rules: Vec<Value>, labels: Value) -> Value {
 
 /// Returns a binding to the ClusterRole with the same name.
 fn binding(name: &str, subjects: &[Value]) -> Value {
-    json!({"metadata": metadata(name, json!({})), "subjects": subjects,
-        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": name}})
+    json!({
+        "metadata": metadata(name, json!({})),
+        "subjects": subjects,
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": name},
+    })
 }
 
 /// Returns a Role in `kube-system` and its binding, each with its kind.

@@ -1,7 +1,7 @@
 //! Index of admission policies and their bindings.
 //!
-//! A policy takes effect only through its bindings. Both are indexed, so that a cluster without policies only needs
-//! a lookup in an empty map. Expressions are compiled at first use.
+//! A policy takes effect only through its bindings. Both are indexed, so that a cluster without
+//! policies only needs a lookup in an empty map. Expressions are compiled at first use.
 
 use std::sync::{Arc, OnceLock};
 
@@ -64,35 +64,32 @@ pub struct InvalidExpression {
 impl AdmissionPolicies {
     /// Adds or replaces a policy or binding.
     pub fn put(&mut self, key: &Bytes, value: &[u8]) {
-        let Some((set, is_policy)) = self.set_of_key(key) else {
+        let Some((set, is_policy)) = self.set_for_key(key) else {
             return;
         };
         let Some(object) = object::parse(value) else {
             return;
         };
 
-        match is_policy {
-            true => drop(
-                set.policies
-                    .insert(key.clone(), Arc::new(AdmissionPolicy::read(&object))),
-            ),
-            false => drop(
-                set.bindings
-                    .insert(key.clone(), Arc::new(PolicyBinding::read(&object))),
-            ),
+        if is_policy {
+            let policy = AdmissionPolicy::read(&object);
+            set.policies.insert(key.clone(), Arc::new(policy));
+        } else {
+            let binding = PolicyBinding::read(&object);
+            set.bindings.insert(key.clone(), Arc::new(binding));
         }
     }
 
     /// Removes a policy or binding.
     pub fn remove(&mut self, key: &[u8]) {
-        if let Some((set, _)) = self.set_of_key(key) {
+        if let Some((set, _)) = self.set_for_key(key) {
             set.policies.remove(key);
             set.bindings.remove(key);
         }
     }
 
     /// Returns the set that a key belongs to, and whether it is the key of a policy.
-    fn set_of_key(&mut self, key: &[u8]) -> Option<(&mut PolicySet, bool)> {
+    fn set_for_key(&mut self, key: &[u8]) -> Option<(&mut PolicySet, bool)> {
         let plural = key
             .strip_prefix(storage_keys::ADMISSION)?
             .split(|byte| *byte == b'/')
@@ -110,6 +107,7 @@ impl AdmissionPolicies {
 // === impl PolicySet ===
 
 impl PolicySet {
+    /// Returns whether no policy can take effect, because there are no policies or no bindings.
     pub fn is_empty(&self) -> bool {
         self.policies.is_empty() || self.bindings.is_empty()
     }
@@ -117,13 +115,13 @@ impl PolicySet {
     /// Iterates over the policies, each with its bindings.
     pub fn with_bindings(&self) -> impl Iterator<Item = (&AdmissionPolicy, Vec<&PolicyBinding>)> {
         self.policies.values().map(|policy| {
-            let bindings = self.bindings.values().map(|binding| &**binding);
-            (
-                &**policy,
-                bindings
-                    .filter(|binding| binding.policy == policy.name)
-                    .collect(),
-            )
+            let bindings = self
+                .bindings
+                .values()
+                .map(Arc::as_ref)
+                .filter(|binding| binding.policy == policy.name)
+                .collect();
+            (policy.as_ref(), bindings)
         })
     }
 }
@@ -143,8 +141,12 @@ impl AdmissionPolicy {
         }
     }
 
-    /// Returns the compiled expressions, or an error if one is invalid: a server of another version may have accepted
-    /// the policy.
+    /// Returns the compiled expressions.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an expression is invalid. A server of another version may have accepted such a
+    /// policy.
     pub fn compiled(&self) -> Result<&CompiledPolicy, InvalidExpression> {
         let compile = || {
             let (compiled, errors) = admission_policy::compile(&self.spec, &PolicyTypes::default());

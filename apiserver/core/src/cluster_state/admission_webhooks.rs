@@ -14,8 +14,11 @@ use crate::object;
 use crate::storage_keys;
 use crate::webhook_calls::client_config::WebhookClientConfig;
 
-/// Index of the webhooks of all configurations, in the order in which they are called: by the names of the
-/// configurations, then as listed there. Cheap to clone.
+/// Timeout of a webhook without `timeoutSeconds`.
+const DEFAULT_TIMEOUT_SECONDS: u64 = 10;
+
+/// Index of the webhooks of all configurations, in the order in which they are called: by the names
+/// of the configurations, then as listed there. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct WebhookIndex {
     pub(crate) mutating: OrdMap<Bytes, Arc<[AdmissionWebhook]>>,
@@ -46,38 +49,42 @@ pub(crate) struct AdmissionWebhook {
 // === impl WebhookIndex ===
 
 impl WebhookIndex {
-    fn webhooks_of_key(
+    fn webhooks_for_key(
         &mut self,
         key: &[u8],
     ) -> Option<&mut OrdMap<Bytes, Arc<[AdmissionWebhook]>>> {
-        match key {
-            _ if key.starts_with(storage_keys::MUTATING_WEBHOOKS) => Some(&mut self.mutating),
-            _ if key.starts_with(storage_keys::VALIDATING_WEBHOOKS) => Some(&mut self.validating),
-            _ => None,
+        if key.starts_with(storage_keys::MUTATING_WEBHOOKS) {
+            Some(&mut self.mutating)
+        } else if key.starts_with(storage_keys::VALIDATING_WEBHOOKS) {
+            Some(&mut self.validating)
+        } else {
+            None
         }
     }
 
     /// Adds or replaces a configuration.
     pub(crate) fn put(&mut self, key: &Bytes, value: &[u8]) {
-        let Some(webhooks) = self.webhooks_of_key(key) else {
+        let Some(webhooks) = self.webhooks_for_key(key) else {
             return;
         };
         let Some(configuration) = object::parse(value) else {
             return;
         };
+
         let hooks: Arc<[AdmissionWebhook]> = items(&configuration["webhooks"])
             .iter()
             .map(|hook| AdmissionWebhook::read(&configuration, hook))
             .collect();
-        match hooks.is_empty() {
-            true => webhooks.remove(key),
-            false => webhooks.insert(key.clone(), hooks),
-        };
+        if hooks.is_empty() {
+            webhooks.remove(key);
+        } else {
+            webhooks.insert(key.clone(), hooks);
+        }
     }
 
     /// Removes a configuration.
     pub(crate) fn remove(&mut self, key: &[u8]) {
-        if let Some(webhooks) = self.webhooks_of_key(key) {
+        if let Some(webhooks) = self.webhooks_for_key(key) {
             webhooks.remove(key);
         }
     }
@@ -96,14 +103,16 @@ impl WebhookIndex {
 impl AdmissionWebhook {
     fn read(configuration: &Value, webhook: &Value) -> AdmissionWebhook {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let seconds = webhook["timeoutSeconds"].as_u64().unwrap_or(10);
+        let seconds = webhook["timeoutSeconds"]
+            .as_u64()
+            .unwrap_or(DEFAULT_TIMEOUT_SECONDS);
+        let (compiled, _errors) = admission_policy::compile(webhook, &PolicyTypes::default());
+
         AdmissionWebhook {
             name: text(&webhook["name"]),
             configuration: text(&configuration["metadata"]["name"]),
             constraints: MatchConstraints::read(webhook, "rules"),
-            conditions: admission_policy::compile(webhook, &PolicyTypes::default())
-                .0
-                .conditions,
+            conditions: compiled.conditions,
             client: WebhookClientConfig::read(&webhook["clientConfig"]),
             timeout: Duration::from_secs(seconds),
             supports_v1: items(&webhook["admissionReviewVersions"])

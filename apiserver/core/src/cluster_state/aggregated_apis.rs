@@ -14,8 +14,10 @@ use serde_json::Value;
 use super::metrics_registry;
 use crate::object;
 
-/// Priorities of the groups of custom resources, and of their versions.
-pub(crate) const CRD_PRIORITIES: (u32, u32) = (1000, 100);
+/// Priority of each group of custom resources.
+pub(crate) const CRD_GROUP_PRIORITY: u32 = 1000;
+/// Priority of each version of custom resources.
+pub(crate) const CRD_VERSION_PRIORITY: u32 = 100;
 
 /// Aggregated APIs by the key of their APIService. Cheap to clone.
 #[derive(Clone, Default)]
@@ -42,15 +44,16 @@ pub struct ServiceBackend {
     pub(crate) namespace: String,
     pub(crate) name: String,
     pub(crate) port: u32,
-    /// CAs in PEM format; empty for those of the host. `None` if any certificate is accepted.
+    /// CAs in PEM format. If it is empty, the host's CAs are trusted. With `None`, any certificate
+    /// is accepted.
     pub ca_bundle: Option<Bytes>,
 }
 
 // === impl AggregatedApi ===
 
 impl AggregatedApi {
-    /// Parses an APIService; `None` if it is local. Built-in versions are always local, because the cluster depends on
-    /// them.
+    /// Parses an APIService; `None` if it is local. Built-in versions are always local, because the
+    /// cluster depends on them.
     pub(crate) fn read(api_service: &Value) -> Option<AggregatedApi> {
         let text = |value: &Value| value.as_str().map(str::to_owned);
         let number = |value: &Value| u32::try_from(value.as_u64()?).ok();
@@ -65,10 +68,17 @@ impl AggregatedApi {
         {
             return None;
         }
+
         // Error ignored: the API server has validated the base64.
         let ca_bundle = spec["caBundle"]
             .as_str()
             .and_then(|bundle| BASE64.decode(bundle).ok());
+        let ca_bundle = if spec["insecureSkipTLSVerify"] == true {
+            None
+        } else {
+            Some(ca_bundle.unwrap_or_default().into())
+        };
+
         let conditions = items(&api_service["status"]["conditions"]);
         Some(AggregatedApi {
             name: format!("{version}.{group}"),
@@ -76,14 +86,13 @@ impl AggregatedApi {
                 namespace: text(&service["namespace"])?,
                 name: text(&service["name"])?,
                 port: number(&service["port"])?,
-                ca_bundle: (spec["insecureSkipTLSVerify"] != true)
-                    .then(|| ca_bundle.unwrap_or_default().into()),
+                ca_bundle,
             },
             group,
             version,
             is_available: conditions
                 .iter()
-                .any(|each| each["type"] == "Available" && each["status"] == "True"),
+                .any(|condition| condition["type"] == "Available" && condition["status"] == "True"),
             group_priority: number(&spec["groupPriorityMinimum"])?,
             version_priority: number(&spec["versionPriority"])?,
         })
@@ -94,7 +103,8 @@ impl AggregatedApi {
         api::openapi::v3_path(&self.group, &self.version)
     }
 
-    /// Whether requests are routed to the server. The built-in metrics replace a metrics server that is unavailable.
+    /// Whether requests are routed to the server. The built-in metrics replace a metrics server
+    /// that is unavailable.
     fn is_routed(&self) -> bool {
         self.is_available || self.group != metrics_registry::GROUP
     }
@@ -103,7 +113,8 @@ impl AggregatedApi {
 // === impl ServiceBackend ===
 
 impl ServiceBackend {
-    /// Returns the URL of a path with a leading slash. The server's certificate must be valid for its host.
+    /// Returns the URL of a path with a leading slash. The server's certificate must be valid for
+    /// its host.
     pub fn url(&self, path: &str) -> String {
         format!(
             "https://{}.{}.svc:{}{path}",
@@ -117,7 +128,9 @@ impl ServiceBackend {
 impl AggregatedApis {
     pub(super) fn put(&mut self, key: &Bytes, value: &[u8]) {
         match object::parse(value).as_ref().and_then(AggregatedApi::read) {
-            Some(api) => drop(self.0.insert(key.clone(), Arc::new(api))),
+            Some(api) => {
+                self.0.insert(key.clone(), Arc::new(api));
+            }
             None => self.remove(key),
         }
     }
@@ -142,27 +155,28 @@ impl AggregatedApis {
             .find(|api| api.group == group && api.version == version && api.is_routed())
     }
 
-    /// Adds the aggregated APIs to the built-in groups and those of CRDs, in the order of their priorities. Built-in
-    /// groups and versions stay first.
+    /// Adds the aggregated APIs to the groups of built-in and custom resources, in the order of
+    /// their priorities. Built-in groups and versions stay first.
     pub(super) fn merge_groups(&self, mut groups: Vec<ApiGroup>) -> Vec<ApiGroup> {
-        let builtin = ResourceRegistry::builtin().groups().len();
+        let builtin_count = ResourceRegistry::builtin().groups().len();
         for api in self.all().filter(|api| api.is_routed()) {
-            let at = groups
+            let index = groups
                 .iter()
                 .position(|group| group.name == api.group)
                 .unwrap_or(groups.len());
-            if at == groups.len() {
+            if index == groups.len() {
                 groups.push(ApiGroup {
                     name: api.group.clone().into(),
                     versions: Vec::new(),
                 });
             }
-            let versions = &mut groups[at].versions;
+
+            let versions = &mut groups[index].versions;
             if versions.iter().all(|version| *version != api.version) {
                 versions.push(api.version.clone().into());
             }
-            if at >= builtin {
-                let priority = |version: &str| self.priorities(&api.group, version).1;
+            if index >= builtin_count {
+                let priority = |version: &str| self.version_priority(&api.group, version);
                 versions.sort_by(|a, b| {
                     priority(b)
                         .cmp(&priority(a))
@@ -170,21 +184,26 @@ impl AggregatedApis {
                 });
             }
         }
-        groups[builtin..].sort_by_cached_key(|group| {
+
+        groups[builtin_count..].sort_by_cached_key(|group| {
             Reverse(
                 group
                     .versions
                     .iter()
-                    .map(|version| self.priorities(&group.name, version).0)
+                    .map(|version| self.group_priority(&group.name, version))
                     .max(),
             )
         });
         groups
     }
 
-    fn priorities(&self, group: &str, version: &str) -> (u32, u32) {
-        self.get(group, version).map_or(CRD_PRIORITIES, |api| {
-            (api.group_priority, api.version_priority)
-        })
+    fn group_priority(&self, group: &str, version: &str) -> u32 {
+        self.get(group, version)
+            .map_or(CRD_GROUP_PRIORITY, |api| api.group_priority)
+    }
+
+    fn version_priority(&self, group: &str, version: &str) -> u32 {
+        self.get(group, version)
+            .map_or(CRD_VERSION_PRIORITY, |api| api.version_priority)
     }
 }

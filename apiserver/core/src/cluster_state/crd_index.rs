@@ -35,16 +35,17 @@ impl CrdIndex {
 
     /// Adds or replaces a CRD.
     pub fn put(&mut self, key: &Bytes, value: &Bytes, previous: Option<&Bytes>, revision: u64) {
-        let old = self.definitions.get(key).cloned();
         // A changed status does not change the schemas.
         let same_versions = previous.is_some_and(|previous| versions(previous) == versions(value));
-        let since = old
-            .as_ref()
-            .filter(|_| same_versions)
-            .map_or(revision, |old| old.schema_revision);
+        let schema_revision = match self.definitions.get(key) {
+            Some(old) if same_versions => old.schema_revision,
+            _ => revision,
+        };
+
         self.remove_resources(key);
         self.revision = revision;
-        let Some(definition) = Crd::read(value, since) else {
+
+        let Some(definition) = Crd::read(value, schema_revision) else {
             return;
         };
         for resource in &definition.resources {
@@ -82,7 +83,7 @@ impl CrdIndex {
 
     /// Iterates over all served resources.
     pub fn resources(&self) -> impl Iterator<Item = &Resource> {
-        self.resources.values().map(|resource| &**resource)
+        self.resources.values().map(Arc::as_ref)
     }
 
     /// Iterates over the resources of a group and version.
@@ -94,29 +95,30 @@ impl CrdIndex {
         let from = path(group, version, "");
         self.resources
             .range(from..)
-            .map(|(_, resource)| &**resource)
+            .map(|(_, resource)| resource.as_ref())
             .take_while(move |resource| resource.group == group && resource.version == version)
     }
 
     /// Returns all groups, built-in ones first.
     pub fn groups(&self) -> Vec<ApiGroup> {
         let mut groups = ResourceRegistry::builtin().groups().to_vec();
-        let builtin = groups.len();
+        let builtin_count = groups.len();
         for resource in self.resources() {
-            let at = groups
+            let index = groups
                 .iter()
                 .position(|group| group.name == resource.group)
                 .unwrap_or(groups.len());
-            if at == groups.len() {
+            if index == groups.len() {
                 groups.push(ApiGroup {
                     name: resource.group.clone(),
                     versions: Vec::new(),
                 });
             }
-            let versions = &mut groups[at].versions;
+
+            let versions = &mut groups[index].versions;
             if !versions.contains(&resource.version) {
                 versions.push(resource.version.clone());
-                if at >= builtin {
+                if index >= builtin_count {
                     versions.sort_by(|a, b| compare_kube_versions(a, b));
                 }
             }
@@ -132,7 +134,7 @@ impl CrdIndex {
         self.definitions
             .iter()
             .filter(move |(_, definition)| &*definition.group == group)
-            .map(|(key, definition)| (key, &**definition))
+            .map(|(key, definition)| (key, definition.as_ref()))
     }
 
     /// Iterates over all served versions of a custom resource.
@@ -149,17 +151,21 @@ impl CrdIndex {
         }
         let name = &resource.crd_version.as_ref()?.definition;
         let key = storage_keys::object(api::crd::GROUP, api::crd::PLURAL, "", name);
-        self.definitions.get(&key).map(|definition| &**definition)
+        self.definitions.get(&key).map(Arc::as_ref)
     }
 
-    /// Returns the names that the CRDs and built-in definitions of a group use, except for those of the CRD `except`.
+    /// Returns the names that the CRDs and built-in definitions of a group use. The CRD named
+    /// `except` is skipped.
     pub fn names_in_use(&self, group: &str, except: &str) -> CrdNames {
         let mut names = CrdNames::default();
-        orlop_registry::definitions_in(group)
-            .for_each(|builtin| names.add(&builtin.accepted_names));
-        self.of_group(group)
-            .filter(|(_, definition)| &*definition.name != except)
-            .for_each(|(_, definition)| names.add(&definition.accepted_names));
+        for builtin in orlop_registry::definitions_in(group) {
+            names.add(&builtin.accepted_names);
+        }
+        for (_, definition) in self.of_group(group) {
+            if &*definition.name != except {
+                names.add(&definition.accepted_names);
+            }
+        }
         names
     }
 }

@@ -39,27 +39,27 @@ struct CachedList {
     body: BodyChunks,
 }
 
+// === impl CachedList ===
+
+impl CachedList {
+    fn page(&self) -> FirstPage<'_> {
+        FirstPage {
+            prefix: &self.prefix,
+            version: &self.version,
+            limit: self.limit,
+            revision: self.revision,
+        }
+    }
+}
+
 // === impl ListCache ===
 
 impl ListCache {
-    /// Returns the encoded page. At the first hit it is copied into one buffer, which is sent without further copies.
+    /// Returns the encoded page. At the first hit it is copied into one buffer, which is sent
+    /// without further copies.
     pub fn get(&self, page: FirstPage<'_>) -> Option<BodyChunks> {
-        let is_page = |CachedList {
-                           prefix,
-                           version,
-                           limit,
-                           revision,
-                           ..
-                       }: &&mut CachedList| {
-            page == FirstPage {
-                prefix,
-                version,
-                limit: *limit,
-                revision: *revision,
-            }
-        };
         let mut bodies = self.bodies.lock();
-        let cached = bodies.iter_mut().find(is_page)?;
+        let cached = bodies.iter_mut().find(|cached| cached.page() == page)?;
         cached.body = BodyChunks::One(cached.body.to_bytes());
         Some(cached.body.clone())
     }
@@ -69,24 +69,17 @@ impl ListCache {
         if !(MIN_BODY_BYTES..=MAX_BODY_BYTES).contains(&body.len()) {
             return;
         }
-        let FirstPage {
-            prefix,
-            version,
-            limit,
-            revision,
-        } = page;
+
         let mut bodies = self.bodies.lock();
-        bodies.retain(|cached| cached.prefix != prefix);
+        bodies.retain(|cached| cached.prefix != page.prefix);
         if bodies.len() >= CACHE_SIZE {
             bodies.remove(0);
         }
-        let prefix = prefix.to_owned();
-        let version = version.to_owned();
         bodies.push(CachedList {
-            prefix,
-            version,
-            limit,
-            revision,
+            prefix: page.prefix.to_owned(),
+            version: page.version.to_owned(),
+            limit: page.limit,
+            revision: page.revision,
             body: body.clone(),
         });
     }

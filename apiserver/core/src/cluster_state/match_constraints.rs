@@ -1,5 +1,5 @@
-//! Matches requests against webhooks and admission policies: by operation, resource, name, and the labels of object
-//! and namespace.
+//! Matches requests against webhooks and admission policies: by operation, resource, name, and the
+//! labels of object and namespace.
 //!
 //! Rules are parsed when their configuration is written, and evaluated for each request.
 
@@ -22,7 +22,8 @@ pub(crate) enum AdmissionOperation {
     Connect,
 }
 
-/// Attributes of a request in admission. The new object is passed separately, because plugins change it.
+/// Attributes of a request in admission. The new object is passed separately, because plugins
+/// change it.
 #[derive(Clone, Copy)]
 pub(crate) struct AdmissionAttributes<'a> {
     pub operation: AdmissionOperation,
@@ -64,7 +65,8 @@ struct MatchRule {
 /// Group of the admission configuration. Webhooks and policies never apply to it.
 const OWN_GROUP: &str = "admissionregistration.k8s.io";
 
-/// Whether webhooks and policies skip a resource. Otherwise one that rejects everything could not be deleted.
+/// Whether webhooks and policies skip a resource. Otherwise a webhook that rejects everything could
+/// not be deleted.
 pub(crate) fn is_excluded(resource: &Resource) -> bool {
     resource.group == OWN_GROUP
 }
@@ -81,14 +83,16 @@ impl AdmissionOperation {
 // === impl MatchConstraints ===
 
 impl MatchConstraints {
-    /// Parses a configuration. `rules` is the name of the field with the rules: `rules` or `resourceRules`.
+    /// Parses a configuration. `rules` is the name of the field with the rules: `rules` or
+    /// `resourceRules`.
     pub fn read(spec: &Value, rules: &str) -> MatchConstraints {
         let read = |field: &str| items(&spec[field]).iter().map(MatchRule::read).collect();
-        // Invalid selectors were rejected when the configuration was written.
-        let selector = |field: &str| match spec[field].is_object() {
-            true => LabelSelector::from_object(&spec[field])
-                .unwrap_or_else(|_| LabelSelector::nothing()),
-            false => LabelSelector::everything(),
+        let selector = |field: &str| {
+            if !spec[field].is_object() {
+                return LabelSelector::everything();
+            }
+            // Invalid selectors were rejected when the configuration was written.
+            LabelSelector::from_object(&spec[field]).unwrap_or_else(|_| LabelSelector::nothing())
         };
         MatchConstraints {
             rules: read(rules),
@@ -99,45 +103,50 @@ impl MatchConstraints {
         }
     }
 
-    /// Returns the version of the resource that the rules match: that of the request, or one in `others` that
-    /// serves the same objects. `None` if the request does not match.
+    /// Returns the version of the resource that the rules match; `None` if the request does not
+    /// match. The requested version is preferred to the `equivalents`, which serve the same
+    /// objects.
     pub fn matching_version<'r>(
         &self,
         target: &AdmissionAttributes<'r>,
-        others: &[&'r Resource],
+        equivalents: &[&'r Resource],
     ) -> Option<&'r Resource> {
-        let any = |rules: &[MatchRule], resource: &Resource| {
+        let any_matches = |rules: &[MatchRule], resource: &Resource| {
             rules.iter().any(|rule| rule.matches(target, resource))
         };
-        let either = || {
-            std::iter::once(target.resource).chain(others.iter().copied().filter(|_| !self.exact))
-        };
-        if either().any(|resource| any(&self.excluded, resource)) {
+        let equivalents = if self.exact { &[] } else { equivalents };
+        let candidates = || std::iter::once(target.resource).chain(equivalents.iter().copied());
+
+        if candidates().any(|resource| any_matches(&self.excluded, resource)) {
             return None;
         }
-        either().find(|resource| any(&self.rules, resource))
+        candidates().find(|resource| any_matches(&self.rules, resource))
     }
 
-    /// Like [`MatchConstraints::matching_version`], but without rules all resources match, as in the
-    /// `matchResources` of a binding.
+    /// Like [`MatchConstraints::matching_version`], but without rules all resources match, as in
+    /// the `matchResources` of a binding.
     pub fn matched_or_all<'r>(
         &self,
         target: &AdmissionAttributes<'r>,
-        others: &[&'r Resource],
+        equivalents: &[&'r Resource],
     ) -> Option<&'r Resource> {
         if !self.rules.is_empty() {
-            return self.matching_version(target, others);
+            return self.matching_version(target, equivalents);
         }
         let excluded = self
             .excluded
             .iter()
             .any(|rule| rule.matches(target, target.resource));
-        (!excluded).then_some(target.resource)
+        if excluded {
+            None
+        } else {
+            Some(target.resource)
+        }
     }
 
     /// Returns the resources that the rules name completely, without `*` and without subresources.
     pub fn named(&self) -> Vec<GroupVersionResource> {
-        let mut named = Vec::new();
+        let mut resources = Vec::new();
         for rule in &self.rules {
             for group in &rule.groups {
                 for version in &rule.versions {
@@ -147,19 +156,20 @@ impl MatchConstraints {
                         .filter(|resource| !resource.contains('/'))
                     {
                         let path = (group.clone(), version.clone(), resource.clone());
-                        if ![group, version, resource].iter().any(|word| *word == "*")
-                            && !named.contains(&path)
+                        if ![group, version, resource].iter().any(|value| *value == "*")
+                            && !resources.contains(&path)
                         {
-                            named.push(path);
+                            resources.push(path);
                         }
                     }
                 }
             }
         }
-        named
+        resources
     }
 
-    /// Whether the selectors match. `object` is null for a deletion, `namespace` for a cluster-scoped object.
+    /// Whether the selectors match. `object` is null for a deletion, `namespace` for a
+    /// cluster-scoped object.
     pub fn selects(
         &self,
         target: &AdmissionAttributes<'_>,
@@ -178,14 +188,15 @@ impl MatchConstraints {
         if self.namespaces.is_everything() {
             return true;
         }
-        let labels = |object: &Value| self.namespaces.matches(&object["metadata"]["labels"]);
-        match target.resource.namespaced() {
-            true => labels(namespace),
+
+        let selects = |namespace: &Value| self.namespaces.matches(&namespace["metadata"]["labels"]);
+        if target.resource.namespaced() {
+            selects(namespace)
+        } else if target.resource.behavior.is(kinds::NAMESPACE) {
             // The selector applies to the labels of the Namespace itself.
-            false if target.resource.behavior.is(kinds::NAMESPACE) => {
-                labels(if object.is_null() { target.old } else { object })
-            }
-            false => true,
+            selects(if object.is_null() { target.old } else { object })
+        } else {
+            true
         }
     }
 
@@ -217,16 +228,16 @@ impl MatchRule {
     }
 
     fn matches(&self, target: &AdmissionAttributes<'_>, resource: &Resource) -> bool {
-        let among = |words: &[String], word: &str| {
-            words
+        let matches_any = |patterns: &[String], value: &str| {
+            patterns
                 .iter()
-                .any(|pattern| pattern == "*" || pattern == word)
+                .any(|pattern| pattern == "*" || pattern == value)
         };
         self.namespaced
             .is_none_or(|namespaced| namespaced == resource.namespaced())
-            && among(&self.operations, target.operation.as_str())
-            && among(&self.groups, &resource.group)
-            && among(&self.versions, &resource.version)
+            && matches_any(&self.operations, target.operation.as_str())
+            && matches_any(&self.groups, &resource.group)
+            && matches_any(&self.versions, &resource.version)
             && self
                 .resources
                 .iter()
@@ -235,10 +246,12 @@ impl MatchRule {
     }
 }
 
-/// Whether a resource pattern of a rule matches: `pods`, `pods/exec`, `*`, `*/scale`, `pods/*`, `*/*`.
+/// Whether a resource pattern of a rule matches: `pods`, `pods/exec`, `*`, `*/scale`, `pods/*`,
+/// `*/*`.
 fn resource_matches(pattern: &str, plural: &str, subresource: &str) -> bool {
-    let (name, below) = pattern.split_once('/').unwrap_or((pattern, ""));
-    (name == "*" || name == plural) && (below == "*" || below == subresource)
+    let (name, subresource_pattern) = pattern.split_once('/').unwrap_or((pattern, ""));
+    (name == "*" || name == plural)
+        && (subresource_pattern == "*" || subresource_pattern == subresource)
 }
 
 #[cfg(test)]

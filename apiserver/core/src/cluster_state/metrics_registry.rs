@@ -26,67 +26,57 @@ const HISTORY: Kind = Kind {
     ..Kind::COMPUTED
 };
 
-/// Returns the resources of the groups. They have no schema, because clients never send such objects.
+/// Returns the resources of the groups. They have no schema, because clients never send such
+/// objects.
 pub(crate) fn registry() -> &'static ResourceRegistry {
-    static REGISTRY: LazyLock<ResourceRegistry> = LazyLock::new(|| {
-        let mut registry = ResourceRegistry::default();
-        let entries = [
-            (
-                "NodeMetrics",
-                "nodes",
-                ResourceScope::Cluster,
-                &NODE_METRICS,
-            ),
-            (
-                "PodMetrics",
-                "pods",
-                ResourceScope::Namespaced,
-                &POD_METRICS,
-            ),
-        ];
-        let metrics = VERSIONS
-            .into_iter()
-            .flat_map(|version| entries.map(|entry| (GROUP, version, entry)));
-        let histories = Scope::ALL.map(|subject| {
-            let (kind, plural) = subject.names();
-            let scope = if subject == Scope::Node {
-                ResourceScope::Cluster
-            } else {
-                ResourceScope::Namespaced
-            };
-            (
-                history::GROUP,
-                history::VERSION,
-                (kind, plural, scope, &HISTORY),
-            )
-        });
-        let errors = [
-            ("RouteErrors", ERRORS_RESOURCE),
-            ("RouteFailures", FAILURES_RESOURCE),
-            ("RouteProbes", PROBES_RESOURCE),
-        ]
-        .map(|(kind, plural)| {
-            (
-                history::GROUP,
-                history::VERSION,
-                (kind, plural, ResourceScope::Namespaced, &HISTORY),
-            )
-        });
-        for (group, version, (kind, plural, scope, behavior)) in
-            metrics.chain(histories).chain(errors)
-        {
-            // One name can have several histories, such as those of a Job and a Deployment.
-            let get = (behavior.computed_by != Some(Action::History)).then_some(ResourceVerb::Get);
-            let verbs = get.into_iter().chain([ResourceVerb::List]).collect();
-            let resource = Resource::new((group, version), kind, plural, behavior);
+    static REGISTRY: LazyLock<ResourceRegistry> = LazyLock::new(build_registry);
+    &REGISTRY
+}
+
+fn build_registry() -> ResourceRegistry {
+    use ResourceScope::{Cluster, Namespaced};
+
+    let mut registry = ResourceRegistry::default();
+    for version in VERSIONS {
+        for (kind, plural, scope, behavior) in [
+            ("NodeMetrics", "nodes", Cluster, &NODE_METRICS),
+            ("PodMetrics", "pods", Namespaced, &POD_METRICS),
+        ] {
             registry.insert(Resource {
                 singular: "".into(),
                 scope,
-                verbs,
-                ..resource
+                verbs: vec![ResourceVerb::Get, ResourceVerb::List],
+                ..Resource::new((GROUP, version), kind, plural, behavior)
             });
         }
-        registry
-    });
-    &REGISTRY
+    }
+
+    for subject in Scope::ALL {
+        let (kind, plural) = subject.names();
+        let scope = if subject == Scope::Node {
+            Cluster
+        } else {
+            Namespaced
+        };
+        registry.insert(history_resource(kind, plural, scope));
+    }
+
+    for (kind, plural) in [
+        ("RouteErrors", ERRORS_RESOURCE),
+        ("RouteFailures", FAILURES_RESOURCE),
+        ("RouteProbes", PROBES_RESOURCE),
+    ] {
+        registry.insert(history_resource(kind, plural, Namespaced));
+    }
+    registry
+}
+
+fn history_resource(kind: &'static str, plural: &'static str, scope: ResourceScope) -> Resource {
+    Resource {
+        singular: "".into(),
+        scope,
+        // There is no `get`, because names are not unique: a Job and a Deployment can share a name.
+        verbs: vec![ResourceVerb::List],
+        ..Resource::new((history::GROUP, history::VERSION), kind, plural, &HISTORY)
+    }
 }

@@ -1,4 +1,5 @@
-//! Resources of `orlop.dev`: those that are computed for each request, and the stored Apps, Images and Builds.
+//! Resources of `orlop.dev`. Explanations and Plans are computed for each request; Apps, Images and
+//! Builds are stored.
 
 use std::sync::LazyLock;
 
@@ -41,10 +42,8 @@ pub fn stored<'a>() -> impl Iterator<Item = &'a Resource> {
 
 /// Iterates over the definitions of the stored resources in a group.
 pub(crate) fn definitions_in(group: &str) -> impl Iterator<Item = &'static Crd> + use<> {
-    (group == GROUP)
-        .then(|| DEFINITIONS.iter())
-        .into_iter()
-        .flatten()
+    let definitions: &[Crd] = if group == GROUP { &DEFINITIONS } else { &[] };
+    definitions.iter()
 }
 
 /// Returns the definition of a stored resource of the group; `None` for all other resources.
@@ -53,7 +52,8 @@ pub(crate) fn definition_of(resource: &Resource) -> Option<&'static Crd> {
     definitions_in(&resource.group).find(|definition| definition.name == *name)
 }
 
-/// Returns the resources of the group. Computed ones have no schema: the crates that compute them decode them.
+/// Returns the resources of the group. Computed resources have no schema, because the crates that
+/// compute them also decode them.
 pub(crate) fn registry() -> &'static ResourceRegistry {
     static REGISTRY: LazyLock<ResourceRegistry> = LazyLock::new(|| {
         let mut registry = ResourceRegistry::default();
@@ -64,7 +64,9 @@ pub(crate) fn registry() -> &'static ResourceRegistry {
             &EXPLANATION,
         ));
         registry.insert(Resource::new((GROUP, "v1"), "Plan", PLANS, &PLAN));
-        stored().for_each(|resource| registry.insert(resource.clone()));
+        for resource in stored() {
+            registry.insert(resource.clone());
+        }
         registry
     });
     &REGISTRY

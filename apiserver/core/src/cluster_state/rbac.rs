@@ -1,4 +1,8 @@
 //! RBAC authorizer: an index of all roles and bindings, updated with each write.
+//!
+//! Bindings are indexed by subject, so a decision visits only the bindings of the user and of the
+//! user's groups. The index also resolves *aggregated* ClusterRoles, which include the rules of all
+//! ClusterRoles that their label selectors match. An object that cannot be decoded grants nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -71,7 +75,7 @@ struct Aggregation {
 
 /// A cluster role that is aggregated, or that other roles can select.
 struct AggregatedRole {
-    own: Arc<[PolicyRule]>,
+    direct_rules: Arc<[PolicyRule]>,
     labels: BTreeMap<String, String>,
     selectors: Vec<LabelSelector>,
 }
@@ -114,6 +118,7 @@ pub struct RbacIndex {
     by_subject: OrdMap<Arc<str>, Arc<[Arc<RoleBindingEntry>]>>,
 }
 
+/// Decodes a list that may be null.
 fn list<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(
     input: D,
 ) -> Result<Vec<T>, D::Error> {
@@ -124,32 +129,35 @@ fn list<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(
 
 impl PolicyRule {
     fn allows(&self, attributes: &AuthzAttributes<'_>) -> bool {
-        let verb = has(&self.verbs, attributes.verb);
+        let allows_verb = matches_any(&self.verbs, attributes.verb);
         if !attributes.is_resource {
-            return verb
+            return allows_verb
                 && self
                     .non_resource_urls
                     .iter()
                     .any(|pattern| path_matches(pattern, attributes.path));
         }
-        verb && has(&self.api_groups, attributes.group)
-            && self
-                .resources
-                .iter()
-                .any(|r| resource_matches(r, attributes.resource, attributes.subresource))
+        allows_verb
+            && matches_any(&self.api_groups, attributes.group)
+            && self.resources.iter().any(|pattern| {
+                resource_matches(pattern, attributes.resource, attributes.subresource)
+            })
             && (self.resource_names.is_empty()
-                || self.resource_names.iter().any(|n| n == attributes.name))
+                || self
+                    .resource_names
+                    .iter()
+                    .any(|name| name == attributes.name))
     }
 }
 
-fn has(list: &[String], value: &str) -> bool {
+fn matches_any(list: &[String], value: &str) -> bool {
     list.iter().any(|item| item == "*" || item == value)
 }
 
 /// Whether the resource pattern of a rule matches `resource` and `subresource`.
 ///
-/// As in Kubernetes, the pattern is compared with the joined text `RESOURCE/SUBRESOURCE`, so an access review may have
-/// both parts in `resource`. Only `*/SUBRESOURCE` needs them apart.
+/// As in Kubernetes, the pattern is compared with the joined text `RESOURCE/SUBRESOURCE`, so an
+/// access review may have both parts in `resource`. Only `*/SUBRESOURCE` needs them apart.
 pub fn resource_matches(rule: &str, resource: &str, subresource: &str) -> bool {
     if rule == "*" {
         return true;
@@ -203,8 +211,9 @@ impl RbacIndex {
     }
 
     fn insert_role(&mut self, key: &Bytes, kind: &str, role: RoleObject) {
-        let own: Arc<[PolicyRule]> = role.rules.into();
-        self.roles.insert(key.clone(), own.clone());
+        let direct_rules: Arc<[PolicyRule]> = role.rules.into();
+        self.roles.insert(key.clone(), direct_rules.clone());
+
         let labels = role.metadata.labels.unwrap_or_default();
         let selectors: Vec<LabelSelector> = role
             .aggregation
@@ -212,12 +221,13 @@ impl RbacIndex {
             .flat_map(|aggregation| &aggregation.cluster_role_selectors)
             .filter_map(|selector| LabelSelector::from_object(selector).ok())
             .collect();
+
         let was_aggregated = self.aggregates.remove(key).is_some();
         if kind == "clusterroles" && !(labels.is_empty() && selectors.is_empty()) {
             self.aggregates.insert(
                 key.clone(),
                 Arc::new(AggregatedRole {
-                    own,
+                    direct_rules,
                     labels,
                     selectors,
                 }),
@@ -235,7 +245,7 @@ impl RbacIndex {
         }
     }
 
-    /// Updates the rules of aggregated roles: their own ones, and those of the roles that they select.
+    /// Recomputes the rules of all aggregated roles.
     fn aggregate(&mut self) {
         let aggregated_roles: Vec<(Bytes, Arc<AggregatedRole>)> = self
             .aggregates
@@ -243,43 +253,48 @@ impl RbacIndex {
             .filter(|(_, role)| !role.selectors.is_empty())
             .map(|(key, role)| (key.clone(), role.clone()))
             .collect();
+
+        // Each pass resolves one more level of aggregated roles that select each other.
         for _ in 0..AGGREGATION_DEPTH {
             for (key, aggregated) in &aggregated_roles {
-                let mut rules = aggregated.own.to_vec();
-                let selected = |role: &AggregatedRole| {
-                    aggregated.selectors.iter().any(|s| s.matches(&role.labels))
-                };
-                for (source, _) in self
-                    .aggregates
-                    .iter()
-                    .filter(|(other, role)| *other != key && selected(role))
-                {
-                    let source_rules = self
-                        .roles
-                        .get(source)
-                        .map(|rules| rules.to_vec())
-                        .unwrap_or_default();
-                    for rule in source_rules {
-                        if !rules.contains(&rule) {
-                            rules.push(rule);
-                        }
-                    }
-                }
+                let rules = self.aggregated_rules(key, aggregated);
                 self.roles.insert(key.clone(), rules.into());
             }
         }
     }
 
+    /// Returns the direct rules of the role at `key`, followed by the rules of the roles that it
+    /// selects.
+    fn aggregated_rules(&self, key: &Bytes, aggregated: &AggregatedRole) -> Vec<PolicyRule> {
+        let mut rules = aggregated.direct_rules.to_vec();
+        for (source_key, source) in &self.aggregates {
+            let is_selected = source_key != key
+                && aggregated
+                    .selectors
+                    .iter()
+                    .any(|selector| selector.matches(&source.labels));
+            if is_selected && let Some(source_rules) = self.roles.get(source_key) {
+                for rule in source_rules.iter() {
+                    if !rules.contains(rule) {
+                        rules.push(rule.clone());
+                    }
+                }
+            }
+        }
+        rules
+    }
+
     /// Allows a request if a binding of the user grants a matching rule.
     pub fn authorize(&self, user: &User, attributes: &AuthzAttributes<'_>) -> AuthzDecision {
-        let mut found = None;
+        let mut granting_binding = None;
         self.visit(user, attributes.namespace, |rules, key| {
             if rules.iter().any(|rule| rule.allows(attributes)) {
-                found = Some(key.clone());
+                granting_binding = Some(key.clone());
             }
-            found.is_some()
+            granting_binding.is_some()
         });
-        match found {
+
+        match granting_binding {
             Some(key) => AuthzDecision::Allow(format!(
                 "RBAC: allowed by {}",
                 String::from_utf8_lossy(&key)
@@ -290,19 +305,19 @@ impl RbacIndex {
 
     /// Returns all rules of the user in a namespace, including cluster-wide ones.
     pub fn rules_of(&self, user: &User, namespace: &str) -> Vec<PolicyRule> {
-        let mut all = Vec::new();
+        let mut user_rules = Vec::new();
         self.visit(user, namespace, |rules, _| {
-            all.extend(rules.iter().cloned());
+            user_rules.extend(rules.iter().cloned());
             false
         });
-        all
+        user_rules
     }
 
     /// Returns the rules of the role that a binding in `namespace` refers to.
     pub fn role(&self, reference: &RoleRef, namespace: &str) -> Option<&[PolicyRule]> {
         self.roles
             .get(&role_key(reference, namespace))
-            .map(|rules| &**rules)
+            .map(Arc::as_ref)
     }
 
     /// Calls `visitor` with the rules of each binding of the user, until it returns true.
@@ -312,8 +327,8 @@ impl RbacIndex {
         namespace: &str,
         mut visitor: impl FnMut(&[PolicyRule], &Bytes) -> bool,
     ) {
-        let groups = user.groups.iter().map(|group| subject_key('g', group));
-        for subject in std::iter::once(subject_key('u', &user.name)).chain(groups) {
+        let groups = user.groups.iter().map(|group| group_key(group));
+        for subject in std::iter::once(user_key(&user.name)).chain(groups) {
             let Some(bindings) = self.by_subject.get(&*subject) else {
                 continue;
             };
@@ -334,7 +349,7 @@ impl RbacIndex {
         let subjects = object
             .subjects
             .iter()
-            .filter_map(|s| s.key(namespace))
+            .filter_map(|subject| subject.key(namespace))
             .map(Arc::from)
             .collect();
         let role = role_key(&object.role_ref, namespace);
@@ -344,14 +359,15 @@ impl RbacIndex {
             subjects,
             key: key.clone(),
         });
+
         for subject in &binding.subjects {
-            let mut all = self
+            let mut bindings = self
                 .by_subject
                 .get(subject)
-                .map(|all| all.to_vec())
+                .map(|bindings| bindings.to_vec())
                 .unwrap_or_default();
-            all.push(binding.clone());
-            self.by_subject.insert(subject.clone(), all.into());
+            bindings.push(binding.clone());
+            self.by_subject.insert(subject.clone(), bindings.into());
         }
         self.bindings.insert(key.clone(), binding);
     }
@@ -361,18 +377,19 @@ impl RbacIndex {
             return;
         };
         for subject in &binding.subjects {
-            let Some(all) = self.by_subject.get(subject) else {
+            let Some(bindings) = self.by_subject.get(subject) else {
                 continue;
             };
-            let rest: Vec<_> = all
+            let remaining: Vec<_> = bindings
                 .iter()
                 .filter(|other| other.key != *key)
                 .cloned()
                 .collect();
-            match rest.is_empty() {
-                true => self.by_subject.remove(subject),
-                false => self.by_subject.insert(subject.clone(), rest.into()),
-            };
+            if remaining.is_empty() {
+                self.by_subject.remove(subject);
+            } else {
+                self.by_subject.insert(subject.clone(), remaining.into());
+            }
         }
     }
 }
@@ -380,26 +397,34 @@ impl RbacIndex {
 // === impl RbacSubject ===
 
 impl RbacSubject {
+    /// Returns the key in the index of bindings; `None` if the subject can match nobody.
     fn key(&self, binding_namespace: &str) -> Option<String> {
         match self.kind.as_str() {
-            "User" => Some(subject_key('u', &self.name)),
-            "Group" => Some(subject_key('g', &self.name)),
+            "User" => Some(user_key(&self.name)),
+            "Group" => Some(group_key(&self.name)),
             "ServiceAccount" => {
                 let namespace = if self.namespace.is_empty() {
                     binding_namespace
                 } else {
                     &self.namespace
                 };
+                if namespace.is_empty() {
+                    return None;
+                }
                 let user = format!("system:serviceaccount:{namespace}:{}", self.name);
-                (!namespace.is_empty()).then(|| subject_key('u', &user))
+                Some(user_key(&user))
             }
             _ => None,
         }
     }
 }
 
-fn subject_key(kind: char, name: &str) -> String {
-    format!("{kind}:{name}")
+fn user_key(name: &str) -> String {
+    format!("u:{name}")
+}
+
+fn group_key(name: &str) -> String {
+    format!("g:{name}")
 }
 
 fn role_key(reference: &RoleRef, namespace: &str) -> Bytes {
@@ -413,10 +438,8 @@ fn role_key(reference: &RoleRef, namespace: &str) -> Bytes {
 fn parse_key(key: &[u8]) -> Option<(&str, &str)> {
     let rest = std::str::from_utf8(key.strip_prefix(storage_keys::RBAC)?).ok()?;
     let (kind, rest) = rest.split_once('/')?;
-    Some((
-        kind,
-        rest.rsplit_once('/').map_or("", |(namespace, _)| namespace),
-    ))
+    let namespace = rest.rsplit_once('/').map_or("", |(namespace, _)| namespace);
+    Some((kind, namespace))
 }
 
 #[cfg(test)]

@@ -28,7 +28,8 @@ const FALLBACK: LevelSpec = LevelSpec {
 };
 /// Maximum hand size. Validation allows no more.
 const MAX_HAND_SIZE: u64 = 60;
-/// Subresources whose requests take no seat, as in kube-apiserver: a container or a backend decides how long they take.
+/// Subresources whose requests take no seat, as in kube-apiserver: a container or a backend decides
+/// how long they take.
 const LONG_RUNNING: &[&str] = &["attach", "exec", "log", "portforward", "proxy"];
 
 const SCHEMA_HEADER: &str = "x-kubernetes-pf-flowschema-uid";
@@ -49,7 +50,8 @@ pub struct Classification<'a> {
     pub schema: &'a str,
     /// Name of the priority level.
     pub level: &'a str,
-    /// Whether the request must get a seat from the [`Dispatcher`](super::Dispatcher) before it executes.
+    /// Whether the request must get a seat from the [`Dispatcher`](super::Dispatcher) before it
+    /// executes.
     pub needs_seat: bool,
     pub(super) flow: u64,
     schema_uid: Option<&'a HeaderValue>,
@@ -102,6 +104,7 @@ impl FlowConfig {
         let Some(stored) = object::parse(value) else {
             return;
         };
+
         if key.starts_with(storage_keys::FLOW_SCHEMAS) {
             let schema = FlowSchema::read(&stored);
             let order = (schema.precedence, &schema.name);
@@ -129,7 +132,8 @@ impl FlowConfig {
         self.revision
     }
 
-    /// Classifies a request by the first FlowSchema that matches it and whose priority level exists.
+    /// Classifies a request by the first FlowSchema that matches it and whose priority level
+    /// exists.
     pub fn classify(&self, user: &User, info: &RequestInfo) -> Classification<'_> {
         let mut matching = self
             .schemas
@@ -138,6 +142,7 @@ impl FlowConfig {
         let schema = matching.find(|schema| self.levels.contains_key(&schema.level));
         let level = schema.map_or(CATCH_ALL, |schema| schema.level.as_str());
         let spec = self.levels.get(level);
+
         // No change of the objects can lock out the administrators who would have to undo it.
         let is_exempt = spec.is_some_and(|spec| spec.is_exempt) || user.is_exempt_from_limits();
         Classification {
@@ -161,10 +166,11 @@ impl FlowConfig {
         if !self.levels.contains_key(CATCH_ALL) {
             specs.push((CATCH_ALL, &fallback));
         }
-        let all_shares: u64 = specs.iter().map(|(_, spec)| spec.shares).sum();
+
+        let total_shares: u64 = specs.iter().map(|(_, spec)| spec.shares).sum();
         specs
             .iter()
-            .map(|(name, spec)| (*name, spec.limits(all_shares)))
+            .map(|(name, spec)| (*name, spec.limits(total_shares)))
             .collect()
     }
 }
@@ -196,6 +202,7 @@ impl LevelSpec {
         let spec = &level["spec"][if is_exempt { "exempt" } else { "limited" }];
         let queuing = &spec["limitResponse"]["queuing"];
         let positive = |field: &str| number(&queuing[field]).unwrap_or(1).max(1);
+
         LevelSpec {
             uid: flow_schema::uid(level),
             is_exempt,
@@ -213,14 +220,16 @@ impl LevelSpec {
     }
 
     /// Applies the formulas in the API reference of `LimitedPriorityLevelConfiguration`.
-    fn limits(&self, all_shares: u64) -> LevelLimits {
-        let nominal = (SERVER_SEATS * self.shares).div_ceil(all_shares.max(1));
-        let part = |percent: u64| (nominal * percent + 50) / 100;
+    fn limits(&self, total_shares: u64) -> LevelLimits {
+        let nominal = (SERVER_SEATS * self.shares).div_ceil(total_shares.max(1));
+        let rounded_percentage = |percent: u64| (nominal * percent + 50) / 100;
         LevelLimits {
             is_exempt: self.is_exempt,
             nominal,
-            lendable: part(self.lendable_percent),
-            borrowable: self.borrowing_percent.map_or(SERVER_SEATS, part),
+            lendable: rounded_percentage(self.lendable_percent),
+            borrowable: self
+                .borrowing_percent
+                .map_or(SERVER_SEATS, rounded_percentage),
             queuing: self.queuing,
         }
     }

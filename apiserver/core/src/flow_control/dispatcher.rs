@@ -1,16 +1,20 @@
-//! Seats and queues of the priority levels: a state machine that decides when each request executes.
+//! Seats and queues of the priority levels: a state machine that decides when each request
+//! executes.
+//!
+//! The [parent module](super) defines seats, flows and hands.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::config::{CATCH_ALL, Classification, FlowConfig, LevelLimits, Queuing};
 
-/// In a level with queues, a flow gets another seat only while it holds fewer than this many for each available one.
-/// One flow thus leaves a fifth of the seats to others, however long its requests take.
+/// In a level with queues, a flow gets another seat only while it holds fewer than this many seats
+/// for each available seat. A single flow thus leaves a fifth of the seats to other flows, however
+/// long its requests take.
 const SEATS_PER_AVAILABLE_SEAT: u64 = 4;
 
-/// Seats and queues of one server. After [`Self::configure`] and [`Self::finish`], call [`Self::poll_dispatch`] until it
-/// returns `None`.
+/// Seats and queues of one server. After [`Self::configure`] and [`Self::finish`], call
+/// [`Self::poll_dispatch`] until it returns `None`.
 #[derive(Default)]
 pub struct Dispatcher {
     /// Revision of the configuration.
@@ -23,11 +27,12 @@ pub struct Dispatcher {
 /// Decision about a request that has arrived.
 #[derive(Debug)]
 pub enum Admission {
-    /// It has a seat.
+    /// The request has a seat.
     Execute(Ticket),
-    /// It has a seat when [`Dispatcher::poll_dispatch`] returns the ID of the ticket.
+    /// The request is queued. It has a seat when [`Dispatcher::poll_dispatch`] returns the ID of
+    /// the ticket.
     Wait(Ticket),
-    /// It gets the status 429.
+    /// The request is rejected with the status 429.
     Reject(Rejection),
 }
 
@@ -93,19 +98,25 @@ struct Waiting {
 // === impl Dispatcher ===
 
 impl Dispatcher {
-    /// Applies the configuration if it is newer, and returns whether it is. Requests keep their seats and places.
+    /// Applies the configuration, and returns `true`, if it is newer than the current
+    /// configuration. Requests keep their seats and their places in the queues.
     pub fn configure(&mut self, config: &FlowConfig) -> bool {
         if self.revision >= Some(config.revision()) {
             return false;
         }
         self.revision = Some(config.revision());
+
+        // Mark all levels as deleted, then revive the levels that are still configured.
         for level in self.levels.values_mut() {
-            (level.is_deleted, level.limits.lendable) = (true, 0);
+            level.is_deleted = true;
+            level.limits.lendable = 0;
         }
         for (name, limits) in config.limits() {
             let name: Arc<str> = name.into();
             let level = self.levels.entry(name.clone()).or_default();
-            (level.name, level.limits, level.is_deleted) = (name, limits, false);
+            level.name = name;
+            level.limits = limits;
+            level.is_deleted = false;
         }
         self.levels.retain(|_, level| !level.is_obsolete());
         true
@@ -113,7 +124,7 @@ impl Dispatcher {
 
     /// Gives a request a seat or a place in a queue, or rejects it.
     pub fn arrive(&mut self, request: &Classification<'_>) -> Admission {
-        let balance = self.balance();
+        let spare_seats = self.spare_seats();
         // The level can have been deleted since the request was classified.
         let name = if self.levels.contains_key(request.level) {
             request.level
@@ -123,6 +134,7 @@ impl Dispatcher {
         let Some(level) = self.levels.get_mut(name) else {
             return Admission::Reject(Rejection::ConcurrencyLimit);
         };
+
         self.sequence += 1;
         let id = self.sequence;
         let flow = request.flow;
@@ -132,7 +144,8 @@ impl Dispatcher {
             flow,
             queue: None,
         };
-        if level.has_seat_for(flow, balance) {
+
+        if level.has_seat_for(flow, spare_seats) {
             level.occupy(flow);
             return Admission::Execute(ticket);
         }
@@ -150,31 +163,38 @@ impl Dispatcher {
         let Some(level) = self.levels.get_mut(&ticket.level) else {
             return;
         };
-        if ticket
-            .queue
-            .is_none_or(|queue| level.dequeue(queue, ticket.id).is_none())
-        {
+
+        let was_waiting = match ticket.queue {
+            Some(queue) => level.dequeue(queue, ticket.id).is_some(),
+            None => false,
+        };
+        if !was_waiting {
             level.release(ticket.flow);
         }
+
         if level.is_obsolete() {
             self.levels.remove(&ticket.level);
         }
     }
 
-    /// Gives a seat to a waiting request, and returns its ID. The level that has borrowed least comes first.
+    /// Gives a seat to a waiting request, and returns its ID. The level that has borrowed least
+    /// comes first.
     pub fn poll_dispatch(&mut self) -> Option<u64> {
         if self.levels.values().all(|level| level.queues.is_empty()) {
             return None;
         }
-        let balance = self.balance();
+
+        let spare_seats = self.spare_seats();
         let candidates = self
             .levels
             .values_mut()
-            .filter_map(|level| Some((level.next(balance)?, level)));
+            .filter_map(|level| Some((level.next(spare_seats)?, level)));
         let ((queue, id), level) =
             candidates.min_by_key(|((_, id), level)| (level.borrowed(), *id))?;
         let flow = level.dequeue(queue, id)?;
         level.occupy(flow);
+
+        // The queue has had its turn, so it moves behind the other queues.
         self.sequence += 1;
         if let Some(queue) = level.queues.get_mut(&queue) {
             queue.turn = self.sequence;
@@ -198,7 +218,7 @@ impl Dispatcher {
     }
 
     /// Returns the number of seats that levels offer and that are not borrowed.
-    fn balance(&self) -> u64 {
+    fn spare_seats(&self) -> u64 {
         let offered: u64 = self.levels.values().map(Level::offered).sum();
         offered.saturating_sub(self.levels.values().map(Level::borrowed).sum())
     }
@@ -227,11 +247,13 @@ impl Level {
         self.flows.get(&flow).copied().unwrap_or(0)
     }
 
-    /// The nominal seats are available even while they are lent: a level never waits for the requests of another one.
-    fn has_seat_for(&self, flow: u64, balance: u64) -> bool {
-        let of_others = balance.saturating_sub(self.offered());
-        let available =
-            self.unused() + of_others.min(self.limits.borrowable.saturating_sub(self.borrowed()));
+    /// Returns whether a flow may take a seat now. The nominal seats are available even while they
+    /// are lent, so a level never waits for the requests of another level.
+    fn has_seat_for(&self, flow: u64, spare_seats: u64) -> bool {
+        let offered_by_others = spare_seats.saturating_sub(self.offered());
+        let borrowable = self.limits.borrowable.saturating_sub(self.borrowed());
+        let available = self.unused() + offered_by_others.min(borrowable);
+
         let held = if self.limits.queuing.is_some() {
             self.seats_of(flow)
         } else {
@@ -267,6 +289,7 @@ impl Level {
         let number = shortest
             .filter(|number| length(number) < queuing.length_limit)
             .ok_or(Rejection::QueueFull)?;
+
         let queue = self.queues.entry(number).or_insert(Queue {
             turn: request.id,
             requests: VecDeque::new(),
@@ -288,17 +311,20 @@ impl Level {
         Some(request.flow)
     }
 
-    /// Returns queue and ID of the request that gets the next seat: the first of a queue, whose flow holds the fewest
-    /// seats. Among equals, the queues take turns.
-    fn next(&self, balance: u64) -> Option<(u64, u64)> {
+    /// Returns the queue and ID of the request that gets the next seat; `None` if no seat is
+    /// available for it. Among the heads of the queues, this is the request whose flow holds the
+    /// fewest seats. In a tie, the queues take turns.
+    fn next(&self, spare_seats: u64) -> Option<(u64, u64)> {
         let heads = self
             .queues
             .iter()
             .filter_map(|(number, queue)| Some((*number, queue.turn, queue.requests.front()?)));
         let (number, _, request) =
             heads.min_by_key(|(_, turn, request)| (self.seats_of(request.flow), *turn))?;
-        self.has_seat_for(request.flow, balance)
-            .then_some((number, request.id))
+        if !self.has_seat_for(request.flow, spare_seats) {
+            return None;
+        }
+        Some((number, request.id))
     }
 }
 
@@ -311,7 +337,8 @@ impl Rejection {
     }
 }
 
-/// Returns the numbers of the queues that a flow may use (shuffle sharding): all different, in ascending order.
+/// Returns the numbers of the queues that a flow may use (shuffle sharding): all different, in
+/// ascending order.
 pub(super) fn hand(mut flow: u64, queuing: Queuing) -> Vec<u64> {
     let mut hand: Vec<u64> = Vec::new();
     for dealt in 0..queuing.hand_size {

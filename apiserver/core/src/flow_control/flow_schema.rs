@@ -1,4 +1,4 @@
-//! FlowSchemas: the requests that one matches, and their flows.
+//! FlowSchemas: which requests a schema matches, and to which flow each request belongs.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
@@ -109,6 +109,7 @@ impl Rule {
             verbs: strings(&rule["verbs"]),
             paths: strings(&rule["nonResourceURLs"]),
         };
+
         Rule {
             subjects: items(&rule["subjects"])
                 .iter()
@@ -134,7 +135,8 @@ impl Rule {
 // === impl Subject ===
 
 impl Subject {
-    /// Parses a subject. The field that has a value is the one that `kind` names: validation ensures it.
+    /// Parses a subject. The field that has a value is the one that `kind` names: validation
+    /// ensures it.
     fn read(subject: &Value) -> Option<Subject> {
         if let Some(name) = subject["user"]["name"].as_str() {
             return Some(Subject::User(name.to_owned()));
@@ -142,6 +144,7 @@ impl Subject {
         if let Some(name) = subject["group"]["name"].as_str() {
             return Some(Subject::Group(name.to_owned()));
         }
+
         let account = &subject["serviceAccount"];
         let user =
             |name: &str| Some(User::service_account(account["namespace"].as_str()?, name).name);
@@ -171,11 +174,11 @@ impl ResourceRule {
         let in_scope = if info.namespace.is_empty() {
             self.cluster_scope
         } else {
-            lists(&self.namespaces, &info.namespace)
+            matches_any(&self.namespaces, &info.namespace)
         };
         in_scope
-            && lists(&self.verbs, info.verb.as_str())
-            && lists(&self.groups, &info.group)
+            && matches_any(&self.verbs, info.verb.as_str())
+            && matches_any(&self.groups, &info.group)
             && self.resources.iter().any(is_resource)
     }
 }
@@ -204,7 +207,7 @@ pub(super) fn uid(object: &Value) -> Option<HeaderValue> {
     HeaderValue::from_str(object["metadata"]["uid"].as_str()?).ok()
 }
 
-fn lists(entries: &[String], value: &str) -> bool {
+fn matches_any(entries: &[String], value: &str) -> bool {
     entries
         .iter()
         .any(|entry| entry == WILDCARD || entry == value)

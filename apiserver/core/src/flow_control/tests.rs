@@ -62,7 +62,8 @@ fn queued(seats: u32) -> Value {
         "limitResponse": {"queuing": {"queues": 128, "handSize": 2, "queueLengthLimit": 3}}})
 }
 
-/// Sends requests until one is rejected. Returns those that execute, those that wait, and the reason.
+/// Sends requests until one is rejected. Returns those that execute, those that wait, and the
+/// reason.
 fn flood(
     (config, dispatcher): &mut (FlowConfig, Dispatcher),
     user: &str,

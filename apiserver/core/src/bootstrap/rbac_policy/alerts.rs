@@ -1,11 +1,13 @@
-//! Roles and bindings of the sender of alerts: it reads all objects, and changes only its own two.
+//! Roles and bindings of the sender of alerts. It reads all objects, but changes only its own
+//! ConfigMap and Secret.
 
 use serde_json::{Value, json};
 
 use super::{EVENTS, RoleRuleSpec, binding, cluster_role, kube_system_role, rule, rules_of, user};
 use crate::user::ALERTS;
 
-/// A root cause can be in any object. `get` has no wildcard, which would include subresources such as `nodes/proxy`.
+/// A root cause can be in any object. `get` has no wildcard, which would include subresources such
+/// as `nodes/proxy`.
 const READS: &[RoleRuleSpec] = &[
     (&["*"], &["*"], &["list"]),
     (
@@ -34,7 +36,7 @@ pub(super) fn cluster_scoped() -> [(&'static str, Value); 2] {
 
 /// Returns the Role in `kube-system` and its binding, each with its kind.
 pub(super) fn namespaced() -> [(&'static str, Value); 2] {
-    let own = |resource: &str, name: &str| {
+    let manage_object = |resource: &str, name: &str| {
         let mut rule = rule(&(
             &[""],
             &[resource],
@@ -44,8 +46,8 @@ pub(super) fn namespaced() -> [(&'static str, Value); 2] {
         rule
     };
     let rules = [
-        own("configmaps", "orlop-alerts"),
-        own("secrets", "orlop-alerts-state"),
+        manage_object("configmaps", "orlop-alerts"),
+        manage_object("secrets", "orlop-alerts-state"),
         rule(&EVENTS),
     ];
     kube_system_role(ALERTS, &rules, binding(ALERTS, &[user(ALERTS)]))

@@ -9,8 +9,12 @@ pub(in crate::bootstrap) fn all() -> Vec<(&'static str, Value)> {
     let mut synced_revision = binding("system:orlop:proxy-synced-revision", &[user(KUBE_PROXY)]);
     synced_revision["metadata"]["namespace"] = "kube-node-lease".into();
 
-    let read = json!({"apiGroups": [""], "resources": ["configmaps"],
-        "resourceNames": ["extension-apiserver-authentication"], "verbs": ["get", "list", "watch"]});
+    let read = json!({
+        "apiGroups": [""],
+        "resources": ["configmaps"],
+        "resourceNames": ["extension-apiserver-authentication"],
+        "verbs": ["get", "list", "watch"],
+    });
     let components = [
         user("system:kube-controller-manager"),
         user("system:kube-scheduler"),
@@ -20,12 +24,12 @@ pub(in crate::bootstrap) fn all() -> Vec<(&'static str, Value)> {
         &components,
     );
 
-    let mut all = vec![("RoleBinding", synced_revision)];
-    all.extend(kube_system_role(
+    let mut objects = vec![("RoleBinding", synced_revision)];
+    objects.extend(kube_system_role(
         "extension-apiserver-authentication-reader",
         &[read],
         readers,
     ));
-    all.extend(alerts::namespaced());
-    all
+    objects.extend(alerts::namespaced());
+    objects
 }

@@ -1,4 +1,5 @@
-//! Permissions for Apps, Images and Builds: those of the default roles, and the role of the registry.
+//! Permissions for Apps, Images and Builds: the rules in the default roles, and the role of the
+//! registry.
 
 use api::rbac::READ;
 use serde_json::{Value, json};
@@ -58,7 +59,8 @@ const RULES: &[RoleRuleSpec] = &[
         &["list"],
     ),
     (&[GROUP], &[APPS], &["list", "patch"]),
-    // A followed tag is looked up with pull secrets, and admission authorizes the writes that its revision leads to.
+    // A followed tag is looked up with pull secrets, and admission authorizes the writes that its
+    // revision leads to.
     (&[""], &["secrets", "serviceaccounts"], &["get"]),
     (
         &["apps"],

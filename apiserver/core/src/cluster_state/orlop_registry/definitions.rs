@@ -1,5 +1,5 @@
-//! Definitions of the stored kinds of `orlop.dev`. They have the form of CRDs, but are not objects that anyone can
-//! change or delete. The schema of each `spec` comes from its Rust type.
+//! Definitions of the stored kinds of `orlop.dev`. They have the form of CRDs, but are not objects
+//! that anyone can change or delete. The schema of each `spec` comes from its Rust type.
 
 use api::crd::Crd;
 use api_typed::app::AppSpec;
@@ -38,9 +38,12 @@ fn app() -> Definition {
     Definition {
         kind: "App",
         plural: APPS,
-        description: "App is an application whose objects are rolled out, and back, as a whole. `orlop deploy` writes it. Its author needs the permissions for all objects that they add, change or remove.",
+        description: "App is an application whose objects are rolled out, and back, as a whole. \
+            `orlop deploy` writes it. Its author needs the permissions for all objects that they \
+            add, change or remove.",
         spec: spec_schema::of::<AppSpec>(),
-        status: "Kept revisions with their phases, and the state of each workload. Only the App controller writes it.",
+        status: "Kept revisions with their phases, and the state of each workload. Only the App \
+            controller writes it.",
         columns: vec![
             json!({"name": "Revision", "type": "integer", "jsonPath": ".status.targetRevision"}),
             column("Phase", ".status.phase"),
@@ -58,9 +61,12 @@ fn image() -> Definition {
     Definition {
         kind: "Image",
         plural: IMAGES,
-        description: "Image is a repository of the cluster's registry. Pods of its namespace name it as cluster.local/NAMESPACE/REPOSITORY. The verb get allows pulling, update allows pushing and tagging.",
+        description: "Image is a repository of the cluster's registry. Pods of its namespace name \
+            it as cluster.local/NAMESPACE/REPOSITORY. The verb get allows pulling, update allows \
+            pushing and tagging.",
         spec: spec_schema::of::<ImageSpec>(),
-        status: "Tags, manifests and blobs of the repository, and the nodes that hold them. Only the registry writes it.",
+        status: "Tags, manifests and blobs of the repository, and the nodes that hold them. Only \
+            the registry writes it.",
         columns: vec![
             column("Tags", ".status.tagList"),
             column("Size", ".status.size"),
@@ -76,9 +82,11 @@ fn build() -> Definition {
     Definition {
         kind: "Build",
         plural: BUILDS,
-        description: "Build is the record of one run of `orlop build`. Creating one starts nothing; deleting one cancels its build.",
+        description: "Build is the record of one run of `orlop build`. Creating one starts \
+            nothing; deleting one cancels its build.",
         spec: spec_schema::of::<BuildSpec>(),
-        status: "Phase, node and times of the build, and its image or its failure. Only the registry writes it.",
+        status: "Phase, node and times of the build, and its image or its failure. Only the \
+            registry writes it.",
         columns: vec![
             column("Phase", ".status.phase"),
             column("Image", ".spec.tags[0]"),
@@ -138,10 +146,20 @@ impl Definition {
             "properties": {"spec": spec, "status": status},
         });
 
-        let names = json!({"kind": kind, "listKind": format!("{kind}List"), "plural": plural,
-            "singular": kind.to_lowercase()});
-        let version = json!({"name": "v1", "served": true, "storage": true, "subresources": {"status": {}},
-            "schema": {"openAPIV3Schema": schema}, "additionalPrinterColumns": columns});
+        let names = json!({
+            "kind": kind,
+            "listKind": format!("{kind}List"),
+            "plural": plural,
+            "singular": kind.to_lowercase(),
+        });
+        let version = json!({
+            "name": "v1",
+            "served": true,
+            "storage": true,
+            "subresources": {"status": {}},
+            "schema": {"openAPIV3Schema": schema},
+            "additionalPrinterColumns": columns,
+        });
         let conditions =
             ["NamesAccepted", "Established"].map(|name| json!({"type": name, "status": "True"}));
         json!({

@@ -23,7 +23,8 @@ fn make_structural(schema: &mut Schema) {
         return;
     };
 
-    // The title is the name of the Rust type. Defaults are applied when an object is decoded, and are not stored.
+    // The title is the name of the Rust type. Defaults are applied when an object is decoded, and
+    // are not stored.
     keywords.remove("title");
     keywords.remove("default");
 
