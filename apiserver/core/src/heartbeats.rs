@@ -1,6 +1,12 @@
 //! Last heartbeat of each node, in the memory of one server (ADR 029).
 //!
-//! The responses have the shapes of `api_typed::heartbeat`. They are encoded from the table without copying it.
+//! A node's *silence* is the time since its last heartbeat. It is measured on a clock that runs
+//! only while this server runs and has a quorum, so a problem of the server does not make nodes
+//! look dead. An interruption of at least `MIN_OUTAGE` is an *outage*; heartbeats from before an
+//! outage are left out of the silence report.
+//!
+//! The responses have the shapes of `api_typed::heartbeat`. They are encoded from the table without
+//! copying it.
 
 #[cfg(test)]
 mod tests;
@@ -25,9 +31,11 @@ pub const SILENCE: &str = "/orlop/v1/heartbeats/silence";
 const MAX_UNREACHABLE_NODES: usize = 64;
 /// Maximum length of a node name.
 const MAX_NAME_BYTES: usize = 253;
-/// Maximum time between two heartbeats or requests of a running server. After a longer time, it was paused or starved.
+/// Maximum time between two heartbeats or requests of a running server. After a longer time, it was
+/// paused or starved.
 const MAX_GAP: Duration = Duration::from_millis(2500);
-/// Minimum duration of an outage. A shorter interruption, such as an election, only stops the clock.
+/// Minimum duration of an outage. A shorter interruption, such as an election, only stops the
+/// clock.
 const MIN_OUTAGE: Duration = Duration::from_secs(15);
 /// Time in which a server that was paused reads the heartbeats that were sent during the pause.
 const BACKLOG_TIME: Duration = Duration::from_secs(1);
@@ -83,7 +91,8 @@ struct Entry {
     available_at: Duration,
 }
 
-/// Clock that runs only while the server runs and has a quorum. Heartbeats and requests drive it, so it needs no timer.
+/// Clock that runs only while the server runs and has a quorum. Heartbeats and requests drive it,
+/// so it needs no timer.
 #[derive(Debug, Default)]
 struct AvailabilityClock {
     now: Duration,
@@ -184,7 +193,8 @@ impl HeartbeatTable {
         }
     }
 
-    /// Iterates over the nodes in the order of their names, each with its last heartbeat and the age of that.
+    /// Iterates over the nodes in the order of their names, each with its last heartbeat and that
+    /// heartbeat's age.
     pub fn heartbeats(&self, now: Duration) -> impl Iterator<Item = (&str, &Heartbeat, Duration)> {
         self.entries
             .iter()
@@ -205,7 +215,7 @@ impl HeartbeatTable {
 
     fn silence(&self, server: ServerStatus<'_>) -> SilenceReport<'_> {
         let since = |time: Duration| self.clock.now.saturating_sub(time).as_millis();
-        let heard = self
+        let since_outage = self
             .entries
             .iter()
             .filter(|(_, entry)| entry.available_at >= self.clock.up_since);
@@ -218,7 +228,7 @@ impl HeartbeatTable {
         SilenceReport {
             has_quorum: server.has_quorum,
             uptime_millis: since(self.clock.up_since),
-            silence_millis: heard
+            silence_millis: since_outage
                 .map(|(node, entry)| (node.as_str(), since(entry.available_at)))
                 .collect(),
             unreachable_nodes: unreachable.map(String::as_str).collect(),
@@ -250,10 +260,12 @@ impl Entry {
 
 impl AvailabilityClock {
     fn advance(&mut self, now: Duration, has_quorum: bool) {
-        let elapsed = self
-            .updated_at
-            .replace(now)
-            .map_or(Duration::ZERO, |last| now.saturating_sub(last));
+        let elapsed = match self.updated_at {
+            Some(updated_at) => now.saturating_sub(updated_at),
+            None => Duration::ZERO,
+        };
+        self.updated_at = Some(now);
+
         if has_quorum && elapsed <= MAX_GAP {
             self.now += elapsed;
             self.interruption = Duration::ZERO;

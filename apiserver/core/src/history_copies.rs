@@ -1,5 +1,9 @@
-//! A server's copies of the histories of nodes, so that a node that has failed or restarted still has a past. They have
-//! all but single pods (docs/adr/046-history.md).
+//! A server's copies of the usage histories of nodes, so that a history survives the failure or
+//! restart of its node. The copies contain all series except for single pods
+//! (docs/adr/046-history.md).
+//!
+//! A *run* is the time from one start of a node's agent to the next. Each run has its own clock and
+//! its own copy.
 //!
 //! Times are seconds of the server's monotonic clock.
 
@@ -35,9 +39,10 @@ impl HistoryCopies {
     pub fn next_query(&self, now: u64, node: &str) -> Query {
         let last = self.0.get(node).and_then(|runs| runs.last());
         // The step that was the latest at the last copy was not complete.
-        let seconds = last.map_or(DAY, |run| {
-            now.saturating_sub(run.copied_at) + 2 * COARSE_STEP
-        });
+        let seconds = match last {
+            Some(run) => now.saturating_sub(run.copied_at) + 2 * COARSE_STEP,
+            None => DAY,
+        };
         Query {
             coarse: true,
             histogram: true,
@@ -50,11 +55,17 @@ impl HistoryCopies {
     pub fn insert(&mut self, now: u64, node: &str, report: Report) {
         let max_bytes = self.node_bytes();
         let runs = self.0.entry(node.to_owned()).or_default();
-        let known = runs.iter().position(|run| run.id == report.run);
-        let mut run = known.map(|index| runs.remove(index)).unwrap_or_default();
-        (run.id, run.copied_at, run.uptime) = (report.run, now, report.now);
+        let mut run = match runs.iter().position(|run| run.id == report.run) {
+            Some(index) => runs.remove(index),
+            None => Run::default(),
+        };
+        run.id = report.run;
+        run.copied_at = now;
+        run.uptime = report.now;
         run.history.copy(report);
-        // An agent that restarts in a loop must not push out the long run before.
+
+        // Evict the shortest run, so that an agent in a restart loop does not push out an earlier
+        // long run.
         if runs.len() >= MAX_RUNS
             && let Some(shortest) = (0..runs.len()).min_by_key(|index| runs[*index].uptime)
         {
@@ -78,7 +89,8 @@ impl HistoryCopies {
         self.0.keys()
     }
 
-    /// Returns all that is known of a node: its `answer`, if there is one, and the copies of its other runs.
+    /// Returns all that is known of a node: its `answer`, if there is one, and the copies of its
+    /// other runs.
     pub fn complete(
         &self,
         now: u64,
@@ -87,23 +99,28 @@ impl HistoryCopies {
         answer: Option<Report>,
     ) -> Vec<Report> {
         let current = answer.as_ref().map(|report| report.run);
-        let runs = self
-            .0
-            .get(node)
-            .into_iter()
-            .flatten()
-            .filter(|run| Some(run.id) != current);
-        runs.filter_map(|run| run.query(now, query))
-            .chain(answer)
-            .collect()
+        let mut reports = Vec::new();
+        if let Some(runs) = self.0.get(node) {
+            for run in runs {
+                if Some(run.id) != current
+                    && let Some(report) = run.query(now, query)
+                {
+                    reports.push(report);
+                }
+            }
+        }
+        reports.extend(answer);
+        reports
     }
 
+    /// Returns each node's share of the memory, leaving room for one more node.
     fn node_bytes(&self) -> usize {
         (MAX_BYTES / (self.0.len() + 1)).min(MAX_NODE_BYTES)
     }
 }
 
-/// Limits the runs of a node. The latest may use all of `max_bytes`, and each earlier one what is left.
+/// Limits the runs of a node. The latest may use all of `max_bytes`, and each earlier one what is
+/// left.
 fn trim(runs: &mut Vec<Run>, now: u64, mut max_bytes: usize) {
     runs.retain(|run| now.saturating_sub(run.copied_at) < DAY);
     for run in runs.iter_mut().rev() {
@@ -116,14 +133,15 @@ fn trim(runs: &mut Vec<Run>, now: u64, mut max_bytes: usize) {
 // === impl Run ===
 
 impl Run {
-    /// Returns the selected series. For a namespace, it omits the coarse point in which the period begins: that can have
-    /// data of an earlier namespace with the same name.
+    /// Returns the selected series. For a namespace, it omits the coarse point in which the period
+    /// begins: that can have data of an earlier namespace with the same name.
     fn query(&self, now: u64, query: &Query) -> Option<Report> {
         let clock = self.clock(now);
         let mut query = query.clone();
         if !query.namespace.is_empty() && !query.coarse && clock > query.seconds {
-            query.seconds = clock
-                .checked_sub((clock - query.seconds).checked_next_multiple_of(COARSE_STEP)?)?;
+            let start = clock - query.seconds;
+            let aligned_start = start.checked_next_multiple_of(COARSE_STEP)?;
+            query.seconds = clock.checked_sub(aligned_start)?;
         }
         Some(self.history.query(clock, &query))
     }
@@ -161,7 +179,12 @@ mod tests {
             totals.add_node(copies.complete(1040, "n", &query, answer));
             let series = totals.series.into_values();
             series
-                .map(|points| points.iter().map(|it| it.map_or(-1.0, |it| it.0)).collect())
+                .map(|points| {
+                    points
+                        .iter()
+                        .map(|point| point.map_or(-1.0, |(value, _)| value))
+                        .collect()
+                })
                 .collect()
         };
         assert_eq!(

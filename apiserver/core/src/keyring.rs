@@ -1,12 +1,12 @@
 //! Keys that all servers share, and their rotation without downtime.
 //!
 //! 1. The new key is staged: all servers and nodes learn to accept it, but nothing uses it yet.
-//! 2. When all of them have reported that they accept it, it becomes the current key. The previous one stays valid
-//!    during the overlap.
+//! 2. When all of them have reported that they accept it, it becomes the current key. The previous
+//!    one stays valid during the overlap.
 //! 3. After the overlap, when nothing depends on the previous key any more, it is removed.
 //!
-//! Each step is one write of one value in the store. So all servers take the same steps, and a new leader continues
-//! an unfinished rotation.
+//! Each step is one write of one value in the store. So all servers take the same steps, and a new
+//! leader continues an unfinished rotation.
 
 use admin_types::keys::{ANNOTATION, KeyReport, KeyRotationStatus, KeyringStatus, NO_EXPIRY};
 use jiff::{SignedDuration, Timestamp};
@@ -84,8 +84,8 @@ pub struct CaKey {
     pub certificate: String,
     /// Private key, PEM.
     pub key: String,
-    /// Certificate of the same public key, signed by the previous CA (PEM). With it, clients that trust only the
-    /// previous CA can verify the current one.
+    /// Certificate of the same public key, signed by the previous CA (PEM). With it, clients that
+    /// trust only the previous CA can verify the current one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cross_signed: Option<String>,
 }
@@ -173,13 +173,13 @@ impl<K: KeyId + Clone> KeyRotation<K> {
 
     /// Ends the overlap of all retired keys.
     pub fn expire_retired(&mut self, now: Timestamp) {
-        self.retired
-            .iter_mut()
-            .for_each(|retired| retired.until = retired.until.min(now));
+        for retired in &mut self.retired {
+            retired.until = retired.until.min(now);
+        }
     }
 
-    /// Takes the next step if it is possible. `all_accept` tells whether all users accept a key, `is_needed`
-    /// whether one of them still depends on it.
+    /// Takes the next step if it is possible. `all_accept` tells whether all users accept a key,
+    /// `is_needed` whether one of them still depends on it.
     fn advance(
         &mut self,
         now: Timestamp,
@@ -194,6 +194,7 @@ impl<K: KeyId + Clone> KeyRotation<K> {
             let key = std::mem::replace(&mut self.current, next.key);
             self.retired.insert(0, RetiredKey { key, until });
         }
+
         self.retired
             .retain(|retired| now < retired.until || is_needed(retired.key.id()));
     }
@@ -215,28 +216,26 @@ impl<K: KeyId + Clone> KeyRotation<K> {
 // === impl Keyring ===
 
 impl Keyring {
-    /// Reads the keys and the revision of their value. Returns `None` before the first rotation, or if the value is
-    /// invalid.
+    /// Reads the keys and the revision of their value. Returns `None` before the first rotation, or
+    /// if the value is invalid.
     pub fn read(snapshot: &Snapshot) -> Option<(u64, Keyring)> {
-        let found = snapshot.get(storage_keys::KEYRING)?;
-        // Error ignored: servers keep the keys on their disks, and a rotation does not overwrite the value.
-        Some((
-            found.mod_revision,
-            serde_json::from_slice(&found.value()).ok()?,
-        ))
+        let entry = snapshot.get(storage_keys::KEYRING)?;
+        // Error ignored: servers keep the keys on their disks, and a rotation does not overwrite
+        // the value.
+        let keyring = serde_json::from_slice(&entry.value()).ok()?;
+        Some((entry.mod_revision, keyring))
     }
 
-    /// Returns the keys after a step of the leader's clock: each overlap keeps its remaining duration.
+    /// Returns the keys after a step of the leader's clock: each overlap keeps its remaining
+    /// duration.
     pub fn shifted(&self, step: SignedDuration) -> Keyring {
         let mut next = self.clone();
-        let of_cas = next.ca.retired.iter_mut().map(|retired| &mut retired.until);
-        for until in of_cas.chain(
-            next.token_key
-                .retired
-                .iter_mut()
-                .map(|retired| &mut retired.until),
-        ) {
-            *until = until.saturating_add(step).unwrap_or(*until);
+        let shift = |until: Timestamp| until.saturating_add(step).unwrap_or(until);
+        for retired in &mut next.ca.retired {
+            retired.until = shift(retired.until);
+        }
+        for retired in &mut next.token_key.retired {
+            retired.until = shift(retired.until);
         }
         next
     }
@@ -244,82 +243,83 @@ impl Keyring {
     /// Returns the keys after the next possible steps; `None` if no step is possible.
     pub fn advanced(&self, users: &KeyUsers, now: Timestamp) -> Option<Keyring> {
         let mut next = self.clone();
-        next.ca.advance(
-            now,
-            |id| {
-                users
-                    .all()
-                    .all(|report| report.is_some_and(|report| has(&report.trusted_cas, id)))
-            },
-            |id| {
-                users
-                    .all()
-                    .any(|report| report.is_none_or(|report| report.issuer == id))
-            },
-        );
-        next.token_key.advance(
-            now,
-            |id| {
-                users
-                    .servers
-                    .iter()
-                    .all(|server| server.accepts_tokens_of(id))
-            },
-            // A retired token key is removed after the overlap. Tokens that it signed become invalid then.
-            |_| false,
-        );
-        (next != *self).then_some(next)
+
+        // A user without a report may still have a certificate from any CA.
+        let all_accept = |id: &str| users.iter().all(|user| user.accepts_ca(id));
+        let is_needed = |id: &str| {
+            users
+                .iter()
+                .any(|user| user.report.is_none() || user.uses_ca(id))
+        };
+        next.ca.advance(now, all_accept, is_needed);
+
+        // A retired token key is removed after the overlap. Tokens that it signed become invalid
+        // then.
+        let all_accept = |id: &str| {
+            users
+                .servers
+                .iter()
+                .all(|server| server.accepts_token_key(id))
+        };
+        next.token_key.advance(now, all_accept, |_| false);
+
+        if next == *self { None } else { Some(next) }
     }
 
-    /// Returns the status for users.
+    /// Returns the state of each rotation, with the servers and nodes that block its next step.
     pub fn status(&self, users: &KeyUsers) -> KeyringStatus {
-        let all_users: Vec<&KeyUser> = users.servers.iter().chain(&users.nodes).collect();
-        let servers: Vec<&KeyUser> = users.servers.iter().collect();
-        let lagging = |lags: &dyn Fn(&KeyUser) -> bool, among: &[&KeyUser]| -> Vec<String> {
-            among
-                .iter()
-                .filter(|user| lags(user))
-                .map(|user| user.name.clone())
-                .collect()
+        let ca_blockers = match &self.ca.next {
+            Some(next) => blockers(users.iter(), |user| user.accepts_ca(&next.key.id)),
+            None => blockers(users.iter(), |user| user.uses_ca(&self.ca.current.id)),
         };
-        let ca = match &self.ca.next {
-            Some(next) => lagging(&|user| !user.accepts(&next.key.id), &all_users),
-            None => lagging(&|user| !user.uses_ca(&self.ca.current.id), &all_users),
-        };
-        let token_key = match &self.token_key.next {
-            Some(next) => lagging(&|user| !user.accepts_tokens_of(&next.key.id), &servers),
+        let token_key_blockers = match &self.token_key.next {
+            Some(next) => blockers(&users.servers, |user| user.accepts_token_key(&next.key.id)),
             None => Vec::new(),
         };
-        let store_key = lagging(&|user| !user.has_store_of(self.store_key), &servers);
         let store_key = KeyRotationStatus {
             current: self.store_key.to_string(),
-            blocked_by: store_key,
+            blocked_by: blockers(&users.servers, |user| {
+                user.uses_only_store_key(self.store_key)
+            }),
             ..KeyRotationStatus::default()
         };
-        let expiry_times = all_users
+
+        let expiry_times = users
             .iter()
             .filter_map(|user| Some((user.name.clone(), user.report.as_ref()?.expires)));
         let expiry_times = expiry_times.filter(|(_, expires)| *expires < NO_EXPIRY);
         KeyringStatus {
-            ca: self.ca.status(ca),
-            token_key: self.token_key.status(token_key),
+            ca: self.ca.status(ca_blockers),
+            token_key: self.token_key.status(token_key_blockers),
             store_key,
             certificates: expiry_times.collect(),
         }
     }
 }
 
-fn has(ids: &[String], id: &str) -> bool {
+/// Returns the names of the users that are not ready.
+fn blockers<'a>(
+    users: impl IntoIterator<Item = &'a KeyUser>,
+    is_ready: impl Fn(&KeyUser) -> bool,
+) -> Vec<String> {
+    users
+        .into_iter()
+        .filter(|user| !is_ready(user))
+        .map(|user| user.name.clone())
+        .collect()
+}
+
+fn contains_id(ids: &[String], id: &str) -> bool {
     ids.iter().any(|known| known == id)
 }
 
 // === impl KeyUser ===
 
 impl KeyUser {
-    fn accepts(&self, ca: &str) -> bool {
+    fn accepts_ca(&self, ca: &str) -> bool {
         self.report
             .as_ref()
-            .is_some_and(|report| has(&report.trusted_cas, ca))
+            .is_some_and(|report| contains_id(&report.trusted_cas, ca))
     }
 
     fn uses_ca(&self, ca: &str) -> bool {
@@ -328,13 +328,13 @@ impl KeyUser {
             .is_some_and(|report| report.issuer == ca)
     }
 
-    fn accepts_tokens_of(&self, key: &str) -> bool {
+    fn accepts_token_key(&self, key: &str) -> bool {
         self.report
             .as_ref()
-            .is_some_and(|report| has(&report.token_keys, key))
+            .is_some_and(|report| contains_id(&report.token_keys, key))
     }
 
-    fn has_store_of(&self, key: u64) -> bool {
+    fn uses_only_store_key(&self, key: u64) -> bool {
         self.report
             .as_ref()
             .is_some_and(|report| report.store_keys == [key])
@@ -347,25 +347,27 @@ impl KeyUsers {
     /// Reads the reports of the members (pairs of id and name) and of the nodes.
     pub fn read(snapshot: &Snapshot, members: &[(u64, String)]) -> KeyUsers {
         let report = |id: u64| {
-            let found = snapshot.get(&storage_keys::key_report(id))?;
+            let entry = snapshot.get(&storage_keys::key_report(id))?;
             // Error ignored: a rotation waits for a server without a report.
-            serde_json::from_slice(&found.value()).ok()
+            serde_json::from_slice(&entry.value()).ok()
         };
         let server = |(id, name): &(u64, String)| KeyUser {
             name: format!("server {name}"),
             report: report(*id),
         };
+
         let nodes = snapshot
             .prefix(storage_keys::prefix("", "nodes").as_bytes())
-            .filter_map(|(_, found)| {
+            .filter_map(|(_, entry)| {
                 // Error ignored: stored objects are valid JSON.
-                let node: Value = serde_json::from_slice(&found.value()).ok()?;
+                let node: Value = serde_json::from_slice(&entry.value()).ok()?;
                 let report = node["metadata"]["annotations"][ANNOTATION].as_str()?;
                 let name = node["metadata"]["name"].as_str()?;
                 // Error ignored: a rotation waits for a node whose report is invalid.
+                let report = serde_json::from_str(report).ok();
                 Some(KeyUser {
                     name: format!("node {name}"),
-                    report: serde_json::from_str(report).ok(),
+                    report,
                 })
             });
         KeyUsers {
@@ -374,11 +376,8 @@ impl KeyUsers {
         }
     }
 
-    fn all(&self) -> impl Iterator<Item = Option<&KeyReport>> {
-        self.servers
-            .iter()
-            .chain(&self.nodes)
-            .map(|user| user.report.as_ref())
+    fn iter(&self) -> impl Iterator<Item = &KeyUser> {
+        self.servers.iter().chain(&self.nodes)
     }
 }
 

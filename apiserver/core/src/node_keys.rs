@@ -1,7 +1,8 @@
-//! Current keys of nodes: a node whose certificate has expired renews it by proving that it has this key (ADR 033).
+//! Current keys of nodes: a node whose certificate has expired renews it by proving that it has
+//! this key (ADR 033).
 //!
-//! Each renewal certifies a new key. The response may be lost, so the previous key stays current until the node has
-//! connected with the new one.
+//! Each renewal certifies a new key. The response may be lost, so the previous key stays current
+//! until the node has connected with the new one.
 
 use api::status::{GroupResource, Status};
 use http::StatusCode;
@@ -63,11 +64,15 @@ impl CertifiedKey {
             ..
         } = self;
         let times = format!(
-            "the node's certificate is valid from {not_before} to {not_after}, and the server's clock shows {now:.0}"
+            "the node's certificate is valid from {not_before} to {not_after}, and the server's \
+             clock shows {now:.0}"
         );
+
         if access == NodeAccess::Denied {
             let why = format!(
-                "{times}. It cannot be renewed, because the Node was deleted or has another key; delete the Node if it exists, then restart the agent with --join and a new --token"
+                "{times}. It cannot be renewed, because the Node was deleted or has another key; \
+                 delete the Node if it exists, then restart the agent with --join and a new \
+                 --token"
             );
             return Status::forbidden(
                 GroupResource {
@@ -79,6 +84,7 @@ impl CertifiedKey {
             )
             .into();
         }
+
         let message = format!("{times}; the agent renews it");
         Box::new(Response::failure(
             StatusCode::UNAUTHORIZED,
@@ -96,7 +102,10 @@ impl NodeKeys {
         let entry = snapshot.get(&storage_keys::node_key(claimed_name(snapshot, user)?))?;
         // Error ignored: without a record, an expired certificate is denied.
         let keys: NodeKeys = serde_json::from_slice(&entry.value()).ok()?;
-        (keys.uid == user.uid).then_some((entry.mod_revision, keys))
+        if keys.uid != user.uid {
+            return None;
+        }
+        Some((entry.mod_revision, keys))
     }
 
     fn write(&self, node: &str) -> Txn {
@@ -118,23 +127,28 @@ pub fn access(
     if certificate.is_valid_at(now) {
         return NodeAccess::Full;
     }
+
     let is_current = NodeKeys::read(snapshot, user).is_some_and(|(_, keys)| {
         keys.current == certificate.key || keys.next.as_ref() == Some(&certificate.key)
     });
     if !is_current {
         NodeAccess::Denied
     } else if now < certificate.not_before {
-        // The clock of the issuer was ahead of this one. No certificate could be valid for both.
+        // The issuer's clock was ahead of this server's clock. A renewal would not help, because no
+        // certificate could be valid on both clocks.
         NodeAccess::Full
     } else {
         NodeAccess::Renewal
     }
 }
 
-/// Returns the transaction that records the key `certified`. `presented` is the key that has authenticated the request.
+/// Returns the transaction that records the key `certified`. `presented` is the key that has
+/// authenticated the request.
 pub fn record_certified(node: &str, uid: &str, presented: Option<&str>, certified: &str) -> Txn {
-    let current = presented.unwrap_or(certified).to_owned();
-    let next = presented.map(|_| certified.to_owned());
+    let (current, next) = match presented {
+        Some(presented) => (presented.to_owned(), Some(certified.to_owned())),
+        None => (certified.to_owned(), None),
+    };
     NodeKeys {
         uid: uid.to_owned(),
         current,
@@ -143,12 +157,15 @@ pub fn record_certified(node: &str, uid: &str, presented: Option<&str>, certifie
     .write(node)
 }
 
-/// Returns the transaction that makes `key` the only current one, after a node has connected with it and was granted
-/// access. `None` if nothing changes.
+/// Returns the transaction that makes `key` the only current one, after a node has connected with
+/// it and was granted access. `None` if nothing changes.
 pub fn record_use(snapshot: &Snapshot, user: &User, key: &str) -> Option<Txn> {
     let node = claimed_name(snapshot, user)?;
-    let (revision, _) =
-        NodeKeys::read(snapshot, user).filter(|(_, keys)| keys.next.as_deref() == Some(key))?;
+    let (revision, stored) = NodeKeys::read(snapshot, user)?;
+    if stored.next.as_deref() != Some(key) {
+        return None;
+    }
+
     let keys = NodeKeys {
         uid: user.uid.clone(),
         current: key.to_owned(),

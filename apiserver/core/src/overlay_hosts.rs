@@ -1,4 +1,5 @@
-//! Hosts of the overlay network in the store: their WireGuard keys, and the addresses that the servers assign (ADR 048).
+//! Hosts of the overlay network in the store: their WireGuard keys, and the addresses that the
+//! servers assign (ADR 048).
 //!
 //! The record of a host belongs to its claim on a node name, and is deleted with the Node.
 
@@ -18,10 +19,13 @@ use crate::{json_scan, node_names, storage_keys};
 
 /// Prefix of all keys of this module.
 const PREFIX: &[u8] = b"/overlay/";
-/// Key with the id that was assigned last. Each registration writes it, so that concurrent ones conflict.
+/// Key with the id that was assigned last. Each registration writes it, so that concurrent
+/// registrations conflict.
 const LAST_ID: &[u8] = b"/overlay/last-id";
 /// Key with the number of requested key rotations.
 const KEY_GENERATION: &[u8] = b"/overlay/key-generation";
+/// Maximum number of bits in the id of a host.
+const MAX_ID_BITS: u8 = 24;
 
 /// CIDRs of a cluster, one for each IP family. The primary family comes first.
 #[derive(Clone, Debug, Default)]
@@ -38,12 +42,13 @@ pub enum RegistrationError {
     /// The caller is no node, or its Node was deleted.
     #[error("the Node of this host was deleted")]
     Revoked,
-    /// It has no key, or too many keys or endpoints.
+    /// The registration has no key, or too many keys or endpoints.
     #[error("a host must have 1 to {MAX_KEYS} keys, and at most {MAX_ENDPOINTS} endpoints")]
     Invalid,
     /// Another node has one of its keys.
     #[error(
-        "node {0} has the same WireGuard key; if its disk was copied, run `orlop reset` and join again"
+        "node {0} has the same WireGuard key; if its disk was copied, run `orlop reset` and join \
+         again"
     )]
     KeyInUse(String),
     /// All overlay addresses are in use.
@@ -66,8 +71,8 @@ pub fn is_admitted(snapshot: &Snapshot, user: &User) -> bool {
         .is_some_and(|name| has_name(snapshot, name, &user.uid))
 }
 
-/// Returns whether the host with this UID is the node `name`. In a local cluster, its first certificate has no UID, and so
-/// no claim: it counts while the Node exists.
+/// Returns whether the host with this UID is the node `name`. In a local cluster, its first
+/// certificate has no UID, and so no claim: it counts while the Node exists.
 fn has_name(snapshot: &Snapshot, name: &str, uid: &str) -> bool {
     match node_names::claimed_by(snapshot, name) {
         Some(claim) => claim == uid,
@@ -80,8 +85,8 @@ fn has_name(snapshot: &Snapshot, name: &str, uid: &str) -> bool {
     }
 }
 
-/// Returns the transaction that stores what the node `user` says about itself; `None` if that or something later is
-/// stored already. At the first time, the host gets an id.
+/// Returns the transaction that stores the registration of the node `user`; `None` if the same or a
+/// later registration is stored already. The first registration assigns an id to the host.
 ///
 /// # Errors
 /// See [`RegistrationError`].
@@ -91,44 +96,48 @@ pub fn register(
     user: &User,
     registration: &Registration,
 ) -> Result<Option<Txn>, RegistrationError> {
-    let name = user
-        .node()
-        .filter(|_| is_admitted(snapshot, user))
-        .ok_or(RegistrationError::Revoked)?;
+    let name = user.node().ok_or(RegistrationError::Revoked)?;
+    if !is_admitted(snapshot, user) {
+        return Err(RegistrationError::Revoked);
+    }
     if !(1..=MAX_KEYS).contains(&registration.keys.len())
         || registration.endpoints.len() > MAX_ENDPOINTS
     {
         return Err(RegistrationError::Invalid);
     }
+
     let key = storage_keys::overlay_host(name);
     let stored: Option<Record> = read(snapshot, &key);
-    // Each server stores what it has received, and a connection can be dead for some time before that is noticed.
-    let is_obsolete = |it: &Registration| it == registration || it.sequence > registration.sequence;
-    if stored
-        .as_ref()
-        .is_some_and(|it| it.uid == user.uid && is_obsolete(&it.registration))
+    // A registration can arrive late through another server, so it must not replace a later
+    // registration.
+    if let Some(stored) = &stored
+        && stored.uid == user.uid
+        && (stored.registration == *registration
+            || stored.registration.sequence > registration.sequence)
     {
         return Ok(None);
     }
-    let others: Vec<(&str, Record)> = records(snapshot)
-        .filter(|(other, _)| *other != name)
+
+    let other_hosts: Vec<(&str, Record)> = records(snapshot)
+        .filter(|(host_name, _)| *host_name != name)
         .collect();
-    let has_key = |record: &Record| {
+    let shares_key = |record: &Record| {
         record
             .registration
             .keys
             .iter()
-            .any(|it| registration.keys.contains(it))
+            .any(|key| registration.keys.contains(key))
     };
-    if let Some((other, _)) = others.iter().find(|(_, record)| has_key(record)) {
-        return Err(RegistrationError::KeyInUse((*other).to_owned()));
+    if let Some((host_name, _)) = other_hosts.iter().find(|(_, record)| shares_key(record)) {
+        return Err(RegistrationError::KeyInUse((*host_name).to_owned()));
     }
+
     let mut last_id = read(snapshot, LAST_ID).unwrap_or(0);
     let id = if let Some(stored) = stored {
         stored.id
     } else {
         // An address is not reused at once: other hosts may still have connections to it.
-        let used: BTreeSet<HostId> = others.iter().map(|(_, it)| it.id).collect();
+        let used: BTreeSet<HostId> = other_hosts.iter().map(|(_, record)| record.id).collect();
         let max = config.max_id();
         let free = (last_id + 1..=max)
             .chain(1..=last_id.min(max))
@@ -136,6 +145,7 @@ pub fn register(
         last_id = free.ok_or(RegistrationError::Exhausted)?;
         last_id
     };
+
     let record = Record {
         uid: user.uid.clone(),
         id,
@@ -144,6 +154,7 @@ pub fn register(
     // A record has no maps, so it can always be encoded.
     let mut txn = Txn::put(key, serde_json::to_vec(&record).unwrap_or_default());
     txn.ops.extend(Txn::put(LAST_ID, last_id.to_string()).ops);
+
     let claim = storage_keys::node_name(name);
     let claim_is_unchanged = unchanged(snapshot, &claim);
     Ok(Some(
@@ -152,18 +163,15 @@ pub fn register(
     ))
 }
 
-/// Returns the operations after which no host is sent a packet until it has registered again. Keys and addresses stay.
+/// Returns the operations after which no host is sent a packet until it has registered again. Keys
+/// and addresses stay.
 pub(crate) fn forget_endpoints(snapshot: &Snapshot) -> Vec<Op> {
     let mut ops = Vec::new();
     for (name, mut record) in records(snapshot) {
         record.registration.endpoints.clear();
-        ops.extend(
-            Txn::put(
-                storage_keys::overlay_host(name),
-                serde_json::json!(record).to_string(),
-            )
-            .ops,
-        );
+        let key = storage_keys::overlay_host(name);
+        let value = serde_json::json!(record).to_string();
+        ops.extend(Txn::put(key, value).ops);
     }
     ops
 }
@@ -181,35 +189,28 @@ pub fn key_generation(snapshot: &Snapshot) -> u64 {
 
 /// Returns the peer list.
 pub fn peer_list(snapshot: &Snapshot, config: &OverlayConfig, servers: Vec<Server>) -> PeerList {
-    // A restored server takes over the name of its node, and has a new key.
-    let is_current = |(name, record): &(&str, Record)| has_name(snapshot, name, &record.uid);
-    let host = |(
-        name,
-        Record {
-            uid,
-            id,
-            registration,
-        },
-    ): (&str, Record)| {
-        let server = node_names::server_name(&uid).map(str::to_owned);
-        let addresses = config
-            .overlay_cidrs
-            .iter()
-            .map(|cidr| address(*cidr, id))
-            .collect();
-        (
-            name.to_owned(),
-            Host {
-                id,
-                server,
-                addresses,
-                pod_cidrs: Vec::new(),
-                registration,
-            },
-        )
-    };
-    let mut hosts: BTreeMap<String, Host> =
-        records(snapshot).filter(is_current).map(host).collect();
+    let mut hosts = BTreeMap::new();
+    for (name, record) in records(snapshot) {
+        // A restored server takes over the name of its node with a new key, so skip the record of
+        // the previous host.
+        if !has_name(snapshot, name, &record.uid) {
+            continue;
+        }
+
+        let host = Host {
+            id: record.id,
+            server: node_names::server_name(&record.uid).map(str::to_owned),
+            addresses: config
+                .overlay_cidrs
+                .iter()
+                .map(|cidr| address(*cidr, record.id))
+                .collect(),
+            pod_cidrs: Vec::new(),
+            registration: record.registration,
+        };
+        hosts.insert(name.to_owned(), host);
+    }
+
     add_pod_cidrs(snapshot, config, &mut hosts);
     PeerList {
         revision: snapshot.revision(),
@@ -219,38 +220,49 @@ pub fn peer_list(snapshot: &Snapshot, config: &OverlayConfig, servers: Vec<Serve
     }
 }
 
-/// Adds the pod CIDRs that are valid. A node can set its own when it registers.
+/// Returns the pod CIDRs that the Node of a host claims; `None` if the Node does not exist.
+fn node_claim(snapshot: &Snapshot, name: &str, host: &Host) -> Option<NodeClaim> {
+    let node = &snapshot
+        .get(&storage_keys::object("", "nodes", "", name))?
+        .value();
+
+    // Only valid CIDRs get routes.
+    let mut pod_cidrs = Vec::new();
+    if let Some(cidr) = json_scan::text(node, &["spec", "podCIDR"])
+        && let Ok(cidr) = cidr.parse::<IpNet>()
+    {
+        pod_cidrs.push(cidr);
+    }
+    if let Some(range) = json_scan::locate(node, &["spec", "podCIDRs"])
+        && let Ok(cidrs) = serde_json::from_slice::<Vec<IpNet>>(&node[range])
+    {
+        pod_cidrs.extend(cidrs);
+    }
+
+    let created_at = json_scan::text(node, &["metadata", "creationTimestamp"]);
+    Some(NodeClaim {
+        name: name.to_owned(),
+        created_at: created_at.and_then(|time| time.parse().ok()),
+        ips: host.addresses.clone(),
+        pod_cidrs,
+    })
+}
+
+/// Adds to each host the pod CIDRs of its Node that [`plan_peers`] accepts as valid.
 fn add_pod_cidrs(snapshot: &Snapshot, config: &OverlayConfig, hosts: &mut BTreeMap<String, Host>) {
-    let claim = |(name, host): (&String, &Host)| {
-        let node = &snapshot
-            .get(&storage_keys::object("", "nodes", "", name))?
-            .value();
-        let created_at = json_scan::text(node, &["metadata", "creationTimestamp"]);
-        let single = json_scan::text(node, &["spec", "podCIDR"]).and_then(|cidr| cidr.parse().ok());
-        let all = json_scan::locate(node, &["spec", "podCIDRs"]);
-        // Error ignored: only valid CIDRs get routes.
-        let all: Option<Vec<IpNet>> =
-            all.and_then(|range| serde_json::from_slice(&node[range]).ok());
-        Some(NodeClaim {
-            name: name.clone(),
-            created_at: created_at.and_then(|time| time.parse().ok()),
-            ips: host.addresses.clone(),
-            pod_cidrs: single
-                .into_iter()
-                .chain(all.into_iter().flatten())
-                .collect(),
-        })
-    };
+    let claims = hosts
+        .iter()
+        .filter_map(|(name, host)| node_claim(snapshot, name, host));
     let network = NetworkConfig {
         cluster_cidrs: config.pod_cidrs.clone(),
         ..NetworkConfig::default()
     };
-    let mut by_address: BTreeMap<IpAddr, IpNet> =
-        plan_peers(&network, hosts.iter().filter_map(claim))
-            .routes
-            .iter()
-            .map(|it| (it.via, it.cidr))
-            .collect();
+    let mut by_address: BTreeMap<IpAddr, IpNet> = plan_peers(&network, claims)
+        .routes
+        .iter()
+        .map(|route| (route.via, route.cidr))
+        .collect();
+
     for host in hosts.values_mut() {
         host.pod_cidrs = host
             .addresses
@@ -285,7 +297,8 @@ fn records(snapshot: &Snapshot) -> impl Iterator<Item = (&str, Record)> {
 }
 
 fn read<T: DeserializeOwned>(snapshot: &Snapshot, key: &[u8]) -> Option<T> {
-    // Error ignored: only this module writes these keys, and it replaces an invalid value like a missing one.
+    // Error ignored: only this module writes these keys, and it replaces an invalid value like a
+    // missing one.
     serde_json::from_slice(&snapshot.get(key)?.value()).ok()
 }
 
@@ -305,14 +318,16 @@ fn address(cidr: IpNet, id: HostId) -> IpAddr {
 // === impl OverlayConfig ===
 
 impl OverlayConfig {
-    /// Returns the highest id for which all CIDRs have an address that is not their last.
+    /// Returns the highest id that fits into all CIDRs. The first and last address of a CIDR are
+    /// not used.
     fn max_id(&self) -> HostId {
         let bits = self
             .overlay_cidrs
             .iter()
             .map(|cidr| cidr.max_prefix_len() - cidr.prefix_len())
             .min();
-        (1_u32 << bits.unwrap_or(0).min(24)).saturating_sub(2)
+        let address_count = 1_u32 << bits.unwrap_or(0).min(MAX_ID_BITS);
+        address_count.saturating_sub(2)
     }
 }
 

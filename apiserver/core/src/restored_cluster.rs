@@ -1,4 +1,10 @@
-//! The first state of a cluster that is restored from a backup, and which hosts it serves (ADR 072).
+//! The first state of a cluster that is restored from a backup, and which hosts it serves (ADR
+//! 072).
+//!
+//! The *original* is the cluster from which the backup was taken; it may still be running. Each
+//! restore gives the cluster a new ID that sorts after the ID of its source, so comparing IDs tells
+//! which cluster is the later one. A *test restore* also switches off what would act in place of
+//! the original: Jobs, load balancers, alerts and backups.
 
 #[cfg(test)]
 mod tests;
@@ -30,23 +36,29 @@ const JOB_ENDS: [&str; 4] = ["Complete", "Failed", "FailureTarget", "SuccessCrit
 /// Number of hexadecimal digits at the start of an ID that order the restores.
 const ORDER_DIGITS: usize = 8;
 
-/// Cluster of a client, compared with that of the server.
+/// How the cluster of a client relates to the cluster of this server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// The same cluster, or the client is no host.
+    /// The client belongs to this cluster, or is neither a node nor a server.
     Own,
     /// A node of the original, or of an earlier restore.
     EarlierNode,
-    /// Any other node or server. It is never served, so a node that was taken over does not go back.
+    /// Any other node or server. It is never served, so a node that was taken over does not go
+    /// back.
     Other,
 }
 
 // === impl Origin ===
 
 impl Origin {
-    /// Returns the origin of a node or server, from the IDs of its cluster and of the server's.
-    pub fn of_host(host: Option<&str>, own: Option<&str>, is_node: bool) -> Origin {
-        match host.cmp(&own) {
+    /// Returns the origin of a node or server, from the IDs of its cluster and of this server's
+    /// cluster.
+    pub fn of_host(
+        host_cluster: Option<&str>,
+        server_cluster: Option<&str>,
+        is_node: bool,
+    ) -> Origin {
+        match host_cluster.cmp(&server_cluster) {
             Ordering::Equal => Origin::Own,
             Ordering::Less if is_node => Origin::EarlierNode,
             _ => Origin::Other,
@@ -60,7 +72,7 @@ pub fn takes_over(snapshot: &Snapshot, cluster: &RestoredCluster) -> bool {
         return false;
     };
 
-    // The record of another cluster does not count, and no record ends a test.
+    // The record of another cluster does not count, and a test restore never takes over.
     let expected = RestoredCluster {
         id: cluster.id.clone(),
         mode: RestoreMode::TakeOver,
@@ -69,7 +81,8 @@ pub fn takes_over(snapshot: &Snapshot, cluster: &RestoredCluster) -> bool {
     !cluster.mode.is_test() && record.is_ok_and(|record| record == expected)
 }
 
-/// Returns the identity and the first state of a cluster that is restored from the `backup` of `source`.
+/// Returns the identity and the first state of a cluster that is restored from the `backup` of
+/// `source`.
 pub fn restore(
     backup: &Snapshot,
     source: Option<&RestoredCluster>,
@@ -99,12 +112,12 @@ pub fn restore(
     ));
 
     // What the original has observed says nothing about this cluster.
-    ops.extend(edit(backup, "", "nodes", &|node| disconnect(node, now)));
-    ops.extend(edit(backup, "", "persistentvolumes", &stop_takeovers));
-    ops.extend(edit(backup, GROUP, IMAGES, &|image| {
+    ops.extend(edit_all(backup, "", "nodes", &|node| disconnect(node, now)));
+    ops.extend(edit_all(backup, "", "persistentvolumes", &stop_takeovers));
+    ops.extend(edit_all(backup, GROUP, IMAGES, &|image| {
         image["status"]["conditions"] = json!([])
     }));
-    ops.extend(edit(backup, "", "namespaces", &|namespace| {
+    ops.extend(edit_all(backup, "", "namespaces", &|namespace| {
         renew_preview(namespace, now)
     }));
     if mode.is_test() {
@@ -116,15 +129,9 @@ pub fn restore(
 
 /// Returns a state with the ConfigMap [`UNFINISHED`].
 pub fn mark_unfinished(state: &Snapshot, now: Timestamp, rng: &mut dyn RngCore) -> Snapshot {
-    apply(
-        state,
-        Vec::from_iter(config_map(
-            UNFINISHED,
-            json!({}),
-            &IdGenerator::new(rng).uid(),
-            now,
-        )),
-    )
+    let uid = IdGenerator::new(rng).uid();
+    let marker = config_map(UNFINISHED, json!({}), &uid, now);
+    apply(state, marker.into_iter().collect())
 }
 
 fn apply(snapshot: &Snapshot, ops: Vec<Op>) -> Snapshot {
@@ -137,10 +144,12 @@ fn apply(snapshot: &Snapshot, ops: Vec<Op>) -> Snapshot {
     state.snapshot().clone()
 }
 
-/// Returns an ID that begins with the time. It is greater than that of `source`, also if the clock is wrong.
+/// Returns an ID that begins with the time. It is greater than the ID of `source`, even if the
+/// clock is wrong.
 fn new_id(source: Option<&RestoredCluster>, now: Timestamp, uid: &str) -> String {
     // Error ignored: a source ID that does not begin with a time sets no lower bound.
-    let earlier = source.and_then(|it| i64::from_str_radix(it.id.get(..ORDER_DIGITS)?, 16).ok());
+    let earlier =
+        source.and_then(|source| i64::from_str_radix(source.id.get(..ORDER_DIGITS)?, 16).ok());
     let order = now
         .as_second()
         .max(earlier.map_or(0, |order| order + 1))
@@ -150,13 +159,13 @@ fn new_id(source: Option<&RestoredCluster>, now: Timestamp, uid: &str) -> String
 
 /// Returns the operations that keep a test restore from acting like its original.
 fn switch_off(backup: &Snapshot) -> Vec<Op> {
-    let mut ops = edit(backup, "batch", "cronjobs", &|cron_job| {
+    let mut ops = edit_all(backup, "batch", "cronjobs", &|cron_job| {
         cron_job["spec"]["suspend"] = true.into()
     });
-    ops.extend(edit(backup, "batch", "jobs", &suspend_unless_ended));
+    ops.extend(edit_all(backup, "batch", "jobs", &suspend_unless_ended));
 
     // A node would announce an address of the pool before the controller has withdrawn it.
-    ops.extend(edit(backup, "", "services", &|service| {
+    ops.extend(edit_all(backup, "", "services", &|service| {
         service["status"]["loadBalancer"] = json!({})
     }));
 
@@ -180,28 +189,36 @@ fn renew_preview(namespace: &mut Value, now: Timestamp) {
 }
 
 fn suspend_unless_ended(job: &mut Value) {
-    let is_end = |it: &Value| it["status"] == "True" && JOB_ENDS.contains(&text(&it["type"]));
+    let is_end = |condition: &Value| {
+        condition["status"] == "True" && JOB_ENDS.contains(&text(&condition["type"]))
+    };
     if !items(&job["status"]["conditions"]).iter().any(is_end) {
         job["spec"]["suspend"] = true.into();
     }
 }
 
-/// Makes a Node unknown. Of its internal addresses only the first stays: other nodes would probe those of its host.
+/// Sets the readiness of a Node to unknown. Only its first internal address is kept, because other
+/// nodes would probe the addresses of the original's host.
 fn disconnect(node: &mut Value, now: Timestamp) {
     let message = "the node has not reported since the cluster was restored";
     let ready =
         json!({"type": "Ready", "status": "Unknown", "reason": NOT_REPORTED, "message": message});
     condition::set_in_status(&mut node["status"], ready, &api::time::format(now));
 
-    // A new host with its name has none of its replicas.
+    // Drop the reports about replicas: a new host that joins under this name has none of them.
     if let Some(Value::Object(annotations)) = node.pointer_mut("/metadata/annotations") {
         annotations.retain(|key, _| !key.starts_with(REPORT_PREFIX));
     }
 
     if let Some(Value::Array(addresses)) = node["status"].get_mut("addresses") {
-        let mut is_first = true;
-        addresses
-            .retain(|address| address["type"] != "InternalIP" || std::mem::take(&mut is_first));
+        let mut internal_count = 0;
+        addresses.retain(|address| {
+            if address["type"] != "InternalIP" {
+                return true;
+            }
+            internal_count += 1;
+            internal_count == 1
+        });
     }
 }
 
@@ -214,17 +231,21 @@ fn stop_takeovers(volume: &mut Value) {
     if let Some(value) = annotations.get_mut(replication::RECORD)
         && let Ok(record) = serde_json::from_str::<Record>(text(value))
     {
-        *value = json!(Record {
+        let record = Record {
             is_standby: false,
             ..record
-        })
-        .to_string()
-        .into();
+        };
+        *value = json!(record).to_string().into();
     }
 }
 
 /// Returns the operations that change all objects of a resource.
-fn edit(snapshot: &Snapshot, group: &str, plural: &str, change: &dyn Fn(&mut Value)) -> Vec<Op> {
+fn edit_all(
+    snapshot: &Snapshot,
+    group: &str,
+    plural: &str,
+    change: &dyn Fn(&mut Value),
+) -> Vec<Op> {
     let mut ops = Vec::new();
     for (key, entry) in snapshot.prefix(storage_keys::prefix(group, plural).as_bytes()) {
         // No component acts on an object that cannot be decoded.

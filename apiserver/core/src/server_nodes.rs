@@ -1,7 +1,8 @@
 //! Nodes that must not be deleted, because Raft needs their WireGuard keys (ADR 048).
 //!
-//! The WireGuard process of each node connects to every server, and uses an overlay address only if no other one
-//! answers. Raft has the same candidates, so the reports of the servers' own nodes show what it depends on.
+//! The WireGuard process of each node connects to every server, and uses an overlay address only if
+//! no other address answers. Raft tries the same addresses, so the reports of the servers' own
+//! nodes show whether Raft depends on the overlay network.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +11,9 @@ use overlay::status::{HostStatus, NetworkStatus};
 /// Reason why the deletion of a Node is refused, by its name.
 pub type ProtectedNodes = BTreeMap<String, String>;
 
-/// Returns the Nodes whose deletion may cut their server off from another one. `members` are the names of the servers.
-/// `has_all_reports` says that each running WireGuard process has had the time to report.
+/// Returns the Nodes whose deletion may cut their server off from another server. `members` are the
+/// names of the servers. `has_all_reports` says that each running WireGuard process has had the
+/// time to report.
 pub fn protected(
     status: &NetworkStatus,
     members: &[String],
@@ -23,35 +25,48 @@ pub fn protected(
         .filter_map(|host| Some((host.server.as_ref()?, host)));
     // A server without a node has no connection through the overlay network.
     let servers: Vec<_> = servers.filter(|(name, _)| members.contains(name)).collect();
-    let refusal = |&(name, host): &(&String, &HostStatus)| {
-        let mut others = servers.iter().filter(|(other, _)| *other != name);
-        let problem = others.find_map(|(other, other_host)| {
-            problem(other, other_host, name, has_all_reports)
-                .or_else(|| problem(name, host, other, has_all_reports))
-        })?;
+
+    let mut protected = ProtectedNodes::new();
+    for &(name, host) in &servers {
+        let mut peers = servers.iter().filter(|(peer, _)| *peer != name);
+        let problem = peers.find_map(|(peer, peer_host)| {
+            problem(peer, peer_host, name, has_all_reports)
+                .or_else(|| problem(name, host, peer, has_all_reports))
+        });
+        let Some(problem) = problem else { continue };
+
         let node = &host.name;
         let why = format!(
-            "this would revoke the WireGuard key of server {name}, which is a member, and {problem}; remove the server with `orlop node remove {node}`, or run `orlop member remove {name}` first"
+            "this would revoke the WireGuard key of server {name}, which is a member, and \
+             {problem}; remove the server with `orlop node remove {node}`, or run `orlop member \
+             remove {name}` first"
         );
-        Some((node.clone(), why))
-    };
-    servers.iter().filter_map(refusal).collect()
+        protected.insert(node.clone(), why);
+    }
+    protected
 }
 
-/// Returns why the server `from`, whose node is `host`, may need the overlay network to reach the server `to`.
+/// Returns why the server `from`, whose node is `host`, may need the overlay network to reach the
+/// server `to`.
 fn problem(from: &str, host: &HostStatus, to: &str, has_all_reports: bool) -> Option<String> {
     let unknown = || format!("it is not known whether {from} reaches {to} without WireGuard");
     let Some(report) = host.current_report() else {
-        return (!has_all_reports).then(unknown);
+        return if has_all_reports {
+            None
+        } else {
+            Some(unknown())
+        };
     };
+
     match report
         .servers
         .iter()
         .find(|server| server.name == to && server.address.is_some())
     {
-        Some(server) => server
-            .through_overlay
-            .then(|| format!("{from} reaches {to} only through WireGuard")),
+        Some(server) if server.through_overlay => {
+            Some(format!("{from} reaches {to} only through WireGuard"))
+        }
+        Some(_) => None,
         None => Some(format!("{}, because {to} does not answer", unknown())),
     }
 }
@@ -62,8 +77,9 @@ mod tests {
 
     use super::*;
 
-    /// Returns the node of a server. `links` has a character for each of the servers a, b and c: `d` for a direct
-    /// connection, `o` for one through the overlay network, and `-` for none. Without any, there is no report.
+    /// Returns the node of a server. `links` has a character for each of the servers a, b and c:
+    /// `d` for a direct connection, `o` for one through the overlay network, and `-` for none.
+    /// Without any, there is no report.
     fn host(server: &str, links: &str) -> HostStatus {
         let link = |(link, name): (char, char)| ServerReport {
             name: name.to_string(),

@@ -64,7 +64,8 @@ fn ca_is_staged_then_used_then_removed() {
     assert_eq!(ids(&used.ca), ["b", "a"]);
     assert_eq!(used.ca.retired[0].until, at(110));
 
-    // The previous CA is not removed before the end of the overlap, nor while a certificate depends on it.
+    // The previous CA is not removed before the end of the overlap, nor while a certificate depends
+    // on it.
     assert!(used.advanced(&users, at(109)).is_none());
     assert!(used.advanced(&users, at(110)).is_none());
     assert_eq!(used.status(&users).ca.blocked_by, ["server s1", "node n1"]);

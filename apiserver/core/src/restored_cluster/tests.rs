@@ -67,7 +67,7 @@ fn restore_has_one_identity_and_forgets_what_was_observed() {
     let node = read(&state, "/core/nodes/a");
     let addresses = items(&node["status"]["addresses"])
         .iter()
-        .map(|it| text(&it["address"]));
+        .map(|address| text(&address["address"]));
     assert_eq!(Vec::from_iter(addresses), ["10.243.0.1", "192.0.2.1"]);
     assert_eq!(node["status"]["conditions"][0]["status"], "Unknown");
 }
