@@ -1,5 +1,16 @@
-//! Admission plugins: complete and check objects before they are stored. Each plugin is one file with its Kubernetes
-//! name, and one line in [`PLUGINS`].
+//! Admission plugins complete and check an object before it is stored.
+//!
+//! A write passes through three steps:
+//!
+//! 1. In the *mutating phase*, each plugin may change or reject the object. If a policy or webhook
+//!    changes the object, this phase runs a second time.
+//! 2. The object is validated by the rules of its kind.
+//! 3. In the *validating phase*, each plugin accepts or rejects the final object.
+//!
+//! Plugins read a snapshot that may be outdated at commit time. A plugin that must not act on
+//! outdated data, such as ResourceQuota, adds a precondition to the transaction of the write.
+//!
+//! Each plugin is one file with its Kubernetes name, and one line in [`PLUGINS`].
 
 // The interface of plugins, the code that runs them, and what policies and webhooks share.
 mod chain;
@@ -55,7 +66,8 @@ pub(crate) use pod_security::check_existing_pod;
 pub use resource_quota::contended_key;
 pub(crate) use validating_admission_policy::type_checking::update_policy_status;
 
-/// All plugins, in the order of Kubernetes (`AllOrderedPlugins` in `pkg/kubeapiserver/options/plugins.go`).
+/// All plugins, in the order of Kubernetes (`AllOrderedPlugins` in
+/// `pkg/kubeapiserver/options/plugins.go`).
 const PLUGINS: &[plugin::Plugin] = &[
     namespace_lifecycle::PLUGIN,
     namespace_restore::PLUGIN,

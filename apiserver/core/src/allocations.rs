@@ -1,5 +1,5 @@
-//! Values that must be unique across objects, such as the addresses of services. They are assigned and released in the
-//! transaction of a write.
+//! Values that must be unique across objects, such as the addresses of services. They are assigned
+//! and released in the transaction of a write.
 
 use api::kind::Allocation;
 use serde_json::Value;
@@ -11,7 +11,8 @@ use crate::object::meta;
 use crate::request_context::RequestContext;
 use crate::{crd_names, node_names, service_allocator};
 
-/// Assigns the values of a new object. Preconditions are added to `compares`, further writes to `claims`.
+/// Assigns the values of a new object. Preconditions are added to `compares`, further writes to
+/// `claims`.
 pub(crate) fn create(
     call: &RequestContext<'_>,
     ids: &mut IdGenerator<'_>,
@@ -61,25 +62,27 @@ pub(crate) fn update_status(
     }
 }
 
-/// Returns the transaction that releases what is held under the requested name, although its object does not exist.
+/// Returns the transaction that releases what is held under the requested name, although its object
+/// does not exist.
 pub(crate) fn release_unused(call: &RequestContext<'_>) -> Option<Txn> {
-    let is_node = call.resource.behavior.allocation == Some(Allocation::NodeName);
-    is_node
-        .then(|| node_names::release_unregistered(call.state.snapshot, call.name()))
-        .flatten()
+    if call.resource.behavior.allocation != Some(Allocation::NodeName) {
+        return None;
+    }
+    node_names::release_unregistered(call.state.snapshot, call.name())
 }
 
 /// Checks that the values of an object may be released, before its deletion begins.
 pub(crate) fn check_release(call: &RequestContext<'_>, old: &Value) -> Result<(), ApiError> {
     let name = meta(old, "name");
     let is_node = call.resource.behavior.allocation == Some(Allocation::NodeName);
-    call.protected_nodes
-        .get(name)
-        .filter(|_| is_node)
-        .map_or(Ok(()), |why| Err(call.forbidden(name, why)))
+    if is_node && let Some(why) = call.protected_nodes.get(name) {
+        return Err(call.forbidden(name, why));
+    }
+    Ok(())
 }
 
-/// Releases the values that do not wait for the finalizers of a terminating object: the host of a Node loses its access.
+/// Releases the values that do not wait for the finalizers of a terminating object: the host of a
+/// Node loses its access.
 pub(crate) fn begin_release(call: &RequestContext<'_>, old: &Value, txn: &mut Txn) {
     if call.resource.behavior.allocation == Some(Allocation::NodeName) {
         release(call, old, txn);

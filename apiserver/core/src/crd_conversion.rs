@@ -1,7 +1,7 @@
 //! Conversion of custom resources between versions by the webhook of their CRD.
 //!
-//! Each stored object contains its version. Only objects in another version than the requested one are sent to the
-//! webhook, in batches.
+//! Each stored object contains its version. Only objects in another version than the requested one
+//! are sent to the webhook, in batches.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ use crate::webhook_calls::{ReviewKind, WebhookCall, WebhookCalls, WebhookError, 
 /// Timeout of one conversion call.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of objects in one conversion call.
-const BATCH: usize = 500;
+const BATCH_SIZE: usize = 500;
 
 /// Result of one attempt to convert objects.
 pub enum ConversionStep {
@@ -37,16 +37,53 @@ pub enum ConversionStep {
     Failed(Response),
 }
 
-/// Converts the objects that need it to the version of the resource at `path` (group, version, plural).
+/// Why the response of a conversion webhook is rejected.
+#[derive(Debug, thiserror::Error)]
+enum ResponseError {
+    #[error("failed: response.result.status was '{0}', not 'Success'")]
+    Status(String),
+    #[error("failed: {0}")]
+    Message(String),
+    #[error("returned {received} objects, expected {expected}")]
+    Count { expected: usize, received: usize },
+    #[error("returned invalid converted object at index {index}: {error}")]
+    Object { index: usize, error: ObjectError },
+}
+
+/// Why a converted object is rejected.
+#[derive(Debug, thiserror::Error)]
+enum ObjectError {
+    #[error("invalid {field} (expected {expected}, received {received})")]
+    WrongType {
+        field: &'static str,
+        expected: String,
+        received: String,
+    },
+    #[error("must have the same {field}: {expected} != {received}")]
+    ChangedIdentity {
+        field: &'static str,
+        expected: String,
+        received: String,
+    },
+    #[error("metadata.{0} must be a map of strings")]
+    NotStringMap(&'static str),
+    #[error("converted item is not a JSON object")]
+    NotObject,
+}
+
+/// Converts the objects that need it to the version of the resource at `path` (group, version,
+/// plural).
 pub fn convert(
     state: &ClusterState<'_>,
     path: (&str, &str, &str),
     stored: &[Bytes],
     responses: &WebhookResponses,
 ) -> ConversionStep {
-    let Some(resource) = state.resource(path.0, path.1, path.2) else {
+    let (group, version, plural) = path;
+    let Some(resource) = state.resource(group, version, plural) else {
         return ConversionStep::Failed(*errors::no_such_path());
     };
+
     let pending: Vec<&Bytes> = stored
         .iter()
         .filter(|stored| needs_conversion(&resource, stored))
@@ -64,6 +101,10 @@ pub fn convert(
 
 impl RequestContext<'_> {
     /// Converts stored objects to the version of the request, if the CRD has a conversion webhook.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the webhook has failed, or must be called first.
     pub fn convert_to_request_version(&self, stored: &[&Bytes]) -> Result<Vec<Bytes>, PlanError> {
         // Metadata is the same in all versions.
         if !uses_webhook(self.resource) || self.accepted.form == OutputForm::Partial {
@@ -72,30 +113,40 @@ impl RequestContext<'_> {
         convert_stored(&self.state, self.webhook_responses, self.resource, stored)
     }
 
-    /// Converts a stored document to the version of the request, if the CRD has a conversion webhook.
+    /// Converts a stored document to the version of the request, if the CRD has a conversion
+    /// webhook.
+    ///
+    /// # Errors
+    ///
+    /// Fails if defaulting or the webhook has failed, or if the webhook must be called first.
     pub fn convert_from_storage_version(&self, mut stored: Value) -> Result<Value, PlanError> {
         if self.resource.crd_version.is_none() {
-            // An earlier release may have stored the object without some defaults. Adding them is not a change.
+            // An earlier release may have stored the object without some defaults. Adding them is
+            // not a change.
             crate::resource_ops::default(self.storage_resource(), &mut stored)?;
         }
         if !uses_webhook(self.resource) || stored["apiVersion"] == *self.resource.api_version() {
             return Ok(stored);
         }
+
         let mut object = convert_object(self, self.resource, &stored)?;
         apply_current_schema(self.resource, &mut object);
         Ok(object)
     }
 
     /// Converts a document to the storage version, if the CRD has a conversion webhook.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the webhook has failed, or must be called first.
     pub fn convert_to_storage_version(&self, object: &mut Value) -> Result<(), PlanError> {
-        let Some((group, version)) = self
-            .resource
-            .stored_as
-            .as_ref()
-            .filter(|_| uses_webhook(self.resource))
-        else {
+        let Some((group, version)) = &self.resource.stored_as else {
             return Ok(());
         };
+        if !uses_webhook(self.resource) {
+            return Ok(());
+        }
+
         let target_version = api::registry::api_version(group, version);
         if object["apiVersion"] != *target_version {
             let documents = vec![object.clone()];
@@ -112,20 +163,20 @@ impl RequestContext<'_> {
     }
 }
 
-/// Converts one object to the version of `to`, another version of the same CRD.
+/// Converts one object to the version of `target`, another version of the same CRD.
 pub(crate) fn convert_object(
     call: &RequestContext<'_>,
-    to: &Resource,
+    target: &Resource,
     object: &Value,
 ) -> Result<Value, PlanError> {
-    let mut found = convert_objects(
+    let mut converted = convert_objects(
         &call.state,
         call.webhook_responses,
-        to,
-        &to.api_version(),
+        target,
+        &target.api_version(),
         vec![object.clone()],
     )?;
-    Ok(found.pop().unwrap_or_default())
+    Ok(converted.pop().unwrap_or_default())
 }
 
 fn apply_current_schema(resource: &Resource, object: &mut Value) {
@@ -149,6 +200,7 @@ fn convert_stored(
         documents
             .push(document.ok_or_else(|| errors::internal("a stored object is not valid JSON"))?);
     }
+
     let mut converted = convert_objects(
         state,
         responses,
@@ -157,17 +209,19 @@ fn convert_stored(
         documents,
     )?
     .into_iter();
-    let bytes = stored
-        .iter()
-        .map(|bytes| match needs_conversion(resource, bytes) {
-            true => {
-                let mut document = converted.next().unwrap_or_default();
-                apply_current_schema(resource, &mut document);
-                document.to_string().into()
-            }
-            false => (*bytes).clone(),
-        });
-    Ok(bytes.collect())
+
+    // Put the converted objects back between the objects that needed no conversion.
+    let mut objects = Vec::with_capacity(stored.len());
+    for &bytes in stored {
+        if needs_conversion(resource, bytes) {
+            let mut document = converted.next().unwrap_or_default();
+            apply_current_schema(resource, &mut document);
+            objects.push(document.to_string().into());
+        } else {
+            objects.push(bytes.clone());
+        }
+    }
+    Ok(objects)
 }
 
 /// Converts objects of a CRD to the version `target_version`. The order stays the same.
@@ -179,7 +233,7 @@ fn convert_objects(
     mut objects: Vec<Value>,
 ) -> Result<Vec<Value>, PlanError> {
     let outdated: Vec<usize> = (0..objects.len())
-        .filter(|at| objects[*at]["apiVersion"] != *target_version)
+        .filter(|index| objects[*index]["apiVersion"] != *target_version)
         .collect();
     let Some(converter) = resource
         .crd_version
@@ -188,8 +242,9 @@ fn convert_objects(
     else {
         return Ok(objects);
     };
+
     let mut pending = Vec::new();
-    for batch in outdated.chunks(BATCH) {
+    for batch in outdated.chunks(BATCH_SIZE) {
         let first = &objects[batch[0]];
         let invalid = |why: String| {
             let source = format!(
@@ -201,16 +256,17 @@ fn convert_objects(
                 "conversion webhook for {source} {why}"
             )))
         };
-        // The message has no prefix, unlike that of an admission webhook.
+        // Only the errors of admission webhooks have a prefix, so use the bare message.
         let failed = |error: &WebhookError| {
             let (WebhookError::Call(why) | WebhookError::Response(why)) = error;
             invalid(format!("failed: {why}"))
         };
+
         let webhook_call = build_call(
             state.snapshot,
             converter,
             target_version,
-            batch.iter().map(|at| &objects[*at]),
+            batch.iter().map(|index| &objects[*index]),
         )
         .map_err(|error| failed(&error))?;
         let response = match responses.get(&webhook_call) {
@@ -221,16 +277,19 @@ fn convert_objects(
             Some(Err(error)) => return Err(failed(error)),
             Some(Ok(response)) => response,
         };
-        let originals: Vec<&Value> = batch.iter().map(|at| &objects[*at]).collect();
-        let converted = read(response, target_version, &originals).map_err(invalid)?;
-        for (at, object) in batch.iter().zip(converted) {
-            objects[*at] = object;
+
+        let originals: Vec<&Value> = batch.iter().map(|index| &objects[*index]).collect();
+        let converted = read(response, target_version, &originals)
+            .map_err(|error| invalid(error.to_string()))?;
+        for (index, object) in batch.iter().zip(converted) {
+            objects[*index] = object;
         }
     }
-    match pending.is_empty() {
-        true => Ok(objects),
-        false => Err(PlanError::NeedsWebhooks(WebhookCalls { calls: pending })),
+
+    if !pending.is_empty() {
+        return Err(PlanError::NeedsWebhooks(WebhookCalls { calls: pending }));
     }
+    Ok(objects)
 }
 
 fn build_call<'o>(
@@ -247,88 +306,101 @@ fn build_call<'o>(
             "no supported conversion review versions".to_owned(),
         ));
     }
+
     let target = WebhookClientConfig::read(&converter["clientConfig"]).target(snapshot, TIMEOUT)?;
     let objects: Vec<&Value> = objects.collect();
     let request = json!({"desiredAPIVersion": target_version, "objects": objects});
     Ok(WebhookCall::new(ReviewKind::Conversion, target, &request))
 }
 
-/// Returns the converted objects of a response. They keep their metadata, except for labels and annotations.
+/// Returns the converted objects of a response. They keep their metadata, except for labels and
+/// annotations.
 fn read(
     response: &Value,
     target_version: &str,
     originals: &[&Value],
-) -> Result<Vec<Value>, String> {
+) -> Result<Vec<Value>, ResponseError> {
     let result = &response["result"];
     let status = result["status"].as_str().unwrap_or_default();
     if status != "Success" {
         return Err(match text(&result["message"]) {
-            "" => format!("failed: response.result.status was '{status}', not 'Success'"),
-            message => format!("failed: {message}"),
+            "" => ResponseError::Status(status.to_owned()),
+            message => ResponseError::Message(message.to_owned()),
         });
     }
+
     let converted = items(&response["convertedObjects"]);
     if converted.len() != originals.len() {
-        return Err(format!(
-            "returned {} objects, expected {}",
-            converted.len(),
-            originals.len()
-        ));
+        return Err(ResponseError::Count {
+            expected: originals.len(),
+            received: converted.len(),
+        });
     }
     let checked = converted
         .iter()
         .zip(originals)
         .enumerate()
-        .map(|(at, (object, original))| {
+        .map(|(index, (object, original))| {
             check_converted(object.clone(), original, target_version)
-                .map_err(|why| format!("returned invalid converted object at index {at}: {why}"))
+                .map_err(|error| ResponseError::Object { index, error })
         });
     checked.collect()
 }
 
-/// Checks a converted object against the original. Only labels and annotations may differ in the metadata.
+/// Checks a converted object against the original. Only labels and annotations may differ in the
+/// metadata.
 fn check_converted(
     mut object: Value,
     original: &Value,
     target_version: &str,
-) -> Result<Value, String> {
+) -> Result<Value, ObjectError> {
     let version = object["apiVersion"].as_str().unwrap_or_default();
     if version != target_version {
-        return Err(format!(
-            "invalid groupVersion (expected {target_version}, received {version})"
-        ));
+        return Err(ObjectError::WrongType {
+            field: "groupVersion",
+            expected: target_version.to_owned(),
+            received: version.to_owned(),
+        });
     }
+
     let expected = text(&original["kind"]);
-    let found = text(&object["kind"]);
-    if expected != found {
-        return Err(format!(
-            "invalid kind (expected {expected}, received {found})"
-        ));
+    let received = text(&object["kind"]);
+    if expected != received {
+        return Err(ObjectError::WrongType {
+            field: "kind",
+            expected: expected.to_owned(),
+            received: received.to_owned(),
+        });
     }
-    for (field, word) in [("name", "name"), ("namespace", "namespace"), ("uid", "UID")] {
+
+    for (field, label) in [("name", "name"), ("namespace", "namespace"), ("uid", "UID")] {
         let expected = meta(original, field);
-        let found = meta(&object, field);
-        if expected != found {
-            return Err(format!("must have the same {word}: {expected} != {found}"));
+        let received = meta(&object, field);
+        if expected != received {
+            return Err(ObjectError::ChangedIdentity {
+                field: label,
+                expected: expected.to_owned(),
+                received: received.to_owned(),
+            });
         }
     }
+
     let mut metadata = original["metadata"].clone();
     for field in ["labels", "annotations"] {
         let value = object["metadata"][field].clone();
-        let texts = value
+        let is_string_map = value
             .as_object()
             .is_some_and(|map| map.values().all(Value::is_string));
-        if !value.is_null() && !texts {
-            return Err(format!("metadata.{field} must be a map of strings"));
+        if !value.is_null() && !is_string_map {
+            return Err(ObjectError::NotStringMap(field));
         }
         if let Value::Object(metadata) = &mut metadata {
             object::set_or_remove(metadata, field, value);
         }
     }
-    match &mut object {
-        Value::Object(map) => map.insert("metadata".to_owned(), metadata),
-        _ => return Err("converted item is not a JSON object".into()),
-    };
+
+    let map = object.as_object_mut().ok_or(ObjectError::NotObject)?;
+    map.insert("metadata".to_owned(), metadata);
     Ok(object)
 }
 
@@ -346,7 +418,8 @@ mod tests {
         let mut converted = object("v2", "w");
         change(&mut converted);
         let found = check_converted(converted, &object("v1", "w"), "example.com/v2")
-            .map(|it| it["metadata"].clone());
+            .map(|object| object["metadata"].clone())
+            .map_err(|error| error.to_string());
         assert_eq!(found, expected.map_err(str::to_owned));
     }
 
@@ -356,26 +429,26 @@ mod tests {
             |labels: Value| json!({"name": "w", "uid": "1", "finalizers": ["x"], "labels": labels});
         check(|_| {}, Ok(metadata(json!({"a": "b"}))));
         check(
-            |it| {
-                it["metadata"] =
+            |object| {
+                object["metadata"] =
                     json!({"name": "w", "uid": "1", "finalizers": [], "labels": {"a": "c"}})
             },
             Ok(metadata(json!({"a": "c"}))),
         );
         check(
-            |it| it["metadata"]["uid"] = json!("2"),
+            |object| object["metadata"]["uid"] = json!("2"),
             Err("must have the same UID: 1 != 2"),
         );
         check(
-            |it| it["metadata"]["name"] = json!("v"),
+            |object| object["metadata"]["name"] = json!("v"),
             Err("must have the same name: w != v"),
         );
         check(
-            |it| it["metadata"]["labels"] = json!({"a": 1}),
+            |object| object["metadata"]["labels"] = json!({"a": 1}),
             Err("metadata.labels must be a map of strings"),
         );
         check(
-            |it| it["apiVersion"] = json!("example.com/v1"),
+            |object| object["apiVersion"] = json!("example.com/v1"),
             Err("invalid groupVersion (expected example.com/v2, received example.com/v1)"),
         );
     }

@@ -1,7 +1,9 @@
-//! Names of custom resources. They are assigned when a CRD is written, and released when it is deleted.
+//! Names of custom resources. They are assigned when a CRD is written, and released when it is
+//! deleted.
 //!
-//! The transaction that writes a CRD also assigns its names; there is no separate controller. So a CRD is served as
-//! soon as its write returns. Concurrent writes of names in one group conflict on a key of that group.
+//! The transaction that writes a CRD also assigns its names; there is no separate controller. So a
+//! CRD is served as soon as its write returns. Concurrent writes of names in one group conflict on
+//! a key of that group.
 
 use api::api_approval::Approval;
 use api::crd::{CLEANUP_FINALIZER, CrdNames, GROUP, PLURAL, accept_names, set_terminating};
@@ -36,6 +38,7 @@ pub(crate) fn check_definition(
                 "create not allowed while custom resource definition is terminating".into();
             return Err(status.into());
         }
+
         compares.push(Compare {
             key,
             expect: Condition::Revision(entry.mod_revision),
@@ -92,21 +95,25 @@ pub(crate) fn mark_terminating(call: &RequestContext<'_>, definition: &mut Value
 /// Assigns the names of a CRD.
 pub(crate) fn assign_names(call: &RequestContext<'_>, new: &mut Value, txn: &mut Txn) {
     let group = new["spec"]["group"].as_str().unwrap_or_default().to_owned();
-    let own = meta(new, "name").to_owned();
+    let crd_name = meta(new, "name").to_owned();
     let crds = current_crds(call);
-    let mut taken = crds.names_in_use(&group, &own);
+    let mut taken = crds.names_in_use(&group, &crd_name);
     accept_names(new, &taken, &api::time::format(call.now));
     lock_group_names(call, &group, txn);
+
+    // The CRD may have given up names that other CRDs are waiting for.
     taken.add(&CrdNames::of(&new["status"]["acceptedNames"]));
-    reassign_names(call, &crds, &group, taken, &own, txn);
+    reassign_names(call, &crds, &group, taken, &crd_name, txn);
 }
 
-/// Returns the CRDs at the revision of the snapshot or later. Concurrent changes conflict on the key of the group.
+/// Returns the CRDs at the revision of the snapshot or later. Concurrent changes conflict on the
+/// key of the group.
 fn current_crds(call: &RequestContext<'_>) -> CrdIndex {
     let state = &call.state;
-    match state.derived.revision() >= state.snapshot.revision() {
-        true => CrdIndex::clone(state.derived.crds()),
-        false => CrdIndex::build(state.snapshot),
+    if state.derived.revision() >= state.snapshot.revision() {
+        CrdIndex::clone(state.derived.crds())
+    } else {
+        CrdIndex::build(state.snapshot)
     }
 }
 
@@ -128,8 +135,8 @@ fn lock_group_names(call: &RequestContext<'_>, group: &str, txn: &mut Txn) {
     });
 }
 
-/// Assigns free names to CRDs that wait for them. `taken` contains the names in use, `except` is the CRD that the
-/// request writes.
+/// Assigns free names to CRDs that wait for them. `taken` contains the names in use, `except` is
+/// the CRD that the request writes.
 fn reassign_names(
     call: &RequestContext<'_>,
     crds: &CrdIndex,
@@ -142,7 +149,7 @@ fn reassign_names(
 
     for (key, waiting) in crds
         .of_group(group)
-        .filter(|(_, one)| one.names_conflict && &*one.name != except)
+        .filter(|(_, crd)| crd.names_conflict && &*crd.name != except)
     {
         let Some(entry) = call.state.snapshot.get(key) else {
             continue;
@@ -150,20 +157,22 @@ fn reassign_names(
         let Some(mut object) = object::parse(&entry.value()) else {
             continue;
         };
-        let before = object["status"].clone();
-        // `taken` may include the names that this CRD already has. Remove them, so that it does not conflict with
-        // itself.
-        let mut others = taken.clone();
-        others
+        let old_status = object["status"].clone();
+
+        // `taken` may include the names that this CRD already has. Remove them, so that it does not
+        // conflict with itself.
+        let mut taken_by_others = taken.clone();
+        taken_by_others
             .resources
             .retain(|name| !waiting.accepted_names.resources.contains(name));
-        others
+        taken_by_others
             .kinds
             .retain(|name| !waiting.accepted_names.kinds.contains(name));
-        accept_names(&mut object, &others, &time);
-        if object["status"] == before {
+        accept_names(&mut object, &taken_by_others, &time);
+        if object["status"] == old_status {
             continue;
         }
+
         taken.add(&CrdNames::of(&object["status"]["acceptedNames"]));
         txn.compares.push(Compare {
             key: key.clone(),

@@ -1,10 +1,11 @@
-//! Fencing: rejects writes of former leaders. A leader sends its term with each write, and the write succeeds only
-//! during that term.
+//! Fencing: rejects writes of former leaders. A leader sends its term with each write, and the
+//! write succeeds only during that term.
 //!
-//! Each Lease that counts its transitions has a *fence*: a key that changes only when the Lease gets a new holder.
-//! An elected writer sends its term in the header [`HEADER`], and its transaction then requires that the fence is
-//! unchanged. So a leader that was paused and does not know its successor yet cannot write. (Kleppmann, "How to do
-//! distributed locking": a distributed lock needs a fencing token.)
+//! Each Lease that counts its transitions has a *fence*: a key that changes only when the Lease
+//! gets a new holder. An elected writer sends its term in the header [`HEADER`], and its
+//! transaction then requires that the fence is unchanged. So a leader that was paused and does not
+//! know its successor yet cannot write. (Kleppmann, "How to do distributed locking": a distributed
+//! lock needs a fencing token.)
 
 use http::HeaderMap;
 use store_core::{Compare, Condition, Op, Snapshot, Txn, Value as Stored};
@@ -17,13 +18,13 @@ use crate::{json_scan, storage_keys};
 /// Header with the term of an elected writer: `NAMESPACE/NAME TRANSITIONS HOLDER` of its Lease.
 pub const HEADER: &str = "orlop-leader-term";
 
-/// Adds the check of the writer's term to a planned write, and updates the fences of written Leases.
+/// Adds the check of the writer's term to a planned write, and updates the fences of written
+/// Leases.
 pub(crate) fn check_leader_term(
     snapshot: &Snapshot,
     request: &ParsedRequest,
-    plan: RequestPlan,
+    mut plan: RequestPlan,
 ) -> Result<RequestPlan, ApiError> {
-    let mut plan = plan;
     let txn = match &mut plan {
         RequestPlan::Commit(commit) => &mut commit.txn,
         RequestPlan::DeleteBatch(part) => &mut part.txn,
@@ -48,7 +49,7 @@ fn update_fences(snapshot: &Snapshot, txn: &mut Txn) {
     for op in &txn.ops {
         match op {
             Op::Put { key, value, .. } => {
-                let Some(fence) = storage_keys::fence_of_lease(key) else {
+                let Some(fence) = storage_keys::lease_fence(key) else {
                     continue;
                 };
                 let Some(term) = term(&value.bytes) else {
@@ -66,17 +67,19 @@ fn update_fences(snapshot: &Snapshot, txn: &mut Txn) {
                 }
             }
             Op::Delete { key } => {
-                let fence =
-                    storage_keys::fence_of_lease(key).filter(|fence| snapshot.get(fence).is_some());
-                fence_ops.extend(fence.map(|key| Op::Delete { key }));
+                if let Some(fence) = storage_keys::lease_fence(key)
+                    && snapshot.get(&fence).is_some()
+                {
+                    fence_ops.push(Op::Delete { key: fence });
+                }
             }
         }
     }
     txn.ops.append(&mut fence_ops);
 }
 
-/// Returns the term in a stored Lease: `TRANSITIONS HOLDER`. `None` if it does not count its transitions, as
-/// the Lease of a node.
+/// Returns the term in a stored Lease: `TRANSITIONS HOLDER`. Returns `None` for a Lease that does
+/// not count its transitions, such as the Lease of a node.
 fn term(lease: &[u8]) -> Option<String> {
     let transitions = json_scan::scalar(lease, &["spec", "leaseTransitions"])?;
     let holder = json_scan::text(lease, &["spec", "holderIdentity"]).unwrap_or_default();

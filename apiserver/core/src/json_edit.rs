@@ -22,37 +22,40 @@ impl<'a> JsonEdits<'a> {
         }
     }
 
-    /// Sets the member at `path` to a JSON value: replaces it, or inserts it in the order of the sorted names.
-    /// Returns `None` if the parent object does not exist.
+    /// Sets the member at `path` to a JSON value: replaces it, or inserts it in the order of the
+    /// sorted names. Returns `None` if the parent object does not exist.
     pub fn set(&mut self, path: &[&str], json: &[u8]) -> Option<()> {
         let (name, parents) = path.split_last()?;
         let object = json_scan::locate(self.bytes, parents)?;
         let members = json_scan::members(self.bytes.get(object.clone())?);
-        let mut before = None;
+
+        let mut predecessor_end = None;
         let mut is_empty = true;
-        for (found, range) in members {
+        for (member_name, range) in members {
             let range = object.start + range.start..object.start + range.end;
-            if found == *name {
+            if member_name == *name {
                 self.changes.push((range, json.to_vec()));
                 return Some(());
             }
             is_empty = false;
-            if *found < **name {
-                before = Some(range.end);
+            if *member_name < **name {
+                predecessor_end = Some(range.end);
             }
         }
         if self.bytes.get(object.start) != Some(&b'{') {
             return None;
         }
-        let at = before.unwrap_or(object.start + 1);
-        let (lead, trail): (&[u8], &[u8]) = match before {
+
+        // The member is new. Insert it after its predecessor, or directly after the opening brace.
+        let offset = predecessor_end.unwrap_or(object.start + 1);
+        let (prefix, suffix): (&[u8], &[u8]) = match predecessor_end {
             Some(_) => (b",\"", b""),
             None if is_empty => (b"\"", b""),
             None => (b"\"", b","),
         };
         self.changes.push((
-            at..at,
-            [lead, name.as_bytes(), b"\":", json, trail].concat(),
+            offset..offset,
+            [prefix, name.as_bytes(), b"\":", json, suffix].concat(),
         ));
         Some(())
     }
@@ -62,13 +65,14 @@ impl<'a> JsonEdits<'a> {
         self.changes.sort_by_key(|(range, _)| range.start);
         let added: usize = self.changes.iter().map(|(_, json)| json.len()).sum();
         let mut out = Vec::with_capacity(self.bytes.len() + added);
-        let mut at = 0;
+
+        let mut offset = 0;
         for (range, json) in self.changes {
-            out.extend_from_slice(&self.bytes[at..range.start]);
+            out.extend_from_slice(&self.bytes[offset..range.start]);
             out.extend_from_slice(&json);
-            at = range.end;
+            offset = range.end;
         }
-        out.extend_from_slice(&self.bytes[at..]);
+        out.extend_from_slice(&self.bytes[offset..]);
         out.into()
     }
 }

@@ -10,13 +10,13 @@ use memchr::{memchr, memchr2, memmem};
 
 /// Returns the byte range of the value at `path`. For a string, it includes the quotes.
 pub fn locate(bytes: &[u8], path: &[&str]) -> Option<Range<usize>> {
-    let mut at = 0;
+    let mut offset = 0;
     for name in path {
-        at = FieldIter::of(bytes, at)?
-            .find(|(key, _)| is_name(key, name))?
-            .1;
+        let mut fields = FieldIter::new(bytes, offset)?;
+        let (_, value_offset) = fields.find(|(key, _)| is_name(key, name))?;
+        offset = value_offset;
     }
-    Some(at..skip(bytes, at)?)
+    Some(offset..skip_value(bytes, offset)?)
 }
 
 /// Whether there is a value at `path`. Faster than [`locate`] for a field that few objects have.
@@ -34,7 +34,8 @@ pub fn text<'a>(bytes: &'a [u8], path: &[&str]) -> Option<Cow<'a, str>> {
     unquote(&bytes[range])
 }
 
-/// Returns the value at `path` as selectors compare it: strings without quotes, other scalars as written.
+/// Returns the value at `path` as selectors compare it: strings without quotes, other scalars as
+/// written.
 pub fn scalar<'a>(bytes: &'a [u8], path: &[&str]) -> Option<Cow<'a, str>> {
     let range = locate(bytes, path)?;
     let raw = &bytes[range];
@@ -45,29 +46,30 @@ pub fn scalar<'a>(bytes: &'a [u8], path: &[&str]) -> Option<Cow<'a, str>> {
     }
 }
 
-/// Returns those members of the object at `path` that are strings.
+/// Returns the members of the object at `path` that are strings.
 pub fn strings<'a>(bytes: &'a [u8], path: &[&str]) -> Vec<(Cow<'a, str>, Cow<'a, str>)> {
     let Some(range) = locate(bytes, path) else {
         return Vec::new();
     };
-    let Some(members) = FieldIter::of(bytes, range.start) else {
+    let Some(members) = FieldIter::new(bytes, range.start) else {
         return Vec::new();
     };
     members
-        .filter_map(|(key, at)| {
-            let end = skip(bytes, at)?;
-            Some((unquote(key)?, unquote(&bytes[at..end])?))
+        .filter_map(|(key, offset)| {
+            let end = skip_value(bytes, offset)?;
+            Some((unquote(key)?, unquote(&bytes[offset..end])?))
         })
         .collect()
 }
 
 /// Iterates over the members of an object: name, and byte range of the value.
 pub fn members(bytes: &[u8]) -> impl Iterator<Item = (Cow<'_, str>, Range<usize>)> {
-    let found = FieldIter::of(bytes, 0).into_iter().flatten();
-    found.filter_map(|(name, at)| Some((unquote(name)?, at..skip(bytes, at)?)))
+    let fields = FieldIter::new(bytes, 0).into_iter().flatten();
+    fields.filter_map(|(name, offset)| Some((unquote(name)?, offset..skip_value(bytes, offset)?)))
 }
 
-/// Returns the parts of a stored object that remain without `apiVersion` and `kind`. Stored objects have no white space.
+/// Returns the parts of a stored object that remain without `apiVersion` and `kind`. Stored objects
+/// have no white space.
 pub fn without_type_meta(bytes: &[u8]) -> impl Iterator<Item = Range<usize>> + use<> {
     let mut parts: [Range<usize>; 3] = Default::default();
     let mut removed = 0;
@@ -77,13 +79,15 @@ pub fn without_type_meta(bytes: &[u8]) -> impl Iterator<Item = Range<usize>> + u
         // Members are sorted, so `metadata` follows both.
         if matches!(&*name, "apiVersion" | "kind") && bytes.get(value.end) == Some(&b',') {
             parts[removed] = part_start..member_start;
-            (removed, part_start) = (removed + 1, value.end + 1);
+            removed += 1;
+            part_start = value.end + 1;
             if removed == 2 {
                 break;
             }
         }
         member_start = value.end + 1;
     }
+
     parts[removed] = part_start..bytes.len();
     parts.into_iter().filter(|part| part.start < part.end)
 }
@@ -92,17 +96,22 @@ pub fn without_type_meta(bytes: &[u8]) -> impl Iterator<Item = Range<usize>> + u
 struct FieldIter<'a> {
     bytes: &'a [u8],
     /// Offset from which to look for the next name or the closing brace; `None` at the end.
-    at: Option<usize>,
-    /// Whether the last member's value comes first. It is skipped only on demand, because a path leads into it.
+    offset: Option<usize>,
+    /// Whether `offset` points at the value of the previous member. That value is skipped only when
+    /// the next member is requested, because callers often descend into it instead.
     is_at_value: bool,
 }
 
 impl<'a> FieldIter<'a> {
-    fn of(bytes: &'a [u8], at: usize) -> Option<FieldIter<'a>> {
-        let at = space(bytes, at);
-        (bytes.get(at) == Some(&b'{')).then_some(FieldIter {
+    /// Returns `None` unless an object starts at `offset`.
+    fn new(bytes: &'a [u8], offset: usize) -> Option<FieldIter<'a>> {
+        let offset = skip_whitespace(bytes, offset);
+        if bytes.get(offset) != Some(&b'{') {
+            return None;
+        }
+        Some(FieldIter {
             bytes,
-            at: Some(at + 1),
+            offset: Some(offset + 1),
             is_at_value: false,
         })
     }
@@ -112,80 +121,82 @@ impl<'a> Iterator for FieldIter<'a> {
     type Item = (&'a [u8], usize);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let at = self.at.take()?;
-        let mut at = space(
-            self.bytes,
-            if self.is_at_value {
-                skip(self.bytes, at)?
-            } else {
-                at
-            },
-        );
-        if self.bytes.get(at) == Some(&b',') {
-            at = space(self.bytes, at + 1);
+        let mut offset = self.offset.take()?;
+        if self.is_at_value {
+            offset = skip_value(self.bytes, offset)?;
         }
-        if self.bytes.get(at) != Some(&b'"') {
+        offset = skip_whitespace(self.bytes, offset);
+        if self.bytes.get(offset) == Some(&b',') {
+            offset = skip_whitespace(self.bytes, offset + 1);
+        }
+
+        if self.bytes.get(offset) != Some(&b'"') {
             return None;
         }
-        let end = skip_string(self.bytes, at)?;
-        let key = &self.bytes[at..end];
-        let colon = space(self.bytes, end);
+        let end = skip_string(self.bytes, offset)?;
+        let key = &self.bytes[offset..end];
+
+        let colon = skip_whitespace(self.bytes, end);
         if self.bytes.get(colon) != Some(&b':') {
             return None;
         }
-        let value = space(self.bytes, colon + 1);
-        (self.at, self.is_at_value) = (Some(value), true);
+        let value = skip_whitespace(self.bytes, colon + 1);
+        self.offset = Some(value);
+        self.is_at_value = true;
         Some((key, value))
     }
 }
 
-fn space(bytes: &[u8], mut at: usize) -> usize {
-    while matches!(bytes.get(at), Some(b' ' | b'\n' | b'\r' | b'\t')) {
-        at += 1;
+fn skip_whitespace(bytes: &[u8], mut offset: usize) -> usize {
+    while matches!(bytes.get(offset), Some(b' ' | b'\n' | b'\r' | b'\t')) {
+        offset += 1;
     }
-    at
+    offset
 }
 
-/// Returns the offset after the value that starts at `at`.
-fn skip(bytes: &[u8], at: usize) -> Option<usize> {
-    match bytes.get(at)? {
-        b'"' => skip_string(bytes, at),
-        b'{' | b'[' => skip_nested(bytes, at),
+/// Returns the offset after the value that starts at `offset`.
+fn skip_value(bytes: &[u8], offset: usize) -> Option<usize> {
+    match bytes.get(offset)? {
+        b'"' => skip_string(bytes, offset),
+        b'{' | b'[' => skip_nested(bytes, offset),
         _ => {
-            let rest = &bytes[at..];
+            let rest = &bytes[offset..];
             let len = rest
                 .iter()
                 .position(|b| matches!(b, b',' | b'}' | b']' | b' ' | b'\n' | b'\r' | b'\t'));
-            Some(at + len.unwrap_or(rest.len()))
+            Some(offset + len.unwrap_or(rest.len()))
         }
     }
 }
 
-fn skip_string(bytes: &[u8], at: usize) -> Option<usize> {
-    let mut at = at + 1;
+fn skip_string(bytes: &[u8], offset: usize) -> Option<usize> {
+    let mut offset = offset + 1;
     loop {
-        at += quote_or_backslash(bytes.get(at..)?)?;
-        if bytes[at] == b'"' {
-            return Some(at + 1);
+        offset += quote_or_backslash(bytes.get(offset..)?)?;
+        if bytes[offset] == b'"' {
+            return Some(offset + 1);
         }
-        at += 2;
+        // Skip the backslash and the character that it escapes.
+        offset += 2;
     }
 }
 
 /// Returns the offset of the first `"` or `\`.
 fn quote_or_backslash(bytes: &[u8]) -> Option<usize> {
-    // Most strings end within these bytes, and `memchr2` takes longer to start than one comparison of all of them.
+    // Most strings end within these bytes, and `memchr2` takes longer to start than one comparison
+    // of all of them.
     if let Some(first) = bytes.first_chunk::<16>() {
         let word = u128::from_le_bytes(*first);
-        let found = first_equal_byte(word, b'"') | first_equal_byte(word, b'\\');
-        if found != 0 {
-            return Some(found.trailing_zeros() as usize / 8);
+        let matches = first_equal_byte(word, b'"') | first_equal_byte(word, b'\\');
+        if matches != 0 {
+            return Some(matches.trailing_zeros() as usize / 8);
         }
     }
     memchr2(b'"', b'\\', bytes)
 }
 
-/// Returns a number whose lowest set bit is in the first byte of `word` that equals `byte`; 0 if there is none.
+/// Returns a number whose lowest set bit is in the first byte of `word` that equals `byte`; 0 if
+/// there is none.
 fn first_equal_byte(word: u128, byte: u8) -> u128 {
     const ONES: u128 = u128::from_le_bytes([1; 16]);
     let difference = word ^ (ONES * u128::from(byte));
@@ -193,24 +204,24 @@ fn first_equal_byte(word: u128, byte: u8) -> u128 {
     difference.wrapping_sub(ONES) & !difference & (ONES << 7)
 }
 
-fn skip_nested(bytes: &[u8], mut at: usize) -> Option<usize> {
+fn skip_nested(bytes: &[u8], mut offset: usize) -> Option<usize> {
     let mut depth = 0usize;
     loop {
-        match bytes.get(at)? {
+        match bytes.get(offset)? {
             b'"' => {
-                at = skip_string(bytes, at)?;
+                offset = skip_string(bytes, offset)?;
                 continue;
             }
             b'{' | b'[' => depth += 1,
             b'}' | b']' => {
                 depth -= 1;
                 if depth == 0 {
-                    return Some(at + 1);
+                    return Some(offset + 1);
                 }
             }
             _ => {}
         }
-        at += 1;
+        offset += 1;
     }
 }
 
@@ -263,7 +274,7 @@ mod tests {
     #[test]
     fn finds_escaped_names_and_values_at_every_offset() {
         for (length, special) in
-            (0..40).flat_map(|length| ["", "\"", "\\", "é", "#]"].map(|it| (length, it)))
+            (0..40).flat_map(|length| ["", "\"", "\\", "é", "#]"].map(|suffix| (length, suffix)))
         {
             let name = format!("{}{special}", "a".repeat(length));
             let document = serde_json::json!({&name: name, "z": {"y": "x".repeat(20)}}).to_string();

@@ -1,4 +1,5 @@
-//! Writes JSON with the same bytes as `serde_json`, but faster: strings that need no escapes are copied as a whole.
+//! Writes JSON with the same bytes as `serde_json`, but faster: strings that need no escapes are
+//! copied as a whole.
 
 use serde_json::{Map, Value};
 
@@ -17,12 +18,15 @@ pub(crate) fn value(out: &mut Vec<u8>, document: &Value) {
             }
             out.push(b']');
         }
-        // This cannot fail: the buffer is in memory.
-        scalar => drop(serde_json::to_writer(out, scalar)),
+        scalar => {
+            // This cannot fail: the buffer is in memory.
+            let _ = serde_json::to_writer(out, scalar);
+        }
     }
 }
 
-/// Appends an object. Calls `on_member` with the name of each member, and the offset of its value in `out`.
+/// Appends an object. Calls `on_member` with the name of each member, and the offset of its value
+/// in `out`.
 pub(crate) fn object(
     out: &mut Vec<u8>,
     map: &Map<String, Value>,
@@ -50,8 +54,10 @@ pub(crate) fn string(out: &mut Vec<u8>, text: &str) {
         .fold(false, |found, byte| found | needs_escape(byte))
     {
         // This cannot fail: the buffer is in memory.
-        return drop(serde_json::to_writer(out, text));
+        let _ = serde_json::to_writer(out, text);
+        return;
     }
+
     out.reserve(text.len() + 2);
     out.push(b'"');
     out.extend_from_slice(text.as_bytes());

@@ -1,8 +1,8 @@
 //! Plans API requests: turns a snapshot, a request and a user into a transaction or a response.
 //!
-//! [`plan_request`] makes all decisions. The server authenticates the user, takes a snapshot with the
-//! [`ParsedRequest::required_consistency`], calls [`plan_request`] and executes the plan. If a compare of the
-//! transaction fails, it calls [`plan_request`] again on a newer snapshot.
+//! [`plan_request`] makes all decisions. The server authenticates the user, takes a snapshot with
+//! the [`ParsedRequest::required_consistency`], calls [`plan_request`] and executes the plan. If a
+//! compare of the transaction fails, it calls [`plan_request`] again on a newer snapshot.
 
 mod admission;
 pub mod aggregator;

@@ -1,7 +1,9 @@
-//! The peer view of Nodes: the fields that other nodes need, as a form of lists and watches (ADR 062).
+//! The peer view of Nodes: the fields that other nodes need, as a form of lists and watches (ADR
+//! 062).
 //!
-//! Every node watches all Nodes. Status updates change their heartbeat times, images and annotations all the time, but
-//! rarely these fields, and a watch of the view has no event for the rest.
+//! Every node watches all Nodes. Status updates change their heartbeat times, images and
+//! annotations all the time, but rarely these fields, and a watch of the view has no event for the
+//! rest.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -61,10 +63,14 @@ struct Condition {
     r#type: String,
 }
 
-/// Returns the view of a stored Node, as JSON. A Node that has none is returned whole.
-pub fn of(stored: &Bytes) -> Bytes {
-    let view = view(stored).and_then(|view| serde_json::to_vec(&view).ok());
-    view.map_or_else(|| stored.clone(), Bytes::from)
+/// Returns the view of a stored Node, as JSON. A Node that cannot be decoded is returned whole.
+pub fn encode_view(stored: &Bytes) -> Bytes {
+    if let Some(view) = view(stored)
+        && let Ok(json) = serde_json::to_vec(&view)
+    {
+        return json.into();
+    }
+    stored.clone()
 }
 
 /// Returns whether an event of a Node changes more of its view than the resource version.
@@ -76,14 +82,15 @@ pub fn is_changed_by(event: &KvEvent) -> bool {
     else {
         return true;
     };
-    let (Some(now), Some(mut before)) = (view(value), view(previous)) else {
+    let (Some(new_view), Some(mut old_view)) = (view(value), view(previous)) else {
         return true;
     };
-    before
+
+    old_view
         .metadata
         .resource_version
-        .clone_from(&now.metadata.resource_version);
-    now != before
+        .clone_from(&new_view.metadata.resource_version);
+    new_view != old_view
 }
 
 fn view(stored: &[u8]) -> Option<Node> {
@@ -139,7 +146,7 @@ mod tests {
             },
         });
         assert_eq!(
-            serde_json::from_slice::<Value>(&of(&node().to_string().into())).unwrap(),
+            serde_json::from_slice::<Value>(&encode_view(&node().to_string().into())).unwrap(),
             expected
         );
     }

@@ -55,7 +55,8 @@ pub fn set_or_remove(map: &mut Map<String, Value>, field: &str, value: Value) {
     };
 }
 
-/// Appends items to the list in `field`. Creates it if it is missing, and leaves a value of another type.
+/// Appends items to the list in `field`, which is created if it is missing. Does nothing if the
+/// field has another type.
 pub fn append(map: &mut Map<String, Value>, field: &str, added: impl IntoIterator<Item = Value>) {
     if let Value::Array(list) = map.entry(field).or_insert_with(|| json!([])) {
         list.extend(added);
@@ -73,7 +74,10 @@ pub fn strings(list: &Value) -> Vec<String> {
 
 /// Adds a finalizer, unless the object has it.
 pub fn add_finalizer(object: &mut Value, finalizer: &str) {
-    if !finalizers(object).iter().any(|each| each == finalizer) {
+    if !finalizers(object)
+        .iter()
+        .any(|existing| existing == finalizer)
+    {
         append(meta_mut(object), "finalizers", [finalizer.into()]);
     }
 }
@@ -87,8 +91,11 @@ pub fn finalizers(object: &Value) -> &[Value] {
 pub(crate) fn deduplicate_owners(object: &mut Value) -> Option<String> {
     let owners = meta_mut(object)
         .get_mut("ownerReferences")?
-        .as_array_mut()
-        .filter(|owners| owners.len() > 1)?;
+        .as_array_mut()?;
+    if owners.len() <= 1 {
+        return None;
+    }
+
     let mut seen = BTreeSet::new();
     let repeated: Vec<Value> = owners
         .extract_if(.., |owner| !seen.insert(owner.to_string()))
@@ -97,12 +104,13 @@ pub(crate) fn deduplicate_owners(object: &mut Value) -> Option<String> {
         .iter()
         .filter_map(|owner| owner["uid"].as_str())
         .collect();
-    (!uids.is_empty()).then(|| {
-        format!(
-            ".metadata.ownerReferences contains duplicate entries; duplicate UID(s) observed: {}",
-            uids.join(", ")
-        )
-    })
+    if uids.is_empty() {
+        return None;
+    }
+    Some(format!(
+        ".metadata.ownerReferences contains duplicate entries; duplicate UID(s) observed: {}",
+        uids.join(", ")
+    ))
 }
 
 /// Whether the object is being deleted.
@@ -110,10 +118,11 @@ pub fn is_terminating(object: &Value) -> bool {
     object["metadata"]["deletionTimestamp"].is_string()
 }
 
-/// Parses stored bytes.
+/// Parses stored bytes; `None` if they are not valid JSON.
 pub fn parse(bytes: &[u8]) -> Option<Value> {
     work::charge(bytes.len());
-    // Error ignored: stored objects are valid JSON, and for other bytes `None` says that they are not.
+    // Error ignored: stored objects are valid JSON, and for other bytes `None` says that they are
+    // not.
     serde_json::from_slice(bytes).ok()
 }
 
@@ -125,11 +134,8 @@ pub fn find(
     namespace: &str,
     name: &str,
 ) -> Option<Value> {
-    parse(
-        &snapshot
-            .get(&storage_keys::object(group, plural, namespace, name))?
-            .value(),
-    )
+    let entry = snapshot.get(&storage_keys::object(group, plural, namespace, name))?;
+    parse(&entry.value())
 }
 
 /// Encodes an object for the store, with the offset at which the store inserts the revision.
@@ -143,6 +149,7 @@ pub fn encode_with_raw(object: &mut Value, members: &[(&str, &[u8])]) -> Stored 
         Document(&'a Value),
         Json(&'a [u8]),
     }
+
     meta_mut(object).insert("resourceVersion".into(), "".into());
     let document = object.as_object().into_iter().flatten();
     let mut pieces: Vec<_> = document
@@ -154,8 +161,9 @@ pub fn encode_with_raw(object: &mut Value, members: &[(&str, &[u8])]) -> Stored 
             .map(|(name, json)| (*name, Piece::Json(json))),
     );
     pieces.sort_unstable_by_key(|(name, _)| *name);
+
     let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
-    let mut at = None;
+    let mut revision_offset = None;
     for (name, piece) in pieces {
         bytes.push(if bytes.is_empty() { b'{' } else { b',' });
         json_write::string(&mut bytes, name);
@@ -165,7 +173,8 @@ pub fn encode_with_raw(object: &mut Value, members: &[(&str, &[u8])]) -> Stored 
             Piece::Document(Value::Object(metadata)) if name == "metadata" => {
                 json_write::object(&mut bytes, metadata, |name, offset| {
                     if name == "resourceVersion" {
-                        at = Some(offset as u32 + 1);
+                        // The revision goes after the opening quote of the empty string.
+                        revision_offset = Some(offset as u32 + 1);
                     }
                 });
             }
@@ -175,18 +184,18 @@ pub fn encode_with_raw(object: &mut Value, members: &[(&str, &[u8])]) -> Stored 
     bytes.push(b'}');
     Stored {
         bytes: bytes.into(),
-        revision_offset: at,
+        revision_offset,
     }
 }
 
-/// Returns a value for the store. The resourceVersion in `bytes` must be empty; the store inserts the revision
-/// there.
+/// Returns a value for the store. The resourceVersion in `bytes` must be empty; the store inserts
+/// the revision there.
 pub fn stored(bytes: Bytes) -> Stored {
-    let at = json_scan::locate(&bytes, &["metadata", "resourceVersion"])
+    let revision_offset = json_scan::locate(&bytes, &["metadata", "resourceVersion"])
         .map(|range| range.start as u32 + 1);
     Stored {
         bytes,
-        revision_offset: at,
+        revision_offset,
     }
 }
 
@@ -212,15 +221,15 @@ pub fn with_revision(object: &Bytes, revision: u64) -> Bytes {
 
 /// Returns the bytes of `value` with its revision, as the store writes them.
 pub fn stored_bytes(value: &Stored, revision: u64) -> Bytes {
-    let Some(at) = value.revision_offset else {
+    let Some(offset) = value.revision_offset else {
         return value.bytes.clone();
     };
-    let at = (at as usize).min(value.bytes.len());
+    let offset = (offset as usize).min(value.bytes.len());
     let digits = revision.to_string();
     let mut out = BytesMut::with_capacity(value.bytes.len() + digits.len());
-    out.extend_from_slice(&value.bytes[..at]);
+    out.extend_from_slice(&value.bytes[..offset]);
     out.extend_from_slice(digits.as_bytes());
-    out.extend_from_slice(&value.bytes[at..]);
+    out.extend_from_slice(&value.bytes[offset..]);
     out.freeze()
 }
 

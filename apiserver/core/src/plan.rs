@@ -1,4 +1,8 @@
 //! Entry point of the crate: plans a request.
+//!
+//! Planning authorizes the request, finds its resource, validates its options, and passes it to the
+//! module for its verb or subresource. Planning writes nothing to the store, so the server can
+//! repeat it after a conflict or after webhook calls.
 
 use crate::plan_types::metrics_plan::MetricsKind;
 use api::kind::Action;
@@ -42,7 +46,8 @@ pub struct PlanProgress {
     pub protected_nodes: ProtectedNodes,
 }
 
-/// Whether the request opens a stream to a node. The backend of a stream decides about its content type.
+/// Whether the request opens a stream to a node. The backend of a stream decides about its content
+/// type.
 fn is_stream(resource: &Resource, subresource: &str) -> bool {
     resource
         .subresource(subresource)
@@ -88,11 +93,11 @@ fn is_protobuf(request: &ParsedRequest) -> bool {
     accepted.is_ok_and(|accepted| accepted.encoding == Encoding::Protobuf)
 }
 
-/// Like [`plan_request`], for a request that is planned again after one batch of its deletion, or after webhook
-/// calls.
+/// Like [`plan_request`], for a request that is planned again after one batch of its deletion, or
+/// after webhook calls.
 ///
-/// After webhook calls, pass the same `now` and the same random numbers as before. Otherwise the objects differ
-/// from those that the webhooks have seen.
+/// After webhook calls, pass the same `now` and the same random numbers as before. Otherwise the
+/// objects differ from what the webhooks have seen.
 pub fn resume_request(
     state: &ClusterState<'_>,
     request: &ParsedRequest,
@@ -101,18 +106,14 @@ pub fn resume_request(
     ids: &mut IdGenerator<'_>,
     progress: &PlanProgress,
 ) -> RequestPlan {
-    let planned = plan(state, request, user, now, ids, progress)
-        .and_then(|prepared| {
-            Ok(fencing::check_leader_term(
-                state.snapshot,
-                request,
-                prepared,
-            )?)
-        })
-        .unwrap_or_else(|stop| match stop {
-            PlanError::Rejected(rejection) => RequestPlan::Respond(*rejection),
-            PlanError::NeedsWebhooks(webhooks) => RequestPlan::CallWebhooks(webhooks),
-        });
+    let result = plan(state, request, user, now, ids, progress).and_then(|planned| {
+        fencing::check_leader_term(state.snapshot, request, planned).map_err(PlanError::from)
+    });
+    let planned = match result {
+        Ok(planned) => planned,
+        Err(PlanError::Rejected(rejection)) => RequestPlan::Respond(*rejection),
+        Err(PlanError::NeedsWebhooks(webhooks)) => RequestPlan::CallWebhooks(webhooks),
+    };
 
     let planned = planned.warn(&progress.webhook_responses.warnings());
     if is_protobuf(request) {
@@ -132,7 +133,8 @@ fn plan(
 ) -> PlanResult {
     let info = &request.info;
     let method = info.method_verb();
-    // Only the last plan takes effect, except for the batches of a deletion.
+    // Only the last plan takes effect, so discard the audit annotations of earlier plans. The
+    // batches of a deletion all take effect.
     if progress.deletion_cursor.is_none() {
         progress.audit.clear();
     }
@@ -149,7 +151,8 @@ fn plan(
 
     if !info.is_resource {
         option_validation::check_timeout(info)?;
-        return Ok(discovery::respond(state, request).map(RequestPlan::Respond)?);
+        let response = discovery::respond(state, request)?;
+        return Ok(RequestPlan::Respond(response));
     }
 
     // Find the resource that the path names.
@@ -194,16 +197,16 @@ fn plan(
         audit: &progress.audit,
         protected_nodes: &progress.protected_nodes,
         is_nested: false,
-        plan_object: object,
+        plan_object,
     };
 
     let planned = if info.subresource.is_empty() {
-        object(&call, ids)
+        plan_object(&call, ids)
     } else {
-        subresource(&call, ids)
+        plan_subresource(&call, ids)
     };
     match &resource.deprecation {
-        Some(warning) => planned.map(|prepared| prepared.warn(&[warning])),
+        Some(warning) => planned.map(|request_plan| request_plan.warn(&[warning])),
         None => planned,
     }
 }
@@ -226,8 +229,8 @@ fn negotiate(request: &ParsedRequest, resource: &Resource) -> Result<NegotiatedO
     })
 }
 
-/// Whether the request lists or watches all Nodes in the peer view. With a selector it gets whole Nodes, because a change
-/// outside the view could change what matches.
+/// Whether the request lists or watches all Nodes in the peer view. With a selector it gets whole
+/// Nodes, because a change outside the view could change what matches.
 fn reads_node_peers(request: &ParsedRequest, resource: &Resource) -> bool {
     let info = &request.info;
     let options = &request.info.options;
@@ -235,11 +238,12 @@ fn reads_node_peers(request: &ParsedRequest, resource: &Resource) -> bool {
         && resource.behavior.is(kinds::NODE)
         && [&info.name, &options.label_selector, &options.field_selector]
             .iter()
-            .all(|it| it.is_empty())
+            .all(|selector| selector.is_empty())
         && negotiation::requests_peer_view(&request.headers)
 }
 
-/// Whether the request lists or watches PodIdentities. It is authorized for these, and then served from the pods.
+/// Whether the request lists or watches PodIdentities. It is authorized for these, and then served
+/// from the pods.
 fn reads_pod_identities(info: &RequestInfo) -> bool {
     info.group == pod_identity::GROUP
         && info.version == pod_identity::VERSION
@@ -250,7 +254,8 @@ fn reads_pod_identities(info: &RequestInfo) -> bool {
 
 /// Whether the path matches the scope of the resource.
 ///
-/// The request was authorized in the namespace of its path, so it must not reach an object outside of that namespace.
+/// The request was authorized in the namespace of its path, so it must not reach an object outside
+/// of that namespace.
 fn scope_matches(resource: &Resource, request: &ParsedRequest) -> bool {
     let info = &request.info;
     match (resource.namespaced(), info.namespace.is_empty()) {
@@ -267,7 +272,7 @@ fn scope_matches(resource: &Resource, request: &ParsedRequest) -> bool {
     }
 }
 
-fn allowed(verb: RequestVerb) -> Option<Allowed> {
+fn resource_verb(verb: RequestVerb) -> Option<Allowed> {
     Some(match verb {
         RequestVerb::Get => Allowed::Get,
         RequestVerb::List => Allowed::List,
@@ -282,7 +287,7 @@ fn allowed(verb: RequestVerb) -> Option<Allowed> {
 }
 
 fn check_verb(verbs: &[Allowed], verb: RequestVerb) -> Result<(), ApiError> {
-    let is_allowed = allowed(verb).is_some_and(|verb| verbs.contains(&verb));
+    let is_allowed = resource_verb(verb).is_some_and(|verb| verbs.contains(&verb));
     if is_allowed {
         Ok(())
     } else {
@@ -290,11 +295,11 @@ fn check_verb(verbs: &[Allowed], verb: RequestVerb) -> Result<(), ApiError> {
     }
 }
 
-fn object(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
+fn plan_object(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
     let verb = call.request.info.verb;
     check_verb(&call.resource.verbs, verb)?;
     if let Some(action) = call.resource.behavior.computed_by {
-        return run(action, call, ids);
+        return plan_action(action, call, ids);
     }
 
     let is_collection =
@@ -321,7 +326,7 @@ fn object(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
     }
 }
 
-fn subresource(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
+fn plan_subresource(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
     let info = &call.request.info;
     let declared = call
         .resource
@@ -333,11 +338,11 @@ fn subresource(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResu
         check_verb(&declared.verbs, info.verb)?;
     }
 
-    run(action, call, ids)
+    plan_action(action, call, ids)
 }
 
 /// Runs the action that a subresource or a computed kind names.
-fn run(action: Action, call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
+fn plan_action(action: Action, call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
     match action {
         Action::Status | Action::ObjectPart => match call.request.info.verb {
             RequestVerb::Get => read::get(call),

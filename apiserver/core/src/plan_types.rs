@@ -64,7 +64,7 @@ pub struct ResponseTemplate {
     kind: TemplateKind,
     /// Whether the response is converted to protobuf.
     protobuf: bool,
-    /// Headers in addition to those of the response itself.
+    /// Headers that are added to the rendered response.
     headers: Vec<(HeaderName, HeaderValue)>,
 }
 
@@ -109,8 +109,9 @@ pub(crate) enum PlanError {
 impl RequestPlan {
     /// Whether the request must be planned again on the latest state before this response is sent.
     ///
-    /// The store checks a transaction against the latest state. A write that is answered without a transaction,
-    /// for example with a 404, has no such check. So a server that lags behind must not send this response.
+    /// The store checks a transaction against the latest state. A write that is answered without a
+    /// transaction, for example with a 404, has no such check. So a server that lags behind must
+    /// not send this response.
     pub fn needs_fresh_state(&self, info: &RequestInfo, planned_on: Consistency) -> bool {
         matches!(self, RequestPlan::Respond(_) | RequestPlan::Explain(_))
             && info.is_write()
@@ -128,8 +129,8 @@ impl RequestPlan {
                     ..reply
                 },
             }),
-            // Nothing to convert: watches and deletecollection encode protobuf themselves, streams are passed
-            // through, and resource metrics and explanations have no protobuf form.
+            // Nothing to convert: watches and deletecollection encode protobuf themselves, streams
+            // are passed through, and resource metrics and explanations have no protobuf form.
             other @ (RequestPlan::DeleteBatch(_)
             | RequestPlan::CallWebhooks(_)
             | RequestPlan::QueryHistory(_)
@@ -150,7 +151,7 @@ impl RequestPlan {
         match &mut self {
             RequestPlan::Respond(response) => response.headers.extend(headers),
             RequestPlan::Commit(commit) => commit.reply.headers.extend(headers),
-            RequestPlan::DeleteBatch(part) => part.headers.extend(headers),
+            RequestPlan::DeleteBatch(batch) => batch.headers.extend(headers),
             RequestPlan::CallWebhooks(_)
             | RequestPlan::QueryHistory(_)
             | RequestPlan::QueryRouteErrors(_)
@@ -204,6 +205,7 @@ impl ResponseTemplate {
         let TxnOutcome::Committed { revisions } = outcome else {
             return CommitResponse::Retry;
         };
+
         let mut response = match self.kind {
             TemplateKind::Fixed(response) => response,
             TemplateKind::FromRevisions(finish) => finish(revisions),
@@ -219,12 +221,12 @@ impl ResponseTemplate {
                 }
             }
         };
+
         response.headers.extend(self.headers);
-        CommitResponse::Respond(if self.protobuf {
-            response.into_protobuf()
-        } else {
-            response
-        })
+        if self.protobuf {
+            response = response.into_protobuf();
+        }
+        CommitResponse::Respond(response)
     }
 }
 

@@ -1,8 +1,9 @@
-//! PodIdentity: the parts of a pod that NetworkPolicies refer to, as a resource that can only be listed and watched.
+//! PodIdentity: the parts of a pod that NetworkPolicies refer to, as a resource that can only be
+//! listed and watched.
 //!
-//! A node needs labels, address and named ports of the pods on other nodes, but must not read their environment or
-//! annotations. Nothing is stored for this resource: it is a form in which the stored pods are sent. See
-//! `docs/adr/021-network-policies.md`.
+//! A node needs labels, address and named ports of the pods on other nodes, but must not read their
+//! environment or annotations. Nothing is stored for this resource: it is a form in which the
+//! stored pods are sent. See `docs/adr/021-network-policies.md`.
 
 use api::json::fields::items;
 use serde_json::{Value, json};
@@ -20,20 +21,15 @@ pub const API_VERSION: &str = "networking.orlop.dev/v1";
 /// `kind` of the objects.
 pub const KIND: &str = "PodIdentity";
 
-/// Returns the identity of a stored pod, as JSON. A pod that has finished or uses the network of its node has no
-/// address of its own.
+/// Returns the identity of a stored pod, as JSON. A pod that has finished or uses the network of
+/// its node has no address of its own.
 pub fn of(stored: &[u8]) -> Vec<u8> {
-    let field = |path: &[&str]| -> Value {
-        let found = json_scan::locate(stored, path);
-        // Error ignored: stored objects are valid JSON.
-        found
-            .and_then(|range| serde_json::from_slice(&stored[range]).ok())
-            .unwrap_or_default()
-    };
+    let field = |path: &[&str]| parse_field(stored, path);
     let is_terminal = field(&["status", "phase"])
         .as_str()
         .is_some_and(api::component::pod_status::is_terminal);
     let has_address = !is_terminal && field(&["spec", "hostNetwork"]) != true;
+
     let containers = field(&["spec", "containers"]);
     let init_containers = field(&["spec", "initContainers"]);
     let sidecars = items(&init_containers)
@@ -44,10 +40,15 @@ pub fn of(stored: &[u8]) -> Vec<u8> {
         .chain(sidecars)
         .flat_map(|container| items(&container["ports"]))
         .filter(|port| port["name"].is_string())
-        .map(
-            |port| json!({"name": port["name"], "protocol": port["protocol"], "port": port["containerPort"]}),
-        )
+        .map(|port| {
+            json!({
+                "name": port["name"],
+                "protocol": port["protocol"],
+                "port": port["containerPort"],
+            })
+        })
         .collect();
+
     let metadata: Value = ["name", "namespace", "uid", "resourceVersion", "labels"]
         .into_iter()
         .map(|name| (name, field(&["metadata", name])))
@@ -64,6 +65,15 @@ pub fn of(stored: &[u8]) -> Vec<u8> {
         identity["secondaryIP"] = second["ip"].clone();
     }
     identity.to_string().into_bytes()
+}
+
+/// Parses one field of a stored object; null if it is missing.
+fn parse_field(stored: &[u8], path: &[&str]) -> Value {
+    let Some(range) = json_scan::locate(stored, path) else {
+        return Value::Null;
+    };
+    // Error ignored: stored objects are valid JSON.
+    serde_json::from_slice(&stored[range]).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -51,7 +51,8 @@ pub enum RequestVerb {
     Head,
     /// OPTIONS of a non-resource path.
     Options,
-    /// Another HTTP method. In RBAC only the verb `*` allows it, and only proxied backends can handle it.
+    /// Another HTTP method. In RBAC only the verb `*` allows it, and only proxied backends can
+    /// handle it.
     #[strum(serialize = "")]
     Other,
 }
@@ -65,7 +66,7 @@ pub struct RequestInfo {
     pub path: String,
     /// The verb, as authorization names it.
     pub verb: RequestVerb,
-    /// Whether the path is that of a resource. Otherwise the following fields are empty.
+    /// Whether the path names a resource. Otherwise the fields from `group` to `name` are empty.
     pub is_resource: bool,
     /// The API group, empty for the core group.
     pub group: String,
@@ -94,8 +95,8 @@ pub struct RequestInfo {
 /// Consistency that a request requires of its snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Consistency {
-    /// Any revision that this member has. Used for `resourceVersion=0`, and for writes, whose transactions are
-    /// checked anyway.
+    /// Any revision that this member has. Used for `resourceVersion=0`, and for writes, whose
+    /// transactions are checked anyway.
     Any,
     /// Contains everything that was acknowledged before the request started.
     Latest,
@@ -118,6 +119,10 @@ impl RequestVerb {
 
 impl RequestInfo {
     /// Parses method, path and query (without the `?`).
+    ///
+    /// # Errors
+    ///
+    /// Returns 400 for an invalid percent encoding, or for a numeric option that is not a number.
     pub fn parse(method: &Method, path: &str, query: &str) -> Result<RequestInfo, Box<Response>> {
         path::parse(method, path, query)
     }

@@ -43,9 +43,11 @@ pub(crate) struct RequestContext<'a> {
     pub audit: &'a AuditAnnotations,
     /// Nodes that cannot be deleted.
     pub protected_nodes: &'a ProtectedNodes,
-    /// Whether this is a dry run within the admission of another request, which commits it to a copy of the store.
+    /// Whether this is a dry run within the admission of another request, which commits it to a
+    /// copy of the store.
     pub is_nested: bool,
-    /// Plans an authorized request for an object. Admission, which the verbs call, plans nested requests with it.
+    /// Plans an authorized request for an object. Admission, which the verbs call, plans nested
+    /// requests with it.
     pub plan_object: fn(&RequestContext<'_>, &mut IdGenerator<'_>) -> PlanResult,
 }
 
@@ -61,8 +63,8 @@ impl<'a> RequestContext<'a> {
         self.options().dry_run && !self.is_nested
     }
 
-    /// Returns the version of the resource whose defaults and validation apply: the storage version of a built-in
-    /// resource, or the requested version of a custom one.
+    /// Returns the version of the resource whose defaults and validation apply: the storage version
+    /// of a built-in resource, or the requested version of a custom one.
     pub fn storage_resource(&self) -> &'a Resource {
         match self.served {
             ServedResource::Builtin(resource) => ResourceRegistry::builtin().storage_of(resource),
@@ -79,14 +81,17 @@ impl<'a> RequestContext<'a> {
         }
     }
 
+    /// Returns the name of the requested object; empty if the request names no object.
     pub fn name(&self) -> &'a str {
         &self.request.info.name
     }
 
+    /// Returns the requested subresource; empty for the object itself.
     pub fn subresource(&self) -> &'a str {
         &self.request.info.subresource
     }
 
+    /// Returns the store key of the object `name` in the requested resource and namespace.
     pub fn key(&self, name: &str) -> Bytes {
         storage_keys::object(
             self.resource.storage_group(),
@@ -106,24 +111,40 @@ impl<'a> RequestContext<'a> {
     }
 
     /// Returns the store entry of the requested object.
+    ///
+    /// # Errors
+    ///
+    /// Returns 404 if the object does not exist.
     pub fn entry(&self) -> Result<&'a KeyValue, ApiError> {
         let entry = self.state.snapshot.get(&self.key(self.name()));
         entry.ok_or_else(|| Status::not_found(self.resource, self.name()).into())
     }
 
     /// Returns the store entry of the requested object, and its document.
+    ///
+    /// # Errors
+    ///
+    /// Returns 404 if the object does not exist, and 500 if it is not valid JSON.
     pub fn stored(&self) -> Result<(&'a KeyValue, Value), ApiError> {
         let entry = self.entry()?;
         Ok((entry, self.parsed(entry)?))
     }
 
     /// Parses the document of a stored object.
+    ///
+    /// # Errors
+    ///
+    /// Returns 500 if the stored value is not valid JSON.
     pub fn parsed(&self, entry: &KeyValue) -> Result<Value, ApiError> {
         object::parse(&entry.value())
             .ok_or_else(|| errors::internal("a stored object is not valid JSON"))
     }
 
     /// Checks that the object's namespace matches the request path. Sets it if it is missing.
+    ///
+    /// # Errors
+    ///
+    /// Returns 400 if the object names another namespace.
     pub fn check_namespace(&self, new: &mut Value) -> Result<(), ApiError> {
         let namespace = self.namespace();
         let metadata = meta_mut(new);
@@ -131,6 +152,7 @@ impl<'a> RequestContext<'a> {
             metadata.remove("namespace");
             return Ok(());
         }
+
         match metadata
             .get("namespace")
             .and_then(Value::as_str)
@@ -140,34 +162,45 @@ impl<'a> RequestContext<'a> {
                 metadata.insert("namespace".into(), namespace.into());
                 Ok(())
             }
-            found if found == namespace => Ok(()),
+            object_namespace if object_namespace == namespace => Ok(()),
             _ => Err(errors::bad_request(
-                "the namespace of the provided object does not match the namespace sent on the request",
+                "the namespace of the provided object does not match the namespace sent on the \
+                 request",
             )),
         }
     }
 
     /// Checks that the object has the name in the request path.
+    ///
+    /// # Errors
+    ///
+    /// Returns 400 if the object has another name.
     pub fn check_name(&self, new: &Value) -> Result<(), ApiError> {
-        match meta(new, "name") == self.name() {
-            true => Ok(()),
-            false => Err(errors::bad_request(&format!(
-                "the name of the object ({}) does not match the name on the URL ({})",
-                meta(new, "name"),
-                self.name()
-            ))),
+        let name = meta(new, "name");
+        if name == self.name() {
+            return Ok(());
         }
+        Err(errors::bad_request(&format!(
+            "the name of the object ({name}) does not match the name on the URL ({})",
+            self.name()
+        )))
     }
 
+    /// Returns a 409 error about the object `name`.
     pub fn conflict(&self, name: &str, why: impl std::fmt::Display) -> ApiError {
         Status::conflict(self.resource, name, why).into()
     }
 
+    /// Returns a 403 error about the object `name`.
     pub fn forbidden(&self, name: &str, why: impl std::fmt::Display) -> ApiError {
         Status::forbidden(self.resource, name, why).into()
     }
 
     /// Signs a service account token with the current key.
+    ///
+    /// # Errors
+    ///
+    /// Returns 500 if there is no signing key, or if signing fails.
     pub fn sign_token(&self, claims: &Value) -> Result<String, ApiError> {
         let key = self.state.config.signing_keys.first();
         let key = key.ok_or_else(|| errors::internal("no token signing key is configured"))?;
@@ -175,6 +208,7 @@ impl<'a> RequestContext<'a> {
             .map_err(|error| errors::internal(&error.to_string()))
     }
 
+    /// Returns the encoder for the form of response that the client has asked for.
     pub fn output(&self) -> ResponseEncoder {
         ResponseEncoder::new(
             self.served.clone(),

@@ -48,7 +48,8 @@ pub(crate) fn before_create(resource: &Resource, object: &mut Value, uid: &str, 
     api::strategy::create(resource, object, &CreateContext { uid, time: &time });
 }
 
-/// Sets the fields of a changed object that the server controls, and restores those that the request cannot change.
+/// Sets the fields of a changed object that the server controls, and restores the fields that the
+/// request cannot change.
 pub(crate) fn before_update(
     resource: &Resource,
     part: ObjectPart,
@@ -78,10 +79,14 @@ pub(crate) fn validate_update(
     }
 }
 
-/// Returns the subresource that a request writes, with its rules. A write of `scale` follows the rules of the object.
+/// Returns the subresource that a request writes, with its rules. A write of `scale` follows the
+/// rules of the object.
 fn written_subresource(resource: &Resource, part: ObjectPart) -> Option<&'static Subresource> {
     let subresource = resource.subresource(part.name())?.behavior;
-    (subresource.action != Action::Scale).then_some(subresource)
+    if subresource.action == Action::Scale {
+        return None;
+    }
+    Some(subresource)
 }
 
 /// Type of a patch.

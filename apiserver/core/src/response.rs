@@ -56,8 +56,13 @@ impl BodyChunk {
     /// Parts up to this size are copied, which is cheaper than to unpack their value again.
     const MAX_COPIED_BYTES: usize = 64;
 
-    /// Returns a part of a packed value. It does not keep `unpacked`, the content of the value, in memory.
-    pub(crate) fn of_packed(value: &StoredValue, unpacked: &[u8], part: Range<usize>) -> BodyChunk {
+    /// Returns a part of a packed value. It does not keep `unpacked`, the content of the value, in
+    /// memory.
+    pub(crate) fn from_packed(
+        value: &StoredValue,
+        unpacked: &[u8],
+        part: Range<usize>,
+    ) -> BodyChunk {
         if part.len() <= Self::MAX_COPIED_BYTES {
             BodyChunk::Plain(Bytes::copy_from_slice(&unpacked[part]))
         } else {
@@ -117,7 +122,9 @@ impl BodyChunks {
             BodyChunks::One(bytes) => bytes.clone(),
             BodyChunks::Many(parts) => {
                 let mut out = BytesMut::with_capacity(self.len());
-                parts.iter().for_each(|part| part.append_to(&mut out));
+                for part in parts.iter() {
+                    part.append_to(&mut out);
+                }
                 out.freeze()
             }
         }
@@ -157,8 +164,14 @@ impl Response {
 
     /// Returns a `Status` with `status: Failure`, without details.
     pub fn failure(status: StatusCode, reason: &str, message: &str) -> Response {
-        let mut body = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
-            "message": message, "code": status.as_u16()});
+        let mut body = json!({
+            "kind": "Status",
+            "apiVersion": "v1",
+            "metadata": {},
+            "status": "Failure",
+            "message": message,
+            "code": status.as_u16(),
+        });
         if !reason.is_empty() {
             body["reason"] = reason.into();
         }
@@ -170,6 +183,7 @@ impl Response {
         if self.content_type != JSON {
             return self;
         }
+
         let document = object::parse(&self.body.to_bytes());
         match document
             .and_then(|document| api::protobuf::encode_document(schema::builtin(), &document))
@@ -190,17 +204,16 @@ pub(crate) fn warning(text: &str) -> Option<(HeaderName, HeaderValue)> {
         .replace(char::is_control, " ")
         .replace('\\', "\\\\")
         .replace('"', "\\\"");
-    HeaderValue::from_bytes(format!("299 - \"{quoted}\"").as_bytes())
-        .ok()
-        .map(|value| (http::header::WARNING, value))
+    let value = HeaderValue::from_bytes(format!("299 - \"{quoted}\"").as_bytes()).ok()?;
+    Some((http::header::WARNING, value))
 }
 
 /// Returns the text of a header that [`warning`] has made; `None` for other headers.
 pub(crate) fn warning_text((name, value): &(HeaderName, HeaderValue)) -> Option<String> {
-    let quoted = value
-        .as_bytes()
-        .strip_prefix(b"299 - ")
-        .filter(|_| name == http::header::WARNING)?;
+    if name != http::header::WARNING {
+        return None;
+    }
+    let quoted = value.as_bytes().strip_prefix(b"299 - ")?;
     // Error ignored: `warning` writes a JSON string, so this is another header.
     serde_json::from_slice(quoted).ok()
 }

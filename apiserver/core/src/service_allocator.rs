@@ -1,8 +1,9 @@
 //! Allocation of cluster IPs and node ports for services.
 //!
-//! Each allocated address or port has a claim key, which is written in the same transaction as the service. Each
-//! address also has an IPAddress object, which is created and deleted with the claim. Addresses come from the
-//! configured range of their family, and from the ServiceCIDRs that are ready.
+//! Each allocated address or port has a claim key, which is written in the same transaction as the
+//! service. Each address also has an IPAddress object, which is created and deleted with the claim.
+//! Addresses come from the configured range of their family, and from the ServiceCIDRs that are
+//! ready.
 
 mod ip_families;
 
@@ -28,7 +29,8 @@ use crate::{storage_keys, system_objects};
 
 /// Number of random attempts before all candidates are searched.
 const RANDOM_TRIES: usize = 16;
-/// Maximum number of addresses of a range among which a free one is searched. An IPv6 range can have far more.
+/// Maximum number of addresses of a range among which a free one is searched. An IPv6 range can
+/// have far more.
 const MAX_CANDIDATES: usize = u32::MAX as usize;
 /// Prefix of the keys of ServiceCIDRs.
 const SERVICE_CIDRS: &[u8] = b"/networking.k8s.io/servicecidrs/";
@@ -44,12 +46,29 @@ pub(crate) struct ServiceRef<'a> {
 /// Range from which new addresses can be allocated.
 struct ServiceRange {
     cidr: IpNet,
-    /// Precondition that its ServiceCIDR is not deleted in the meantime. The configured range needs none.
+    /// Precondition that its ServiceCIDR is not deleted in the meantime. The configured range needs
+    /// none.
     unchanged: Option<Compare>,
 }
 
-/// Returns the configured range of a family, then those of the ServiceCIDRs. These are only read if the caller needs
-/// them.
+/// Why a cluster IP cannot be allocated, in the wording of Kubernetes.
+#[derive(Debug, thiserror::Error)]
+enum AddressError {
+    #[error("failed to allocate IP: not an {0} address")]
+    WrongFamily(IpFamily),
+    #[error(
+        "failed to allocate IP {address}: the provided IP is not in the valid range. The range of \
+         valid IPs is {ranges}"
+    )]
+    OutOfRange { address: IpAddr, ranges: String },
+    #[error("failed to allocate IP {0}: provided IP is already allocated")]
+    InUse(IpAddr),
+    #[error("failed to allocate a serviceIP: range is full")]
+    Exhausted,
+}
+
+/// Returns the configured range of a family, followed by the ranges of the ready ServiceCIDRs. The
+/// ServiceCIDRs are parsed only if the caller iterates that far.
 fn ranges(call: &RequestContext<'_>, family: IpFamily) -> impl Iterator<Item = ServiceRange> {
     let configured = family.first(&call.state.config.service_cidrs);
     let snapshot = call.state.snapshot;
@@ -64,13 +83,17 @@ fn ranges(call: &RequestContext<'_>, family: IpFamily) -> impl Iterator<Item = S
                 .iter()
                 .filter_map(Value::as_str);
             let cidr = family.first(&service_cidr::ranges(cidrs))?;
+            if ready["status"] != "True" || Some(cidr) == configured {
+                return None;
+            }
+
             let unchanged = Some(Compare {
                 key: key.clone(),
                 expect: Condition::Revision(entry.mod_revision),
             });
-            (ready["status"] == "True" && Some(cidr) != configured)
-                .then_some(ServiceRange { cidr, unchanged })
+            Some(ServiceRange { cidr, unchanged })
         });
+
     configured
         .map(|cidr| ServiceRange {
             cidr,
@@ -80,15 +103,17 @@ fn ranges(call: &RequestContext<'_>, family: IpFamily) -> impl Iterator<Item = S
         .chain(additional)
 }
 
-/// Returns the number of addresses that Services can have: all but the first, and in IPv4 the broadcast address.
+/// Returns the number of addresses that Services can have: all but the first, and in IPv4 the
+/// broadcast address.
 fn host_count(range: IpNet) -> u128 {
-    formats::cidr::last_offset(range).saturating_sub(IpFamily::V4.has(range).into())
+    let broadcast_addresses = u128::from(IpFamily::V4.has(range));
+    formats::cidr::last_offset(range).saturating_sub(broadcast_addresses)
 }
 
 // === impl ServiceRef ===
 
 impl<'a> ServiceRef<'a> {
-    fn of(service: &'a Value) -> ServiceRef<'a> {
+    fn from_service(service: &'a Value) -> ServiceRef<'a> {
         ServiceRef {
             namespace: meta(service, "namespace"),
             name: meta(service, "name"),
@@ -111,7 +136,9 @@ fn release_claims(claims: BTreeSet<String>, txn: &mut Txn) {
         let ip_address =
             storage_keys::service_ip_of(claim.as_bytes()).map(storage_keys::ip_address);
         txn.ops.push(Op::Delete { key: claim.into() });
-        txn.ops.extend(ip_address.map(|key| Op::Delete { key }));
+        if let Some(key) = ip_address {
+            txn.ops.push(Op::Delete { key });
+        }
     }
 }
 
@@ -126,6 +153,7 @@ fn claims_of(service: &Value) -> BTreeSet<String> {
     let mut claims: BTreeSet<String> = addresses
         .map(|address| key(address_claim(address)))
         .collect();
+
     claims.extend(
         node_ports(spec)
             .chain(health_check_port(spec))
@@ -148,24 +176,26 @@ fn health_check_port(spec: &Value) -> Option<u16> {
         .filter(|port| *port > 0)
 }
 
-/// Returns the claim key of an address. It has the canonical form, because an IPv6 address has many spellings.
+/// Returns the claim key of an address. It has the canonical form, because an IPv6 address has many
+/// spellings.
 fn address_claim(address: IpAddr) -> bytes::Bytes {
     storage_keys::service_ip(&address.to_string())
 }
 
-fn kind(service: &Value) -> &str {
+fn service_type(service: &Value) -> &str {
     service["spec"]["type"].as_str().unwrap_or("ClusterIP")
 }
 
 fn needs_node_ports(service: &Value) -> bool {
-    match kind(service) {
+    match service_type(service) {
         "NodePort" => true,
         "LoadBalancer" => service["spec"]["allocateLoadBalancerNodePorts"] != false,
         _ => false,
     }
 }
 
-/// Allocates the addresses and ports of a new or changed service, and releases those that only `old` has.
+/// Allocates the addresses and ports of a new or changed service, and releases the claims that only
+/// `old` needs.
 pub(crate) fn allocate(
     call: &RequestContext<'_>,
     ids: &mut IdGenerator<'_>,
@@ -174,7 +204,7 @@ pub(crate) fn allocate(
     txn: &mut Txn,
 ) -> Result<(), ApiError> {
     let held = old.map(claims_of).unwrap_or_default();
-    let owner = ServiceRef::of(service).to_string();
+    let owner = ServiceRef::from_service(service).to_string();
     let mut claims = ServiceAllocation {
         call,
         held,
@@ -183,36 +213,41 @@ pub(crate) fn allocate(
         taken: BTreeSet::new(),
         errors: Vec::new(),
     };
+
     let malformed = api::kinds::ip_family_errors(&service["spec"]);
-    if kind(service) == "ExternalName" {
+    if service_type(service) == "ExternalName" {
         remove_addresses(object::object_field_mut(service, "spec"));
     } else if !malformed.is_empty() {
         claims.errors = malformed;
     } else {
-        let before = old.map_or(&Value::Null, |old| &old["spec"]);
+        let old_spec = old.map_or(&Value::Null, |old| &old["spec"]);
         let families = call.state.config.families();
-        let fields = ip_families::resolve(&service["spec"], before, &families);
+        let fields = ip_families::resolve(&service["spec"], old_spec, &families);
         match fields.and_then(|fields| claims.addresses(ids, fields)) {
             Ok(fields) => fields.write(object::object_field_mut(service, "spec")),
             Err(error) => claims.errors.push(error),
         }
     }
+
     if needs_node_ports(service) {
         claims.ports(ids, service);
     } else if let Some(old) = old.filter(|old| needs_node_ports(old)) {
         remove_node_ports(object::object_field_mut(service, "spec"), old);
     }
-    if kind(service) == "LoadBalancer" && service["spec"]["externalTrafficPolicy"] == "Local" {
+    if service_type(service) == "LoadBalancer"
+        && service["spec"]["externalTrafficPolicy"] == "Local"
+    {
         claims.health_check_port(ids, service);
     }
+
     if !claims.errors.is_empty() {
         return Err(Status::invalid("", "Service", meta(service, "name"), &claims.errors).into());
     }
 
     let mut unused = claims.held;
     if !unused.is_empty() {
-        let kept = claims_of(service);
-        unused.retain(|claim| !kept.contains(claim));
+        let used = claims_of(service);
+        unused.retain(|claim| !used.contains(claim));
     }
     release_claims(unused, txn);
     Ok(())
@@ -230,7 +265,8 @@ fn remove_addresses(spec: &mut Map<String, Value>) {
     }
 }
 
-/// Removes the node ports of a service that needs none any more. Ports that the request sets itself stay.
+/// Removes the node ports of a service that needs none any more. Ports that the request sets itself
+/// stay.
 fn remove_node_ports(spec: &mut Map<String, Value>, old: &Value) {
     let held: BTreeSet<u64> = node_ports(&old["spec"]).map(u64::from).collect();
     if let Some(Value::Array(ports)) = spec.get_mut("ports") {
@@ -238,7 +274,7 @@ fn remove_node_ports(spec: &mut Map<String, Value>, old: &Value) {
             if port
                 .get("nodePort")
                 .and_then(Value::as_u64)
-                .is_some_and(|p| held.contains(&p))
+                .is_some_and(|number| held.contains(&number))
             {
                 port.remove("nodePort");
             }
@@ -249,9 +285,12 @@ fn remove_node_ports(spec: &mut Map<String, Value>, old: &Value) {
 /// An allocation in progress.
 struct ServiceAllocation<'c, 'w> {
     call: &'c RequestContext<'w>,
+    /// Keys of the claims that the stored service already has.
     held: BTreeSet<String>,
+    /// Value of new claims: `NAMESPACE/NAME` of the service.
     owner: String,
     txn: &'c mut Txn,
+    /// Keys of the claims that this allocation has used so far.
     taken: BTreeSet<String>,
     errors: Vec<FieldError>,
 }
@@ -292,20 +331,24 @@ impl ServiceAllocation<'_, '_> {
         if fields.is_headless() {
             return Ok(fields);
         }
+
         let requested = fields.cluster_ips.clone();
         for (index, family) in fields.families.iter().copied().enumerate() {
             let address = match requested.get(index) {
                 Some(text) => self.check_requested_address(text, family),
                 None => self.free_address(ids, family),
             };
-            let address = address
-                .map_err(|why| FieldError::invalid("spec.clusterIPs", json!(requested), why))?;
+            let address = address.map_err(|error| {
+                FieldError::invalid("spec.clusterIPs", json!(requested), error.to_string())
+            })?;
             if index >= requested.len() {
                 fields.cluster_ips.push(address.to_string());
             }
-            let before = self.txn.ops.len();
+
+            // Only a new claim needs a new IPAddress object.
+            let op_count = self.txn.ops.len();
             self.claim(address_claim(address));
-            if self.txn.ops.len() > before
+            if self.txn.ops.len() > op_count
                 && let Some(owner) = ServiceRef::parse(&self.owner)
             {
                 self.txn.ops.extend(ip_address(
@@ -319,35 +362,37 @@ impl ServiceAllocation<'_, '_> {
         Ok(fields)
     }
 
-    fn check_requested_address(&mut self, text: &str, family: IpFamily) -> Result<IpAddr, String> {
-        let address = text
-            .parse::<IpAddr>()
-            .ok()
-            .filter(|address| family.has(*address));
-        let address =
-            address.ok_or_else(|| format!("failed to allocate IP: not an {family} address"))?;
+    fn check_requested_address(
+        &mut self,
+        text: &str,
+        family: IpFamily,
+    ) -> Result<IpAddr, AddressError> {
+        let address = match text.parse::<IpAddr>() {
+            Ok(address) if family.has(address) => address,
+            _ => return Err(AddressError::WrongFamily(family)),
+        };
+
         let key = address_claim(address);
         // A Service keeps its address while the range is being deleted.
         if !self.held.contains(&*String::from_utf8_lossy(&key)) {
             let is_host = |cidr| {
                 formats::cidr::offset(cidr, address)
-                    .is_some_and(|at| (1..=host_count(cidr)).contains(&at))
+                    .is_some_and(|offset| (1..=host_count(cidr)).contains(&offset))
             };
             let Some(range) = ranges(self.call, family).find(|range| is_host(range.cidr)) else {
                 let valid: Vec<String> = ranges(self.call, family)
                     .map(|range| range.cidr.to_string())
                     .collect();
-                return Err(format!(
-                    "failed to allocate IP {address}: the provided IP is not in the valid range. The range of valid IPs is {}",
-                    valid.join(", ")
-                ));
+                return Err(AddressError::OutOfRange {
+                    address,
+                    ranges: valid.join(", "),
+                });
             };
             self.txn.compares.extend(range.unchanged);
         }
+
         if !self.is_free(&key) {
-            return Err(format!(
-                "failed to allocate IP {address}: provided IP is already allocated"
-            ));
+            return Err(AddressError::InUse(address));
         }
         Ok(address)
     }
@@ -357,54 +402,70 @@ impl ServiceAllocation<'_, '_> {
         &mut self,
         ids: &mut IdGenerator<'_>,
         family: IpFamily,
-    ) -> Result<IpAddr, String> {
-        let found = ranges(self.call, family)
-            .find_map(|range| Some((self.free_address_in(range.cidr, ids)?, range)));
-        let (address, range) = found.ok_or("failed to allocate a serviceIP: range is full")?;
-        self.txn.compares.extend(range.unchanged);
-        Ok(address)
+    ) -> Result<IpAddr, AddressError> {
+        for range in ranges(self.call, family) {
+            if let Some(address) = self.free_address_in(range.cidr, ids) {
+                self.txn.compares.extend(range.unchanged);
+                return Ok(address);
+            }
+        }
+        Err(AddressError::Exhausted)
     }
 
-    /// Returns a free address. The lower part of the range is used last, because users choose their addresses
-    /// there.
+    /// Returns a free address. The lower part of the range is used last, because users choose their
+    /// addresses there.
     fn free_address_in(&self, range: IpNet, ids: &mut IdGenerator<'_>) -> Option<IpAddr> {
         let usable = host_count(range).min(MAX_CANDIDATES as u128) as usize;
-        let lower = (usable / 16).clamp(16, 256).min(usable);
-        let free = |index: usize| {
+        // The size of this static band follows KEP-3070.
+        let static_band = (usable / 16).clamp(16, 256).min(usable);
+        let address_if_free = |index: usize| {
             formats::cidr::nth(range, index as u128 + 1)
                 .filter(|address| self.is_free(&address_claim(*address)))
         };
-        (0..RANDOM_TRIES)
-            .filter(|_| lower < usable)
-            .find_map(|_| free(lower + ids.random_below(usable - lower)))
-            .or_else(|| (lower..usable).chain(0..lower).find_map(free))
+
+        if static_band < usable {
+            for _ in 0..RANDOM_TRIES {
+                let index = static_band + ids.random_below(usable - static_band);
+                if let Some(address) = address_if_free(index) {
+                    return Some(address);
+                }
+            }
+        }
+        (static_band..usable)
+            .chain(0..static_band)
+            .find_map(address_if_free)
     }
 
+    /// Claims the requested node ports, and allocates a node port for each other port of the
+    /// service.
     fn ports(&mut self, ids: &mut IdGenerator<'_>, service: &mut Value) {
         let (first, last) = self.call.state.config.node_ports;
         let Some(Value::Array(ports)) = object::object_field_mut(service, "spec").get_mut("ports")
         else {
             return;
         };
-        // Claim the requested ports before allocating others. Ports with the same number but different protocols
-        // share one claim.
-        let mut by_number: BTreeSet<(u64, String)> = BTreeSet::new();
+
+        // Claim the requested ports before allocating others. Ports with the same number but
+        // different protocols share one claim.
+        let mut seen: BTreeSet<(u64, String)> = BTreeSet::new();
         for (index, port) in ports.iter().enumerate() {
             let Some(number) = port["nodePort"].as_u64().filter(|number| *number > 0) else {
                 continue;
             };
             let path = format!("spec.ports[{index}].nodePort");
             let protocol = port["protocol"].as_str().unwrap_or("TCP").to_owned();
-            let shared = by_number
-                .iter()
-                .any(|(n, p)| *n == number && *p != protocol);
-            by_number.insert((number, protocol));
+            let shares_claim = seen.iter().any(|(seen_number, seen_protocol)| {
+                *seen_number == number && *seen_protocol != protocol
+            });
+            seen.insert((number, protocol));
+
             if number < u64::from(first) || number > u64::from(last) {
                 let why = format!(
-                    "provided port is not in the valid range. The range of valid ports is {first}-{last}"
+                    "provided port is not in the valid range. The range of valid ports is \
+                     {first}-{last}"
                 );
                 self.errors.push(FieldError::invalid(path, number, why));
-            } else if shared {
+            } else if shares_claim {
                 continue;
             } else if self.is_free(&storage_keys::node_port(number as u16)) {
                 self.claim(storage_keys::node_port(number as u16));
@@ -416,6 +477,7 @@ impl ServiceAllocation<'_, '_> {
                 ));
             }
         }
+
         for (index, port) in ports.iter_mut().enumerate() {
             if port["nodePort"].as_u64().unwrap_or(0) > 0 {
                 continue;
@@ -451,6 +513,7 @@ impl ServiceAllocation<'_, '_> {
             Some(port) if self.is_free(&storage_keys::node_port(port)) => Ok(port),
             Some(_) => Err("provided port is already allocated"),
         };
+
         match port {
             Ok(port) => {
                 self.claim(storage_keys::node_port(port));
@@ -469,13 +532,19 @@ impl ServiceAllocation<'_, '_> {
 
     fn free_port(&self, ids: &mut IdGenerator<'_>) -> Option<u16> {
         let (first, last) = self.call.state.config.node_ports;
-        let free = |port: u16| self.is_free(&storage_keys::node_port(port)).then_some(port);
+        let is_free = |port: &u16| self.is_free(&storage_keys::node_port(*port));
         let size = usize::from(last.saturating_sub(first)) + 1;
         // The lowest ports are used last, because users choose their ports there.
-        let band = (size / 32).clamp(16, 128).min(size.saturating_sub(1));
-        (0..RANDOM_TRIES)
-            .find_map(|_| free(first + (band + ids.random_below(size - band)) as u16))
-            .or_else(|| (first..=last).rev().find_map(free))
+        let static_band = (size / 32).clamp(16, 128).min(size.saturating_sub(1));
+
+        for _ in 0..RANDOM_TRIES {
+            let offset = static_band + ids.random_below(size - static_band);
+            let port = first + offset as u16;
+            if is_free(&port) {
+                return Some(port);
+            }
+        }
+        (first..=last).rev().find(is_free)
     }
 }
 

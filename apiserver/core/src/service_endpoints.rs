@@ -13,8 +13,8 @@ use crate::{json_scan, storage_keys};
 /// One endpoint of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
-    /// Node whose tunnel leads to the endpoint. `None` if the endpoint is not a pod; the server then connects
-    /// directly.
+    /// Node whose tunnel leads to the endpoint. `None` if the endpoint is not a pod; the server
+    /// then connects directly.
     pub node: Option<String>,
     /// IP address.
     pub ip: IpAddr,
@@ -22,23 +22,26 @@ pub struct Endpoint {
     pub port: u16,
 }
 
-/// Parses an address to which the server, or a node for it, may connect. Loopback, link-local and multicast
-/// addresses are not allowed.
+/// Parses an address to which the server, or a node for it, may connect. Loopback, link-local and
+/// multicast addresses are not allowed.
 pub(crate) fn parse_reachable_ip(address: &str) -> Option<IpAddr> {
-    let usable = |ip: &IpAddr| {
-        let is_special = match ip {
-            IpAddr::V4(ip) => ip.is_broadcast(),
-            IpAddr::V6(ip) => ip.to_ipv4_mapped().is_some(),
-        };
-        !(is_special
-            || ip.is_loopback()
-            || ip.is_multicast()
-            || ip.is_unspecified()
-            || formats::cidr::may_be_cloud_metadata(*ip))
+    let ip: IpAddr = address.parse().ok()?;
+    let is_special = match ip {
+        IpAddr::V4(ip) => ip.is_broadcast(),
+        IpAddr::V6(ip) => ip.to_ipv4_mapped().is_some(),
     };
-    address.parse().ok().filter(usable)
+    if is_special
+        || ip.is_loopback()
+        || ip.is_multicast()
+        || ip.is_unspecified()
+        || formats::cidr::may_be_cloud_metadata(ip)
+    {
+        return None;
+    }
+    Some(ip)
 }
 
+/// Converts a number to a port; `None` unless it is from 1 to 65535.
 pub(crate) fn as_port(port: Option<u64>) -> Option<u16> {
     port.and_then(|port| u16::try_from(port).ok())
         .filter(|port| *port > 0)
@@ -65,35 +68,39 @@ pub(crate) fn slices(snapshot: &Snapshot, namespace: &str, name: &str) -> Vec<Va
 
 /// Returns the ready endpoints of a service port.
 ///
-/// An endpoint that refers to a pod counts only if the pod has its address. The server connects to it through the
-/// node of the pod. Users who can write EndpointSlices must not be able to choose other addresses in the network of
-/// that node.
+/// An endpoint that refers to a pod counts only if the pod has its address. The server connects to
+/// it through the node of the pod. Users who can write EndpointSlices must not be able to choose
+/// other addresses in the network of that node.
 pub(crate) fn ready_endpoints(
     snapshot: &Snapshot,
     namespace: &str,
     name: &str,
     port: &str,
 ) -> Vec<Endpoint> {
-    let mut found = Vec::new();
+    let mut endpoints = Vec::new();
     for slice in slices(snapshot, namespace, name) {
-        let has_name = |it: &&Value| it["name"].as_str().unwrap_or_default() == port;
+        let has_name =
+            |slice_port: &&Value| slice_port["name"].as_str().unwrap_or_default() == port;
         let number = items(&slice["ports"])
             .iter()
             .find(has_name)
-            .and_then(|it| as_port(it["port"].as_u64()));
+            .and_then(|slice_port| as_port(slice_port["port"].as_u64()));
         let Some(port) = number else { continue };
-        let ready = items(&slice["endpoints"])
-            .iter()
-            .filter(|it| it["conditions"]["ready"] != false);
-        found.extend(ready.filter_map(|endpoint| {
-            let (node, ip) = resolve(snapshot, namespace, endpoint)?;
-            Some(Endpoint { node, ip, port })
-        }));
+
+        for endpoint in items(&slice["endpoints"]) {
+            // An endpoint without the condition counts as ready.
+            if endpoint["conditions"]["ready"] != false
+                && let Some((node, ip)) = resolve(snapshot, namespace, endpoint)
+            {
+                endpoints.push(Endpoint { node, ip, port });
+            }
+        }
     }
-    found
+    endpoints
 }
 
-/// Returns the address of an endpoint and, if it is a pod, the node through which the server connects to it.
+/// Returns the address of an endpoint and, if it is a pod, the node through which the server
+/// connects to it.
 fn resolve(
     snapshot: &Snapshot,
     namespace: &str,
@@ -107,17 +114,19 @@ fn resolve(
     if target["kind"] != kinds::POD.names.kind
         || target["namespace"]
             .as_str()
-            .is_some_and(|it| it != namespace)
+            .is_some_and(|target_namespace| target_namespace != namespace)
     {
         return None;
     }
+
     let pod = object::find(snapshot, "", "pods", namespace, target["name"].as_str()?)?;
     let has_address = pod["status"]["podIP"] == address
         || items(&pod["status"]["podIPs"])
             .iter()
             .any(|ip| ip["ip"] == address);
-    let node = pod["spec"]["nodeName"]
-        .as_str()
-        .filter(|node| has_address && !node.is_empty())?;
+    let node = pod["spec"]["nodeName"].as_str()?;
+    if !has_address || node.is_empty() {
+        return None;
+    }
     Some((Some(node.to_owned()), parse_reachable_ip(address)?))
 }

@@ -1,4 +1,8 @@
 //! Keys and key prefixes in the store.
+//!
+//! An object is stored at `/GROUP/PLURAL/NAMESPACE/NAME`. The core group is called `core`, and a
+//! cluster-scoped object has no namespace segment. A *claim*, below `/claims/`, reserves a value
+//! that must be unique in the cluster, such as a node port.
 
 use bytes::Bytes;
 
@@ -79,8 +83,9 @@ pub fn fence(namespace: &str, name: &str) -> Bytes {
     format!("/fences/{namespace}/{name}").into()
 }
 
-/// Returns the key of the fence of the Lease at `key`; `None` if the key is not that of a Lease.
-pub fn fence_of_lease(key: &[u8]) -> Option<Bytes> {
+/// Returns the key of the fence of the Lease at `key`; `None` if the key does not belong to a
+/// Lease.
+pub fn lease_fence(key: &[u8]) -> Option<Bytes> {
     let lease = std::str::from_utf8(key.strip_prefix(LEASES)?).ok()?;
     Some(format!("/fences/{lease}").into())
 }
@@ -114,8 +119,8 @@ pub const VALIDATING_WEBHOOKS: &[u8] =
 /// Prefix of all CRDs.
 pub const DEFINITIONS: &[u8] = b"/apiextensions.k8s.io/customresourcedefinitions/";
 
-/// Returns the key that every change to the names of custom resources in a group writes. So concurrent changes
-/// conflict.
+/// Returns the key that every change to the names of custom resources in a group writes. So
+/// concurrent changes conflict.
 pub fn crd_names_lock(group: &str) -> Bytes {
     format!("/claims/customnames/{group}").into()
 }

@@ -1,4 +1,5 @@
-//! Objects that the server creates itself. They get defaults, a UID and managed fields like objects from clients.
+//! Objects that the server creates itself. They get defaults, a UID and managed fields like objects
+//! from clients.
 
 use api::managed_fields::{self, BuiltinVersions, ManagerInfo, ManagerOperation};
 use api::registry::Resource;
@@ -28,6 +29,8 @@ pub(crate) fn key(resource: &Resource, object: &Value) -> Bytes {
 pub(crate) fn put_object(resource: &Resource, mut object: Value, uid: &str, now: Timestamp) -> Op {
     object["apiVersion"] = resource.api_version().into_owned().into();
     object["kind"] = resource.kind.clone().into_owned().into();
+
+    // Creation resets the status, so set it aside.
     let status = object::map_of(&mut object).remove("status");
     // Cannot fail for a built-in resource.
     let _ = resource_ops::default(resource, &mut object);
@@ -35,6 +38,7 @@ pub(crate) fn put_object(resource: &Resource, mut object: Value, uid: &str, now:
     if let Some(status) = status {
         object["status"] = status;
     }
+
     update_managed_fields(resource, ObjectPart::Main, None, &mut object, now);
     Op::Put {
         key: key(resource, &object),

@@ -1,8 +1,8 @@
 //! Webhook calls that a plan needs, and their responses.
 //!
-//! Planning does no I/O. When it needs a webhook, it stops with [`WebhookCalls`]. The server makes the calls, then
-//! plans again with the [`WebhookResponses`]. A response belongs to exactly one request body. So after a conflict,
-//! only calls whose content has changed are repeated.
+//! Planning does no I/O. When it needs a webhook, it stops with [`WebhookCalls`]. The server makes
+//! the calls, then plans again with the [`WebhookResponses`]. A response belongs to exactly one
+//! request body. So after a conflict, only calls whose content has changed are repeated.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub struct WebhookCall {
     pub url: String,
     /// How to connect to the host.
     pub route: WebhookRoute,
-    /// CA certificates (PEM) to verify the webhook; empty to use those of the host system.
+    /// CA certificates (PEM) to verify the webhook. If it is empty, the host's CAs are trusted.
     pub ca_bundle: Bytes,
     /// Timeout, including the time to connect.
     pub timeout: Duration,
@@ -79,7 +79,8 @@ pub struct WebhookResponses {
     responses: BTreeMap<CallKey, WebhookResponse>,
 }
 
-/// URL (with the timeout), CA bundle and request of a call. Webhooks with the same URL can trust different CAs.
+/// URL (with the timeout), CA bundle and request of a call. Webhooks with the same URL can trust
+/// different CAs.
 type CallKey = (String, Bytes, Bytes);
 
 // === impl ReviewKind ===
@@ -133,6 +134,8 @@ impl WebhookCall {
     pub fn body(&self, uid: &str) -> Bytes {
         let kind = self.review.kind();
         let api_version = self.review.api_version();
+
+        // The request is already encoded. Replace its opening brace with the envelope and the uid.
         let rest = self.request.get(1..).unwrap_or_default();
         let mut body = format!(
             "{{\"kind\":\"{kind}\",\"apiVersion\":\"{api_version}\",\"request\":{{\"uid\":\"{uid}\""
@@ -147,6 +150,11 @@ impl WebhookCall {
     }
 
     /// Parses the response to a call with this uid.
+    ///
+    /// # Errors
+    ///
+    /// Fails unless the body is a review of the right kind and version, with a `response` for this
+    /// uid.
     pub fn read(&self, uid: &str, body: &[u8]) -> WebhookResponse {
         let document: Value = serde_json::from_slice(body).map_err(|error| {
             WebhookError::Call(format!("webhook response is not valid JSON: {error}"))
@@ -159,12 +167,14 @@ impl WebhookCall {
             };
             return Err(WebhookError::Response(why.to_owned()));
         }
-        let found = response["uid"].as_str().unwrap_or_default();
-        if found != uid {
+
+        let response_uid = response["uid"].as_str().unwrap_or_default();
+        if response_uid != uid {
             return Err(WebhookError::Response(format!(
-                "expected response.uid={uid:?}, got {found:?}"
+                "expected response.uid={uid:?}, got {response_uid:?}"
             )));
         }
+
         let text = |field: &str| document[field].as_str().unwrap_or_default();
         let api_version = text("apiVersion");
         let kind = text("kind");
@@ -172,9 +182,11 @@ impl WebhookCall {
             let version = self.review.api_version();
             let expected = self.review.kind();
             return Err(WebhookError::Response(format!(
-                "expected webhook response of {version}, Kind={expected}, got {api_version}, Kind={kind}"
+                "expected webhook response of {version}, Kind={expected}, got {api_version}, \
+                 Kind={kind}"
             )));
         }
+
         match document {
             Value::Object(mut document) => Ok(document.remove("response").unwrap_or_default()),
             _ => Err(WebhookError::Response(
@@ -289,7 +301,9 @@ mod tests {
         check(
             json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1beta1", "response": response}),
             Err(
-                "received invalid webhook response: expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview, got admission.k8s.io/v1beta1, Kind=AdmissionReview",
+                "received invalid webhook response: expected webhook response of \
+                 admission.k8s.io/v1, Kind=AdmissionReview, got admission.k8s.io/v1beta1, \
+                 Kind=AdmissionReview",
             ),
         );
     }

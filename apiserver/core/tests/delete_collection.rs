@@ -1,4 +1,5 @@
-//! Tests that a large collection is deleted in batches, and that objects which are created meanwhile stay.
+//! Tests that a large collection is deleted in batches, and that objects which are created
+//! meanwhile stay.
 
 use apiserver_core::jwt::SigningKey;
 use apiserver_core::{

@@ -1,4 +1,5 @@
-//! Tests that the planner handles invalid input: creates, updates and patches objects with random damage.
+//! Tests that the planner handles invalid input: creates, updates and patches objects with random
+//! damage.
 
 use apiserver_core::jwt::SigningKey;
 use apiserver_core::{

@@ -6,15 +6,18 @@
 //! - `now SECONDS`: advance the clock.
 //! - `accept TYPE`, `header NAME [VALUE]`: set a header, or remove it.
 //! - `METHOD PATH [BODY]`: send a request.
-//! - `race METHOD PATH [BODY]`: plan a request, but execute it after the next one. Its response is checked; that of
-//!   the other request is in `/first`.
+//! - `race METHOD PATH [BODY]`: plan a request, but execute it after the next one. Its response is
+//!   checked; the response to the other request is in `/first`.
 //! - `-> CODE [TEXT]`: check the status code and the message of the response.
 //! - `PATH = VALUE`, `PATH ~ PART`, `!PATH`: check a field of the response.
 //! - `let NAME = PATH`: store a field, for use as `${NAME}`.
 //! - `webhook URL RESPONSE`: set the response of a webhook. A string is a connection error.
-//! - `called URL…`: check which webhooks the last request has called. Then `/calls` contains the calls.
-//! - `check [DOCUMENT]`: check the aggregated APIs, whose servers respond with this discovery document or not at all.
-//! - `audited`: replace the response with the audit annotations of the last request, for the following checks.
+//! - `called URL…`: check which webhooks the last request has called. Then `/calls` contains the
+//!   calls.
+//! - `check [DOCUMENT]`: check the aggregated APIs, whose servers respond with this discovery
+//!   document or not at all.
+//! - `audited`: replace the response with the audit annotations of the last request, for the
+//!   following checks.
 //! - `strip KEY TEXT`: remove a text from a stored value.
 //! - `reconcile`: reconcile the bootstrap objects, as the leader does while it runs.
 

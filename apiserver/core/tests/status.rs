@@ -101,7 +101,8 @@ fn metadata(uid: &Value, rng: &mut StdRng) -> Option<Value> {
 
 struct Cluster {
     machine: StateMachine,
-    /// Indexes of the initial state. The samples change nothing that their own requests look up there.
+    /// Indexes of the initial state. The samples change nothing that their own requests look up
+    /// there.
     derived: StateIndexes,
     config: ApiServerConfig,
     now: Timestamp,

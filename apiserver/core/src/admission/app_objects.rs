@@ -1,7 +1,8 @@
-//! AppObjects: an App grants its author no permission that they lack. Kubernetes does not have this plugin.
+//! AppObjects: an App grants its author no permission that they lack. Kubernetes does not have this
+//! plugin.
 //!
-//! The App controller may write everything. So each write that a change of an App makes it do is authorized for the
-//! author first, and passes admission as their dry run.
+//! The App controller may write everything. So each write that a change of an App makes it do is
+//! authorized for the author first, and passes admission as their dry run.
 
 mod dry_run;
 mod entry;
@@ -40,7 +41,11 @@ fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
     }
 
     // With the label, the registry need not read the Apps that follow no tag.
-    let label = json!(new["spec"]["follow"].is_object().then_some("true"));
+    let label = if new["spec"]["follow"].is_object() {
+        json!("true")
+    } else {
+        Value::Null
+    };
     set_metadata(new, "labels", follow::LABEL, label);
 
     // No client can name another author, except by a restore.
@@ -79,6 +84,7 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
         let without_status = |_| decode(&json!({"metadata": old["metadata"], "spec": old["spec"]}));
         return check_deletion(call, &decode(old).or_else(without_status)?);
     }
+
     if new["spec"] != old["spec"] {
         let app = decode(new)?;
         check_spec(call, &app)?;
@@ -94,6 +100,7 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
             .warnings
             .extend(check_change(call, &app, &previous)?);
     }
+
     // The garbage collector deletes an App whose owners are gone.
     let owners = |app: &Value| items(&app["metadata"]["ownerReferences"]).to_vec();
     if !old.is_null() && !owners(new).is_empty() && owners(new) != owners(old) {
@@ -117,12 +124,9 @@ fn check_spec(call: &RequestContext<'_>, app: &App) -> Result<(), ApiError> {
     if name_of(app).len() > MAX_NAME {
         errors.push(FieldError::too_long("metadata.name", MAX_NAME));
     }
-    errors.extend(
-        app.spec
-            .validate()
-            .err()
-            .map(|error| entry::field_error("spec.objects", error)),
-    );
+    if let Err(error) = app.spec.validate() {
+        errors.push(entry::field_error("spec.objects", error));
+    }
     for (index, object) in app.spec.objects.iter().enumerate() {
         errors.extend(entry::check_fields(
             &format!("spec.objects[{index}]"),
@@ -142,8 +146,8 @@ fn check_spec(call: &RequestContext<'_>, app: &App) -> Result<(), ApiError> {
     }
 }
 
-/// Checks the creation of an App with its status, whose revisions can have any objects. They are not tried: the
-/// namespace accepts only objects of the restore.
+/// Checks the creation of an App with its status, whose revisions can have any objects. They are
+/// not tried: the namespace accepts only objects of the restore.
 fn check_restore(admission: &Admission<'_>, new: &Value) -> PlanResult<()> {
     if has_all_permissions(admission.call) {
         return Ok(());
@@ -160,7 +164,8 @@ fn has_all_permissions(call: &RequestContext<'_>) -> bool {
     authz::authorize(&call.state, call.user, &everything).allowed()
 }
 
-/// Checks the writes that lead from the `previous` spec to that of `app`. Returns their warnings.
+/// Checks the writes that lead from the `previous` spec to the spec of `app`. Returns their
+/// warnings.
 fn check_change(
     call: &RequestContext<'_>,
     app: &App,
@@ -171,9 +176,11 @@ fn check_change(
         .iter()
         .map(|object| (ObjectId::of(object), object))
         .collect();
-    // The registry replaces the images that these fields name, so changing them is a write to each workload.
+    // The registry replaces the images that these fields name, so changing them is a write to each
+    // workload.
     let is_following = app.spec.follow.values().any(|tag| tag.deploy)
         && (app.spec.follow != previous.follow || app.spec.images != previous.images);
+
     let mut changed = Vec::new();
     for (index, object) in app.spec.objects.iter().enumerate() {
         let entry = Entry::listed(call, app, index, object)?;
@@ -186,18 +193,22 @@ fn check_change(
             }
             continue;
         }
+
         entry.authorize_writes(call, app, earlier.is_none())?;
         authorize_data(call, app, object)?;
-        // Jobs do not run in a rollback, so its Jobs are tried when they are used in another revision.
+        // Jobs do not run in a rollback, so its Jobs are tried when they are used in another
+        // revision.
         let was_tried = is_same && previous.rollback_to.is_none();
         if !(entry.id.is_job() && (was_tried || app.spec.rollback_to.is_some())) {
             grants::check(call, app, previous, &entry)?;
             changed.push(entry);
         }
     }
+
     let removed = deleted_entries(call, app, before.into_values())?;
     check_secrets(call, app, previous)?;
     rollback::check(call, app, previous)?;
+
     changed.sort_by_key(Entry::rank);
     let mut dry_run = DryRun::new(call, app);
     for entry in &changed {
@@ -219,10 +230,12 @@ fn check_deletion(call: &RequestContext<'_>, app: &App) -> PlanResult<()> {
     for entry in &entries {
         dry_run.prune(entry)?;
     }
-    dry_run.finish().map(drop)
+    dry_run.finish()?;
+    Ok(())
 }
 
-/// Returns the entries that are deleted if the App loses these objects. Fails unless the author may delete them.
+/// Returns the entries that are deleted if the App loses these objects. Fails unless the author may
+/// delete them.
 fn deleted_entries<'a>(
     call: &RequestContext<'_>,
     app: &App,
@@ -236,7 +249,8 @@ fn deleted_entries<'a>(
     Ok(entries)
 }
 
-/// Checks the changes of `spec.secrets`. The controller copies from these Secrets, and deletes them in the end.
+/// Checks the changes of `spec.secrets`. The controller copies from these Secrets, and deletes them
+/// in the end.
 fn check_secrets(call: &RequestContext<'_>, app: &App, previous: &AppSpec) -> Result<(), ApiError> {
     let [before, after] = [previous, &app.spec].map(|spec| BTreeSet::from_iter(&spec.secrets));
     for name in before.difference(&after) {
@@ -270,9 +284,10 @@ fn check_secrets(call: &RequestContext<'_>, app: &App, previous: &AppSpec) -> Re
 /// Fails unless the author may read the Secret whose data the controller copies into an object.
 fn authorize_data(call: &RequestContext<'_>, app: &App, object: &Value) -> Result<(), ApiError> {
     let source = object["metadata"]["annotations"][DATA_FROM].as_str();
-    source.map_or(Ok(()), |source| {
-        authorize_secret(call, app, &["get"], source)
-    })
+    match source {
+        Some(source) => authorize_secret(call, app, &["get"], source),
+        None => Ok(()),
+    }
 }
 
 fn authorize_secret(

@@ -1,7 +1,8 @@
-//! AppOwned: a write to an object of an App works, is refused, or warns that the App can undo it. Kubernetes does not
-//! have this plugin.
+//! AppOwned: a write to an object of an App works, is refused, or warns that the App can undo it.
+//! Kubernetes does not have this plugin.
 //!
-//! It protects from mistakes, not from attackers, so the field manager identifies the App controller and its dry runs.
+//! It protects from mistakes, not from attackers, so the field manager identifies the App
+//! controller and its dry runs.
 
 use api::component::json::controller_of;
 use api_typed::app::{APPLIED_DIGEST, CONTROLLER, ObjectId, SERVICE_LABEL, is_stopped, owning_app};
@@ -70,7 +71,8 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
         || (changes("/metadata/ownerReferences") && owning_app(new).is_none())
     {
         Some(format!(
-            "would undo this at once; roll back with {undo}, or change the project and run `orlop deploy`"
+            "would undo this at once; roll back with {undo}, or change the project and run `orlop \
+             deploy`"
         ))
     } else if changes("/spec/paused") && new["spec"]["paused"] == true {
         Some(format!(
@@ -93,38 +95,42 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
         )
     } else if is_deletion && !ObjectId::of(old).is_job() {
         Some(format!(
-            "creates it again; to remove it, take it out of the project and run `orlop deploy`, or remove all with \
-             `{compose} down`"
+            "creates it again; to remove it, take it out of the project and run `orlop deploy`, \
+             or remove all with `{compose} down`"
         ))
+    } else if [spec, "/data", "/metadata/labels"].into_iter().any(changes) {
+        let text = "can undo this in its next revision; to keep it, change the project and run \
+            `orlop deploy`";
+        Some(text.to_owned())
     } else {
-        let text = "can undo this in its next revision; to keep it, change the project and run `orlop deploy`";
-        [spec, "/data", "/metadata/labels"]
-            .into_iter()
-            .any(changes)
-            .then(|| text.to_owned())
+        None
     };
 
     let explain = |text: String| {
-        has_active_owner(call, old, app).then(|| format!("it belongs to app/{app}, which {text}"))
+        if !has_active_owner(call, old, app) {
+            return None;
+        }
+        Some(format!("it belongs to app/{app}, which {text}"))
     };
     if let Some(why) = refusal.and_then(explain) {
         return Err(admission.forbidden(old, why));
     }
-    let warning = warning
-        .filter(|_| !call.user.in_group(CONTROLLERS))
-        .and_then(explain);
-    admission
-        .warnings
-        .extend(warning.map(|text| format!("{}: {text}", ObjectId::of(old))));
+    if let Some(warning) = warning
+        && !call.user.in_group(CONTROLLERS)
+        && let Some(text) = explain(warning)
+    {
+        admission
+            .warnings
+            .push(format!("{}: {text}", ObjectId::of(old)));
+    }
     Ok(())
 }
 
 /// Returns whether the App that controls an object exists, and is not being deleted.
 fn has_active_owner(call: &RequestContext<'_>, owned: &Value, app: &str) -> bool {
     let stored = object::find(call.state.snapshot, GROUP, APPS, call.namespace(), app);
-    stored
-        .zip(controller_of(owned))
-        .is_some_and(|(stored, owner)| {
-            owner["uid"] == meta(&stored, "uid") && meta(&stored, "deletionTimestamp").is_empty()
-        })
+    let (Some(stored), Some(owner)) = (stored, controller_of(owned)) else {
+        return false;
+    };
+    owner["uid"] == meta(&stored, "uid") && meta(&stored, "deletionTimestamp").is_empty()
 }

@@ -1,7 +1,9 @@
-//! AppStatus: only the App controller and administrators write the status of Apps. Kubernetes does not have this plugin.
+//! AppStatus: only the App controller and administrators write the status of Apps. Kubernetes does
+//! not have this plugin.
 //!
-//! RBAC is not enough, since roles with wildcards are common. The status has the digests of the kept revisions and the
-//! objects to prune, so whoever writes it could make the controller write or delete any object of the namespace.
+//! RBAC is not enough, since roles with wildcards are common. The status has the digests of the
+//! kept revisions and the objects to prune, so whoever writes it could make the controller write or
+//! delete any object of the namespace.
 
 use api_typed::app::CONTROLLER;
 

@@ -1,4 +1,5 @@
-//! CertificateApproval: approving a CertificateSigningRequest needs the permission `approve` on its signer.
+//! CertificateApproval: approving a CertificateSigningRequest needs the permission `approve` on its
+//! signer.
 
 use super::plugin::certificates::check_signer_permission;
 use super::plugin::prelude::*;

@@ -1,4 +1,5 @@
-//! CertificateSigning: writing the result of a CertificateSigningRequest needs the permission `sign` on its signer.
+//! CertificateSigning: writing the result of a CertificateSigningRequest needs the permission
+//! `sign` on its signer.
 
 use super::plugin::certificates::check_signer_permission;
 use super::plugin::prelude::*;
@@ -12,13 +13,14 @@ pub const PLUGIN: Plugin = Plugin {
 };
 
 fn validate(admission: &mut Admission<'_>, request: &Value) -> PlanResult<()> {
-    let now = &request["status"];
-    let before = &admission.attributes.old["status"];
-    if now["certificate"] == before["certificate"]
-        && items(&now["conditions"]) == items(&before["conditions"])
+    let new_status = &request["status"];
+    let old_status = &admission.attributes.old["status"];
+    if new_status["certificate"] == old_status["certificate"]
+        && items(&new_status["conditions"]) == items(&old_status["conditions"])
     {
         return Ok(());
     }
+
     // Patches of the status do not parse the spec, so read the signer from the stored object.
     let (_, stored) = admission.call.stored()?;
     check_signer_permission(admission, &stored, "sign", "sign requests with")

@@ -1,4 +1,5 @@
-//! CertificateSubjectRestriction: rejects requests for client certificates with the group `system:masters`.
+//! CertificateSubjectRestriction: rejects requests for client certificates with the group
+//! `system:masters`.
 
 use api::component::certificate_request::CLIENT_SIGNER;
 

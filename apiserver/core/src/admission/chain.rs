@@ -10,11 +10,17 @@ use crate::plan_types::PlanResult;
 
 impl Admission<'_> {
     /// Runs the mutating phase. Returns whether a policy or webhook has changed the object.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first rejection by a plugin, or the webhook calls that must be made first.
     pub fn mutate(&mut self, object: &mut Value) -> PlanResult<bool> {
         self.mutate_once(object)?;
         if !self.reinvocation.start_second_round() {
             return Ok(false);
         }
+
+        // The plugins add their preconditions and writes again in the second round.
         self.txn = Txn::default();
         self.mutate_once(object)?;
         Ok(true)
@@ -30,6 +36,10 @@ impl Admission<'_> {
     }
 
     /// Runs the validating phase. Returns the warnings of both phases.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first rejection by a plugin, or the webhook calls that must be made first.
     pub fn validate(&mut self, object: &Value) -> PlanResult<Vec<String>> {
         for plugin in PLUGINS {
             if (plugin.handles)(self) {
@@ -40,6 +50,10 @@ impl Admission<'_> {
     }
 
     /// Runs both phases, for a request without validation between them. Returns the warnings.
+    ///
+    /// # Errors
+    ///
+    /// Fails if [`Self::mutate`] or [`Self::validate`] fails.
     pub fn admit(mut self, object: &mut Value) -> PlanResult<Vec<String>> {
         self.mutate(object)?;
         self.validate(object)

@@ -1,4 +1,5 @@
-//! ClusterTrustBundleAttest: writing the ClusterTrustBundle of a signer needs the permission `attest` on that signer.
+//! ClusterTrustBundleAttest: writing the ClusterTrustBundle of a signer needs the permission
+//! `attest` on that signer.
 
 use super::plugin::certificates::check_signer_permission;
 use super::plugin::prelude::*;

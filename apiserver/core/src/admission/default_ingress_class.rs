@@ -9,12 +9,16 @@ pub const PLUGIN: Plugin = Plugin {
     ..Plugin::NO_OP
 };
 
-const DEFAULT: &[&str] = &["ingressclass.kubernetes.io/is-default-class"];
+const DEFAULT_CLASS_ANNOTATIONS: &[&str] = &["ingressclass.kubernetes.io/is-default-class"];
 
 fn mutate(admission: &mut Admission<'_>, ingress: &mut Value) -> PlanResult<()> {
     if ingress["spec"]["ingressClassName"].is_null()
         && ingress["metadata"]["annotations"]["kubernetes.io/ingress.class"].is_null()
-        && let Some(class) = default_class(admission.call, kinds::INGRESS_CLASS, DEFAULT)
+        && let Some(class) = default_class(
+            admission.call,
+            kinds::INGRESS_CLASS,
+            DEFAULT_CLASS_ANNOTATIONS,
+        )
     {
         object::object_field_mut(ingress, "spec").insert("ingressClassName".into(), class.into());
     }

@@ -1,4 +1,5 @@
-//! DefaultTolerationSeconds: keeps pods on a node for some time after it becomes not ready or unreachable.
+//! DefaultTolerationSeconds: keeps pods on a node for some time after it becomes not ready or
+//! unreachable.
 
 use api::component::taints::{NOT_READY, UNREACHABLE};
 
@@ -22,7 +23,12 @@ fn mutate(admission: &mut Admission<'_>, pod: &mut Value) -> PlanResult<()> {
             matches_key && matches!(toleration["effect"].as_str(), None | Some("" | "NoExecute"))
         });
         if !tolerated {
-            let toleration = json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds});
+            let toleration = json!({
+                "key": key,
+                "operator": "Exists",
+                "effect": "NoExecute",
+                "tolerationSeconds": seconds,
+            });
             object::append(
                 object::object_field_mut(pod, "spec"),
                 "tolerations",

@@ -1,7 +1,8 @@
-//! DenyServiceExternalIPs: rejects new external IPs of Services, unless the administrator has allowed their network.
+//! DenyServiceExternalIPs: rejects new external IPs of Services, unless the administrator has
+//! allowed their network.
 //!
-//! All nodes send connections for an external IP to the Service. So whoever can create a Service could intercept the
-//! cluster's traffic to any address (CVE-2020-8554).
+//! All nodes send connections for an external IP to the Service. So whoever can create a Service
+//! could intercept the cluster's traffic to any address (CVE-2020-8554).
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -20,15 +21,17 @@ fn validate(admission: &mut Admission<'_>, service: &Value) -> PlanResult<()> {
         ip.parse::<IpAddr>()
             .is_ok_and(|ip| networks.iter().any(|network| network.contains(&ip)))
     };
-    let before = external_ips(admission.attributes.old);
+
+    let old_ips = external_ips(admission.attributes.old);
     let denied = external_ips(service)
         .into_iter()
-        .find(|ip| !before.contains(ip) && !is_allowed(ip));
+        .find(|ip| !old_ips.contains(ip) && !is_allowed(ip));
     let Some(ip) = denied else { return Ok(()) };
 
-    let prefix = if ip.contains(':') { 128 } else { 32 };
+    let prefix_length = if ip.contains(':') { 128 } else { 32 };
     let why = format!(
-        "Use of external IPs is denied by admission control; use the type LoadBalancer, or start the servers with --allow-external-ips {ip}/{prefix}"
+        "Use of external IPs is denied by admission control; use the type LoadBalancer, or start \
+         the servers with --allow-external-ips {ip}/{prefix_length}"
     );
     Err(admission.forbidden(service, why))
 }

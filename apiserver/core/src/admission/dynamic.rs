@@ -1,4 +1,7 @@
-//! What the plugins for policies and webhooks share. Without policies and webhooks, they only check empty indexes.
+//! Dynamic admission: the code that the plugins for policies and webhooks share.
+//!
+//! A policy or webhook may match another version of a resource than the client has requested.
+//! [`Matcher`] finds that version, and [`versions`] converts the object to it and back.
 
 use api::registry::Resource;
 
@@ -20,7 +23,7 @@ pub(super) struct Matcher<'a> {
     /// Namespace of the object; null for cluster-scoped objects.
     namespace: Value,
     /// Other resources that serve the same objects.
-    others: Vec<ServedResource>,
+    equivalents: Vec<ServedResource>,
 }
 
 /// Whether a mutating policy or webhook could apply to a request.
@@ -49,11 +52,12 @@ impl<'a> Matcher<'a> {
             namespace: namespace
                 .and_then(|namespace| object::parse(&namespace))
                 .unwrap_or_default(),
-            others: call.state.equivalent_resources(call.served),
+            equivalents: call.state.equivalent_resources(call.served),
         }
     }
 
-    /// Returns the version of the resource that a policy or webhook matches; `None` if it does not match.
+    /// Returns the version of the resource that a policy or webhook matches; `None` if it does not
+    /// match.
     pub fn matching_version(
         &self,
         constraints: &MatchConstraints,
@@ -64,18 +68,21 @@ impl<'a> Matcher<'a> {
         {
             return None;
         }
-        constraints.matching_version(&self.attributes, &self.others())
+        constraints.matching_version(&self.attributes, &self.equivalents())
     }
 
     /// Whether the `matchResources` of a binding match.
     pub fn matches_binding(&self, constraints: &MatchConstraints, object: &Value) -> bool {
         constraints.selects(&self.attributes, object, &self.namespace)
             && constraints
-                .matched_or_all(&self.attributes, &self.others())
+                .matched_or_all(&self.attributes, &self.equivalents())
                 .is_some()
     }
 
-    fn others(&self) -> Vec<&Resource> {
-        self.others.iter().map(|other| &**other).collect()
+    fn equivalents(&self) -> Vec<&Resource> {
+        self.equivalents
+            .iter()
+            .map(std::ops::Deref::deref)
+            .collect()
     }
 }

@@ -1,7 +1,9 @@
-//! ImageArchitectures: annotates a pod with the architectures that all its images of the cluster have, for the scheduler.
+//! ImageArchitectures: tells the scheduler on which CPU architectures a pod can run. The annotation
+//! lists the architectures that all of the pod's images from the cluster's registry support.
 //! Kubernetes has no such plugin.
 //!
-//! A node affinity would do too, but it is immutable: applying the manifest of a pod again would then fail.
+//! A node affinity would do too, but it is immutable: applying the manifest of a pod again would
+//! then fail.
 
 use std::collections::BTreeSet;
 
@@ -43,10 +45,11 @@ fn mutate(admission: &mut Admission<'_>, pod: &mut Value) -> PlanResult<()> {
 
     // An annotation of the user stays, such as for nodes that emulate another architecture.
     if let Some(common) = known.reduce(|common, other| &common & &other) {
+        let common: Vec<_> = common.into_iter().collect();
         let annotations = object::map_field_mut(object::meta_mut(pod), "annotations");
         annotations
             .entry(ARCHITECTURES)
-            .or_insert(Vec::from_iter(common).join(",").into());
+            .or_insert(common.join(",").into());
     }
     Ok(())
 }

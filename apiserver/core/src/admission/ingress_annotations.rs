@@ -1,5 +1,6 @@
-//! IngressAnnotations: warns about the annotations of an Ingress that Orlop does not obey, and about a missing class.
-//! It also warns about restrictions of access on a Service or an IngressClass. Kubernetes has no such plugin.
+//! IngressAnnotations: warns about the annotations of an Ingress that Orlop does not obey, and
+//! about a missing class. It also warns about restrictions of access on a Service or an
+//! IngressClass. Kubernetes has no such plugin.
 
 use annotations_core::class::{self, CLASS_ANNOTATION, Class, IS_DEFAULT, NotServed};
 use annotations_core::reading::{Finding, is_service_middlewares, misplaced, read};
@@ -8,8 +9,10 @@ use super::plugin::prelude::*;
 use crate::{json_scan, storage_keys};
 
 pub const PLUGIN: Plugin = Plugin {
-    handles: |it| {
-        it.writes(kinds::INGRESS) || it.writes(kinds::SERVICE) || it.writes(kinds::INGRESS_CLASS)
+    handles: |admission| {
+        admission.writes(kinds::INGRESS)
+            || admission.writes(kinds::SERVICE)
+            || admission.writes(kinds::INGRESS_CLASS)
     },
     validate,
     ..Plugin::NO_OP
@@ -22,26 +25,28 @@ fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
     let annotations = &object["metadata"]["annotations"];
     let pairs = annotations.as_object().into_iter().flatten();
     let pairs = pairs.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)));
+
     if !admission.writes(kinds::INGRESS) {
         let is_service = admission.writes(kinds::SERVICE);
         let advice =
             "an Ingress or route that uses the object is blocked unless it has the annotation too";
-        let found = misplaced(
+        let findings = misplaced(
             pairs,
             |key, _| is_service && is_service_middlewares(key),
             advice,
         );
-        admission.warnings.extend(found.map(|it| {
+        admission.warnings.extend(findings.map(|finding| {
             format!(
                 "{} restricts nothing on this kind: {}",
-                it.subject, it.reason
+                finding.subject, finding.reason
             )
         }));
         return Ok(());
     }
-    let field = object["spec"]["ingressClassName"].as_str();
+
+    let class_name = object["spec"]["ingressClassName"].as_str();
     let classes = classes(admission.call);
-    match class::dialect(field, annotations[CLASS_ANNOTATION].as_str(), &classes) {
+    match class::dialect(class_name, annotations[CLASS_ANNOTATION].as_str(), &classes) {
         Ok(dialect) => {
             let mut findings = read(pairs, dialect).findings;
             findings.sort_by_key(|finding| !finding.blocks());

@@ -1,4 +1,5 @@
-//! LimitRanger: default requests and limits of containers, and limits for containers, pods and claims.
+//! LimitRanger: default requests and limits of containers, and limits for containers, pods and
+//! claims.
 
 use std::collections::BTreeSet;
 
@@ -73,19 +74,9 @@ fn limit_ranges(call: &RequestContext<'_>) -> Result<Vec<Value>, ApiError> {
 /// Adds the default requests and limits to the containers of a pod.
 fn apply_defaults(call: &RequestContext<'_>, pod: &mut Value) -> Result<(), ApiError> {
     for range in limit_ranges(call)? {
-        let defaults = |field: &str| -> Map<String, Value> {
-            let limits = items(&range["spec"]["limits"])
-                .iter()
-                .filter(|limit| limit["type"] == "Container");
-            let amounts = limits
-                .filter_map(|limit| limit[field].as_object())
-                .flatten();
-            amounts
-                .map(|(name, amount)| (name.clone(), amount.clone()))
-                .collect()
-        };
-        let requests = defaults("defaultRequest");
-        let limits = defaults("default");
+        let requests = container_defaults(&range, "defaultRequest");
+        let limits = container_defaults(&range, "default");
+
         let mut notes = Vec::new();
         for (list, list_kind) in [
             ("containers", "container"),
@@ -110,6 +101,7 @@ fn apply_defaults(call: &RequestContext<'_>, pod: &mut Value) -> Result<(), ApiE
                 }
             }
         }
+
         if !notes.is_empty() {
             let text = format!("LimitRanger plugin set: {}", notes.join("; "));
             object::map_field_mut(meta_mut(pod), "annotations")
@@ -119,21 +111,38 @@ fn apply_defaults(call: &RequestContext<'_>, pod: &mut Value) -> Result<(), ApiE
     Ok(())
 }
 
+/// Returns the amounts in `field` of all entries for containers in a LimitRange.
+fn container_defaults(range: &Value, field: &str) -> Map<String, Value> {
+    let mut defaults = Map::new();
+    for limit in items(&range["spec"]["limits"]) {
+        if limit["type"] == "Container"
+            && let Some(amounts) = limit[field].as_object()
+        {
+            defaults.extend(amounts.clone());
+        }
+    }
+    defaults
+}
+
 /// Adds missing limits or requests to a container. Returns the names of the added resources.
 fn add_missing(container: &mut Value, field: &str, defaults: &Map<String, Value>) -> Vec<String> {
-    let Some(container) = container.as_object_mut().filter(|_| !defaults.is_empty()) else {
+    if defaults.is_empty() {
+        return Vec::new();
+    }
+    let Some(container) = container.as_object_mut() else {
         return Vec::new();
     };
+
     let present = object::map_field_mut(object::map_field_mut(container, "resources"), field);
     let missing: BTreeSet<&String> = defaults
         .keys()
         .filter(|name| !present.contains_key(*name))
         .collect();
-    let set: Vec<String> = missing.into_iter().cloned().collect();
-    for name in &set {
+    let added: Vec<String> = missing.into_iter().cloned().collect();
+    for name in &added {
         present.insert(name.clone(), defaults[name].clone());
     }
-    set
+    added
 }
 
 /// Checks the requests and limits of a pod against one entry of a LimitRange.
@@ -182,21 +191,22 @@ fn check_claim(claim: &Value, limit: &Value, errors: &mut Vec<String>) {
         requests,
         limits: ResourceList::new(),
     };
-    for (name, least) in amounts(&limit["min"]) {
-        errors.extend(usage.at_least(name, least));
+    for (name, min) in amounts(&limit["min"]) {
+        errors.extend(usage.min_violation(name, min));
     }
-    for (name, most) in amounts(&limit["max"]) {
-        let about = format!("maximum {name} usage per {TYPE} is {most}");
+    for (name, max) in amounts(&limit["max"]) {
+        let constraint = format!("maximum {name} usage per {TYPE} is {max}");
         match usage.requests.get(name) {
-            None => errors.push(format!("{about}.  No request is specified")),
-            Some(request) if *request > most => {
-                errors.push(format!("{about}, but request is {request}"))
+            None => errors.push(format!("{constraint}.  No request is specified")),
+            Some(request) if *request > max => {
+                errors.push(format!("{constraint}, but request is {request}"))
             }
             Some(_) => {}
         }
     }
 }
 
+/// Fails with the distinct `errors`, if there are any.
 fn reject(call: &RequestContext<'_>, new: &Value, errors: Vec<String>) -> Result<(), ApiError> {
     let mut distinct: Vec<String> = Vec::new();
     for error in errors {
@@ -205,6 +215,7 @@ fn reject(call: &RequestContext<'_>, new: &Value, errors: Vec<String>) -> Result
             distinct.push(error);
         }
     }
+
     match distinct.as_slice() {
         [] => Ok(()),
         [only] => Err(call.forbidden(meta(new, "name"), only)),
@@ -217,71 +228,77 @@ fn reject(call: &RequestContext<'_>, new: &Value, errors: Vec<String>) -> Result
 impl Usage<'_> {
     /// Checks requests and limits against one entry of a LimitRange.
     fn check(&self, limit: &Value, errors: &mut Vec<String>) {
-        for (name, least) in amounts(&limit["min"]) {
-            errors.extend(self.at_least(name, least));
+        for (name, min) in amounts(&limit["min"]) {
+            errors.extend(self.min_violation(name, min));
         }
-        for (name, most) in amounts(&limit["max"]) {
-            errors.extend(self.at_most(name, most));
+        for (name, max) in amounts(&limit["max"]) {
+            errors.extend(self.max_violation(name, max));
         }
         for (name, ratio) in amounts(&limit["maxLimitRequestRatio"]) {
-            errors.extend(self.within_ratio(name, ratio));
+            errors.extend(self.ratio_violation(name, ratio));
         }
     }
 
-    fn at_least(&self, name: &str, least: Quantity) -> Option<String> {
+    fn min_violation(&self, name: &str, min: Quantity) -> Option<String> {
         let Self {
             kind,
             requests,
             limits,
         } = self;
-        let about = format!("minimum {name} usage per {kind} is {least}");
+        let constraint = format!("minimum {name} usage per {kind} is {min}");
         let Some(request) = requests.get(name) else {
-            return Some(format!("{about}.  No request is specified"));
+            return Some(format!("{constraint}.  No request is specified"));
         };
-        if *request < least {
-            return Some(format!("{about}, but request is {request}"));
+        if *request < min {
+            return Some(format!("{constraint}, but request is {request}"));
         }
-        let limit = limits.get(name).filter(|limit| **limit < least)?;
-        Some(format!("{about}, but limit is {limit}"))
+        let limit = limits.get(name).filter(|limit| **limit < min)?;
+        Some(format!("{constraint}, but limit is {limit}"))
     }
 
-    fn at_most(&self, name: &str, most: Quantity) -> Option<String> {
+    fn max_violation(&self, name: &str, max: Quantity) -> Option<String> {
         let Self {
             kind,
             requests,
             limits,
         } = self;
-        let about = format!("maximum {name} usage per {kind} is {most}");
+        let constraint = format!("maximum {name} usage per {kind} is {max}");
         let Some(limit) = limits.get(name) else {
-            return Some(format!("{about}.  No limit is specified"));
+            return Some(format!("{constraint}.  No limit is specified"));
         };
-        if *limit > most {
-            return Some(format!("{about}, but limit is {limit}"));
+        if *limit > max {
+            return Some(format!("{constraint}, but limit is {limit}"));
         }
-        let request = requests.get(name).filter(|request| **request > most)?;
-        Some(format!("{about}, but request is {request}"))
+        let request = requests.get(name).filter(|request| **request > max)?;
+        Some(format!("{constraint}, but request is {request}"))
     }
 
-    fn within_ratio(&self, name: &str, most: Quantity) -> Option<String> {
+    fn ratio_violation(&self, name: &str, max: Quantity) -> Option<String> {
         let Self {
             kind,
             requests,
             limits,
         } = self;
-        let about = format!("{name} max limit to request ratio per {kind} is {most}, but");
-        let set = |amounts: &ResourceList| {
+        let constraint = format!("{name} max limit to request ratio per {kind} is {max}, but");
+        let nonzero_amount = |amounts: &ResourceList| {
             amounts
                 .get(name)
                 .copied()
                 .filter(|amount| !amount.is_zero())
         };
-        let Some(request) = set(requests) else {
-            return Some(format!("{about} no request is specified or request is 0"));
+        let Some(request) = nonzero_amount(requests) else {
+            return Some(format!(
+                "{constraint} no request is specified or request is 0"
+            ));
         };
-        let Some(limit) = set(limits) else {
-            return Some(format!("{about} no limit is specified or limit is 0"));
+        let Some(limit) = nonzero_amount(limits) else {
+            return Some(format!("{constraint} no limit is specified or limit is 0"));
         };
+
         let ratio = limit.as_f64() / request.as_f64();
-        (ratio > most.as_f64()).then(|| format!("{about} provided ratio is {ratio:.6}"))
+        if ratio > max.as_f64() {
+            return Some(format!("{constraint} provided ratio is {ratio:.6}"));
+        }
+        None
     }
 }

@@ -23,7 +23,7 @@ enum MutationError {
     #[error("failed to configure policy: {0}")]
     Policy(#[from] InvalidExpression),
     #[error("failed to configure binding: {0}")]
-    Binding(String),
+    Binding(params::ParamsError),
     #[error(transparent)]
     Conditions(#[from] ConditionErrors),
     #[error(transparent)]
@@ -46,6 +46,7 @@ fn mutate(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
     if object.is_null() {
         return Ok(());
     }
+
     let matcher = Matcher::new(admission);
     let policies = admission
         .call
@@ -66,6 +67,7 @@ fn mutate(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
         {
             continue;
         }
+
         let result = match apply(
             &matcher,
             policy,
@@ -99,8 +101,8 @@ fn apply(
     let compiled = policy.compiled()?;
     let parameters =
         params::collect(matcher.call, policy, binding).map_err(MutationError::Binding)?;
-    let request_kind = RequestKind::of(matcher.call, objects.resource);
-    let mut input = CelInput::of_policy(matcher, objects);
+    let request_kind = RequestKind::for_resource(matcher.call, objects.resource);
+    let mut input = CelInput::for_policy(matcher, objects);
     for params in &parameters {
         apply_mutations(compiled, &mut input, params, request_kind)?;
     }
@@ -120,30 +122,28 @@ fn apply_mutations(
     {
         return Ok(());
     }
+
     let mut budget = CelBudget::new();
     for mutation in &compiled.mutations {
         let patch = evaluate_patch(mutation, compiled, input, params, &mut budget)?;
         let object = input.object_mut();
-        match mutation.is_patch {
-            true => {
-                let mut patched = object.clone();
-                match api::patch::json(&mut patched, &patch) {
-                    Ok(()) => *object = patched,
-                    // A `test` operation is a condition for the whole patch.
-                    Err(api::patch::PatchError::TestFailed(_)) => {}
-                    Err(error) => return Err(error.into()),
-                }
+        if mutation.is_patch {
+            let mut patched = object.clone();
+            match api::patch::json(&mut patched, &patch) {
+                Ok(()) => *object = patched,
+                // A `test` operation is a condition for the whole patch.
+                Err(api::patch::PatchError::TestFailed(_)) => {}
+                Err(error) => return Err(error.into()),
             }
-            false => {
-                let names = ["apiVersion", "kind", "metadata"].map(|field| object[field].clone());
-                let schema = request_kind.schema.ok_or_else(|| MutationError::NoType {
-                    group: request_kind.group.to_owned(),
-                    version: request_kind.version.to_owned(),
-                    kind: request_kind.kind.to_owned(),
-                })?;
-                *object = managed_fields::merge_only(request_kind.schemas, schema, object, &patch);
-                check_identity(&names, object)?;
-            }
+        } else {
+            let identity = ["apiVersion", "kind", "metadata"].map(|field| object[field].clone());
+            let schema = request_kind.schema.ok_or_else(|| MutationError::NoType {
+                group: request_kind.group.to_owned(),
+                version: request_kind.version.to_owned(),
+                kind: request_kind.kind.to_owned(),
+            })?;
+            *object = managed_fields::merge_only(request_kind.schemas, schema, object, &patch);
+            check_identity(&identity, object)?;
         }
     }
     Ok(())
@@ -170,12 +170,12 @@ fn check_identity(
     [version, kind, metadata]: &[Value; 3],
     object: &Value,
 ) -> Result<(), MutationError> {
-    let same = object["apiVersion"] == *version
+    let is_unchanged = object["apiVersion"] == *version
         && object["kind"] == *kind
         && ["name", "namespace", "uid"]
             .iter()
             .all(|field| object["metadata"][*field] == metadata[*field]);
-    if same {
+    if is_unchanged {
         Ok(())
     } else {
         Err(MutationError::Identity)

@@ -1,4 +1,5 @@
-//! MutatingAdmissionWebhook: calls the matching webhooks one after the other. Each may patch the object.
+//! MutatingAdmissionWebhook: calls the matching webhooks one after the other. Each may patch the
+//! object.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -25,14 +26,8 @@ const MUTATION_PREFIX: &str = "mutation.webhook.admission.k8s.io/";
 
 fn mutate(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
     let matcher = Matcher::new(admission);
-    for (index, hook) in admission
-        .call
-        .state
-        .derived
-        .webhooks()
-        .mutating()
-        .enumerate()
-    {
+    let webhooks = admission.call.state.derived.webhooks();
+    for (index, hook) in webhooks.mutating().enumerate() {
         let mutator = Mutator::Webhook(index);
         if !admission.reinvocation.should_run(mutator, object) {
             continue;
@@ -40,11 +35,16 @@ fn mutate(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
         let Some(objects) = matcher.match_webhook(hook, object)? else {
             continue;
         };
+
         let position = format!("round_{}_index_{index}", admission.reinvocation.round());
         let result = call_webhook(&matcher, hook, objects, &position);
         if matcher.call.audit.is_enabled() {
             let mutated = matches!(&result, Ok(Some(changed)) if changed != object);
-            let value = json!({"configuration": hook.configuration, "webhook": hook.name, "mutated": mutated});
+            let value = json!({
+                "configuration": hook.configuration,
+                "webhook": hook.name,
+                "mutated": mutated,
+            });
             matcher
                 .call
                 .audit
@@ -57,8 +57,8 @@ fn mutate(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
     Ok(())
 }
 
-/// Calls one webhook. Returns the patched object; `None` if there is no patch. `position` identifies the call in
-/// audit annotations.
+/// Calls one webhook. Returns the patched object; `None` if there is no patch. `position`
+/// identifies the call in audit annotations.
 fn call_webhook(
     matcher: &Matcher<'_>,
     hook: &AdmissionWebhook,
@@ -73,6 +73,7 @@ fn call_webhook(
             return Err(PlanError::NeedsWebhooks(WebhookCalls { calls: vec![call] }));
         }
     };
+
     let (response, patch) =
         match response.and_then(|response| Ok((response, parse_patch(response)?))) {
             Ok(parsed) => parsed,
@@ -86,11 +87,16 @@ fn call_webhook(
             }
         };
     check_allowed(matcher.call, hook, response)?;
+
     let Some(patch) = patch else { return Ok(None) };
     let patched = matcher.decode_changed(matched, apply(hook, object, &patch)?)?;
     if matcher.call.audit.is_enabled() {
-        let value = json!({"configuration": hook.configuration, "webhook": hook.name, "patch": patch,
-            "patchType": "JSONPatch"});
+        let value = json!({
+            "configuration": hook.configuration,
+            "webhook": hook.name,
+            "patch": patch,
+            "patchType": "JSONPatch",
+        });
         matcher
             .call
             .audit
@@ -134,17 +140,17 @@ fn parse_patch(response: &Value) -> Result<Option<Value>, WebhookError> {
         .map_err(|error| undecodable(error.to_string()))?;
     let patch: Value =
         serde_json::from_slice(&bytes).map_err(|error| undecodable(error.to_string()))?;
-    Ok(Some(patch).filter(|patch| {
-        patch
-            .as_array()
-            .is_none_or(|operations| !operations.is_empty())
-    }))
+    if patch.as_array().is_some_and(Vec::is_empty) {
+        return Ok(None);
+    }
+    Ok(Some(patch))
 }
 
 fn apply(hook: &AdmissionWebhook, mut object: Value, patch: &Value) -> Result<Value, PlanError> {
     if object.is_null() {
         let why = format!(
-            "admission webhook {:?} attempted to modify the object, which is not supported for this operation",
+            "admission webhook {:?} attempted to modify the object, which is not supported for \
+             this operation",
             hook.name
         );
         return Err(errors::internal(&why).into());

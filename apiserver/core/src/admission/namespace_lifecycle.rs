@@ -1,4 +1,5 @@
-//! NamespaceLifecycle: rejects new objects in missing and terminating namespaces, and protects system namespaces.
+//! NamespaceLifecycle: rejects new objects in missing and terminating namespaces, and protects
+//! system namespaces.
 
 use api::status::{GroupResource, Status};
 use store_core::{Compare, Condition, Txn};
@@ -13,7 +14,7 @@ pub const PLUGIN: Plugin = Plugin {
 };
 
 /// Namespaces that cannot be deleted.
-const IMMORTAL: &[&str] = &["default", "kube-system", "kube-public"];
+const PROTECTED_NAMESPACES: &[&str] = &["default", "kube-system", "kube-public"];
 
 fn handles(admission: &Admission<'_>) -> bool {
     (admission.attributes.operation == AdmissionOperation::Create
@@ -26,7 +27,7 @@ fn mutate(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
         AdmissionOperation::Create => {
             Ok(check_namespace(admission.call, object, &mut admission.txn)?)
         }
-        _ if IMMORTAL.contains(&admission.attributes.name) => {
+        _ if PROTECTED_NAMESPACES.contains(&admission.attributes.name) => {
             Err(admission.forbidden(object, "this namespace may not be deleted"))
         }
         _ => Ok(()),
@@ -46,6 +47,7 @@ fn check_namespace(call: &RequestContext<'_>, new: &Value, txn: &mut Txn) -> Res
         .snapshot
         .get(&key)
         .ok_or_else(|| Status::not_found(namespaces, name))?;
+
     if json_scan::has_rare_field(&entry.value(), &["metadata", "deletionTimestamp"]) {
         let why = format!(
             "unable to create new content in namespace {name} because it is being terminated"
@@ -57,6 +59,8 @@ fn check_namespace(call: &RequestContext<'_>, new: &Value, txn: &mut Txn) -> Res
         );
         return Err(status.into());
     }
+
+    // The commit fails if the deletion of the namespace begins in the meantime.
     txn.compares.push(Compare {
         key,
         expect: Condition::Revision(entry.mod_revision),

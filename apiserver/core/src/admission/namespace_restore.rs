@@ -1,5 +1,6 @@
-//! NamespaceRestore: rejects new objects that the unfinished restore of their namespace must create first, pods whose
-//! claims do not have their data yet, and revisions of Apps while data is replaced. Kubernetes does not have this plugin.
+//! NamespaceRestore: rejects new objects that the unfinished restore of their namespace must create
+//! first, pods whose claims do not have their data yet, and revisions of Apps while data is
+//! replaced. Kubernetes does not have this plugin.
 
 use admin_types::restore::{RESTORING, RestoreLock};
 
@@ -28,18 +29,20 @@ fn handles(admission: &Admission<'_>) -> bool {
         && !admission.is_restore
 }
 
-/// NamespaceLifecycle makes the commit depend on the revision of the Namespace, so no request misses a new lock.
+/// NamespaceLifecycle makes the commit depend on the revision of the Namespace, so no request
+/// misses a new lock.
 fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let name = admission.call.namespace();
     let stored = admission.stored(kinds::NAMESPACE, name);
-    let locked =
-        stored.filter(|it| json_scan::has_rare_field(it, &["metadata", "annotations", RESTORING]));
-    let Some(lock) = locked.and_then(|it| RestoreLock::of(&object::parse(&it)?)) else {
+    let locked = stored
+        .filter(|json| json_scan::has_rare_field(json, &["metadata", "annotations", RESTORING]));
+    let Some(lock) = locked.and_then(|json| RestoreLock::of(&object::parse(&json)?)) else {
         return Ok(());
     };
+
     let is_update = admission.attributes.operation == AdmissionOperation::Update;
     let replaces_data = !lock.command.is_empty() && !lock.has_data;
-    let what = match claims_of(admission, new)
+    let obstacle = match claims_of(admission, new)
         .into_iter()
         .find(|claim| lock.claims.contains(*claim))
     {
@@ -54,7 +57,7 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
         None => return Ok(()),
     };
     let why = format!(
-        "namespace {name} is being restored, and {what}; try again later, or, {}",
+        "namespace {name} is being restored, and {obstacle}; try again later, or, {}",
         lock.advice(name)
     );
     Err(admission.forbidden(new, why))
@@ -65,15 +68,17 @@ fn claims_of<'a>(admission: &Admission<'_>, new: &'a Value) -> Vec<&'a str> {
     if admission.creates(kinds::PERSISTENT_VOLUME_CLAIM) {
         return vec![meta(new, "name")];
     }
-    let volumes = items(&new["spec"]["volumes"])
+    if !admission.creates(kinds::POD) {
+        return Vec::new();
+    }
+    items(&new["spec"]["volumes"])
         .iter()
-        .filter(|_| admission.creates(kinds::POD));
-    volumes
         .filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())
         .collect()
 }
 
-/// Returns whether a controller derives the object from others. A restore creates owners after their dependents.
+/// Returns whether a controller derives the object from others. A restore creates owners after
+/// their dependents.
 fn is_from_controller(admission: &Admission<'_>, new: &Value) -> bool {
     items(&new["metadata"]["ownerReferences"]).iter().any(|owner| owner["controller"] == true)
         || admission.call.resource.behavior.expires

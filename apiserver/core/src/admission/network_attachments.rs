@@ -1,5 +1,6 @@
-//! NetworkAttachments: annotates a pod with what its interfaces on the LAN need, for the scheduler, and keeps its networks
-//! and the annotations for the scheduler from changing (ADR 083). Kubernetes has no such plugin.
+//! NetworkAttachments: annotates a pod with what its interfaces on the LAN need, for the scheduler,
+//! and keeps its networks and the annotations for the scheduler from changing (ADR 083). Kubernetes
+//! has no such plugin.
 
 use api::json::fields::text;
 use api_typed::annotations::RUNTIME_HANDLER;
@@ -28,15 +29,17 @@ fn networks(pod: &Value) -> &str {
 }
 
 fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
-    // Only admission writes these. Otherwise a pod could reserve the addresses of any other one.
+    // Only admission writes these annotations. Otherwise a pod could reserve the addresses of any
+    // other pod.
     let old = admission.attributes.old;
     let mut must_compute = old.is_null();
     for key in [PARENTS, ADDRESSES, RUNTIME_HANDLER] {
-        let kept = &old["metadata"]["annotations"][key];
-        if !old.is_null() && new["metadata"]["annotations"][key] != *kept {
+        let old_value = &old["metadata"]["annotations"][key];
+        if !old.is_null() && new["metadata"]["annotations"][key] != *old_value {
             let annotations = object::map_field_mut(object::meta_mut(new), "annotations");
-            object::set_or_remove(annotations, key, kept.clone());
-            // A write to a pending pod recomputes them. The controller uses this after a definition has changed.
+            object::set_or_remove(annotations, key, old_value.clone());
+            // A write to a pending pod recomputes them. The controller uses this after a definition
+            // has changed.
             must_compute = admission.updates(kinds::POD) && old["status"]["phase"] == "Pending";
         }
     }
@@ -51,20 +54,24 @@ fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
 
     let cluster = admission
         .stored(kinds::NAMESPACE, CLUSTER_NAMESPACE)
-        .and_then(|it| object::parse(&it));
+        .and_then(|json| object::parse(&json));
     let config = |name: &str| {
         let definition =
             object::find(call.state.snapshot, GROUP, RESOURCE, call.namespace(), name)?;
         Some(text(&definition["spec"]["config"]).to_owned())
     };
-    let found = attachments(
+    let pod_attachments = attachments(
         &pod,
-        cluster.as_ref().map_or("", |it| meta(it, "uid")),
+        cluster
+            .as_ref()
+            .map_or("", |namespace| meta(namespace, "uid")),
         &config,
     );
+
     let annotations = object::map_field_mut(object::meta_mut(new), "annotations");
     annotations.extend(
-        scheduling_annotations(found).map(|(key, value)| (key.to_owned(), Value::from(value))),
+        scheduling_annotations(pod_attachments)
+            .map(|(key, value)| (key.to_owned(), Value::from(value))),
     );
     Ok(())
 }

@@ -1,9 +1,10 @@
-//! NodeDeclaredFeatureValidator: rejects a resize that needs a feature that the node does not declare (KEP-5328).
+//! NodeDeclaredFeatureValidator: rejects a resize that needs a feature that the node does not
+//! declare (KEP-5328).
 
 use api::component::json::is_sidecar;
 
 use super::plugin::prelude::*;
-use super::pod_resize_validator::node_of_resized;
+use super::pod_resize_validator::resized_pod_node;
 
 pub const PLUGIN: Plugin = Plugin {
     handles: |admission| admission.updates_subresource(kinds::POD, "resize"),
@@ -12,9 +13,10 @@ pub const PLUGIN: Plugin = Plugin {
 };
 
 fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
-    let Some(node) = node_of_resized(admission, pod)? else {
+    let Some(node) = resized_pod_node(admission, pod)? else {
         return Ok(());
     };
+
     let new = &pod["spec"];
     let old = &admission.attributes.old["spec"];
     let mut init_containers = items(&new["initContainers"])
@@ -32,18 +34,22 @@ fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
             resizes_init_container,
         ),
     ];
+
     let is_declared = |feature: &str| {
         items(&node["status"]["declaredFeatures"])
             .iter()
-            .any(|each| each == feature)
+            .any(|declared| declared == feature)
     };
-    let missing: Vec<&str> = features
-        .into_iter()
-        .filter_map(|(feature, is_needed)| (is_needed && !is_declared(feature)).then_some(feature))
-        .collect();
+    let mut missing = Vec::new();
+    for (feature, is_needed) in features {
+        if is_needed && !is_declared(feature) {
+            missing.push(feature);
+        }
+    }
     if missing.is_empty() {
         return Ok(());
     }
+
     let missing = missing.join(", ");
     let node = meta(&node, "name");
     let why =

@@ -1,4 +1,5 @@
-//! PersistentVolumeClaimResize: a claim may grow only if it is bound and its StorageClass allows expansion.
+//! PersistentVolumeClaimResize: a claim may grow only if it is bound and its StorageClass allows
+//! expansion.
 
 use api::component::json::amounts;
 use api::component::storage::{DEFAULT_CLASS_ALIASES, IS_DEFAULT_CLASS};
@@ -27,20 +28,32 @@ fn validate(admission: &mut Admission<'_>, claim: &Value) -> PlanResult<()> {
             admission.forbidden(claim, "Only bound persistent volume claims can be expanded")
         );
     }
-    let name = kinds::storage_class_name(claim)
-        .filter(|name| kinds::storage_class_name(old) == Some(name));
-    let stored = |name: &str| object::parse(&admission.stored(kinds::STORAGE_CLASS, name)?);
-    let class = name.and_then(stored).or_else(|| {
-        name.filter(|name| DEFAULT_CLASS_ALIASES.contains(name))?;
-        stored(&default_class(
-            admission.call,
-            kinds::STORAGE_CLASS,
-            IS_DEFAULT_CLASS,
-        )?)
-    });
+
+    let class = storage_class(admission, claim);
     if class.is_some_and(|class| class["allowVolumeExpansion"] == true) {
         return Ok(());
     }
-    let why = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize";
+    let why = "only dynamically provisioned pvc can be resized and the storageclass that \
+        provisions the pvc must support resize";
     Err(admission.forbidden(claim, why))
+}
+
+/// Returns the StorageClass of a claim; `None` if the class does not exist, or if the update
+/// changes it.
+fn storage_class(admission: &Admission<'_>, claim: &Value) -> Option<Value> {
+    let name = kinds::storage_class_name(claim)?;
+    if kinds::storage_class_name(admission.attributes.old) != Some(name) {
+        return None;
+    }
+
+    let find_class = |name: &str| object::parse(&admission.stored(kinds::STORAGE_CLASS, name)?);
+    if let Some(class) = find_class(name) {
+        return Some(class);
+    }
+
+    if !DEFAULT_CLASS_ALIASES.contains(&name) {
+        return None;
+    }
+    let default_name = default_class(admission.call, kinds::STORAGE_CLASS, IS_DEFAULT_CLASS)?;
+    find_class(&default_name)
 }

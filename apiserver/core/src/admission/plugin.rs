@@ -31,13 +31,14 @@ pub(super) mod prelude {
 
 /// An admission plugin.
 ///
-/// Its functions get the object in its storage version, or the body of a subresource such as `Scale`, or the options
-/// of a connection. For a deletion, they get null. In a patch of `status`, the object may lack its `spec`.
+/// Its functions get the object in its storage version, or the body of a subresource such as
+/// `Scale`, or the options of a connection. For a deletion, they get null. In a patch of `status`,
+/// the object may lack its `spec`.
 pub(crate) struct Plugin {
     /// Whether the plugin runs for a request. Called for every write, so it must be cheap.
     pub handles: fn(&Admission<'_>) -> bool,
-    /// Changes or rejects the object, after defaulting and before validation. It must be idempotent: it runs again
-    /// if a policy or webhook changes the object.
+    /// Changes or rejects the object, after defaulting and before validation. It must be
+    /// idempotent: it runs again if a policy or webhook changes the object.
     pub mutate: fn(&mut Admission<'_>, &mut Value) -> PlanResult<()>,
     /// Accepts or rejects the final object, after validation.
     pub validate: fn(&mut Admission<'_>, &Value) -> PlanResult<()>,
@@ -125,7 +126,8 @@ impl<'a> Admission<'a> {
         }
     }
 
-    /// Whether the request is this operation on a kind. `subresource` is empty for the object itself.
+    /// Whether the request is this operation on a kind. `subresource` is empty for the object
+    /// itself.
     pub(super) fn is(&self, operation: AdmissionOperation, kind: &Kind, subresource: &str) -> bool {
         self.attributes.operation == operation
             && self.attributes.subresource == subresource
@@ -164,9 +166,10 @@ impl<'a> Admission<'a> {
 
     /// Returns the rejection of `object`, with the code 403.
     pub(super) fn forbidden(&self, object: &Value, why: impl std::fmt::Display) -> PlanError {
-        let name = Some(self.attributes.name).filter(|name| !name.is_empty());
-        self.call
-            .forbidden(name.unwrap_or_else(|| display_name(object)), why)
-            .into()
+        let name = match self.attributes.name {
+            "" => display_name(object),
+            name => name,
+        };
+        self.call.forbidden(name, why).into()
     }
 }

@@ -1,5 +1,5 @@
-//! Checks of a PodCertificateRequest's status that need the user or the time. Kubernetes has them in the strategy of the
-//! kind, so they are reported as validation errors.
+//! Checks of a PodCertificateRequest's status that need the user or the time. Kubernetes has them
+//! in the strategy of the kind, so they are reported as validation errors.
 
 use api::field_error::FieldError;
 use api::status::Status;
@@ -22,6 +22,7 @@ fn validate(admission: &mut Admission<'_>, request: &Value) -> PlanResult<()> {
     if request["status"] == old["status"] {
         return Ok(());
     }
+
     let start = request["status"]["notBefore"].as_str().unwrap_or_default();
     let error = if api::time::parse(start)
         .is_ok_and(|start| start.duration_since(call.now).abs() >= MAX_CLOCK_SKEW)
@@ -41,11 +42,12 @@ fn validate(admission: &mut Admission<'_>, request: &Value) -> PlanResult<()> {
     } else {
         return Ok(());
     };
-    Err(ApiError::from(Status::invalid(
+
+    let status = Status::invalid(
         &call.resource.group,
         &call.resource.kind,
         call.name(),
         &[error],
-    ))
-    .into())
+    );
+    Err(ApiError::from(status).into())
 }

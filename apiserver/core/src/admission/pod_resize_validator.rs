@@ -14,7 +14,7 @@ pub const PLUGIN: Plugin = Plugin {
 };
 
 fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
-    let Some(node) = node_of_resized(admission, pod)? else {
+    let Some(node) = resized_pod_node(admission, pod)? else {
         return Ok(());
     };
     let reject = |cause: &str, why: String| {
@@ -24,6 +24,7 @@ fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
                 .into(),
         )
     };
+
     if let Some(os) = node["metadata"]["labels"]["kubernetes.io/os"]
         .as_str()
         .filter(|os| *os != "linux")
@@ -32,18 +33,27 @@ fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
         let why = format!("pod resize is only supported on linux nodes, node {name:?} is {os:?}");
         return reject("UnsupportedPlatform", why);
     }
+
     let requests = pod_resources(pod, ResourceKind::Requests).desired();
     let allocatable = amounts(&node["status"]["allocatable"]);
-    let excess = |name: &str, unit: fn(&Quantity) -> i64| {
-        let requested = unit(requests.get(name)?);
-        let allocatable = allocatable.get(name).map_or(0, unit);
-        (requested > allocatable)
-            .then(|| format!("{name}, requested: {requested}, allocatable: {allocatable}"))
-    };
-    let exceeded: Vec<String> = excess("cpu", Quantity::milli_value)
-        .into_iter()
-        .chain(excess("memory", Quantity::value))
-        .collect();
+    let mut exceeded = Vec::new();
+    for name in ["cpu", "memory"] {
+        let Some(request) = requests.get(name) else {
+            continue;
+        };
+        let to_number = if name == "cpu" {
+            Quantity::milli_value
+        } else {
+            Quantity::value
+        };
+        let requested = to_number(request);
+        let allocatable = allocatable.get(name).map_or(0, to_number);
+        if requested > allocatable {
+            exceeded.push(format!(
+                "{name}, requested: {requested}, allocatable: {allocatable}"
+            ));
+        }
+    }
     if exceeded.is_empty() {
         return Ok(());
     }
@@ -56,8 +66,12 @@ fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
     )
 }
 
-/// Returns the node of a resized pod; `None` if the pod is not scheduled, or its spec has not changed.
-pub(super) fn node_of_resized(admission: &Admission<'_>, pod: &Value) -> PlanResult<Option<Value>> {
+/// Returns the node of a resized pod; `None` if the pod is not scheduled, or its spec has not
+/// changed.
+pub(super) fn resized_pod_node(
+    admission: &Admission<'_>,
+    pod: &Value,
+) -> PlanResult<Option<Value>> {
     let name = pod["spec"]["nodeName"].as_str().unwrap_or_default();
     if name.is_empty() || pod["spec"] == admission.attributes.old["spec"] {
         return Ok(None);

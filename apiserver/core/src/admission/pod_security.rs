@@ -1,7 +1,8 @@
-//! PodSecurity: checks pods against the Pod Security Standards that the labels of their namespace select.
+//! PodSecurity: checks pods against the Pod Security Standards that the labels of their namespace
+//! select.
 //!
-//! Pods that violate the `enforce` level are rejected. Pods and workloads that violate the `warn` level cause a
-//! warning. Violations of the `audit` level are recorded in the audit log.
+//! Pods that violate the `enforce` level are rejected. Pods and workloads that violate the `warn`
+//! level cause a warning. Violations of the `audit` level are recorded in the audit log.
 
 use api::component::pod_security::policy::{self, LevelVersion, NamespacePolicy, SecurityLevel};
 use api::component::pod_security::{details, violations};
@@ -36,12 +37,14 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let old = admission.attributes.old;
     let warnings = &mut admission.warnings;
     if call.is(kinds::NAMESPACE) {
-        match old.is_null() {
-            true => reject_invalid(call, new, &NamespacePolicy::of(new).1)?,
-            false => update_namespace(call, new, old, warnings)?,
+        if old.is_null() {
+            let (_, errors) = NamespacePolicy::of(new);
+            reject_invalid(call, new, &errors)?;
+        } else {
+            update_namespace(call, new, old, warnings)?;
         }
     } else if !call.is(kinds::POD) {
-        workload(call, new, warnings)?;
+        check_workload(call, new, warnings)?;
     } else if old.is_null() || is_significant(new, old) {
         let policy = namespace_policy(call)?;
         let enforced = policy.map_or(policy::PRIVILEGED_LATEST, |policy| policy.enforce);
@@ -57,7 +60,10 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
 
 /// Fails if the `enforce` level of its namespace would refuse a pod now.
 pub(crate) fn check_existing_pod(call: &RequestContext<'_>, pod: &Value) -> Result<(), ApiError> {
-    namespace_policy(call)?.map_or(Ok(()), |policy| check(call, &policy, pod, &mut Vec::new()))
+    match namespace_policy(call)? {
+        Some(policy) => check(call, &policy, pod, &mut Vec::new()),
+        None => Ok(()),
+    }
 }
 
 /// Returns the Pod Security levels of the request's namespace; `None` if it has no such labels.
@@ -66,13 +72,15 @@ fn namespace_policy(call: &RequestContext<'_>) -> Result<Option<NamespacePolicy>
     let Some(entry) = call.state.snapshot.get(&key) else {
         return Ok(None);
     };
-    // Most namespaces have no such label. Do not parse these.
+
+    // Most namespaces have no such label, and searching is much faster than parsing.
     let namespace = entry.value();
     let labels = json_scan::locate(&namespace, &["metadata", "labels"]);
     let labels = labels.map(|range| &namespace[range]).unwrap_or_default();
     if memchr::memmem::find(labels, policy::PREFIX.as_bytes()).is_none() {
         return Ok(None);
     }
+
     // Invalid labels count as the strictest level.
     let (policy, _) = NamespacePolicy::of(&call.parsed(entry)?);
     Ok(Some(policy))
@@ -84,12 +92,12 @@ fn check(
     pod: &Value,
     warnings: &mut Vec<String>,
 ) -> Result<(), ApiError> {
-    let found = violations(policy.enforce, pod);
-    if !found.is_empty() {
+    let violated = violations(policy.enforce, pod);
+    if !violated.is_empty() {
         let why = format!(
             "violates PodSecurity \"{}\": {}",
             policy.enforce,
-            details(&found)
+            details(&violated)
         );
         return Err(call.forbidden(meta(pod, "name"), why));
     }
@@ -98,16 +106,16 @@ fn check(
 }
 
 fn audit(call: &RequestContext<'_>, policy: &NamespacePolicy, pod: &Value) {
-    let found = if call.audit.is_enabled() {
-        violations(policy.audit, pod)
-    } else {
-        Vec::new()
-    };
-    if !found.is_empty() {
+    if !call.audit.is_enabled() {
+        return;
+    }
+
+    let violated = violations(policy.audit, pod);
+    if !violated.is_empty() {
         let message = format!(
             "would violate PodSecurity \"{}\": {}",
             policy.audit,
-            details(&found)
+            details(&violated)
         );
         call.audit
             .add("pod-security.kubernetes.io/audit-violations", message);
@@ -115,27 +123,29 @@ fn audit(call: &RequestContext<'_>, policy: &NamespacePolicy, pod: &Value) {
 }
 
 fn warn(policy: &NamespacePolicy, pod: &Value, warnings: &mut Vec<String>) {
-    let found = violations(policy.warn, pod);
-    if !found.is_empty() {
+    let violated = violations(policy.warn, pod);
+    if !violated.is_empty() {
         warnings.push(format!(
             "would violate PodSecurity \"{}\": {}",
             policy.warn,
-            details(&found)
+            details(&violated)
         ));
     }
 }
 
-/// Whether images, security annotations or the number of containers differ. Other relevant fields are immutable.
+/// Whether images, security annotations or the number of containers differ. Other relevant fields
+/// are immutable.
 fn is_significant(new: &Value, old: &Value) -> bool {
-    const POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
+    const POD_SECCOMP: &str = "seccomp.security.alpha.kubernetes.io/pod";
     let annotation = |pod: &Value, key: &str| pod["metadata"]["annotations"].get(key).cloned();
     let differs = |container: &Value, before: &Value| {
         let name = container["name"].as_str().unwrap_or_default();
         let key = format!("container.seccomp.security.alpha.kubernetes.io/{name}");
         container["image"] != before["image"] || annotation(new, &key) != annotation(old, &key)
     };
+
     let lists = ["containers", "initContainers", "ephemeralContainers"];
-    [POD, NETWORKS]
+    [POD_SECCOMP, NETWORKS]
         .into_iter()
         .any(|key| annotation(new, key) != annotation(old, key))
         || lists.into_iter().any(|list| {
@@ -146,7 +156,7 @@ fn is_significant(new: &Value, old: &Value) -> bool {
 }
 
 /// Warns about a workload whose pods would violate the `warn` level.
-fn workload(
+fn check_workload(
     call: &RequestContext<'_>,
     workload: &Value,
     warnings: &mut Vec<String>,
@@ -165,10 +175,14 @@ fn workload(
 fn template<'w>(call: &RequestContext<'_>, workload: &'w Value) -> Option<&'w Value> {
     let path = call.resource.behavior.pod_template;
     let template = path.iter().fold(workload, |value, field| &value[*field]);
-    (!path.is_empty() && template.is_object()).then_some(template)
+    if path.is_empty() || !template.is_object() {
+        return None;
+    }
+    Some(template)
 }
 
-/// Checks the changed labels of a namespace. Warns about existing pods that violate a stricter level.
+/// Checks the changed labels of a namespace. Warns about existing pods that violate a stricter
+/// level.
 fn update_namespace(
     call: &RequestContext<'_>,
     new: &Value,
@@ -178,16 +192,22 @@ fn update_namespace(
     if new["metadata"]["labels"] == old["metadata"]["labels"] {
         return Ok(());
     }
-    let (after, errors) = NamespacePolicy::of(new);
-    let (before, old_errors) = NamespacePolicy::of(old);
+
+    let (new_policy, errors) = NamespacePolicy::of(new);
+    let (old_policy, old_errors) = NamespacePolicy::of(old);
     if errors != old_errors {
         reject_invalid(call, new, &errors)?;
     }
-    let after = after.enforce;
-    let before = before.enforce;
-    let is_relaxed = after.version == before.version && after.level <= before.level;
-    if after != before && after.level != SecurityLevel::Privileged && !is_relaxed {
-        warn_existing_pods(call, meta(new, "name"), after, warnings)?;
+
+    let new_standard = new_policy.enforce;
+    let old_standard = old_policy.enforce;
+    let is_relaxed =
+        new_standard.version == old_standard.version && new_standard.level <= old_standard.level;
+    if new_standard != old_standard
+        && new_standard.level != SecurityLevel::Privileged
+        && !is_relaxed
+    {
+        warn_existing_pods(call, meta(new, "name"), new_standard, warnings)?;
     }
     Ok(())
 }
@@ -212,7 +232,7 @@ fn warn_existing_pods(
 ) -> Result<(), ApiError> {
     let prefix = storage_keys::namespace_prefix("", "pods", namespace);
     let mut total = 0;
-    let mut found = std::collections::BTreeMap::<String, (String, usize)>::new();
+    let mut pods_by_reasons = std::collections::BTreeMap::<String, (String, usize)>::new();
     for (_, entry) in call.state.snapshot.prefix(prefix.as_bytes()) {
         total += 1;
         if total > MAX_CHECKED {
@@ -224,22 +244,27 @@ fn warn_existing_pods(
             .map(|violation| violation.reason)
             .collect();
         if !reasons.is_empty() {
-            // Pods are sorted by name, so this is the first one.
-            let first = || (meta(&pod, "name").to_owned(), 0);
-            found.entry(reasons.join(", ")).or_insert_with(first).1 += 1;
+            // A warning names the first pod with these reasons, and counts the others.
+            let (_, count) = pods_by_reasons
+                .entry(reasons.join(", "))
+                .or_insert_with(|| (meta(&pod, "name").to_owned(), 0));
+            *count += 1;
         }
     }
+
     if total > MAX_CHECKED {
         warnings.push(format!(
-            "new PodSecurity enforce level only checked against the first {MAX_CHECKED} of {total} existing pods"
+            "new PodSecurity enforce level only checked against the first {MAX_CHECKED} of \
+             {total} existing pods"
         ));
     }
-    if !found.is_empty() {
+    if !pods_by_reasons.is_empty() {
         warnings.push(format!(
-            "existing pods in namespace {namespace:?} violate the new PodSecurity enforce level \"{standard}\""
+            "existing pods in namespace {namespace:?} violate the new PodSecurity enforce level \
+             \"{standard}\""
         ));
     }
-    let mut lines: Vec<String> = found
+    let mut lines: Vec<String> = pods_by_reasons
         .into_iter()
         .map(|(reasons, (name, count))| match count {
             1 => format!("{name}: {reasons}"),

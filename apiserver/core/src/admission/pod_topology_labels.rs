@@ -1,4 +1,5 @@
-//! PodTopologyLabels: copies the zone and region labels of a node to the pods that are assigned to it (KEP-4742).
+//! PodTopologyLabels: copies the zone and region labels of a node to the pods that are assigned to
+//! it (KEP-4742).
 
 use super::plugin::prelude::*;
 use crate::json_scan;
@@ -17,17 +18,19 @@ const LABELS: &[&str] = &[
     "topology.kubernetes.io/region",
 ];
 
-/// Labels a pod, or a Binding, whose labels the pod gets.
+/// Labels a pod or a Binding. The labels of a Binding are later copied to its pod.
 fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
-    let name = match admission.creates(kinds::POD) {
-        true => new["spec"]["nodeName"].as_str(),
-        false => new["target"]["name"]
-            .as_str()
-            .filter(|_| new["target"]["kind"] == kinds::NODE.names.kind),
+    let name = if admission.creates(kinds::POD) {
+        new["spec"]["nodeName"].as_str()
+    } else if new["target"]["kind"] == kinds::NODE.names.kind {
+        new["target"]["name"].as_str()
+    } else {
+        None
     };
     let Some(node) = name.and_then(|name| admission.stored(kinds::NODE, name)) else {
         return Ok(());
     };
+
     for (key, value) in json_scan::strings(&node, &["metadata", "labels"]) {
         if LABELS.contains(&&*key) {
             object::map_field_mut(object::meta_mut(new), "labels")

@@ -1,5 +1,9 @@
-//! Preview: sets the start of the lifetime of a preview, keeps other namespaces from getting one, and limits the
-//! namespaces of logins for previews (ADR 081). Kubernetes does not have this plugin.
+//! Preview: admits previews, which are namespaces that are deleted when their TTL expires (ADR
+//! 081). Kubernetes does not have this plugin.
+//!
+//! The plugin records when the lifetime of a preview starts, and keeps existing namespaces from
+//! becoming previews. It also restricts a *login for previews*, a user who may manage only the
+//! previews that they have created.
 
 use admin_types::logins::preview_prefix;
 use api::registry::ResourceRegistry;
@@ -34,10 +38,14 @@ fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
         return Ok(());
     };
 
-    // Labels could select the namespace for the NetworkPolicies and Gateways of others, and finalizers could keep it.
+    // Labels could select the namespace for the NetworkPolicies and Gateways of others, and
+    // finalizers could keep it.
     if is_new && preview_prefix(user).is_some() {
         let name = meta(new, "name").to_owned();
-        let labels = json!({"kubernetes.io/metadata.name": name, "pod-security.kubernetes.io/enforce": "baseline"});
+        let labels = json!({
+            "kubernetes.io/metadata.name": name,
+            "pod-security.kubernetes.io/enforce": "baseline",
+        });
         new["metadata"] =
             json!({"name": name, "labels": labels, "annotations": {TTL: ttl, CREATOR: user}});
         new["spec"] = json!({});
@@ -81,7 +89,8 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     Ok(())
 }
 
-/// Returns why a user may not write a namespace. `old` is null for a creation, and `new` for a deletion.
+/// Returns why a user may not write a namespace. `old` is null for a creation, and `new` for a
+/// deletion.
 fn refusal(user: &str, old: &Value, new: &Value) -> Option<String> {
     let ttl = annotation(new, TTL).map(str::parse::<u32>);
     if matches!(ttl, Some(Ok(0) | Err(_))) {
@@ -104,28 +113,31 @@ fn refusal(user: &str, old: &Value, new: &Value) -> Option<String> {
         ));
     }
 
-    let is_changed = !new.is_null() && fixed_metadata(new) != fixed_metadata(existing);
-    is_changed.then(|| "this login can only change the expiry".to_owned())
+    if !new.is_null() && fixed_metadata(new) != fixed_metadata(existing) {
+        return Some("this login can only change the expiry".to_owned());
+    }
+    None
 }
 
 /// Returns the metadata that a login for previews cannot change.
 fn fixed_metadata(namespace: &Value) -> [Value; 4] {
     let mut fields = ["annotations", "labels", "finalizers", "ownerReferences"]
-        .map(|it| namespace["metadata"][it].clone());
-    object::map_of(&mut fields[0]).retain(|key, _| key != TTL && key != RENEWED);
+        .map(|field| namespace["metadata"][field].clone());
+    let [annotations, ..] = &mut fields;
+    object::map_of(annotations).retain(|key, _| key != TTL && key != RENEWED);
     fields
 }
 
-/// Gives the login the role `edit` in its new namespace, unless it has too many.
+/// Gives the login the role `edit` in its new namespace. Fails if the login has too many previews.
 fn grant(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let call = admission.call;
     let snapshot = call.state.snapshot;
     let prefix = storage_keys::prefix("", kinds::NAMESPACE.names.plural);
-    let own = snapshot.prefix(prefix.as_bytes()).filter(|(_, entry)| {
+    let previews = snapshot.prefix(prefix.as_bytes()).filter(|(_, entry)| {
         json_scan::text(&entry.value(), &["metadata", "annotations", CREATOR]).as_deref()
             == Some(call.user.name.as_str())
     });
-    if own.count() >= MAX_PREVIEWS {
+    if previews.count() >= MAX_PREVIEWS {
         let why =
             format!("this login has {MAX_PREVIEWS} previews; run `orlop delete namespace NAME`");
         return Err(admission.forbidden(new, why));
@@ -133,7 +145,9 @@ fn grant(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
 
     let expect = snapshot
         .get(LOCK.as_bytes())
-        .map_or(Condition::Absent, |it| Condition::Revision(it.mod_revision));
+        .map_or(Condition::Absent, |entry| {
+            Condition::Revision(entry.mod_revision)
+        });
     admission.txn.compares.push(Compare {
         key: LOCK.into(),
         expect,
@@ -145,13 +159,17 @@ fn grant(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let bindings = bindings.ok_or_else(|| errors::internal("RoleBindings are not served"))?;
     let binding = json!({
         "metadata": {"name": "orlop-preview", "namespace": meta(new, "name")},
-        "roleRef": {"apiGroup": names.group, "kind": kinds::CLUSTER_ROLE.names.kind, "name": "edit"},
+        "roleRef": {
+            "apiGroup": names.group,
+            "kind": kinds::CLUSTER_ROLE.names.kind,
+            "name": "edit",
+        },
         "subjects": [{"apiGroup": names.group, "kind": "User", "name": call.user.name}],
     });
-    // Admission has no random numbers, so the UID is derived from that of the namespace.
+    // Admission has no random numbers, so the UID is derived from the UID of the namespace.
     let uid = format!(
         "00000000{}",
-        meta(new, "uid").trim_start_matches(|it: char| it != '-')
+        meta(new, "uid").trim_start_matches(|c: char| c != '-')
     );
     admission.txn.ops.push(system_objects::put_object(
         bindings, binding, &uid, call.now,

@@ -17,10 +17,10 @@ fn mutate(admission: &mut Admission<'_>, pod: &mut Value) -> PlanResult<()> {
     } else if admission.updates(kinds::POD) {
         // The manifest that created the pod must also be a valid update.
         for field in ["priority", "preemptionPolicy"] {
-            if let Some(before) = admission.attributes.old["spec"].get(field) {
+            if let Some(old_value) = admission.attributes.old["spec"].get(field) {
                 object::object_field_mut(pod, "spec")
                     .entry(field)
-                    .or_insert_with(|| before.clone());
+                    .or_insert_with(|| old_value.clone());
             }
         }
     }
@@ -42,26 +42,30 @@ fn set_priority(call: &RequestContext<'_>, pod: &mut Value) -> Result<(), ApiErr
     let class = if name.is_empty() {
         default_class(call)
     } else {
-        class(call, name)
+        find_class(call, name)
     };
     if class.is_none() && !name.is_empty() {
         let why = format!("no PriorityClass with name {name} was found");
         return Err(call.forbidden(display_name(pod), why));
     }
+
     let value = class
         .as_ref()
         .and_then(|class| class["value"].as_i64())
         .unwrap_or(0);
     let policy = class
         .as_ref()
-        .and_then(|c| c["preemptionPolicy"].as_str())
+        .and_then(|class| class["preemptionPolicy"].as_str())
         .unwrap_or("PreemptLowerPriority");
+
+    // The pod may repeat the values of its class, but not contradict them.
     if pod["spec"]["priority"]
         .as_i64()
         .is_some_and(|given| given != value)
     {
         let why = format!(
-            "the integer value of priority ({}) must not be provided in pod spec; priority admission controller computed {value} from the given PriorityClass name",
+            "the integer value of priority ({}) must not be provided in pod spec; priority \
+             admission controller computed {value} from the given PriorityClass name",
             pod["spec"]["priority"]
         );
         return Err(call.forbidden(display_name(pod), why));
@@ -69,11 +73,13 @@ fn set_priority(call: &RequestContext<'_>, pod: &mut Value) -> Result<(), ApiErr
     let given = pod["spec"]["preemptionPolicy"].as_str();
     if given.is_some_and(|given| given != policy) {
         let why = format!(
-            "the string value of PreemptionPolicy ({}) must not be provided in pod spec; priority admission controller computed {policy} from the given PriorityClass name",
+            "the string value of PreemptionPolicy ({}) must not be provided in pod spec; priority \
+             admission controller computed {policy} from the given PriorityClass name",
             given.unwrap_or_default()
         );
         return Err(call.forbidden(display_name(pod), why));
     }
+
     let policy = policy.to_owned();
     let spec = object::object_field_mut(pod, "spec");
     if let Some(class) = &class {
@@ -84,15 +90,17 @@ fn set_priority(call: &RequestContext<'_>, pod: &mut Value) -> Result<(), ApiErr
     Ok(())
 }
 
-fn class(call: &RequestContext<'_>, name: &str) -> Option<Value> {
+fn find_class(call: &RequestContext<'_>, name: &str) -> Option<Value> {
     let key = storage_keys::object("scheduling.k8s.io", "priorityclasses", "", name);
     match call.state.snapshot.get(&key) {
         Some(entry) => object::parse(&entry.value()),
-        None => (name == build_pod::PRIORITY_CLASS).then(build_pod::priority_class),
+        None if name == build_pod::PRIORITY_CLASS => Some(build_pod::priority_class()),
+        None => None,
     }
 }
 
-/// Returns the default class. If several are marked as default, the one with the lowest value counts.
+/// Returns the default class. If several are marked as default, the one with the lowest value
+/// counts.
 fn default_class(call: &RequestContext<'_>) -> Option<Value> {
     let prefix = storage_keys::prefix("scheduling.k8s.io", "priorityclasses");
     let entries = call.state.snapshot.prefix(prefix.as_bytes());
@@ -109,10 +117,13 @@ fn check_single_default(call: &RequestContext<'_>, class: &Value) -> Result<(), 
     if class["globalDefault"] != true {
         return Ok(());
     }
-    let other = default_class(call).filter(|other| meta(other, "name") != meta(class, "name"));
-    let Some(other) = other else { return Ok(()) };
+    let existing =
+        default_class(call).filter(|existing| meta(existing, "name") != meta(class, "name"));
+    let Some(existing) = existing else {
+        return Ok(());
+    };
 
-    let name = meta(&other, "name");
+    let name = meta(&existing, "name");
     let why =
         format!("PriorityClass {name} is already marked as default. Only one default can exist");
     Err(call.forbidden(meta(class, "name"), why))

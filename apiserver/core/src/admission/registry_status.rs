@@ -1,8 +1,9 @@
-//! RegistryStatus: only the registry and administrators write the status of Images and Builds. Kubernetes does not have
-//! this plugin.
+//! RegistryStatus: only the registry and administrators write the status of Images and Builds.
+//! Kubernetes does not have this plugin.
 //!
-//! RBAC is not enough, since roles with wildcards are common. Whoever writes the status of an Image could link any blob
-//! of the namespace into it, and so read repositories for which they have no permission.
+//! RBAC is not enough, since roles with wildcards are common. Whoever writes the status of an Image
+//! could link any blob of the namespace into it, and so read repositories for which they have no
+//! permission.
 
 use super::plugin::prelude::*;
 use crate::cluster_state::orlop_registry::{BUILDS, GROUP, IMAGES};

@@ -1,4 +1,5 @@
-//! ReplicatedClaim: warns about an invalid setting for the replica of a claim. Kubernetes has no such plugin.
+//! ReplicatedClaim: warns about an invalid setting for the replica of a claim. Kubernetes has no
+//! such plugin.
 
 use api_typed::replication::{FAILOVER, REPLICATE, Settings};
 

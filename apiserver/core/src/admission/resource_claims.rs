@@ -1,5 +1,5 @@
-//! Permissions for ResourceClaims that depend on their content: admin access, allocations, and the status of devices.
-//! Kubernetes checks them as part of validation, so a refusal has the code 422.
+//! Permissions for ResourceClaims that depend on their content: admin access, allocations, and the
+//! status of devices. Kubernetes checks them as part of validation, so a refusal has the code 422.
 //! <https://kubernetes.io/docs/concepts/security/hardening-guide/dynamic-resource-allocation/>
 
 use std::collections::BTreeSet;
@@ -29,24 +29,27 @@ fn handles(admission: &Admission<'_>) -> bool {
 fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let call = admission.call;
     let status = &new["status"];
-    let before = &admission.attributes.old["status"];
+    let old_status = &admission.attributes.old["status"];
+
     let mut errors = Vec::new();
     if let Some(path) = admin_access_path(admission, new)
         && !allows_admin_access(admission)
     {
         let why = format!(
-            "admin access to devices requires the `{ADMIN_ACCESS_LABEL}: true` label on the containing namespace"
+            "admin access to devices requires the `{ADMIN_ACCESS_LABEL}: true` label on the \
+             containing namespace"
         );
         errors.push(FieldError::forbidden(path, why));
     }
     if call.subresource() == "status" {
-        errors.extend(check_binding(call, status, before));
-        errors.extend(
-            changed_drivers(status, before)
-                .into_iter()
-                .filter_map(|it| check_driver(call, it, status)),
-        );
+        errors.extend(check_binding(call, status, old_status));
+        for driver in changed_drivers(status, old_status) {
+            if let Some(error) = check_driver(call, driver, status) {
+                errors.push(error);
+            }
+        }
     }
+
     if errors.is_empty() {
         return Ok(());
     }
@@ -65,22 +68,27 @@ fn admin_access_path(admission: &Admission<'_>, new: &Value) -> Option<String> {
         let position = |claim: &Value| {
             devices::results(&claim["status"]["allocation"])
                 .iter()
-                .position(|it| it["adminAccess"] == true)
+                .position(|result| result["adminAccess"] == true)
         };
-        let at = position(new).filter(|_| position(admission.attributes.old).is_none())?;
+        let index = position(new)?;
+        if position(admission.attributes.old).is_some() {
+            // An earlier write has already been granted admin access.
+            return None;
+        }
         return Some(format!(
-            "status.allocation.devices.results[{at}].adminAccess"
+            "status.allocation.devices.results[{index}].adminAccess"
         ));
     }
+
     let spec = if admission.call.is(kinds::RESOURCE_CLAIM) {
         &new["spec"]
     } else {
         &new["spec"]["spec"]
     };
-    let at = items(&spec["devices"]["requests"])
+    let index = items(&spec["devices"]["requests"])
         .iter()
-        .position(|it| it["exactly"]["adminAccess"] == true)?;
-    Some(format!("spec.devices.requests[{at}].adminAccess"))
+        .position(|request| request["exactly"]["adminAccess"] == true)?;
+    Some(format!("spec.devices.requests[{index}].adminAccess"))
 }
 
 fn allows_admin_access(admission: &Admission<'_>) -> bool {
@@ -91,32 +99,40 @@ fn allows_admin_access(admission: &Admission<'_>) -> bool {
     label.as_deref() == Some("true")
 }
 
-/// Allocating and reserving affects other namespaces, so it needs a permission for the whole cluster.
-fn check_binding(call: &RequestContext<'_>, status: &Value, before: &Value) -> Option<FieldError> {
-    if status["allocation"] == before["allocation"]
-        && items(&status["reservedFor"]) == items(&before["reservedFor"])
+/// Allocating and reserving affects other namespaces, so it needs a permission for the whole
+/// cluster.
+fn check_binding(
+    call: &RequestContext<'_>,
+    status: &Value,
+    old_status: &Value,
+) -> Option<FieldError> {
+    if status["allocation"] == old_status["allocation"]
+        && items(&status["reservedFor"]) == items(&old_status["reservedFor"])
     {
         return None;
     }
+
     let verb = call.request.info.verb.as_str();
     let why = denial(call, &attributes(verb, "binding"))?;
     let why = format!(
-        "changing status.allocation or status.reservedFor requires resource=\"resourceclaims/binding\", verb=\"{verb}\" permission: {why}"
+        "changing status.allocation or status.reservedFor requires \
+         resource=\"resourceclaims/binding\", verb=\"{verb}\" permission: {why}"
     );
     Some(FieldError::forbidden("status", why))
 }
 
-/// Returns the drivers whose entries in `status.devices` change, except for those of deallocated devices.
-fn changed_drivers<'a>(status: &'a Value, before: &'a Value) -> BTreeSet<&'a str> {
+/// Returns the drivers whose entries in `status.devices` change. Removing the entry of a
+/// deallocated device does not count.
+fn changed_drivers<'a>(status: &'a Value, old_status: &'a Value) -> BTreeSet<&'a str> {
     let new = items(&status["devices"]);
-    let old = items(&before["devices"]);
-    let written = new.iter().filter(|it| !old.contains(it));
-    let removed = old
-        .iter()
-        .filter(|it| !new.contains(it) && devices::is_allocated(&status["allocation"], it));
+    let old = items(&old_status["devices"]);
+    let written = new.iter().filter(|device| !old.contains(device));
+    let removed = old.iter().filter(|device| {
+        !new.contains(device) && devices::is_allocated(&status["allocation"], device)
+    });
     written
         .chain(removed)
-        .map(|it| text(&it["driver"]))
+        .map(|device| text(&device["driver"]))
         .collect()
 }
 
@@ -126,18 +142,17 @@ fn check_driver(call: &RequestContext<'_>, driver: &str, status: &Value) -> Opti
     if is_on_allocated_node(call, &status["allocation"]) {
         verbs.insert(0, format!("associated-node:{verb}"));
     }
-    let denials = verbs.iter().map(|verb| {
-        denial(
-            call,
-            &attributes(verb, "driver").at(call.namespace(), driver),
-        )
-    });
-    let why = denials
-        .collect::<Option<Vec<String>>>()?
-        .into_iter()
-        .next()?;
+
+    // One allowed verb is enough. If all are denied, report the first denial.
+    let mut denials = Vec::new();
+    for verb in &verbs {
+        let attributes = attributes(verb, "driver").at(call.namespace(), driver);
+        denials.push(denial(call, &attributes)?);
+    }
+    let why = denials.first()?;
     let why = format!(
-        "changing status.devices requires resource=\"resourceclaims/driver\", verb=\"[{}]\" permission: {why}",
+        "changing status.devices requires resource=\"resourceclaims/driver\", verb=\"[{}]\" \
+         permission: {why}",
         verbs.join(" ")
     );
     Some(FieldError::forbidden("status.devices", why))
@@ -165,14 +180,15 @@ fn attributes<'a>(verb: &'a str, subresource: &'a str) -> AuthzAttributes<'a> {
     }
 }
 
-/// Returns why the user lacks a permission.
+/// Returns why the user lacks a permission; `None` if the user has it.
 fn denial(call: &RequestContext<'_>, attributes: &AuthzAttributes<'_>) -> Option<String> {
-    let is_allowed = authz::authorize(&call.state, call.user, attributes).allowed();
-    (!is_allowed).then(|| {
-        let why = authz::forbidden_message(call.user, attributes);
-        format!(
-            "resourceclaims.resource.k8s.io {:?} is forbidden: {why}",
-            attributes.name
-        )
-    })
+    if authz::authorize(&call.state, call.user, attributes).allowed() {
+        return None;
+    }
+
+    let why = authz::forbidden_message(call.user, attributes);
+    Some(format!(
+        "resourceclaims.resource.k8s.io {:?} is forbidden: {why}",
+        attributes.name
+    ))
 }

@@ -1,8 +1,8 @@
 //! ResourceQuota: charges a write to all quotas that count its object, in the same transaction.
 //!
-//! The transaction updates the quota's `status.used`, and fails if the quota has changed meanwhile. So concurrent
-//! writes cannot exceed a quota, not even through different servers. The quota controller subtracts released
-//! resources: it recalculates the usage from the existing objects.
+//! The transaction updates the quota's `status.used`, and fails if the quota has changed meanwhile.
+//! So concurrent writes cannot exceed a quota, not even through different servers. The quota
+//! controller subtracts released resources: it recalculates the usage from the existing objects.
 
 use api::quota::{self, Quota, QuotaResource, ResourceList};
 use store_core::{Compare, Condition, KeyValue, Op, Txn};
@@ -40,15 +40,14 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     if admission.updates(kinds::POD) && has_deadline(new) == has_deadline(old) {
         return Ok(());
     }
-    Ok(charge_quotas(
-        admission.call,
-        new,
-        Some(old).filter(|old| !old.is_null()),
-        &mut admission.txn,
-    )?)
+
+    let old = if old.is_null() { None } else { Some(old) };
+    charge_quotas(admission.call, new, old, &mut admission.txn)?;
+    Ok(())
 }
 
-/// Charges the quotas of the namespace for `new`, which replaces `old`. Rejects an object that exceeds a quota.
+/// Charges the quotas of the namespace for `new`, which replaces `old`. Rejects an object that
+/// exceeds a quota.
 fn charge_quotas(
     call: &RequestContext<'_>,
     new: &Value,
@@ -62,6 +61,7 @@ fn charge_quotas(
     if !call.resource.namespaced() || !resource.is_counted() {
         return Ok(());
     }
+
     let prefix = storage_keys::namespace_prefix("", "resourcequotas", call.namespace());
     let mut covering = Vec::new();
     for (key, entry) in call.state.snapshot.prefix(prefix.as_bytes()) {
@@ -80,6 +80,7 @@ fn charge_quotas(
     if covering.is_empty() {
         return Ok(());
     }
+
     let mut usage = resource.usage(new, call.now);
     if call.is(kinds::RESOURCE_CLAIM) {
         let snapshot = call.state.snapshot;
@@ -91,6 +92,7 @@ fn charge_quotas(
         };
         quota::add_extended_resources(new, &class, &pod, call.now, &mut usage);
     }
+
     let negative: Vec<&str> = usage
         .iter()
         .filter(|(_, amount)| amount.is_negative())
@@ -103,9 +105,11 @@ fn charge_quotas(
         );
         return Err(call.forbidden(meta(new, "name"), why));
     }
+
+    // A quota that already counts the old object is charged only for the increase.
     for stored in covering {
-        let before = old.filter(|old| stored.quota.covers(resource, old));
-        let added = match before {
+        let counted_old = old.filter(|old| stored.quota.covers(resource, old));
+        let added = match counted_old {
             Some(old) => growth(&usage, &resource.usage(old, call.now)),
             None => usage.clone(),
         };
@@ -116,14 +120,18 @@ fn charge_quotas(
 
 /// Returns the increase from `before` to `usage`.
 fn growth(usage: &ResourceList, before: &ResourceList) -> ResourceList {
-    let more = |(name, amount): (&String, &api::quantity::Quantity)| {
-        let grown = *amount - before.get(name).copied().unwrap_or_default();
-        (!grown.is_negative()).then(|| (name.clone(), grown))
-    };
-    usage.iter().filter_map(more).collect()
+    let mut increases = ResourceList::new();
+    for (name, amount) in usage {
+        let increase = *amount - before.get(name).copied().unwrap_or_default();
+        if !increase.is_negative() {
+            increases.insert(name.clone(), increase);
+        }
+    }
+    increases
 }
 
-/// Checks that the quota's usage is known, and that a pod has all requests and limits that the quota counts.
+/// Checks that the quota's usage is known, and that a pod has all requests and limits that the
+/// quota counts.
 fn check_usage_known(
     call: &RequestContext<'_>,
     resource: QuotaResource<'_>,
@@ -137,6 +145,7 @@ fn check_usage_known(
             .map(String::as_str)
             .filter(|name| resource.counts_as(name))
     };
+
     if call.is(kinds::POD)
         && let Some(missing) = quota::missing_requests(new, limited())
     {
@@ -145,6 +154,7 @@ fn check_usage_known(
             format!("failed quota: {}: {missing}", quota.name),
         ));
     }
+
     if limited().any(|name| !quota.used.contains_key(name)) {
         let names = limited().collect::<Vec<_>>().join(",");
         let why = format!(
@@ -178,6 +188,7 @@ fn reserve(
     if requested.is_empty() {
         return Ok(());
     }
+
     let mut used = quota.used.clone();
     quota::add(&mut used, &requested);
     let exceeded: Vec<&String> = requested
@@ -200,6 +211,7 @@ fn reserve(
         );
         return Err(call.forbidden(meta(new, "name"), why));
     }
+
     object::object_field_mut(&mut document, "status").insert("used".into(), quota::document(&used));
     txn.compares.push(Compare {
         key: key.clone(),
@@ -214,9 +226,10 @@ fn reserve(
     Ok(())
 }
 
-/// Returns the key of a quota that the transaction charges. Many writes can contend for it, so the caller
-/// serializes them to avoid optimistic-concurrency retries.
+/// Returns the key of a quota that the transaction charges. Many writes can contend for it, so the
+/// caller serializes them to avoid optimistic-concurrency retries.
 pub fn contended_key(txn: &Txn) -> Option<&bytes::Bytes> {
+    // The first operation writes the requested object, which may itself be a quota.
     txn.ops.iter().skip(1).find_map(|op| match op {
         Op::Put { key, .. } if key.starts_with(storage_keys::QUOTAS) => Some(key),
         _ => None,

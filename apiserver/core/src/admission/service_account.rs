@@ -1,4 +1,5 @@
-//! ServiceAccount: sets the service account of a new pod, mounts its token, and limits the Secrets of the pod.
+//! ServiceAccount: sets the service account of a new pod, mounts its token, and limits the Secrets
+//! of the pod.
 
 use api::component::pod_references::{self, is_mirror};
 
@@ -15,15 +16,45 @@ pub const PLUGIN: Plugin = Plugin {
 };
 
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-const VOLUME: &str = "kube-api-access-";
+const VOLUME_PREFIX: &str = "kube-api-access-";
 const TOKEN_SECONDS: i64 = 3607;
 /// Annotation of a service account whose pods may use only the Secrets that it lists.
 const ENFORCE_MOUNTABLE_SECRETS: &str = "kubernetes.io/enforce-mountable-secrets";
+
+/// A reference to a Secret or a service account that a pod may not have.
+#[derive(Debug, thiserror::Error)]
+enum ReferenceError {
+    #[error("a mirror pod may not reference service accounts")]
+    MirrorPodAccount,
+    #[error("a mirror pod may not reference secrets")]
+    MirrorPodSecret,
+    #[error("a mirror pod may not use ServiceAccountToken volume projections")]
+    MirrorPodToken,
+    #[error(
+        "imagePullSecrets[{index}].name={secret} is not allowed because service account {account} \
+         does not reference that imagePullSecret"
+    )]
+    UnlistedPullSecret {
+        index: usize,
+        secret: String,
+        account: String,
+    },
+    #[error(
+        "{usage} secret.secretName={secret} is not allowed because service account {account} does \
+         not reference that secret"
+    )]
+    UnlistedSecret {
+        usage: String,
+        secret: String,
+        account: String,
+    },
+}
 
 fn mutate(admission: &mut Admission<'_>, pod: &mut Value) -> PlanResult<()> {
     if !admission.creates(kinds::POD) || is_mirror(pod) {
         return Ok(());
     }
+
     let name = match pod["spec"]["serviceAccountName"]
         .as_str()
         .unwrap_or_default()
@@ -37,18 +68,20 @@ fn mutate(admission: &mut Admission<'_>, pod: &mut Value) -> PlanResult<()> {
     let spec = object::object_field_mut(pod, "spec");
     spec.insert("serviceAccountName".into(), name.clone().into());
     spec.insert("serviceAccount".into(), name.into());
+
     let pull_secrets = &account["imagePullSecrets"];
     if spec
         .get("imagePullSecrets")
-        .is_none_or(|own| items(own).is_empty())
+        .is_none_or(|secrets| items(secrets).is_empty())
         && !items(pull_secrets).is_empty()
     {
         spec.insert("imagePullSecrets".into(), pull_secrets.clone());
     }
-    let own = spec
+
+    let pod_setting = spec
         .get("automountServiceAccountToken")
         .and_then(Value::as_bool);
-    if own
+    if pod_setting
         .or(account["automountServiceAccountToken"].as_bool())
         .unwrap_or(true)
     {
@@ -72,12 +105,13 @@ fn account_entry<'a>(
     })
 }
 
+/// Mounts the token volume in each container that mounts nothing at [`MOUNT_PATH`] yet.
 fn mount_token(suffix: &str, spec: &mut serde_json::Map<String, Value>) {
     let volumes = spec.get("volumes").map(items).unwrap_or_default();
     let is_token = |volume: &&Value| {
         volume["name"]
             .as_str()
-            .is_some_and(|name| name.starts_with(VOLUME))
+            .is_some_and(|name| name.starts_with(VOLUME_PREFIX))
     };
     let existing = volumes
         .iter()
@@ -86,7 +120,8 @@ fn mount_token(suffix: &str, spec: &mut serde_json::Map<String, Value>) {
         .map(str::to_owned);
     let name = existing
         .clone()
-        .unwrap_or_else(|| format!("{VOLUME}{suffix}"));
+        .unwrap_or_else(|| format!("{VOLUME_PREFIX}{suffix}"));
+
     let mount = json!({"name": name, "readOnly": true, "mountPath": MOUNT_PATH});
     let mut mounted = false;
     for field in ["initContainers", "containers"] {
@@ -98,7 +133,7 @@ fn mount_token(suffix: &str, spec: &mut serde_json::Map<String, Value>) {
         {
             if items(&container["volumeMounts"])
                 .iter()
-                .any(|m| m["mountPath"].as_str() == Some(MOUNT_PATH))
+                .any(|mount| mount["mountPath"].as_str() == Some(MOUNT_PATH))
             {
                 continue;
             }
@@ -112,19 +147,38 @@ fn mount_token(suffix: &str, spec: &mut serde_json::Map<String, Value>) {
             }
         }
     }
+
     if mounted && existing.is_none() {
         object::append(spec, "volumes", [token_volume(&name)]);
     }
 }
 
 fn token_volume(name: &str) -> Value {
-    json!({"name": name, "projected": {"defaultMode": 420, "sources": [
-        {"serviceAccountToken": {"expirationSeconds": TOKEN_SECONDS, "path": "token"}},
-        {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
-        {"downwardAPI": {"items": [
-            {"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}
-        ]}}
-    ]}})
+    json!({
+        "name": name,
+        "projected": {
+            "defaultMode": 420,
+            "sources": [
+                {"serviceAccountToken": {"expirationSeconds": TOKEN_SECONDS, "path": "token"}},
+                {
+                    "configMap": {
+                        "name": "kube-root-ca.crt",
+                        "items": [{"key": "ca.crt", "path": "ca.crt"}],
+                    },
+                },
+                {
+                    "downwardAPI": {
+                        "items": [
+                            {
+                                "path": "namespace",
+                                "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"},
+                            },
+                        ],
+                    },
+                },
+            ],
+        },
+    })
 }
 
 fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
@@ -143,6 +197,7 @@ fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
             format!("no service account specified for pod {namespace}/{name}"),
         ));
     }
+
     let entry = account_entry(admission, pod, name)?;
     let stored = entry.value();
     let enforce = crate::json_scan::text(
@@ -155,52 +210,55 @@ fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
     ) {
         return Ok(());
     }
+
     let account = admission.call.parsed(entry)?;
     let spec = &pod["spec"];
-    let result = match is_new {
-        true => check_secrets(&account, spec),
-        false => check_environment(
+    let result = if is_new {
+        check_secrets(&account, spec)
+    } else {
+        check_environment(
             &account,
             &spec["ephemeralContainers"],
             "ephemeral container",
-        ),
+        )
     };
     result.map_err(|why| admission.forbidden(pod, why))
 }
 
-fn check_mirror_pod(pod: &Value, account: &str) -> Result<(), String> {
+fn check_mirror_pod(pod: &Value, account: &str) -> Result<(), ReferenceError> {
     if !account.is_empty() {
-        return Err("a mirror pod may not reference service accounts".into());
+        return Err(ReferenceError::MirrorPodAccount);
     }
     if pod_references::references(pod)
         .iter()
         .any(|reference| reference.resource == kinds::SECRET.names.plural)
     {
-        return Err("a mirror pod may not reference secrets".into());
+        return Err(ReferenceError::MirrorPodSecret);
     }
     let mut sources = items(&pod["spec"]["volumes"])
         .iter()
         .flat_map(|volume| items(&volume["projected"]["sources"]));
-    match sources.any(|source| source["serviceAccountToken"].is_object()) {
-        true => Err("a mirror pod may not use ServiceAccountToken volume projections".into()),
-        false => Ok(()),
+    if sources.any(|source| source["serviceAccountToken"].is_object()) {
+        return Err(ReferenceError::MirrorPodToken);
     }
+    Ok(())
 }
 
 /// Checks that a pod uses only Secrets that its service account lists.
-fn check_secrets(account: &Value, spec: &Value) -> Result<(), String> {
+fn check_secrets(account: &Value, spec: &Value) -> Result<(), ReferenceError> {
     for volume in items(&spec["volumes"]) {
         check_mountable(account, &volume["secret"]["secretName"], "volume with")?;
     }
     check_environment(account, &spec["initContainers"], "init container")?;
     check_environment(account, &spec["containers"], "container")?;
+
     for (index, secret) in items(&spec["imagePullSecrets"]).iter().enumerate() {
         if !items(&account["imagePullSecrets"]).contains(secret) {
-            return Err(format!(
-                "imagePullSecrets[{index}].name={} is not allowed because service account {} does not reference that imagePullSecret",
-                secret["name"],
-                meta(account, "name")
-            ));
+            return Err(ReferenceError::UnlistedPullSecret {
+                index,
+                secret: secret["name"].to_string(),
+                account: meta(account, "name").to_owned(),
+            });
         }
     }
     Ok(())
@@ -210,7 +268,7 @@ fn check_environment(
     account: &Value,
     containers: &Value,
     container_type: &str,
-) -> Result<(), String> {
+) -> Result<(), ReferenceError> {
     for container in items(containers) {
         let name = container["name"].as_str().unwrap_or_default();
         for variable in items(&container["env"]) {
@@ -231,7 +289,7 @@ fn check_environment(
 }
 
 /// Checks that the account lists a Secret. `secret` is its name, or null if `usage` refers to none.
-fn check_mountable(account: &Value, secret: &Value, usage: &str) -> Result<(), String> {
+fn check_mountable(account: &Value, secret: &Value, usage: &str) -> Result<(), ReferenceError> {
     if secret.is_null()
         || items(&account["secrets"])
             .iter()
@@ -239,8 +297,9 @@ fn check_mountable(account: &Value, secret: &Value, usage: &str) -> Result<(), S
     {
         return Ok(());
     }
-    Err(format!(
-        "{usage} secret.secretName={secret} is not allowed because service account {} does not reference that secret",
-        meta(account, "name")
-    ))
+    Err(ReferenceError::UnlistedSecret {
+        usage: usage.to_owned(),
+        secret: secret.to_string(),
+        account: meta(account, "name").to_owned(),
+    })
 }

@@ -1,4 +1,5 @@
-//! Signs the token of a Secret for the token controller, which has no signing key. Kubernetes has no such plugin.
+//! Signs the token of a Secret for the token controller, which has no signing key. Kubernetes has
+//! no such plugin.
 
 use api::component::token_secret::{ACCOUNT_NAME, ACCOUNT_UID, CONTROLLER, TOKEN, TYPE};
 use base64::Engine as _;
@@ -25,6 +26,7 @@ fn mutate(admission: &mut Admission<'_>, secret: &mut Value) -> PlanResult<()> {
     {
         return Ok(());
     }
+
     let call = admission.call;
     let annotation = |key: &str| {
         secret["metadata"]["annotations"][key]
@@ -37,6 +39,7 @@ fn mutate(admission: &mut Admission<'_>, secret: &mut Value) -> PlanResult<()> {
         account: annotation(ACCOUNT_NAME),
         account_uid: annotation(ACCOUNT_UID),
     };
+
     let token = call.sign_token(&claims.to_json())?;
     object::object_field_mut(secret, "data")
         .insert(TOKEN.into(), BASE64_STANDARD.encode(token).into());

@@ -1,5 +1,6 @@
-//! SharedClaims: warns about a Deployment or DaemonSet that runs several pods on one ReadWriteOnce claim. The warning
-//! goes to the client that writes the workload, or creates the claim after it. Kubernetes has no such plugin.
+//! SharedClaims: warns about a Deployment or DaemonSet that runs several pods on one ReadWriteOnce
+//! claim. The warning goes to the client that writes the workload, or creates the claim after it.
+//! Kubernetes has no such plugin.
 
 use api::component::shared_claims::warning;
 use api::component::storage::is_read_write_once;
@@ -56,16 +57,15 @@ fn workload_warnings(call: &RequestContext<'_>, claim: &str) -> Vec<String> {
             storage_keys::namespace_prefix(kind.names.group, kind.names.plural, call.namespace());
         for (_, entry) in call.state.snapshot.prefix(prefix.as_bytes()) {
             // Searching is much faster than parsing each workload.
-            let found = memchr::memmem::find(&entry.value(), reference.as_bytes());
-            let Some(workload) = found.and_then(|_| object::parse(&entry.value())) else {
+            if memchr::memmem::find(&entry.value(), reference.as_bytes()).is_none() {
                 continue;
-            };
-            let text = warning(&workload, |name| name == claim);
-            warnings.extend(
-                text.map(|text| {
-                    format!("{}/{}: {text}", kind.names.plural, meta(&workload, "name"))
-                }),
-            );
+            }
+            if let Some(workload) = object::parse(&entry.value())
+                && let Some(text) = warning(&workload, |name| name == claim)
+            {
+                let name = meta(&workload, "name");
+                warnings.push(format!("{}/{name}: {text}", kind.names.plural));
+            }
         }
     }
     warnings

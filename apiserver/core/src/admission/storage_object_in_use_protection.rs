@@ -1,5 +1,5 @@
-//! StorageObjectInUseProtection: gives new claims, volumes and VolumeAttributesClasses the finalizer that keeps them
-//! as long as they are in use.
+//! StorageObjectInUseProtection: gives new claims, volumes and VolumeAttributesClasses the
+//! finalizer that keeps them as long as they are in use.
 
 use api::component::storage::{PV_PROTECTION, PVC_PROTECTION, VAC_PROTECTION};
 

@@ -1,4 +1,5 @@
-//! TaintNodesByCondition: taints a new node as not ready, so that it gets no pods before it reports ready.
+//! TaintNodesByCondition: taints a new node as not ready, so that it gets no pods before it reports
+//! ready.
 
 use api::component::taints::NOT_READY;
 
@@ -11,10 +12,10 @@ pub const PLUGIN: Plugin = Plugin {
 };
 
 fn mutate(_: &mut Admission<'_>, node: &mut Value) -> PlanResult<()> {
-    let present = items(&node["spec"]["taints"])
+    let is_tainted = items(&node["spec"]["taints"])
         .iter()
-        .any(|t| t["key"] == NOT_READY && t["effect"] == "NoSchedule");
-    if !present {
+        .any(|taint| taint["key"] == NOT_READY && taint["effect"] == "NoSchedule");
+    if !is_tainted {
         let taint = json!({"key": NOT_READY, "effect": "NoSchedule"});
         object::append(object::object_field_mut(node, "spec"), "taints", [taint]);
     }

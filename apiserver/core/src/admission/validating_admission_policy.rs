@@ -34,7 +34,7 @@ const MAX_ANNOTATION: usize = 10 * 1024;
 /// Maximum number of failed validations in an audit event.
 const MAX_AUDITED_FAILURES: usize = 50;
 
-/// Values of `auditAnnotations` by key: the distinct ones of all bindings and parameters.
+/// The distinct values of `auditAnnotations` from all bindings and parameters, by key.
 type Annotations = BTreeMap<String, Vec<String>>;
 
 /// Violation of a policy.
@@ -45,16 +45,19 @@ struct Denial {
     reason: String,
     /// Position in `spec.validations`.
     index: usize,
-    /// Whether the policy cannot be evaluated. This rejects the request whatever the actions of the binding are.
+    /// Whether the policy cannot be evaluated. This rejects the request whatever the actions of the
+    /// binding are.
     is_configuration: bool,
 }
 
 fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
     let call = admission.call;
     let matcher = Matcher::new(admission);
-    let mut rejected = None;
+    let mut first_rejection = None;
     let mut audited = Vec::new();
     let mut annotations = Annotations::new();
+
+    // Evaluate all policies even after a rejection, so that the audit event is complete.
     for (policy, mut bindings) in call.state.derived.policies().validating.with_bindings() {
         let Some(matched) = matcher.matching_version(&policy.constraints, object) else {
             continue;
@@ -63,27 +66,36 @@ fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
         if bindings.is_empty() {
             continue;
         }
-        let input = CelInput::of_policy(&matcher, matcher.in_version(matched, object)?);
+
+        let input = CelInput::for_policy(&matcher, matcher.in_version(matched, object)?);
         for binding in bindings {
             for denial in denials(call, policy, binding, &input, &mut annotations) {
                 if binding.has_action("Audit")
                     && !denial.is_configuration
                     && audited.len() < MAX_AUDITED_FAILURES
                 {
-                    audited.push(json!({"message": denial.message, "policy": policy.name, "binding": binding.name,
-                        "expressionIndex": denial.index, "validationActions": binding.spec["validationActions"]}));
+                    audited.push(json!({
+                        "message": denial.message,
+                        "policy": policy.name,
+                        "binding": binding.name,
+                        "expressionIndex": denial.index,
+                        "validationActions": binding.spec["validationActions"],
+                    }));
                 }
                 if denial.is_configuration || binding.has_action("Deny") {
-                    rejected.get_or_insert_with(|| rejection(admission, policy, binding, denial));
+                    first_rejection
+                        .get_or_insert_with(|| rejection(admission, policy, binding, denial));
                 } else if binding.has_action("Warn") {
                     admission.warnings.push(format!(
-                        "Validation failed for ValidatingAdmissionPolicy '{}' with binding '{}': {}",
+                        "Validation failed for ValidatingAdmissionPolicy '{}' with binding '{}': \
+                         {}",
                         policy.name, binding.name, denial.message
                     ));
                 }
             }
         }
     }
+
     for (key, values) in annotations {
         call.audit.add(key, values.join(", "));
     }
@@ -93,7 +105,10 @@ fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
             Value::from(audited),
         );
     }
-    rejected.map_or(Ok(()), |rejection| Err(rejection.into()))
+    match first_rejection {
+        Some(rejection) => Err(rejection.into()),
+        None => Ok(()),
+    }
 }
 
 /// Returns the denials of a policy with the parameters of one binding.
@@ -104,11 +119,12 @@ fn denials(
     input: &CelInput<'_>,
     annotations: &mut Annotations,
 ) -> Vec<Denial> {
-    let configuration_error = |why: String| {
-        Vec::from_iter(failure(policy, why).map(|denial| Denial {
+    let configuration_error = |why: String| match failure(policy, why) {
+        Some(denial) => vec![Denial {
             is_configuration: true,
             ..denial
-        }))
+        }],
+        None => Vec::new(),
     };
     let compiled = match policy.compiled() {
         Ok(compiled) => compiled,
@@ -118,25 +134,29 @@ fn denials(
         Ok(parameters) => parameters,
         Err(error) => return configuration_error(format!("failed to configure binding: {error}")),
     };
-    let mut found = Vec::new();
+
+    let mut denials = Vec::new();
     for params in &parameters {
         let variables = input.variables(compiled, params);
         match variables.all_hold(&compiled.conditions) {
             Ok(true) => {
-                found.extend(evaluate(policy, compiled, &variables));
+                denials.extend(evaluate(policy, compiled, &variables));
                 let errors = annotate(policy, compiled, &variables, annotations);
-                found.extend(errors.into_iter().flat_map(configuration_error));
+                denials.extend(errors.into_iter().flat_map(configuration_error));
             }
             Ok(false) => {}
-            Err(why) => found.extend(failure(policy, why.to_string())),
+            Err(why) => denials.extend(failure(policy, why.to_string())),
         }
     }
-    found
+    denials
 }
 
 /// Returns the denial for an error, unless the policy ignores failures.
 fn failure(policy: &AdmissionPolicy, message: String) -> Option<Denial> {
-    (!policy.ignore_failures).then(|| Denial {
+    if policy.ignore_failures {
+        return None;
+    }
+    Some(Denial {
         message,
         ..Denial::default()
     })
@@ -159,8 +179,11 @@ fn evaluate(
                 index,
                 is_configuration: false,
             }),
-            Err(why) => denials
-                .extend(failure(policy, why.to_string()).map(|denial| Denial { index, ..denial })),
+            Err(why) => {
+                if let Some(denial) = failure(policy, why.to_string()) {
+                    denials.push(Denial { index, ..denial });
+                }
+            }
         }
     }
     denials
@@ -172,18 +195,19 @@ fn message(
     variables: &CelVariables<'_>,
     budget: &mut CelBudget,
 ) -> String {
-    let text = validation.message_expression.as_ref().and_then(|message| {
-        match variables.value(message, &validation.expression.text, budget) {
-            Ok(Cel::String(text)) => Some(text.trim().to_owned()),
-            _ => None,
+    if let Some(program) = &validation.message_expression
+        && let Ok(Cel::String(text)) = variables.value(program, &validation.expression.text, budget)
+    {
+        let text = text.trim();
+        if !text.is_empty() && text.len() <= MAX_MESSAGE && !text.contains('\n') {
+            return text.to_owned();
         }
-    });
-    let fits =
-        |text: &String| !text.is_empty() && text.len() <= MAX_MESSAGE && !text.contains('\n');
-    match text.filter(fits) {
-        Some(text) => text,
-        None if !validation.message.is_empty() => validation.message.to_string(),
-        None => format!("failed expression: {}", validation.expression.text.trim()),
+    }
+
+    if validation.message.is_empty() {
+        format!("failed expression: {}", validation.expression.text.trim())
+    } else {
+        validation.message.to_string()
     }
 }
 
@@ -203,7 +227,11 @@ fn annotate(
     {
         match variables.value(&annotation.program, &annotation.text, &mut budget) {
             Ok(Cel::String(text)) if !text.trim().is_empty() => {
-                let key = format!("{}/{}", policy.name, spec["key"].as_str().unwrap_or_default());
+                let key = format!(
+                    "{}/{}",
+                    policy.name,
+                    spec["key"].as_str().unwrap_or_default()
+                );
                 let value = text.trim().chars().take(MAX_ANNOTATION).collect();
                 let values = annotations.entry(key).or_default();
                 if !values.contains(&value) {
@@ -212,7 +240,8 @@ fn annotate(
             }
             Ok(Cel::String(_) | Cel::Null) => {}
             Ok(other) => errors.push(format!(
-                "valueExpression '{}' resulted in unsupported return type: {}. Return type must be either string or null.",
+                "valueExpression '{}' resulted in unsupported return type: {}. Return type must \
+                 be either string or null.",
                 annotation.text,
                 other.kind()
             )),
@@ -238,9 +267,11 @@ fn rejection(
         "RequestEntityTooLarge" => (413, "RequestEntityTooLarge"),
         _ => (422, "Invalid"),
     };
+
     let mut status =
         Status::forbidden(admission.call.resource, admission.attributes.name, &message);
-    (status.code, status.reason) = (code, reason);
+    status.code = code;
+    status.reason = reason;
     if let Some(details) = &mut status.details {
         details.causes.push(StatusCause {
             message,

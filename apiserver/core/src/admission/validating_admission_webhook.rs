@@ -1,4 +1,5 @@
-//! ValidatingAdmissionWebhook: calls all matching webhooks in parallel. Each of them can reject the request.
+//! ValidatingAdmissionWebhook: calls all matching webhooks in parallel. Each of them can reject the
+//! request.
 
 use super::dynamic::Matcher;
 use super::dynamic::webhook::{CallState, apply_failure_policy, check_allowed};
@@ -20,7 +21,8 @@ pub const PLUGIN: Plugin = Plugin {
     ..Plugin::NO_OP
 };
 
-/// Prefix of the audit annotations for ignored failures. The position among the matching webhooks follows.
+/// Prefix of the audit annotations for ignored failures. The position among the matching webhooks
+/// follows.
 const FAILED_OPEN_PREFIX: &str = "failed-open.validating.webhook.admission.k8s.io/round_0_index_";
 
 fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
@@ -41,32 +43,40 @@ fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
                 continue;
             }
         };
-        // Report the first rejection in the order of the webhooks, whichever response arrived first.
-        result = result.and(match response {
+
+        let verdict = match response {
             Ok(response) => check_allowed(matcher.call, hook, response),
-            Err(error) => apply_failure_policy(hook, &error).map(|()| {
-                matcher
-                    .call
-                    .audit
-                    .add(format_args!("{FAILED_OPEN_PREFIX}{index}"), &hook.name);
-            }),
-        });
+            Err(error) => {
+                let verdict = apply_failure_policy(hook, &error);
+                if verdict.is_ok() {
+                    matcher
+                        .call
+                        .audit
+                        .add(format_args!("{FAILED_OPEN_PREFIX}{index}"), &hook.name);
+                }
+                verdict
+            }
+        };
+        // Report the first rejection in the order of the webhooks, whichever response arrived
+        // first.
+        if result.is_ok() {
+            result = verdict;
+        }
     }
-    match pending.is_empty() {
-        true => Ok(result?),
-        false => Err(PlanError::NeedsWebhooks(WebhookCalls { calls: pending })),
+
+    if !pending.is_empty() {
+        return Err(PlanError::NeedsWebhooks(WebhookCalls { calls: pending }));
     }
+    result.map_err(PlanError::from)
 }
 
 /// Checks that a response has no patch: validating webhooks may not change objects.
 fn check_no_patch(response: &Value) -> Result<&Value, WebhookError> {
-    match ["patch", "patchType"]
-        .into_iter()
-        .find(|field| !response[*field].is_null())
-    {
-        Some(field) => Err(WebhookError::Response(format!(
-            "validating webhook may not return response.{field}"
-        ))),
-        None => Ok(response),
+    for field in ["patch", "patchType"] {
+        if !response[field].is_null() {
+            let why = format!("validating webhook may not return response.{field}");
+            return Err(WebhookError::Response(why));
+        }
     }
+    Ok(response)
 }

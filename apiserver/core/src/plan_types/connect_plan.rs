@@ -1,4 +1,5 @@
-//! Connections through the tunnel of a node: exec, attach, logs, port-forward and proxy, with validated parameters.
+//! Connections through the tunnel of a node: exec, attach, logs, port-forward and proxy, with
+//! validated parameters.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -55,11 +56,11 @@ pub enum ConnectKind {
 /// Search in the logs of a namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogSearchPlan {
-    /// What each node is asked.
+    /// The query that is sent to each node.
     pub search: NodeSearch,
     /// Nodes to ask.
     pub nodes: BTreeSet<String>,
-    /// Nodes whose names the caller may know. `None`: all.
+    /// Nodes whose names the caller may see; `None` if the caller may see all nodes.
     pub visible_nodes: Option<BTreeSet<String>>,
     /// Whether the range begins before the time for which nodes keep logs.
     pub exceeds_retention: bool,

@@ -30,7 +30,8 @@ pub struct DeletionCursor {
     pub(crate) until: u64,
 }
 
-/// Objects of a batch for the response. Each has the index of the operation that changes it, if there is one.
+/// Objects of a batch for the response. Each has the index of the operation that changes it, if
+/// there is one.
 pub(crate) struct BatchResponse {
     pub objects: Vec<(Option<usize>, Stored)>,
     pub output: ResponseEncoder,
@@ -41,20 +42,23 @@ pub(crate) struct BatchResponse {
 #[derive(Debug, Default)]
 pub struct DeletedObjects {
     objects: Vec<Bytes>,
-    newest: u64,
+    newest_revision: u64,
 }
 
 // === impl DeletionBatch ===
 
 impl DeletionBatch {
-    /// Records the result of the committed batch. Returns the response after the last one.
+    /// Records the result of the committed batch. Returns the response if this was the last batch.
     pub fn record(self, outcome: &TxnOutcome, deleted: &mut DeletedObjects) -> Option<Response> {
         let revisions = match outcome {
             TxnOutcome::Committed { revisions } => revisions.as_slice(),
             TxnOutcome::Conflict { .. } => &[],
         };
         self.response.record(revisions, deleted);
-        self.next.is_none().then(|| Response {
+        if self.next.is_some() {
+            return None;
+        }
+        Some(Response {
             headers: self.headers,
             ..self.response.response(deleted)
         })
@@ -64,37 +68,25 @@ impl DeletionBatch {
 // === impl BatchResponse ===
 
 impl BatchResponse {
+    /// Adds the objects of this batch to `deleted`, with the `revisions` of their operations.
     pub fn record(&self, revisions: &[u64], deleted: &mut DeletedObjects) {
-        let revision_of = |op: &Option<usize>| {
-            op.and_then(|op| revisions.get(op).copied())
-                .unwrap_or_default()
-        };
-        deleted.objects.extend(
-            self.objects
-                .iter()
-                .map(|(op, value)| stored_bytes(value, revision_of(op))),
-        );
-        deleted.newest = revisions
-            .iter()
-            .copied()
-            .max()
-            .unwrap_or(self.revision)
-            .max(deleted.newest);
+        for (op_index, value) in &self.objects {
+            let revision = op_index.and_then(|index| revisions.get(index).copied());
+            deleted
+                .objects
+                .push(stored_bytes(value, revision.unwrap_or_default()));
+        }
+
+        let batch_revision = revisions.iter().copied().max().unwrap_or(self.revision);
+        deleted.newest_revision = deleted.newest_revision.max(batch_revision);
     }
 
     pub fn response(&self, deleted: &DeletedObjects) -> Response {
         let meta = ListMeta {
-            revision: deleted.newest,
+            revision: deleted.newest_revision,
             ..ListMeta::default()
         };
-        self.output.list(
-            &deleted
-                .objects
-                .iter()
-                .cloned()
-                .map(Into::into)
-                .collect::<Vec<_>>(),
-            &meta,
-        )
+        let objects: Vec<_> = deleted.objects.iter().cloned().map(Into::into).collect();
+        self.output.list(&objects, &meta)
     }
 }

@@ -1,4 +1,5 @@
-//! Question for an explanation (ADR 045). The server answers it from the snapshot on which it was planned.
+//! Question for an explanation (ADR 045). The server answers it from the snapshot on which it was
+//! planned.
 
 use http::StatusCode;
 use serde_json::Value;

@@ -1,4 +1,5 @@
-//! Query for the history of usage (`history.orlop.dev`): the nodes to ask, and the response from their answers.
+//! Query for the history of usage (`history.orlop.dev`): the nodes to ask, and the response from
+//! their answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,19 +14,19 @@ use crate::response::Response;
 /// Authorized query for histories.
 #[derive(Debug)]
 pub struct HistoryPlan {
-    /// What each node is asked.
+    /// The query that is sent to each node.
     pub query: Query,
     /// Nodes to ask.
     pub nodes: BTreeSet<String>,
     pub(crate) scope: Scope,
     /// Number of points of each series.
     pub(crate) points: usize,
-    /// Nodes whose names the caller may know. `None`: all.
+    /// Nodes whose names the caller may see; `None` if the caller may see all nodes.
     pub(crate) visible_nodes: Option<BTreeSet<String>>,
     pub(crate) now: Timestamp,
 }
 
-/// Response. It is no [`Value`], which would need 32 bytes for each point.
+/// Body of the response. It is a struct, because a [`Value`] would need 32 bytes for each point.
 #[derive(Serialize)]
 struct List {
     #[serde(flatten)]
@@ -54,13 +55,15 @@ impl HistoryPlan {
         for ((subject, metric), points) in &totals.series {
             subjects.entry(subject).or_default().insert(*metric, points);
         }
+
         let is_visible = |node: &&String| {
             self.visible_nodes
                 .as_ref()
-                .is_none_or(|it| it.contains(*node))
+                .is_none_or(|visible| visible.contains(*node))
         };
+        let (kind, _) = self.scope.names();
         let head = json!({
-            "kind": format!("{}List", self.scope.names().0),
+            "kind": format!("{kind}List"),
             "apiVersion": format!("{}/{}", history::GROUP, history::VERSION),
             "metadata": {},
             "end": api::time::format(self.now),
@@ -74,6 +77,7 @@ impl HistoryPlan {
             .into_iter()
             .map(|(subject, series)| self.item(subject, &series))
             .collect();
+
         match serde_json::to_vec(&List { head, items }) {
             Ok(body) => Response::json(StatusCode::OK, body),
             Err(error) => Response::failure(
@@ -84,7 +88,7 @@ impl HistoryPlan {
         }
     }
 
-    fn item(&self, subject: &Subject, all: &BTreeMap<Metric, &Points>) -> Item {
+    fn item(&self, subject: &Subject, metrics: &BTreeMap<Metric, &Points>) -> Item {
         let mut head = json!({"metadata": {"name": subject.name}});
         if !subject.namespace.is_empty() {
             head["metadata"]["namespace"] = subject.namespace.as_str().into();
@@ -94,25 +98,37 @@ impl HistoryPlan {
                 head[field] = text.as_str().into();
             }
         }
-        let point = |metric: Metric, age: usize| -> Option<Point> { *all.get(&metric)?.get(age)? };
-        let series = all.keys().map(|&metric| {
-            let zero = |age: usize| point(metric.zero_with()?, age).map(|_| (0.0, 0.0));
-            let points: Points = (0..self.points)
-                .rev()
-                .map(|age| point(metric, age).or(zero(age)))
-                .collect();
-            let values = points.iter().map(|point| point.map(|it| it.0)).collect();
-            let peaks = if metric.is_count() {
-                Vec::new()
-            } else {
-                points.iter().map(|point| point.map(|it| it.1)).collect()
-            };
-            (metric, Series { values, peaks })
-        });
-        Item {
-            head,
-            series: series.collect(),
+
+        let series = metrics
+            .keys()
+            .map(|&metric| (metric, self.series(metric, metrics)))
+            .collect();
+        Item { head, series }
+    }
+
+    /// Returns the points of one metric, the oldest first.
+    fn series(&self, metric: Metric, metrics: &BTreeMap<Metric, &Points>) -> Series {
+        let point_at =
+            |metric: Metric, age: usize| -> Option<Point> { *metrics.get(&metric)?.get(age)? };
+
+        let mut values = Vec::with_capacity(self.points);
+        let mut peaks = Vec::new();
+        for age in (0..self.points).rev() {
+            let mut point = point_at(metric, age);
+            // Some metrics omit zeros. A point of a related metric shows that they were measured.
+            if point.is_none()
+                && let Some(related) = metric.zero_with()
+                && point_at(related, age).is_some()
+            {
+                point = Some((0.0, 0.0));
+            }
+
+            values.push(point.map(|(value, _)| value));
+            if !metric.is_count() {
+                peaks.push(point.map(|(_, peak)| peak));
+            }
         }
+        Series { values, peaks }
     }
 }
 

@@ -1,5 +1,5 @@
-//! Events with which a watch starts. They are encoded while they are sent, so that a watch of a large collection does
-//! not copy all of its objects.
+//! Events with which a watch starts. They are encoded while they are sent, so that a watch of a
+//! large collection does not copy all of its objects.
 
 use std::collections::VecDeque;
 
@@ -37,15 +37,18 @@ impl InitialEvents {
         self.objects.iter().map(StoredValue::len).sum()
     }
 
-    /// Removes and returns the first events: until their objects have `max_bytes`, or all.
+    /// Removes and returns the first events, until their objects reach `max_bytes`. The bookmark is
+    /// returned with the last object.
     pub fn split_first(&mut self, max_bytes: usize) -> InitialEvents {
         let mut bytes = 0;
-        let fitting = self.objects.iter().take_while(|object| {
-            let fits = bytes < max_bytes;
+        let mut count = 0;
+        while bytes < max_bytes
+            && let Some(object) = self.objects.get(count)
+        {
             bytes += object.len();
-            fits
-        });
-        let count = fitting.count();
+            count += 1;
+        }
+
         if count == self.objects.len() {
             return std::mem::take(self);
         }
@@ -57,11 +60,11 @@ impl InitialEvents {
         }
     }
 
-    /// Returns the lines.
+    /// Encodes each event as one line of the watch.
     pub fn encode(&self, output: &ResponseEncoder) -> Vec<Bytes> {
         let objects = self.objects.iter().enumerate();
-        let lines = objects.map(|(at, object)| {
-            output.initial_event(&object.bytes(), at == 0 && !self.is_continued)
+        let lines = objects.map(|(index, object)| {
+            output.initial_event(&object.bytes(), index == 0 && !self.is_continued)
         });
         lines.chain(self.bookmark.clone()).collect()
     }

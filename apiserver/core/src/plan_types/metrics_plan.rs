@@ -1,5 +1,5 @@
-//! Queries for the resource usage of nodes and pods (`metrics.k8s.io`). A plan lists the nodes whose agents must be
-//! queried, and builds the response from their statistics.
+//! Queries for the resource usage of nodes and pods (`metrics.k8s.io`). A plan lists the nodes
+//! whose agents must be queried, and builds the response from their statistics.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -89,7 +89,7 @@ struct PodRef {
 
 impl MetricsTarget {
     /// Returns the target for a node or pod; `None` for a pod that is not running.
-    pub fn of(kind: MetricsKind, object: &Value) -> Option<MetricsTarget> {
+    pub fn from_object(kind: MetricsKind, object: &Value) -> Option<MetricsTarget> {
         let node = match kind {
             MetricsKind::Nodes => meta(object, "name"),
             MetricsKind::Pods if object["status"]["phase"] != "Running" => return None,
@@ -134,7 +134,8 @@ impl MetricsPlan {
         self.targets.iter().map(|target| &*target.node).collect()
     }
 
-    /// Builds the response from the statistics of the nodes. Nodes and pods without statistics are left out.
+    /// Builds the response from the statistics of the nodes. Nodes and pods without statistics are
+    /// left out.
     pub fn render(self, summaries: &BTreeMap<String, StatsSummary>) -> Response {
         let (kind_name, to_metrics): (_, fn(&MetricsTarget, &StatsSummary) -> Option<Value>) =
             match self.kind {
@@ -171,13 +172,14 @@ fn node_metrics(target: &MetricsTarget, summary: &StatsSummary) -> Option<Value>
     Some(item)
 }
 
-/// Returns the metrics of a pod if all of its containers have some. A sum of only some containers would be wrong.
+/// Returns the metrics of a pod; `None` if a container lacks statistics, because a sum of only some
+/// containers would be wrong.
 fn pod_metrics(target: &MetricsTarget, summary: &StatsSummary) -> Option<Value> {
     let pod = summary
         .pods
         .iter()
         .find(|pod| pod.pod_ref.uid == target.uid)?;
-    let at = pod
+    let measured_at = pod
         .containers
         .iter()
         .filter_map(|container| container.cpu.time)
@@ -189,17 +191,17 @@ fn pod_metrics(target: &MetricsTarget, summary: &StatsSummary) -> Option<Value> 
         .map(|container| Some(json!({"name": container.name, "usage": usage(container)?})))
         .collect();
 
-    let mut item = metrics_item(target, summary, at);
+    let mut item = metrics_item(target, summary, measured_at);
     item["containers"] = Value::Array(containers?);
     Some(item)
 }
 
-fn metrics_item(target: &MetricsTarget, summary: &StatsSummary, at: Timestamp) -> Value {
+fn metrics_item(target: &MetricsTarget, summary: &StatsSummary, measured_at: Timestamp) -> Value {
     let mut metadata = target.metadata.clone();
-    let at = api::time::format(at);
-    metadata["creationTimestamp"] = at.clone().into();
+    let measured_at = api::time::format(measured_at);
+    metadata["creationTimestamp"] = measured_at.clone().into();
     let window = summary.window_seconds.unwrap_or(KUBELET_WINDOW_SECONDS);
-    json!({"metadata": metadata, "timestamp": at, "window": format!("{window:.3}s")})
+    json!({"metadata": metadata, "timestamp": measured_at, "window": format!("{window:.3}s")})
 }
 
 fn usage(stats: &ResourceStats) -> Option<Value> {
@@ -229,7 +231,7 @@ mod tests {
     fn pod(uid: &str, phase: &str) -> Option<MetricsTarget> {
         let object = json!({"metadata": {"name": format!("pod-{uid}"), "namespace": "d", "uid": uid, "labels": {"a": "b"}},
             "spec": {"nodeName": "n"}, "status": {"phase": phase}});
-        MetricsTarget::of(MetricsKind::Pods, &object)
+        MetricsTarget::from_object(MetricsKind::Pods, &object)
     }
 
     fn render(plan: MetricsPlan) -> (u16, Value) {
@@ -280,7 +282,7 @@ mod tests {
     #[test]
     fn lists_usage_of_whole_nodes() {
         let node = |name: &str| {
-            MetricsTarget::of(MetricsKind::Nodes, &json!({"metadata": {"name": name}}))
+            MetricsTarget::from_object(MetricsKind::Nodes, &json!({"metadata": {"name": name}}))
         };
         let targets = ["n", "away"].into_iter().filter_map(node).collect();
         let (_, list) = render(MetricsPlan {

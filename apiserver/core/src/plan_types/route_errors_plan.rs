@@ -1,4 +1,5 @@
-//! Query for the errors of routes (`routeerrors`, `routeprobes`, `routefailures`): the nodes to ask, and the sum of their answers.
+//! Query for the errors of routes (`routeerrors`, `routeprobes`, `routefailures`): the nodes to
+//! ask, and the sum of their answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,7 @@ pub struct RouteErrorsPlan {
     list_kind: String,
     /// Whether the routes are probed.
     probes: bool,
-    /// Nodes whose names the caller may know. `None`: all.
+    /// Nodes whose names the caller may see; `None` if the caller may see all nodes.
     visible_nodes: Option<BTreeSet<String>>,
     /// Nodes that have answered for the whole time.
     complete: BTreeSet<String>,
@@ -51,17 +52,17 @@ impl RouteErrorsPlan {
         }
     }
 
-    /// Whether the query is one that every viewer may send.
+    /// Whether every viewer may send the query.
     pub fn is_for_viewers(&self) -> bool {
         self.query.failed_requests
     }
 
-    /// Returns what each node is asked, as JSON.
+    /// Returns the query for each node, as JSON.
     pub fn query(&self) -> String {
         json!(self.query).to_string()
     }
 
-    /// Adds the answer of a node. One that is invalid counts as none.
+    /// Adds the answer of a node. An invalid answer is treated like a missing answer.
     pub fn add(&mut self, node: &str, answer: &[u8]) {
         let Ok(report) = serde_json::from_slice::<Report>(answer) else {
             return;
@@ -69,30 +70,41 @@ impl RouteErrorsPlan {
         if !report.restarted {
             self.complete.insert(node.to_owned());
         }
-        for (route, counts) in report
-            .routes
-            .into_iter()
-            .filter(|it| self.query.routes.contains(&it.0))
-        {
-            let most = self.most_errors.entry(route.clone()).or_default();
-            *most = std::mem::take(most).max((counts.during.errors.total(), node.to_owned()));
+
+        for (route, counts) in report.routes {
+            if !self.query.routes.contains(&route) {
+                continue;
+            }
+            let candidate = (counts.during.errors.total(), node.to_owned());
+            let maximum = self.most_errors.entry(route.clone()).or_default();
+            if candidate > *maximum {
+                *maximum = candidate;
+            }
             self.summary.routes.entry(route).or_default().add(&counts);
         }
 
         let mut failed = report.failed_requests;
         if !self.shows_paths {
-            failed.iter_mut().for_each(|it| it.path.clear());
+            for request in &mut failed {
+                request.path.clear();
+            }
         }
         failed.append(&mut self.summary.failed_requests);
         self.summary.failed_requests = failed_requests::merge(failed);
     }
 
-    /// Returns the queries that start probes, by node. Each route is probed by the one node that has seen most errors.
+    /// Returns the queries that start probes, by node. Each route is probed by the one node that
+    /// has seen most errors.
     pub fn probe_queries(&self) -> Vec<(String, String)> {
+        if !self.probes {
+            return Vec::new();
+        }
+
         let mut routes: BTreeMap<&String, Vec<String>> = BTreeMap::new();
-        for (route, (_, node)) in self.most_errors.iter().filter(|_| self.probes) {
+        for (route, (_, node)) in &self.most_errors {
             routes.entry(node).or_default().push(route.clone());
         }
+
         let query = |routes| {
             json!(Query {
                 routes,
@@ -113,15 +125,17 @@ impl RouteErrorsPlan {
         let is_visible = |node: &&String| {
             self.visible_nodes
                 .as_ref()
-                .is_none_or(|it| it.contains(*node))
+                .is_none_or(|visible| visible.contains(*node))
         };
         self.summary.incomplete = silent.clone().next().is_some();
         self.summary.silent_nodes = silent.filter(is_visible).cloned().collect();
         self.summary.hide_addresses();
+
         let mut list = json!(self.summary);
         list["kind"] = self.list_kind.into();
         list["apiVersion"] = format!("{GROUP}/{VERSION}").into();
-        (list["metadata"], list["items"]) = (json!({}), json!([]));
+        list["metadata"] = json!({});
+        list["items"] = json!([]);
         Response::json(StatusCode::OK, list.to_string().into_bytes())
     }
 }

@@ -1,4 +1,7 @@
 //! Watch events: which of them a watcher gets, and how they are encoded.
+//!
+//! The type of an event depends on the watcher's selector. An update is `ADDED` if the object
+//! starts to match the selector, and `DELETED` if it stops matching. A *line* is one encoded event.
 
 use std::time::Duration;
 
@@ -25,7 +28,8 @@ pub struct WatchPlan {
     pub node: Option<String>,
     /// Events to send first.
     pub initial: InitialEvents,
-    /// The watch sends the events after this revision. It ends with a 410 if they have been compacted.
+    /// The watch sends the events after this revision. It ends with a 410 if they have been
+    /// compacted.
     pub after: u64,
     /// Whether to send bookmarks: about once a minute, and before the watch ends.
     pub bookmarks: bool,
@@ -41,8 +45,8 @@ pub struct WatchPlan {
     pub crd: Option<CrdDependency>,
 }
 
-/// The CRD that a watch of custom resources depends on. When it is deleted or its versions change, the watch ends
-/// after all earlier events. Clients then start a new watch.
+/// The CRD that a watch of custom resources depends on. When it is deleted or its versions change,
+/// the watch ends after all earlier events. Clients then start a new watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CrdDependency {
     /// Key of the CRD.
@@ -78,7 +82,7 @@ impl WatchPlan {
     /// Whether the watch covers a key.
     pub fn covers(&self, key: &[u8]) -> bool {
         match &self.key {
-            Some(only) => key == only,
+            Some(watched_key) => key == watched_key,
             None => key.starts_with(&self.prefix),
         }
     }
@@ -88,6 +92,7 @@ impl WatchPlan {
         if !self.output.needs_webhook_conversion() || !self.covers(&event.key) {
             return Vec::new();
         }
+
         let objects = match &event.change {
             KvChange::Put { value, previous } => [Some(value), previous.as_ref()],
             KvChange::Delete { final_value, .. } => [Some(final_value), None],
@@ -110,9 +115,13 @@ impl WatchPlan {
         event: &KvEvent,
         converted: &ConvertedObjects,
     ) -> Option<WatchEventType> {
-        if !self.covers(&event.key) || self.is_peer_view() && !node_peer::is_changed_by(event) {
+        if !self.covers(&event.key) {
             return None;
         }
+        if self.is_peer_view() && !node_peer::is_changed_by(event) {
+            return None;
+        }
+
         match &event.change {
             KvChange::Put { value, previous } => {
                 let matches = |stored: &Bytes| {
@@ -132,15 +141,18 @@ impl WatchPlan {
                 final_value,
                 previous,
             } => {
-                let matched_before = converted.get(final_value).unwrap_or(previous);
-                self.selector
-                    .matches(&event.key, matched_before)
-                    .then_some(WatchEventType::Deleted)
+                let last_state = converted.get(final_value).unwrap_or(previous);
+                if self.selector.matches(&event.key, last_state) {
+                    Some(WatchEventType::Deleted)
+                } else {
+                    None
+                }
             }
         }
     }
 
-    /// Returns the encoding if all watchers with the same encoding get the same lines from [`shared_line`].
+    /// Returns the encoding if all watchers with the same encoding get the same lines from
+    /// [`shared_line`].
     pub fn common(&self) -> Option<SharedEncoding> {
         self.output.shared_encoding()
     }
@@ -159,8 +171,8 @@ impl WatchPlan {
         })
     }
 
-    /// Returns the line for an event, including the newline; `None` if the watcher does not get it. The ages in a
-    /// table are those at `now`.
+    /// Returns the line for an event, including the newline; `None` if the watcher does not get it.
+    /// The ages in a table are relative to `now`.
     pub fn line(&self, event: &KvEvent, now: Timestamp) -> Option<Bytes> {
         self.line_with(event, &ConvertedObjects::new(), now)
     }
@@ -174,7 +186,7 @@ impl WatchPlan {
     ) -> Option<Bytes> {
         let kind = self.event_type_with(event, converted)?;
         Some(match self.common() {
-            Some(common) => shared_line(event, kind, common),
+            Some(encoding) => shared_line(event, kind, encoding),
             None => self
                 .output
                 .event(kind.as_str(), &object(event, kind, converted), now),
@@ -208,19 +220,20 @@ impl WatchPlan {
     }
 }
 
-/// Returns the line for all watchers that get `event` with this type and encoding. It needs to be encoded only
-/// once.
-pub fn shared_line(event: &KvEvent, kind: WatchEventType, common: SharedEncoding) -> Bytes {
+/// Returns the line for all watchers that get `event` with this type and encoding. It needs to be
+/// encoded only once.
+pub fn shared_line(event: &KvEvent, kind: WatchEventType, encoding: SharedEncoding) -> Bytes {
     let object = object(event, kind, &ConvertedObjects::new());
-    match common {
+    match encoding {
         SharedEncoding::Json => frame(kind.as_str(), &object),
         SharedEncoding::PodIdentity => frame(kind.as_str(), &pod_identity::of(&object)),
-        SharedEncoding::NodePeer => frame(kind.as_str(), &node_peer::of(&object)),
+        SharedEncoding::NodePeer => frame(kind.as_str(), &node_peer::encode_view(&object)),
         SharedEncoding::Protobuf => encoder::protobuf_frame(kind.as_str(), &object),
     }
 }
 
-/// Whether an event ends the watches of custom resources: their CRD was deleted, or its versions changed.
+/// Whether an event ends the watches of custom resources: their CRD was deleted, or its versions
+/// changed.
 pub fn changes_crd(event: &KvEvent) -> bool {
     if !event.key.starts_with(storage_keys::DEFINITIONS) {
         return false;
@@ -241,8 +254,8 @@ pub fn changes_crd(event: &KvEvent) -> bool {
     }
 }
 
-/// Returns the object in a watch event. An object that does not match the selector any more is sent in its last
-/// matching state, with the revision of the event.
+/// Returns the object in a watch event. An object that does not match the selector any more is sent
+/// in its last matching state, with the revision of the event.
 fn object(event: &KvEvent, kind: WatchEventType, converted: &ConvertedObjects) -> Bytes {
     match (&event.change, kind) {
         (

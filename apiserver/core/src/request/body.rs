@@ -52,7 +52,7 @@ pub(crate) struct ExpectedKind<'a> {
 // === impl ExpectedKind ===
 
 impl<'a> ExpectedKind<'a> {
-    pub fn of(resource: &'a Resource) -> ExpectedKind<'a> {
+    pub fn for_resource(resource: &'a Resource) -> ExpectedKind<'a> {
         ExpectedKind {
             group: &resource.group,
             version: &resource.version,
@@ -127,12 +127,12 @@ fn protobuf(bytes: &[u8]) -> Result<Value, ApiError> {
 
 /// Rejects a document that is nested more deeply than JSON bodies may be.
 fn check_depth(document: Value) -> Result<Value, ApiError> {
-    match api::json::depth(&document) > MAX_DEPTH {
-        true => Err(errors::bad_request(
+    if api::json::depth(&document) > MAX_DEPTH {
+        return Err(errors::bad_request(
             "the object provided is nested too deeply: exceeded max depth",
-        )),
-        false => Ok(document),
+        ));
     }
+    Ok(document)
 }
 
 /// Parses JSON.
@@ -142,12 +142,9 @@ pub(crate) fn json(bytes: &[u8], warnings: &mut Vec<String>) -> Result<Value, Ap
             "the object provided is unrecognized (must be of type JSON): {error}"
         ))
     })?;
-    warnings.extend(
-        parsed
-            .duplicates
-            .iter()
-            .map(|path| format!("duplicate field \"{path}\"")),
-    );
+    for path in &parsed.duplicates {
+        warnings.push(format!("duplicate field \"{path}\""));
+    }
     Ok(parsed.value)
 }
 
@@ -163,11 +160,13 @@ pub(crate) fn apply_config(
             warnings.extend(document_keys::duplicates(bytes));
             parsed.value
         }
-        // The flow style of YAML allows more than JSON, such as trailing commas. If it is neither, JSON was meant.
+        // The flow style of YAML allows more than JSON, such as trailing commas. If the body is not
+        // valid YAML either, report the JSON error.
         Err(error) if bytes.trim_ascii_start().starts_with(b"{") => yaml(bytes, warnings)
             .map_err(|_| errors::bad_request(&format!("error decoding YAML: {error}")))?,
         Err(_) => yaml(bytes, warnings)?,
     };
+
     match request.info.options.field_validation {
         FieldValidation::Ignore => warnings.clear(),
         FieldValidation::Strict if !warnings.is_empty() => {
@@ -178,33 +177,38 @@ pub(crate) fn apply_config(
         }
         FieldValidation::Warn | FieldValidation::Strict => {}
     }
-    match config.is_object() {
-        true => Ok(config),
-        false => Err(errors::bad_request(
+
+    if !config.is_object() {
+        return Err(errors::bad_request(
             "error decoding YAML: the configuration must be an object",
-        )),
+        ));
     }
+    Ok(config)
 }
 
-/// Parses YAML with the same rules as kubectl. Of duplicate keys the last counts, and they are added to `warnings`.
+/// Parses YAML with the same rules as kubectl. If a key is repeated, its last value counts, and a
+/// warning is added.
 fn yaml(bytes: &[u8], warnings: &mut Vec<String>) -> Result<Value, ApiError> {
     let text = std::str::from_utf8(bytes)
         .map_err(|_| errors::bad_request("error converting YAML to JSON: the body is not UTF-8"))?;
     work::charge(bytes.len() * YAML_WORK);
+
     // Aliases can stand for much more than the body: limit what they add to about its own size.
-    let nodes = MIN_ALIASED_NODES + bytes.len();
+    let max_nodes = MIN_ALIASED_NODES + bytes.len();
     let options = |policy| {
         serde_saphyr::options! {
             duplicate_keys: policy,
             legacy_octal_numbers: true,
             strict_booleans: false,
             budget: serde_saphyr::budget! {
-                max_recorded_anchor_events: nodes,
+                max_recorded_anchor_events: max_nodes,
                 max_total_scalar_bytes: MIN_ALIASED_BYTES + 2 * bytes.len(),
             },
-            alias_limits: serde_saphyr::alias_limits! { max_total_replayed_events: nodes },
+            alias_limits: serde_saphyr::alias_limits! { max_total_replayed_events: max_nodes },
         }
     };
+
+    // Duplicate keys are rare, so look for their positions only if a strict parse has found some.
     let mut parsed = formats::yaml::parse(text, options(DuplicateKeyPolicy::Error));
     if let Err(error) = &parsed
         && matches!(
@@ -218,7 +222,9 @@ fn yaml(bytes: &[u8], warnings: &mut Vec<String>) -> Result<Value, ApiError> {
             warnings.extend(document_keys::duplicates(bytes));
         }
     }
-    // The audit log contains the message at every level, so it must not quote the lines of a Secret.
+
+    // The audit log contains the message at every level, so it must not quote the lines of a
+    // Secret.
     parsed
         .map_err(|error| {
             errors::bad_request(&format!(
@@ -240,16 +246,19 @@ pub(crate) fn check_type_meta(
             "the object provided is unrecognized (must be a JSON object)",
         ));
     };
+
     let text = |field: &str| map.get(field).and_then(Value::as_str).unwrap_or_default();
     let version = text("apiVersion");
     let kind = text("kind");
     if version == api_version && kind == expected.kind {
         return Ok(());
     }
+
     if !kind.is_empty() && kind != expected.kind {
-        let found = version.rsplit('/').next().unwrap_or_default();
+        let bare_version = version.rsplit('/').next().unwrap_or_default();
         return Err(errors::bad_request(&format!(
-            "{kind} in version {found:?} cannot be handled as a {}: the kind in the data ({kind}) does not match the expected kind ({})",
+            "{kind} in version {bare_version:?} cannot be handled as a {}: the kind in the data \
+             ({kind}) does not match the expected kind ({})",
             expected.kind, expected.kind
         )));
     }
@@ -257,39 +266,42 @@ pub(crate) fn check_type_meta(
     let is_old_eviction = expected.kind == "Eviction" && version == "policy/v1beta1";
     if !version.is_empty() && version != api_version && !is_old_eviction {
         return Err(errors::bad_request(&format!(
-            "the API version in the data ({version}) does not match the expected API version ({api_version})"
+            "the API version in the data ({version}) does not match the expected API version \
+             ({api_version})"
         )));
     }
+
     map.insert("apiVersion".into(), api_version.into());
     map.insert("kind".into(), expected.kind.into());
     Ok(())
 }
 
-/// Decodes a document with its schema. Unknown fields are dropped and added to `warnings`, invalid values are
-/// errors.
+/// Decodes a document with its schema. Unknown fields are dropped and added to `warnings`, invalid
+/// values are errors.
 pub(crate) fn decode(
     request: &ParsedRequest,
     expected: ExpectedKind<'_>,
     object: &mut Value,
     warnings: &mut Vec<String>,
 ) -> Result<(), ApiError> {
-    let found = expected.schemas.decode(expected.schema, object);
-    if !found.errors.is_empty() {
-        let why: Vec<String> = found.errors.iter().map(ToString::to_string).collect();
+    let outcome = expected.schemas.decode(expected.schema, object);
+    if !outcome.errors.is_empty() {
+        let why: Vec<String> = outcome.errors.iter().map(ToString::to_string).collect();
         return Err(Status::cannot_decode(expected.kind, expected.version, why.join("; ")).into());
     }
-    warnings.extend(
-        found
-            .unknown
-            .iter()
-            .map(|path| format!("unknown field \"{path}\"")),
-    );
-    // Go reports the fields of a built-in kind while it reads JSON. Everything else is checked after parsing.
+
+    for path in &outcome.unknown {
+        warnings.push(format!("unknown field \"{path}\""));
+    }
+
+    // Kubernetes reports the fields of a built-in kind while it reads JSON, so these warnings must
+    // be in document order.
     if std::ptr::eq(expected.schemas, api::schema::builtin())
         && JSON_TYPES.contains(&media_type(request))
     {
         document_keys::sort_by_position(&request.body, warnings);
     }
+
     match request.info.options.field_validation {
         FieldValidation::Ignore => warnings.clear(),
         FieldValidation::Warn => {}
@@ -333,7 +345,7 @@ mod tests {
             headers,
             body: bytes.into(),
         };
-        let decoded = read(&request, ExpectedKind::of(resource)).expect("decodes");
+        let decoded = read(&request, ExpectedKind::for_resource(resource)).expect("decodes");
         assert_eq!(decoded.object["data"], object["data"]);
         assert_eq!(decoded.object["metadata"]["name"], "a");
     }

@@ -7,20 +7,20 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use crate::errors::ApiError;
 use crate::response::Response;
 
-/// Returns the 410 error for a list whose revision has been compacted. If the request has a continue token, the error
-/// has one that continues at the latest revision.
+/// Returns the 410 error for a list whose revision has been compacted. If the request has a
+/// continue token, the error contains a new token that continues at the latest revision.
 pub fn expired(token: &str) -> ApiError {
     let Some(token) = ContinueToken::parse(token) else {
         return Status::expired("The resourceVersion for the provided list is too old.").into();
     };
-    let mut status = Status::expired(api::status::CONTINUE_EXPIRED).to_json();
-    status["metadata"]["continue"] = ContinueToken {
+
+    let at_latest_revision = ContinueToken {
         revision: 0,
         remaining: None,
         ..token
-    }
-    .encode()
-    .into();
+    };
+    let mut status = Status::expired(api::status::CONTINUE_EXPIRED).to_json();
+    status["metadata"]["continue"] = at_latest_revision.encode().into();
     Box::new(Response::document(http::StatusCode::GONE, &status))
 }
 
@@ -59,14 +59,19 @@ impl ContinueToken {
         if parts.next() != Some("v1") {
             return None;
         }
+
         let revision = parts.next()?.parse().ok()?;
         let remaining = match parts.next()? {
             "" => None,
             count => Some(count.parse().ok()?),
         };
+
+        // The client controls the token, so accept only a key that is relative to the prefix.
         let start = parts.next()?;
-        let safe = !start.starts_with('/') && !start.split('/').any(|part| part == "..");
-        safe.then(|| ContinueToken {
+        if start.starts_with('/') || start.split('/').any(|part| part == "..") {
+            return None;
+        }
+        Some(ContinueToken {
             revision,
             start: start.to_owned(),
             remaining,

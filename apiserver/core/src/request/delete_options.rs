@@ -9,15 +9,18 @@ use crate::request::{DeletionPropagation, ParsedRequest, body, option_validation
 /// Options of a deletion, from the query and the body.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DeleteOptions {
+    /// Grace period in seconds.
     pub grace: Option<i64>,
     pub propagation: Option<DeletionPropagation>,
+    /// Precondition: the UID that the object must have.
     pub uid: Option<String>,
+    /// Precondition: the `resourceVersion` that the object must have.
     pub revision: Option<String>,
     pub dry_run: bool,
 }
 
 /// Returns the options of query and body. The body takes precedence.
-pub(crate) fn of_request(request: &ParsedRequest) -> Result<DeleteOptions, ApiError> {
+pub(crate) fn from_request(request: &ParsedRequest) -> Result<DeleteOptions, ApiError> {
     let query = &request.info.options;
     let mut options = DeleteOptions {
         grace: query.grace_period_seconds,
@@ -28,6 +31,7 @@ pub(crate) fn of_request(request: &ParsedRequest) -> Result<DeleteOptions, ApiEr
     if request.body.is_empty() {
         return Ok(options);
     }
+
     let document = body::document(request, &mut Vec::new())?;
     merge(&mut options, &document)?;
     Ok(options)
@@ -41,9 +45,11 @@ pub(crate) fn merge(options: &mut DeleteOptions, document: &Value) -> Result<(),
             "expected a DeleteOptions, got a {kind}"
         )));
     }
+
     if let Some(grace) = document["gracePeriodSeconds"].as_i64() {
         options.grace = Some(grace);
     }
+
     let policy = document["propagationPolicy"].as_str();
     let orphan = document["orphanDependents"].as_bool();
     let dry_run = items(&document["dryRun"]);
@@ -54,6 +60,7 @@ pub(crate) fn merge(options: &mut DeleteOptions, document: &Value) -> Result<(),
             .iter()
             .map(|value| value.as_str().unwrap_or_default()),
     )?;
+
     if let Some(policy) = policy {
         options.propagation = DeletionPropagation::parse(policy);
     } else if let Some(orphan) = orphan {
@@ -64,8 +71,13 @@ pub(crate) fn merge(options: &mut DeleteOptions, document: &Value) -> Result<(),
         });
     }
     options.dry_run |= !dry_run.is_empty();
-    let text = |field: &str| document["preconditions"][field].as_str().map(str::to_owned);
-    options.uid = text("uid").or(options.uid.take());
-    options.revision = text("resourceVersion").or(options.revision.take());
+
+    let preconditions = &document["preconditions"];
+    if let Some(uid) = preconditions["uid"].as_str() {
+        options.uid = Some(uid.to_owned());
+    }
+    if let Some(revision) = preconditions["resourceVersion"].as_str() {
+        options.revision = Some(revision.to_owned());
+    }
     Ok(())
 }

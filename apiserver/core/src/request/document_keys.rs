@@ -46,11 +46,13 @@ pub(super) fn duplicates(bytes: &[u8]) -> Vec<String> {
     messages
 }
 
-/// Sorts messages about unknown and duplicate fields by their position in the document. Other messages come first.
+/// Sorts messages about unknown and duplicate fields by their position in the document. Other
+/// messages come first.
 pub(super) fn sort_by_position(bytes: &[u8], messages: &mut Vec<String>) {
     if messages.len() < 2 || bytes.len() > MAX_SORTED_BYTES {
         return;
     }
+
     let mut sorted = Vec::new();
     for_each_key(bytes, &mut |key| {
         let prefix = if key.is_duplicate {
@@ -68,15 +70,16 @@ pub(super) fn sort_by_position(bytes: &[u8], messages: &mut Vec<String>) {
     messages.append(&mut sorted);
 }
 
+/// Calls `visit` for each key in document order. Stops at the first syntax error.
 fn for_each_key(bytes: &[u8], visit: &mut dyn FnMut(Key<'_>)) {
     work::charge(bytes.len() * YAML_WORK);
     let text = String::from_utf8_lossy(bytes);
     let mut path = String::new();
-    // Each with the length of its path.
+    // The open mappings and sequences, each with the length of its path.
     let mut parents: Vec<(Parent, usize)> = Vec::new();
     for (event, span) in Parser::new_from_str(&text).map_while(Result::ok) {
         let (scalar, opened) = match &event {
-            Event::Scalar(text, ..) => (&**text, None),
+            Event::Scalar(text, ..) => (text.as_ref(), None),
             Event::Alias(_) => ("", None),
             Event::MappingStart(..) => ("", Some(Parent::Mapping(BTreeSet::new(), None))),
             Event::SequenceStart(..) => ("", Some(Parent::Sequence(0))),
@@ -86,16 +89,21 @@ fn for_each_key(bytes: &[u8], visit: &mut dyn FnMut(Key<'_>)) {
             }
             _ => continue,
         };
+
         path.truncate(parents.last().map_or(0, |(_, length)| *length));
         match parents.last_mut() {
             Some((Parent::Sequence(index), _)) => {
                 path.push_str(&format!("[{index}]"));
                 *index += 1;
             }
+            // In a mapping, keys and values alternate.
             Some((Parent::Mapping(seen, pending), length)) => match pending.take() {
                 None => *pending = Some(scalar.to_owned()),
                 Some(name) => {
-                    path.extend([if *length == 0 { "" } else { "." }, &name]);
+                    if *length > 0 {
+                        path.push('.');
+                    }
+                    path.push_str(&name);
                     visit(Key {
                         name: &name,
                         path: &path,
@@ -107,6 +115,9 @@ fn for_each_key(bytes: &[u8], visit: &mut dyn FnMut(Key<'_>)) {
             },
             None => {}
         }
-        parents.extend(opened.map(|parent| (parent, path.len())));
+
+        if let Some(parent) = opened {
+            parents.push((parent, path.len()));
+        }
     }
 }

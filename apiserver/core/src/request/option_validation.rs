@@ -1,5 +1,5 @@
-//! Validates the options of each verb, like `ValidateListOptions`, `ValidatePatchOptions` and their neighbors in
-//! `k8s.io/apimachinery`.
+//! Validates the options of each verb, like `ValidateListOptions`, `ValidatePatchOptions` and their
+//! neighbors in `k8s.io/apimachinery`.
 
 use api::field_error::FieldError;
 use api::status::Status;
@@ -10,10 +10,10 @@ use crate::errors::{self, ApiError};
 const MAX_MANAGER_BYTES: usize = 128;
 const MATCH: &str = "resourceVersionMatch";
 
-/// Checks the options in the query. Those of other verbs are ignored.
+/// Checks the options in the query. Options that belong to other verbs are ignored.
 pub(crate) fn check(request: &ParsedRequest) -> Result<(), ApiError> {
     let info = &request.info;
-    let deletion = || {
+    let check_delete_options = || {
         check_deletion(
             values(info, "propagationPolicy").last(),
             info.param("orphanDependents").is_some(),
@@ -25,9 +25,10 @@ pub(crate) fn check(request: &ParsedRequest) -> Result<(), ApiError> {
         RequestVerb::Create => reject("CreateOptions", &write_errors(request)),
         RequestVerb::Update => reject("UpdateOptions", &write_errors(request)),
         RequestVerb::Patch => reject("PatchOptions", &write_errors(request)),
-        RequestVerb::Delete => deletion(),
+        RequestVerb::Delete => check_delete_options(),
         RequestVerb::DeleteCollection => {
-            reject("ListOptions", &list_errors(info)).and_then(|()| deletion())
+            reject("ListOptions", &list_errors(info))?;
+            check_delete_options()
         }
         RequestVerb::Get | RequestVerb::Head | RequestVerb::Options | RequestVerb::Other => Ok(()),
     }
@@ -35,10 +36,11 @@ pub(crate) fn check(request: &ParsedRequest) -> Result<(), ApiError> {
 
 /// Checks the parameter `timeout`. Watches ignore it, and streams pass it on to their backend.
 pub(crate) fn check_timeout(info: &RequestInfo) -> Result<(), ApiError> {
-    match values(info, "timeout")
-        .next()
-        .filter(|_| info.verb != RequestVerb::Watch)
-    {
+    if info.verb == RequestVerb::Watch {
+        return Ok(());
+    }
+
+    match values(info, "timeout").next() {
         Some(value) if formats::units::parse_signed_duration(value).is_none() => {
             Err(errors::bad_request(&format!(
                 "invalid timeout specified in the request URL - time: invalid duration {value:?}"
@@ -107,10 +109,10 @@ fn values<'a>(info: &'a RequestInfo, name: &'a str) -> impl Iterator<Item = &'a 
 }
 
 fn dry_run_error(values: Vec<&str>) -> Option<FieldError> {
-    values
-        .iter()
-        .any(|value| *value != "All")
-        .then(|| FieldError::not_supported("dryRun", values, &["All"]))
+    if values.iter().all(|value| *value == "All") {
+        return None;
+    }
+    Some(FieldError::not_supported("dryRun", values, &["All"]))
 }
 
 fn write_errors(request: &ParsedRequest) -> Vec<FieldError> {
@@ -129,16 +131,18 @@ fn write_errors(request: &ParsedRequest) -> Vec<FieldError> {
             "may not be specified for non-apply patch",
         ));
     }
+
     if manager.len() > MAX_MANAGER_BYTES {
         errors.push(FieldError::too_long("fieldManager", MAX_MANAGER_BYTES));
     }
-    if let Some((at, ch)) = manager.char_indices().find(|(_, ch)| ch.is_control()) {
+    if let Some((position, ch)) = manager.char_indices().find(|(_, ch)| ch.is_control()) {
         let detail = format!(
-            "invalid character U+{:04X} (at position {at})",
+            "invalid character U+{:04X} (at position {position})",
             u32::from(ch)
         );
         errors.push(FieldError::invalid("fieldManager", manager, detail));
     }
+
     errors.extend(dry_run_error(values(info, "dryRun").collect()));
     let supported = ["", "Ignore", "Strict", "Warn"];
     if let Some(value) = values(info, "fieldValidation").find(|value| !supported.contains(value)) {
@@ -167,30 +171,29 @@ fn list_errors(info: &RequestInfo) -> Vec<FieldError> {
             "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
         ));
     }
+
     let Some(value) = values(info, MATCH).last() else {
         return errors;
     };
     let version = options.resource_version.as_str();
-    for (is_broken, rule) in [
-        (
-            is_watch && !has_initial_events,
+    let forbidden = |rule: &str| FieldError::forbidden(MATCH, format!("{MATCH} {rule}"));
+    if is_watch && !has_initial_events {
+        errors.push(forbidden(
             "is forbidden for watch unless sendInitialEvents is provided",
-        ),
-        (
-            !is_watch && version.is_empty(),
-            "is forbidden unless resourceVersion is provided",
-        ),
-        (
-            !options.continue_token.is_empty(),
-            "is forbidden when continue is provided",
-        ),
-        (
-            !is_watch && value == "Exact" && version == "0",
-            "\"exact\" is forbidden for resourceVersion \"0\"",
-        ),
-    ] {
-        errors.extend(is_broken.then(|| FieldError::forbidden(MATCH, format!("{MATCH} {rule}"))));
+        ));
     }
+    if !is_watch && version.is_empty() {
+        errors.push(forbidden("is forbidden unless resourceVersion is provided"));
+    }
+    if !options.continue_token.is_empty() {
+        errors.push(forbidden("is forbidden when continue is provided"));
+    }
+    if !is_watch && value == "Exact" && version == "0" {
+        errors.push(forbidden(
+            "\"exact\" is forbidden for resourceVersion \"0\"",
+        ));
+    }
+
     let supported: &[&str] = if is_watch {
         &["NotOlderThan"]
     } else {

@@ -19,11 +19,11 @@ pub enum FieldValidation {
 /// Effect of a deletion on the dependents of the object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 pub enum DeletionPropagation {
-    /// They are not deleted.
+    /// The dependents are not deleted.
     Orphan,
-    /// The garbage collector deletes them after the object.
+    /// The garbage collector deletes the dependents after the object.
     Background,
-    /// They are deleted before the object.
+    /// The dependents are deleted before the object.
     Foreground,
 }
 
@@ -99,7 +99,7 @@ impl QueryOptions {
 
     fn set(&mut self, key: &str, value: &str) -> Result<(), Box<Response>> {
         match key {
-            "limit" => self.limit = number(key, value)?.unwrap_or(0).max(0) as u64,
+            "limit" => self.limit = parse_number(key, value)?.unwrap_or(0).max(0) as u64,
             "continue" => self.continue_token = value.into(),
             "labelSelector" => self.label_selector = value.into(),
             "fieldSelector" => self.field_selector = value.into(),
@@ -109,7 +109,10 @@ impl QueryOptions {
             "sendInitialEvents" if !value.is_empty() => {
                 self.send_initial_events = Some(boolean(value))
             }
-            "timeoutSeconds" => self.timeout_seconds = number(key, value)?.map(|s| s.max(0) as u64),
+            "timeoutSeconds" => {
+                self.timeout_seconds =
+                    parse_number(key, value)?.map(|seconds| seconds.max(0) as u64)
+            }
             "dryRun" => self.dry_run |= !value.is_empty(),
             "fieldManager" => self.field_manager = value.into(),
             "fieldValidation" => self.field_validation = value.parse().unwrap_or_default(),
@@ -123,14 +126,14 @@ impl QueryOptions {
                     DeletionPropagation::Background
                 });
             }
-            "gracePeriodSeconds" => self.grace_period_seconds = number(key, value)?,
+            "gracePeriodSeconds" => self.grace_period_seconds = parse_number(key, value)?,
             _ => {}
         }
         Ok(())
     }
 }
 
-fn number(key: &str, value: &str) -> Result<Option<i64>, Box<Response>> {
+fn parse_number(key: &str, value: &str) -> Result<Option<i64>, Box<Response>> {
     if value.is_empty() {
         return Ok(None);
     }
@@ -141,7 +144,8 @@ fn number(key: &str, value: &str) -> Result<Option<i64>, Box<Response>> {
     })
 }
 
-/// Parses a boolean parameter. As in Kubernetes, everything except `false` and `0` is true, even an empty value.
+/// Parses a boolean parameter. As in Kubernetes, everything except `false` and `0` is true, even an
+/// empty value.
 pub(super) fn boolean(value: &str) -> bool {
     !matches!(value, "false" | "0" | "False" | "FALSE" | "f" | "F")
 }
@@ -150,12 +154,14 @@ pub(super) fn boolean(value: &str) -> bool {
 pub(super) fn consistency(info: &RequestInfo) -> Consistency {
     let options = &info.options;
     if info.verb == RequestVerb::DeleteCollection {
-        // Objects that this member does not know yet would not be deleted, and no compare would detect this.
+        // Objects that this member does not know yet would not be deleted, and no compare would
+        // detect this.
         return Consistency::Latest;
     }
     if !info.is_resource || info.is_write() {
         return Consistency::Any;
     }
+
     if info.verb == RequestVerb::List && !options.continue_token.is_empty() {
         return match continue_token::ContinueToken::parse(&options.continue_token) {
             Some(token) if token.revision > 0 => Consistency::Exact(token.revision),
@@ -168,27 +174,30 @@ pub(super) fn consistency(info: &RequestInfo) -> Consistency {
         "" => Consistency::Latest,
         "0" => Consistency::Any,
         text => match text.parse() {
-            // A watch continues from the event history, so it does not need a snapshot of that revision. If it
-            // sends the existing objects first, it needs one.
+            // A watch continues from the event history, so it does not need a snapshot of that
+            // revision. If it sends the existing objects first, it needs one.
             Ok(_)
                 if info.verb == RequestVerb::Watch && options.send_initial_events != Some(true) =>
             {
                 Consistency::Any
             }
-            Ok(revision) if exact(info) => Consistency::Exact(revision),
+            Ok(revision) if needs_exact_revision(info) => Consistency::Exact(revision),
             Ok(revision) => Consistency::NotOlderThan(revision),
             Err(_) => Consistency::Any,
         },
     }
 }
 
-/// Whether a list needs exactly its `resourceVersion`. Without `resourceVersionMatch`, it does if it has a limit.
-fn exact(info: &RequestInfo) -> bool {
-    info.verb == RequestVerb::List
-        && match info.options.version_match {
-            Some(version_match) => version_match == VersionMatch::Exact,
-            None => info.options.limit > 0,
-        }
+/// Whether a list needs exactly its `resourceVersion`. Without `resourceVersionMatch`, it does if
+/// it has a limit.
+fn needs_exact_revision(info: &RequestInfo) -> bool {
+    if info.verb != RequestVerb::List {
+        return false;
+    }
+    match info.options.version_match {
+        Some(version_match) => version_match == VersionMatch::Exact,
+        None => info.options.limit > 0,
+    }
 }
 
 #[cfg(test)]

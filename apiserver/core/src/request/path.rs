@@ -1,4 +1,10 @@
 //! Parses request paths.
+//!
+//! The path of a resource has this form; the core group has `/api/VERSION` as its prefix:
+//!
+//! ```text
+//! /apis/GROUP/VERSION[/watch][/namespaces/NAMESPACE]/RESOURCE[/NAME[/SUBRESOURCE]]
+//! ```
 
 use std::borrow::Cow;
 
@@ -8,10 +14,13 @@ use http::Method;
 use super::{QueryOptions, RequestInfo, RequestVerb};
 use crate::response::Response;
 
-/// Subresources of the Namespace object. Other segments after its name are resources in the namespace.
+/// Subresources of the Namespace object. Other segments after its name are resources in the
+/// namespace.
 const NAMESPACE_SUBRESOURCES: &[&str] = &["status", "finalize"];
 /// Number of segments in the path of a subresource of a namespaced object.
 const USUAL_SEGMENTS: usize = 8;
+/// Number of segments in `RESOURCE/NAME/SUBRESOURCE`.
+const RESOURCE_SEGMENTS: usize = 3;
 
 /// Parses method, path and query.
 pub(super) fn parse(
@@ -19,12 +28,14 @@ pub(super) fn parse(
     path: &str,
     query: &str,
 ) -> Result<RequestInfo, Box<Response>> {
+    // An invalid query is reported only after the path shows that this is not a proxy request.
     let parsed_query =
         parse_query(query).and_then(|query| Ok((QueryOptions::parse(&query)?, query)));
     let (options, parameters, query_error) = match parsed_query {
         Ok((options, parameters)) => (options, parameters, None),
         Err(query_error) => (QueryOptions::default(), Vec::new(), Some(query_error)),
     };
+
     let mut info = RequestInfo {
         method: method.clone(),
         path: path.to_owned(),
@@ -42,6 +53,7 @@ pub(super) fn parse(
         raw_query: query.to_owned(),
         query: parameters,
     };
+
     let parts = decoded_segments(path).ok_or_else(|| {
         Box::new(Response::bad_request(
             "the path has an invalid percent encoding",
@@ -57,21 +69,29 @@ pub(super) fn parse(
             info.version = parts[2].as_ref().to_owned();
             3
         }
-        _ => return query_error.map_or(Ok(info), Err),
-    };
-    let segments = prefix_len + parse_resource(&mut info, &parts[prefix_len..]);
-    match query_error {
-        // The backend of a proxied request interprets the query.
-        Some(query_error) if info.subresource != "proxy" => Err(query_error),
-        _ if segments == parts.len() && !path.ends_with('/') => Ok(info),
         _ => {
-            info.proxy_path = after(path, segments).to_owned();
-            Ok(info)
+            return match query_error {
+                Some(query_error) => Err(query_error),
+                None => Ok(info),
+            };
         }
+    };
+
+    let segments = prefix_len + parse_resource(&mut info, &parts[prefix_len..]);
+    // The backend of a proxied request interprets the query.
+    if let Some(query_error) = query_error
+        && info.subresource != "proxy"
+    {
+        return Err(query_error);
     }
+    if segments != parts.len() || path.ends_with('/') {
+        info.proxy_path = skip_segments(path, segments).to_owned();
+    }
+    Ok(info)
 }
 
-/// Returns the segments of a path that are not empty; `None` if one has an invalid percent encoding.
+/// Returns the segments of a path that are not empty; `None` if one has an invalid percent
+/// encoding.
 fn decoded_segments(path: &str) -> Option<Vec<Cow<'_, str>>> {
     let is_encoded = path.contains('%');
     let mut segments = Vec::with_capacity(USUAL_SEGMENTS);
@@ -90,7 +110,7 @@ fn decoded_segments(path: &str) -> Option<Vec<Cow<'_, str>>> {
 }
 
 /// Returns the rest of a path after its first `count` segments.
-fn after(path: &str, count: usize) -> &str {
+fn skip_segments(path: &str, count: usize) -> &str {
     let mut rest = path;
     for _ in 0..count {
         rest = rest.trim_start_matches('/');
@@ -99,11 +119,13 @@ fn after(path: &str, count: usize) -> &str {
     rest
 }
 
-/// Parses the segments after the version. Returns how many of them name the resource, its object and subresource.
+/// Parses the segments after the version. Returns how many of them name the resource, its object
+/// and subresource.
 fn parse_resource(info: &mut RequestInfo, mut parts: &[Cow<'_, str>]) -> usize {
-    let all = parts.len();
+    let total = parts.len();
     info.is_resource = true;
     let mut watch = info.flag("watch");
+
     if parts[0] == "watch" && parts.len() > 1 {
         watch = true;
         parts = &parts[1..];
@@ -115,6 +137,7 @@ fn parse_resource(info: &mut RequestInfo, mut parts: &[Cow<'_, str>]) -> usize {
             parts = &parts[2..];
         }
     }
+
     info.resource = parts[0].as_ref().to_owned();
     if let Some(name) = parts.get(1) {
         info.name = name.as_ref().to_owned();
@@ -122,6 +145,7 @@ fn parse_resource(info: &mut RequestInfo, mut parts: &[Cow<'_, str>]) -> usize {
     if let Some(subresource) = parts.get(2) {
         info.subresource = subresource.as_ref().to_owned();
     }
+
     info.verb = match (info.verb, info.name.is_empty()) {
         (RequestVerb::Get | RequestVerb::Head, true) if watch => RequestVerb::Watch,
         (RequestVerb::Get | RequestVerb::Head, true) => RequestVerb::List,
@@ -132,25 +156,32 @@ fn parse_resource(info: &mut RequestInfo, mut parts: &[Cow<'_, str>]) -> usize {
         (RequestVerb::Delete, true) => RequestVerb::DeleteCollection,
         (verb, _) => verb,
     };
-    let collection = matches!(
+
+    let is_collection = matches!(
         info.verb,
         RequestVerb::List | RequestVerb::Watch | RequestVerb::DeleteCollection
     );
-    if collection
+    if is_collection
         && info.name.is_empty()
-        && let Some(name) = field_name(&info.options.field_selector)
+        && let Some(name) = selected_name(&info.options.field_selector)
     {
         info.name = name;
     }
-    all - parts.len().saturating_sub(3)
+
+    let trailing_segments = parts.len().saturating_sub(RESOURCE_SEGMENTS);
+    total - trailing_segments
 }
 
-/// Returns the name in the field selector `metadata.name=x`. Authorization uses it as the name of the object.
-fn field_name(selector: &str) -> Option<String> {
+/// Returns the name in the field selector `metadata.name=x`. Authorization uses it as the name of
+/// the object.
+fn selected_name(selector: &str) -> Option<String> {
     selector.split(',').find_map(|term| {
         let value = term.trim().strip_prefix("metadata.name=")?;
         let value = value.strip_prefix('=').unwrap_or(value);
-        (!value.is_empty()).then(|| value.to_owned())
+        if value.is_empty() {
+            return None;
+        }
+        Some(value.to_owned())
     })
 }
 
@@ -168,19 +199,20 @@ fn bare_verb(method: &Method) -> RequestVerb {
 }
 
 fn parse_query(query: &str) -> Result<Vec<(String, String)>, Box<Response>> {
-    query
-        .split('&')
-        .filter(|pair| !pair.is_empty())
-        .map(|pair| {
-            let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            Some((decode_query_component(key)?, decode_query_component(value)?))
-        })
-        .collect::<Option<Vec<_>>>()
-        .ok_or_else(|| {
-            Box::new(Response::bad_request(
-                "the query has an invalid percent encoding",
-            ))
-        })
+    let invalid = || {
+        Box::new(Response::bad_request(
+            "the query has an invalid percent encoding",
+        ))
+    };
+
+    let mut parameters = Vec::new();
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+        let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+        let key = decode_query_component(key).ok_or_else(invalid)?;
+        let value = decode_query_component(value).ok_or_else(invalid)?;
+        parameters.push((key, value));
+    }
+    Ok(parameters)
 }
 
 #[cfg(test)]

@@ -26,6 +26,7 @@ pub struct ObjectSelector {
 #[derive(Clone, Debug)]
 struct FieldTerm {
     source: FieldSource,
+    /// `true` for the operator `=`, `false` for `!=`.
     equal: bool,
     value: String,
 }
@@ -56,32 +57,37 @@ impl LabelSource for RawLabels<'_> {
 
 impl ObjectSelector {
     /// Parses the selectors in the options of a request.
+    ///
+    /// # Errors
+    ///
+    /// Returns 400 if a selector is malformed, or names a field that the resource cannot select by.
     pub fn parse(resource: &Resource, options: &QueryOptions) -> Result<ObjectSelector, ApiError> {
         let labels = LabelSelector::parse(&options.label_selector).map_err(|error| {
             errors::bad_request(&format!("unable to parse labelSelector: {error}"))
         })?;
         let selector = FieldSelector::parse(&options.field_selector)
             .map_err(|error| errors::bad_request(&error.to_string()))?;
-        let fields = selector.requirements().iter().map(|requirement| {
-            let source = source(resource, &requirement.field)?;
-            Ok::<_, ApiError>(FieldTerm {
-                source,
+
+        let mut fields = Vec::new();
+        for requirement in selector.requirements() {
+            fields.push(FieldTerm {
+                source: source(resource, &requirement.field)?,
                 equal: requirement.equal,
                 value: requirement.value.clone(),
-            })
-        });
+            });
+        }
         Ok(ObjectSelector {
             labels,
-            fields: fields.collect::<Result<_, _>>()?,
+            fields,
             namespaced: resource.namespaced(),
         })
     }
 
     /// Whether the selector depends only on the name and namespace of an object.
     pub fn is_by_name(&self) -> bool {
-        let named =
+        let is_in_key =
             |field: &FieldTerm| matches!(field.source, FieldSource::Name | FieldSource::Namespace);
-        self.labels.is_everything() && self.fields.iter().all(named)
+        self.labels.is_everything() && self.fields.iter().all(is_in_key)
     }
 
     /// Whether all objects match.
@@ -91,9 +97,10 @@ impl ObjectSelector {
 
     /// Returns the node if the selector matches only pods of one node.
     pub fn node(&self) -> Option<&str> {
-        self.required_value(
-            |source| matches!(source, FieldSource::Path(path, _) if path.join(".") == "spec.nodeName"),
-        )
+        self.required_value(|source| match source {
+            FieldSource::Path(path, _) => path.join(".") == "spec.nodeName",
+            _ => false,
+        })
     }
 
     /// Returns the name if the selector matches only objects with one name.
@@ -104,22 +111,28 @@ impl ObjectSelector {
     fn required_value(&self, is_source: impl Fn(&FieldSource) -> bool) -> Option<&str> {
         self.fields
             .iter()
-            .find(|f| f.equal && !f.value.is_empty() && is_source(&f.source))
-            .map(|f| f.value.as_str())
+            .find(|term| term.equal && !term.value.is_empty() && is_source(&term.source))
+            .map(|term| term.value.as_str())
     }
 
     /// Whether the object at `key` with these bytes matches.
     pub fn matches(&self, key: &[u8], object: &[u8]) -> bool {
         let requirements = self.fields.len() + self.labels.requirements().len();
         work::charge(requirements * REQUIREMENT_WORK + object.len() / SCANNED_BYTES_PER_WORK);
-        self.fields
+
+        if !self
+            .fields
             .iter()
             .all(|field| self.field_matches(field, key, object))
-            && (self.labels.is_everything()
-                || self.labels.matches(&RawLabels(json_scan::strings(
-                    object,
-                    &["metadata", "labels"],
-                ))))
+        {
+            return false;
+        }
+        if self.labels.is_everything() {
+            return true;
+        }
+
+        let labels = json_scan::strings(object, &["metadata", "labels"]);
+        self.labels.matches(&RawLabels(labels))
     }
 
     fn field_matches(&self, field: &FieldTerm, key: &[u8], object: &[u8]) -> bool {
@@ -128,18 +141,15 @@ impl ObjectSelector {
             FieldSource::Namespace if !self.namespaced => field.value.is_empty(),
             FieldSource::Namespace => segment(key, 1) == field.value.as_bytes(),
             FieldSource::Either(paths) => {
-                paths
+                let value = paths
                     .iter()
-                    .find_map(|path| json_scan::scalar(object, path))
-                    .unwrap_or_default()
-                    == field.value
+                    .find_map(|path| json_scan::scalar(object, path));
+                value.unwrap_or_default() == field.value
             }
-            FieldSource::Path(path, absent) => {
+            FieldSource::Path(path, default) => {
                 let path: Vec<&str> = path.iter().map(String::as_str).collect();
-                json_scan::scalar(object, &path)
-                    .as_deref()
-                    .unwrap_or(absent)
-                    == field.value
+                let value = json_scan::scalar(object, &path);
+                value.as_deref().unwrap_or(default) == field.value
             }
         };
         equal == field.equal
@@ -152,28 +162,28 @@ fn source(resource: &Resource, field: &str) -> Result<FieldSource, ApiError> {
         "metadata.namespace" => return Ok(FieldSource::Namespace),
         _ => {}
     }
-    if resource
-        .crd_version
-        .as_ref()
-        .is_some_and(|custom| custom.selectable.iter().any(|known| &**known == field))
+
+    if let Some(custom) = &resource.crd_version
+        && custom.selectable.iter().any(|name| name.as_ref() == field)
     {
         return Ok(FieldSource::Path(
             field.split('.').map(str::to_owned).collect(),
             "",
         ));
     }
+
     let mut selectable = resource.behavior.selectable_fields.iter();
-    let found = selectable
+    let declared = selectable
         .find(|known| known.name == field)
         .ok_or_else(|| errors::bad_request(&format!("field label not supported: {field}")))?;
-    if let Some(fallback) = found.fallback {
+    if let Some(fallback) = declared.fallback {
         return Ok(FieldSource::Either(
-            [found.path, fallback].map(|path| path.split('.').collect()),
+            [declared.path, fallback].map(|path| path.split('.').collect()),
         ));
     }
     Ok(FieldSource::Path(
-        found.path.split('.').map(str::to_owned).collect(),
-        found.default,
+        declared.path.split('.').map(str::to_owned).collect(),
+        declared.default,
     ))
 }
 

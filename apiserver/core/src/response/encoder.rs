@@ -1,4 +1,8 @@
 //! Encodes objects for responses: as whole objects, as a table, or only their metadata.
+//!
+//! Where possible, the stored JSON is sent without parsing it. A stored value can be *packed*, in
+//! which case reading its bytes unpacks a copy. Large lists keep such values packed until they are
+//! sent.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -20,9 +24,13 @@ use crate::{json_scan, node_peer, object, pod_identity};
 /// Content type of a watch in protobuf.
 const PROTOBUF_STREAM: &str = "application/vnd.kubernetes.protobuf;stream=watch";
 
-/// Larger lists consist of the stored values themselves.
+/// Size of the length that precedes each frame of a watch in protobuf.
+const LENGTH_PREFIX_BYTES: usize = 4;
+
+/// Maximum size of a list that is copied into one buffer. Larger lists refer to the stored values.
 const MAX_COPIED_BYTES: usize = 64 * 1024;
-/// In larger lists, packed values stay packed until they are sent, or until the list cache has a hit.
+/// Maximum size of a list whose values are unpacked at once. In larger lists, they stay packed
+/// until they are sent, or until the list cache has a hit.
 const MAX_UNPACKED_BYTES: usize = 256 * 1024;
 
 /// Encoder for the negotiated output of a resource.
@@ -115,17 +123,19 @@ impl ResponseEncoder {
         }
     }
 
-    /// Returns the encoding of watch events if all watchers with the same encoding get the same bytes.
+    /// Returns the encoding of watch events if all watchers with the same encoding get the same
+    /// bytes.
     pub fn shared_encoding(&self) -> Option<SharedEncoding> {
         if self.converted || matches!(self.form, OutputForm::Table | OutputForm::Partial) {
             return None;
         }
-        Some(match self.encoding {
-            _ if self.form == OutputForm::PodIdentity => SharedEncoding::PodIdentity,
-            _ if self.form == OutputForm::NodePeer => SharedEncoding::NodePeer,
-            Encoding::Protobuf => SharedEncoding::Protobuf,
-            Encoding::Json | Encoding::Yaml => SharedEncoding::Json,
-        })
+        let encoding = match (self.form, self.encoding) {
+            (OutputForm::PodIdentity, _) => SharedEncoding::PodIdentity,
+            (OutputForm::NodePeer, _) => SharedEncoding::NodePeer,
+            (_, Encoding::Protobuf) => SharedEncoding::Protobuf,
+            (_, Encoding::Json | Encoding::Yaml) => SharedEncoding::Json,
+        };
+        Some(encoding)
     }
 
     /// Whether a webhook may have to convert objects before they are encoded.
@@ -158,6 +168,7 @@ impl ResponseEncoder {
         if let Some(response) = self.protobuf_list(items, meta) {
             return response;
         }
+
         let response = match self.form {
             OutputForm::Table => {
                 let items = items.iter().map(StoredValue::bytes);
@@ -176,6 +187,7 @@ impl ResponseEncoder {
         if self.encoding != Encoding::Protobuf {
             return None;
         }
+
         let schemas = schema::builtin();
         let message = match self.form {
             OutputForm::Partial => MessageType::Partial,
@@ -186,6 +198,7 @@ impl ResponseEncoder {
             conversion::from_storage_version(&self.resource, &mut object);
             Some(message.encode(schemas, &object))
         });
+
         let list = protobuf::list_message(schemas, &meta.to_json(), encoded);
         let (kind, version) = self.list_kind();
         let bytes = protobuf::envelope(&version, &kind, &list);
@@ -195,7 +208,7 @@ impl ResponseEncoder {
         })
     }
 
-    /// Encodes a watch event for a stored object. The ages in a table are those at `now`.
+    /// Encodes a watch event for a stored object. The ages in a table are relative to `now`.
     pub fn event(&self, kind: &str, stored: &Bytes, now: Timestamp) -> Bytes {
         self.frame(kind, &self.single(stored, now))
     }
@@ -204,19 +217,21 @@ impl ResponseEncoder {
     fn single(&self, stored: &Bytes, now: Timestamp) -> Bytes {
         match self.form {
             OutputForm::Table => self
-                .table([stored.clone()], &self.meta_of(stored), now)
+                .table([stored.clone()], &self.table_metadata(stored), now)
                 .to_string()
                 .into(),
             _ => self.item(stored),
         }
     }
 
-    /// Encodes one of the existing objects with which a watch starts. Only the first table has the column definitions.
+    /// Encodes one of the existing objects with which a watch starts. Only the first table has the
+    /// column definitions.
     pub(crate) fn initial_event(&self, stored: &Bytes, is_first: bool) -> Bytes {
         if is_first || self.form != OutputForm::Table {
             return self.event("ADDED", stored, self.now);
         }
-        let mut table = self.table([stored.clone()], &self.meta_of(stored), self.now);
+
+        let mut table = self.table([stored.clone()], &self.table_metadata(stored), self.now);
         table["columnDefinitions"] = Value::Null;
         self.frame("ADDED", table.to_string().as_bytes())
     }
@@ -238,20 +253,46 @@ impl ResponseEncoder {
         if initial_end {
             meta["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
+
         match self.form {
             OutputForm::Table => {
-                json!({"kind": "Table", "apiVersion": self.meta_version, "metadata": {"resourceVersion": revision.to_string()},
-                    "columnDefinitions": [], "rows": [{"cells": [], "object":
-                        {"kind": "PartialObjectMetadata", "apiVersion": self.meta_version, "metadata": meta}}]})
+                json!({
+                    "kind": "Table",
+                    "apiVersion": self.meta_version,
+                    "metadata": {"resourceVersion": revision.to_string()},
+                    "columnDefinitions": [],
+                    "rows": [
+                        {
+                            "cells": [],
+                            "object": {
+                                "kind": "PartialObjectMetadata",
+                                "apiVersion": self.meta_version,
+                                "metadata": meta,
+                            },
+                        },
+                    ],
+                })
             }
             OutputForm::Partial => {
-                json!({"kind": "PartialObjectMetadata", "apiVersion": self.meta_version, "metadata": meta})
+                json!({
+                    "kind": "PartialObjectMetadata",
+                    "apiVersion": self.meta_version,
+                    "metadata": meta,
+                })
             }
             OutputForm::PodIdentity => {
-                json!({"kind": pod_identity::KIND, "apiVersion": pod_identity::API_VERSION, "metadata": meta})
+                json!({
+                    "kind": pod_identity::KIND,
+                    "apiVersion": pod_identity::API_VERSION,
+                    "metadata": meta,
+                })
             }
             _ => {
-                json!({"kind": self.resource.kind, "apiVersion": self.resource.api_version(), "metadata": meta})
+                json!({
+                    "kind": self.resource.kind,
+                    "apiVersion": self.resource.api_version(),
+                    "metadata": meta,
+                })
             }
         }
     }
@@ -261,7 +302,7 @@ impl ResponseEncoder {
         match self.form {
             OutputForm::Partial => to_partial_metadata(stored, self.meta_version).into(),
             OutputForm::PodIdentity => pod_identity::of(stored).into(),
-            OutputForm::NodePeer => node_peer::of(stored),
+            OutputForm::NodePeer => node_peer::encode_view(stored),
             _ => self.current(stored),
         }
     }
@@ -276,6 +317,7 @@ impl ResponseEncoder {
         if !self.converted && changed_schema.is_none() {
             return stored.clone();
         }
+
         let Some(mut object) = object::parse(stored) else {
             return stored.clone();
         };
@@ -311,30 +353,42 @@ impl ResponseEncoder {
         );
         let size: usize = items.iter().map(|item| item.len() + 1).sum();
         if size > MAX_COPIED_BYTES {
-            // Clients that read slowly must not each keep a copy.
-            let mut chunks = Vec::with_capacity(4 * items.len() + 1);
-            chunks.push(Bytes::from(head).into());
-            for (index, item) in items.iter().enumerate() {
-                if index > 0 {
-                    chunks.push(Bytes::from_static(b",").into());
-                }
-                let stored = item.bytes();
-                let stays_packed = size > MAX_UNPACKED_BYTES && item.is_packed();
-                self.write_list_item(&stored, &mut |bytes, part| {
-                    let is_unchanged = std::ptr::eq::<[u8]>(&bytes[..], &stored[..]);
-                    chunks.push(if stays_packed && is_unchanged {
-                        BodyChunk::of_packed(item, bytes, part)
-                    } else {
-                        bytes.slice(part).into()
-                    });
-                });
-            }
-            chunks.push(Bytes::from_static(b"]}\n").into());
-            return Response {
-                body: BodyChunks::Many(chunks.into()),
-                ..Response::json(StatusCode::OK, Bytes::new())
-            };
+            self.chunked_list(head, items, size)
+        } else {
+            self.copied_list(&head, items, size)
         }
+    }
+
+    /// Builds a list that refers to the stored values, so that clients that read slowly do not each
+    /// keep a copy. `size` is the total length of the items with their separators.
+    fn chunked_list(&self, head: String, items: &[StoredValue], size: usize) -> Response {
+        let mut chunks = Vec::with_capacity(4 * items.len() + 1);
+        chunks.push(Bytes::from(head).into());
+        for (index, item) in items.iter().enumerate() {
+            if index > 0 {
+                chunks.push(Bytes::from_static(b",").into());
+            }
+            let stored = item.bytes();
+            let stays_packed = size > MAX_UNPACKED_BYTES && item.is_packed();
+            self.write_list_item(&stored, &mut |bytes, part| {
+                let is_unchanged = std::ptr::eq::<[u8]>(&bytes[..], &stored[..]);
+                chunks.push(if stays_packed && is_unchanged {
+                    BodyChunk::from_packed(item, bytes, part)
+                } else {
+                    bytes.slice(part).into()
+                });
+            });
+        }
+        chunks.push(Bytes::from_static(b"]}\n").into());
+
+        Response {
+            body: BodyChunks::Many(chunks.into()),
+            ..Response::json(StatusCode::OK, Bytes::new())
+        }
+    }
+
+    /// Builds a list in one buffer.
+    fn copied_list(&self, head: &str, items: &[StoredValue], size: usize) -> Response {
         let mut out = BytesMut::with_capacity(head.len() + size + 3);
         out.extend_from_slice(head.as_bytes());
         for (index, item) in items.iter().enumerate() {
@@ -349,16 +403,20 @@ impl ResponseEncoder {
         Response::json(StatusCode::OK, out.freeze())
     }
 
-    /// Passes the parts of an item of a list to `write`. As in Kubernetes, items of built-in kinds have no `apiVersion`
-    /// and `kind`: typed clients would keep them, and find the item different from the same object of a GET.
+    /// Passes the parts of an item of a list to `write`. As in Kubernetes, items of built-in kinds
+    /// have no `apiVersion` and `kind`: typed clients would keep them, and find the item different
+    /// from the same object of a GET.
     fn write_list_item(&self, stored: &Bytes, write: &mut dyn FnMut(&Bytes, Range<usize>)) {
         let item = self.item(stored);
         if self.resource.crd_version.is_some()
             || matches!(self.form, OutputForm::Partial | OutputForm::PodIdentity)
         {
-            return write(&item, 0..item.len());
+            write(&item, 0..item.len());
+            return;
         }
-        json_scan::without_type_meta(&item).for_each(|part| write(&item, part));
+        for part in json_scan::without_type_meta(&item) {
+            write(&item, part);
+        }
     }
 
     /// Renders stored objects as a table for `kubectl get`.
@@ -367,8 +425,13 @@ impl ResponseEncoder {
             .into_iter()
             .filter_map(|stored| self.row(&stored, now))
             .collect();
-        json!({"kind": "Table", "apiVersion": self.meta_version, "metadata": meta,
-            "columnDefinitions": api::printers::columns(&self.resource), "rows": rows})
+        json!({
+            "kind": "Table",
+            "apiVersion": self.meta_version,
+            "metadata": meta,
+            "columnDefinitions": api::printers::columns(&self.resource),
+            "rows": rows,
+        })
     }
 
     fn row(&self, stored: &Bytes, now: Timestamp) -> Option<Value> {
@@ -386,14 +449,16 @@ impl ResponseEncoder {
         Some(row)
     }
 
-    fn meta_of(&self, stored: &[u8]) -> Value {
-        json!({"resourceVersion": json_scan::text(stored, &["metadata", "resourceVersion"]).unwrap_or_default()})
+    fn table_metadata(&self, stored: &[u8]) -> Value {
+        let version = json_scan::text(stored, &["metadata", "resourceVersion"]);
+        json!({"resourceVersion": version.unwrap_or_default()})
     }
 
+    /// Converts a JSON response to YAML if the client has asked for YAML.
     fn finish(&self, mut response: Response) -> Response {
         if self.encoding == Encoding::Yaml
             && let Some(yaml) = object::parse(&response.body.to_bytes())
-                .and_then(|v| serde_saphyr::to_string(&v).ok())
+                .and_then(|document| serde_saphyr::to_string(&document).ok())
         {
             response.body = BodyChunks::One(yaml.into());
             response.content_type = "application/yaml";
@@ -431,26 +496,35 @@ pub(crate) fn protobuf_frame(kind: &str, document: &[u8]) -> Bytes {
     }
 }
 
-/// Splits consecutive watch events. Lines of JSON keep their newline; frames of protobuf lose their length prefix.
+/// Splits consecutive watch events. Lines of JSON keep their newline; frames of protobuf lose their
+/// length prefix.
 pub fn split_events(mut chunk: Bytes, is_json: bool) -> Vec<Bytes> {
+    let prefix_len = if is_json { 0 } else { LENGTH_PREFIX_BYTES };
     let mut events = Vec::new();
     while !chunk.is_empty() {
-        let (start, end) = if is_json {
-            // The document in an event can end with a newline of its own.
-            (
-                0,
-                memchr::memmem::find(&chunk, b"\n{\"type\":\"").map(|newline| newline + 1),
-            )
-        } else {
-            let length = chunk
-                .first_chunk::<4>()
-                .map(|prefix| u32::from_be_bytes(*prefix) as usize);
-            (4, length.map(|length| length.saturating_add(4)))
+        let end = match first_event_len(&chunk, is_json) {
+            Some(len) => len.min(chunk.len()),
+            None => chunk.len(),
         };
-        let event = chunk.split_to(end.unwrap_or(usize::MAX).min(chunk.len()));
-        events.push(event.slice(event.len().min(start)..));
+        let event = chunk.split_to(end);
+        events.push(event.slice(event.len().min(prefix_len)..));
     }
     events
+}
+
+/// Returns the length of the first event in a chunk; `None` if the event takes the rest of the
+/// chunk.
+fn first_event_len(chunk: &[u8], is_json: bool) -> Option<usize> {
+    if is_json {
+        // The document in an event can end with a newline of its own, so look for the start of the
+        // next event.
+        let newline = memchr::memmem::find(chunk, b"\n{\"type\":\"")?;
+        return Some(newline + 1);
+    }
+
+    let prefix = chunk.first_chunk::<LENGTH_PREFIX_BYTES>()?;
+    let frame_len = u32::from_be_bytes(*prefix) as usize;
+    Some(frame_len.saturating_add(LENGTH_PREFIX_BYTES))
 }
 
 /// Whether an object was last written at `revision` or earlier.
@@ -463,8 +537,10 @@ fn is_older(stored: &[u8], revision: u64) -> bool {
 
 /// Returns an object's metadata as a `PartialObjectMetadata`.
 pub fn to_partial_metadata(stored: &[u8], api_version: &str) -> Vec<u8> {
-    let metadata =
-        json_scan::locate(stored, &["metadata"]).map_or(&b"{}"[..], |range| &stored[range]);
+    let metadata: &[u8] = match json_scan::locate(stored, &["metadata"]) {
+        Some(range) => &stored[range],
+        None => b"{}",
+    };
     let head: &[u8] = br#"{"kind":"PartialObjectMetadata","apiVersion":""#;
     [
         head,

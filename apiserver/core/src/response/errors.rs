@@ -18,14 +18,11 @@ impl From<Status> for ApiError {
 pub fn response(status: &Status) -> Response {
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = Response::document(code, &status.to_json());
-    let retry = status
-        .details
-        .as_ref()
-        .map_or(0, |details| details.retry_after_seconds);
-    if retry > 0 {
-        response
-            .headers
-            .push((http::header::RETRY_AFTER, retry.into()));
+    if let Some(details) = &status.details
+        && details.retry_after_seconds > 0
+    {
+        let seconds = details.retry_after_seconds.into();
+        response.headers.push((http::header::RETRY_AFTER, seconds));
     }
     response
 }

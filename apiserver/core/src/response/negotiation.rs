@@ -63,13 +63,18 @@ struct Clause<'a> {
 const MAX_QUALITY: u32 = 1000;
 const OFFERED: &str = "application/json, application/yaml, application/vnd.kubernetes.protobuf";
 
-/// Returns the supported output that the client prefers. `protobuf` tells whether the requested resource supports
-/// protobuf.
+/// Returns the supported output that the client prefers. `protobuf` tells whether the requested
+/// resource supports protobuf.
+///
+/// # Errors
+///
+/// Returns 406 if none of the accepted media types is supported.
 pub fn accept(headers: &HeaderMap, protobuf: bool) -> Result<NegotiatedOutput, ApiError> {
     choose(headers, protobuf, true)
 }
 
-/// Like [`accept`], for a resource or subresource. Those that can only be created, such as reviews, have no table.
+/// Like [`accept`], for a resource or subresource. A resource that can only be created, such as a
+/// review, has no table.
 pub(crate) fn accept_for(
     headers: &HeaderMap,
     resource: &Resource,
@@ -92,30 +97,37 @@ pub(crate) fn requests_peer_view(headers: &HeaderMap) -> bool {
         .is_some_and(|value| value == "application/json;view=peer")
 }
 
-fn choose(headers: &HeaderMap, protobuf: bool, table: bool) -> Result<NegotiatedOutput, ApiError> {
-    let served = |accepted: &NegotiatedOutput| match accepted.form {
-        OutputForm::Table => table && accepted.encoding != Encoding::Protobuf,
-        _ => protobuf || accepted.encoding != Encoding::Protobuf,
+fn choose(
+    headers: &HeaderMap,
+    supports_protobuf: bool,
+    supports_table: bool,
+) -> Result<NegotiatedOutput, ApiError> {
+    let is_supported = |accepted: &NegotiatedOutput| match accepted.form {
+        OutputForm::Table => supports_table && accepted.encoding != Encoding::Protobuf,
+        _ => supports_protobuf || accepted.encoding != Encoding::Protobuf,
     };
+
     let values = headers
         .get_all(http::header::ACCEPT)
         .iter()
         .filter_map(|value| value.to_str().ok());
     let mut clauses = values
         .flat_map(|value| value.split(','))
-        .filter(|it| !it.trim().is_empty())
+        .filter(|clause| !clause.trim().is_empty())
         .peekable();
     if clauses.peek().is_none() {
         return Ok(NegotiatedOutput::default());
     }
+
     let mut best = None;
     let mut best_quality = 0;
     for clause in clauses.map(Clause::parse) {
         // Of media types with the same quality, the first one wins.
         if clause.quality() > best_quality
-            && let Some(accepted) = form(&clause).filter(served)
+            && let Some(accepted) = form(&clause).filter(is_supported)
         {
-            (best, best_quality) = (Some(accepted), clause.quality());
+            best = Some(accepted);
+            best_quality = clause.quality();
         }
         if best_quality == MAX_QUALITY {
             break;
@@ -152,6 +164,7 @@ impl<'a> Clause<'a> {
         clause
     }
 
+    /// Returns the parameter `q` in thousandths. A missing or invalid value counts as 1.
     fn quality(&self) -> u32 {
         let quality = self
             .quality
@@ -168,6 +181,7 @@ fn form(clause: &Clause<'_>) -> Option<NegotiatedOutput> {
         "application/vnd.kubernetes.protobuf" => Encoding::Protobuf,
         _ => return None,
     };
+
     let version = clause.version.unwrap_or_default();
     let form = match (clause.kind, clause.group) {
         (None, _) => OutputForm::Plain,
@@ -185,6 +199,7 @@ fn form(clause: &Clause<'_>) -> Option<NegotiatedOutput> {
         }
         _ => return None,
     };
+
     Some(NegotiatedOutput {
         form,
         encoding,

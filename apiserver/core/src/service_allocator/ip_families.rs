@@ -1,4 +1,5 @@
-//! Decides which IP families a Service has, from `ipFamilyPolicy`, `ipFamilies` and `clusterIPs` (KEP-563).
+//! Decides which IP families a Service has, from `ipFamilyPolicy`, `ipFamilies` and `clusterIPs`
+//! (KEP-563).
 //!
 //! A Service keeps its primary family. It gains or loses the secondary one when its policy changes.
 
@@ -27,31 +28,36 @@ pub(super) struct FamilyFields {
     pub cluster_ips: Vec<String>,
 }
 
-/// Returns the fields of a Service with all its families. `old` is the stored specification, or null. `cluster` has the
-/// families of the cluster.
+/// Returns the fields of a Service with all its families. `old` is the stored specification, or
+/// null. `cluster` has the families of the cluster.
 pub(super) fn resolve(
     spec: &Value,
     old: &Value,
     cluster: &[IpFamily],
 ) -> Result<FamilyFields, FieldError> {
-    let mut new = FamilyFields::of(spec);
-    let old = FamilyFields::of(old);
-    // Its endpoints are not pods of this cluster, so it can have any family.
+    let mut new = FamilyFields::from_spec(spec);
+    let old = FamilyFields::from_spec(old);
+
+    // The endpoints of a headless Service without a selector are not pods of this cluster, so it
+    // can have any family.
     let is_unrestricted =
         new.is_headless() && spec["selector"].as_object().is_none_or(Map::is_empty);
     if new.policy.is_empty() {
-        new.policy = (if is_unrestricted {
+        let policy = if is_unrestricted {
             REQUIRE_DUAL_STACK
         } else {
             SINGLE_STACK
-        })
-        .to_owned();
+        };
+        new.policy = policy.to_owned();
     }
+
     new.apply_policy(&old)?;
-    new.add_families_of_ips(cluster)?;
+    new.add_implied_families(cluster)?;
     if !is_unrestricted {
         new.check_configured(cluster)?;
     }
+
+    // Fill in the families that the client has left open.
     if new.families.is_empty() {
         new.families.extend(cluster.first());
     }
@@ -61,6 +67,7 @@ pub(super) fn resolve(
     {
         new.families.push(primary.other());
     }
+
     new.check_unchanged(&old)?;
     Ok(new)
 }
@@ -68,17 +75,16 @@ pub(super) fn resolve(
 // === impl FamilyFields ===
 
 impl FamilyFields {
-    fn of(spec: &Value) -> FamilyFields {
+    fn from_spec(spec: &Value) -> FamilyFields {
         let texts = |field: &str| items(&spec[field]).iter().filter_map(Value::as_str);
         let mut cluster_ips: Vec<String> = texts("clusterIPs").map(str::to_owned).collect();
-        if cluster_ips.is_empty() {
-            cluster_ips.extend(
-                spec["clusterIP"]
-                    .as_str()
-                    .filter(|ip| !ip.is_empty())
-                    .map(str::to_owned),
-            );
+        if cluster_ips.is_empty()
+            && let Some(ip) = spec["clusterIP"].as_str()
+            && !ip.is_empty()
+        {
+            cluster_ips.push(ip.to_owned());
         }
+
         FamilyFields {
             policy: spec["ipFamilyPolicy"]
                 .as_str()
@@ -107,7 +113,8 @@ impl FamilyFields {
         self.families.iter().map(|family| family.name()).collect()
     }
 
-    /// Drops the secondary family if the policy has changed to `SingleStack`. Checks that the lists fit the policy.
+    /// Drops the secondary family if the policy has changed to `SingleStack`. Checks that the lists
+    /// fit the policy.
     fn apply_policy(&mut self, old: &FamilyFields) -> Result<(), FieldError> {
         let is_single = self.policy == SINGLE_STACK;
         if is_single && self.cluster_ips == old.cluster_ips {
@@ -116,6 +123,7 @@ impl FamilyFields {
         if is_single && self.families == old.families {
             self.families.truncate(1);
         }
+
         let lists = [
             (
                 self.cluster_ips.len(),
@@ -130,12 +138,13 @@ impl FamilyFields {
                 "IP families",
             ),
         ];
-        for (count, before, singular, plural) in lists {
+        for (count, old_count, singular, plural) in lists {
             let detail = if is_single && count > 1 {
                 format!(
-                    "must be 'RequireDualStack' or 'PreferDualStack' when multiple {plural} are specified"
+                    "must be 'RequireDualStack' or 'PreferDualStack' when multiple {plural} are \
+                     specified"
                 )
-            } else if !is_single && (1..before).contains(&count) {
+            } else if !is_single && (1..old_count).contains(&count) {
                 format!("must be 'SingleStack' to release the secondary {singular}")
             } else {
                 continue;
@@ -146,7 +155,7 @@ impl FamilyFields {
     }
 
     /// Appends the families of the requested IPs for which `ipFamilies` has no item.
-    fn add_families_of_ips(&mut self, cluster: &[IpFamily]) -> Result<(), FieldError> {
+    fn add_implied_families(&mut self, cluster: &[IpFamily]) -> Result<(), FieldError> {
         for (index, text) in self
             .cluster_ips
             .iter()
@@ -171,35 +180,35 @@ impl FamilyFields {
             let detail = "this cluster is not configured for dual-stack services";
             return Err(FieldError::invalid(POLICY, REQUIRE_DUAL_STACK, detail));
         }
-        let missing = self
-            .families
-            .iter()
-            .enumerate()
-            .find(|(_, family)| !cluster.contains(family));
-        missing.map_or(Ok(()), |(index, family)| {
-            let path = format!("spec.ipFamilies[{index}]");
-            Err(FieldError::invalid(
-                path,
-                family.name(),
-                "not configured on this cluster",
-            ))
-        })
+
+        for (index, family) in self.families.iter().enumerate() {
+            if !cluster.contains(family) {
+                let path = format!("spec.ipFamilies[{index}]");
+                return Err(FieldError::invalid(
+                    path,
+                    family.name(),
+                    "not configured on this cluster",
+                ));
+            }
+        }
+        Ok(())
     }
 
-    /// Checks that the cluster IPs which stay are the same. With them, their families are.
+    /// Checks that no cluster IP is replaced by another IP. This also keeps their families
+    /// unchanged.
     fn check_unchanged(&self, old: &FamilyFields) -> Result<(), FieldError> {
         let changed = self
             .cluster_ips
             .iter()
             .zip(&old.cluster_ips)
             .position(|(new, old)| new != old);
-        changed.map_or(Ok(()), |index| {
-            let path = format!("{CLUSTER_IPS}[{index}]");
-            Err(FieldError::invalid(
-                path,
-                json!(self.cluster_ips),
-                "may not change once set",
-            ))
-        })
+        let Some(index) = changed else { return Ok(()) };
+
+        let path = format!("{CLUSTER_IPS}[{index}]");
+        Err(FieldError::invalid(
+            path,
+            json!(self.cluster_ips),
+            "may not change once set",
+        ))
     }
 }

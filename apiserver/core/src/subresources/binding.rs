@@ -29,6 +29,7 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     let expected = ExpectedKind::builtin("", "v1", "Binding");
     let mut binding = body::read(call.request, expected)?.object;
     call.check_namespace(&mut binding)?;
+
     let path_name = if call.is(kinds::POD) { call.name() } else { "" };
     let name = match (path_name, meta(&binding, "name")) {
         ("", "") => return Err(errors::bad_request("name must be provided").into()),
@@ -40,12 +41,14 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
             );
         }
     };
+
     let mut admission = Admission::create(call, &name);
     admission.mutate(&mut binding)?;
     let node = target(&binding, &name)?;
     let warnings = admission.validate(&binding)?;
+
     let key = storage_keys::object("", "pods", call.namespace(), &name);
-    let missing = GroupResource {
+    let pods = GroupResource {
         group: "",
         resource: "pods",
     };
@@ -53,16 +56,18 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
         .state
         .snapshot
         .get(&key)
-        .ok_or_else(|| Status::not_found(missing, &name))?;
+        .ok_or_else(|| Status::not_found(pods, &name))?;
     let pod = entry.value();
     check(&binding, &pod, &name)?;
     let value = with_node(&pod, &binding, &node, &api::time::format(call.now))
         .ok_or_else(|| errors::internal("a stored object is not valid JSON"))?;
+
     let mut response = errors::response(&Status::success(StatusCode::CREATED.as_u16()));
     response.headers.extend(create::warnings_headers(&warnings));
     if call.options().dry_run {
         return Ok(RequestPlan::Respond(response));
     }
+
     let ops = vec![Op::Put {
         key: key.clone(),
         value,
@@ -79,14 +84,15 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     }))
 }
 
+/// Returns the name of the node that a Binding assigns its pod to.
 fn target(binding: &Value, name: &str) -> Result<String, ApiError> {
     let target = &binding["target"];
     let invalid = |error: FieldError| Err(Status::invalid("", "Binding", name, &[error]).into());
-    if !["", kinds::NODE.names.kind].contains(&target["kind"].as_str().unwrap_or_default()) {
-        let found = target["kind"].as_str().unwrap_or_default();
+    let kind = target["kind"].as_str().unwrap_or_default();
+    if !["", kinds::NODE.names.kind].contains(&kind) {
         return invalid(FieldError::not_supported(
             "target.kind",
-            found,
+            kind,
             &["Node", "<empty>"],
         ));
     }
@@ -100,17 +106,19 @@ fn target(binding: &Value, name: &str) -> Result<String, ApiError> {
 fn check(binding: &Value, pod: &[u8], name: &str) -> Result<(), ApiError> {
     let conflict = |why: String| Err(Status::conflict(RESOURCE, name, why).into());
     let field = |path: &[&str]| json_scan::text(pod, path).unwrap_or_default();
+
     let uid = meta(binding, "uid");
-    let own = field(&["metadata", "uid"]);
-    if !uid.is_empty() && uid != own {
+    let pod_uid = field(&["metadata", "uid"]);
+    if !uid.is_empty() && uid != pod_uid {
         return conflict(format!(
-            "Precondition failed: UID in precondition: {uid}, UID in object meta: {own}"
+            "Precondition failed: UID in precondition: {uid}, UID in object meta: {pod_uid}"
         ));
     }
     let version = meta(binding, "resourceVersion");
     if !version.is_empty() && version != field(&["metadata", "resourceVersion"]) {
         return conflict(api::status::MODIFIED.to_owned());
     }
+
     if !field(&["metadata", "deletionTimestamp"]).is_empty() {
         return conflict(format!(
             "pod {name} is being deleted, cannot be assigned to a host"
@@ -129,8 +137,8 @@ fn check(binding: &Value, pod: &[u8], name: &str) -> Result<(), ApiError> {
 
 /// Returns the pod assigned to `node`, with the labels and annotations of the binding.
 fn with_node(pod: &Bytes, binding: &Value, node: &str, now: &str) -> Option<Stored> {
-    // Error ignored: stored objects are valid JSON.
     let read = |path: &[&str]| {
+        // Error ignored: stored objects are valid JSON.
         Some(serde_json::from_slice(&pod[json_scan::locate(pod, path)?]).unwrap_or_default())
     };
     let mut edits = JsonEdits::new(pod);
@@ -138,6 +146,7 @@ fn with_node(pod: &Bytes, binding: &Value, node: &str, now: &str) -> Option<Stor
         &["spec", "nodeName"],
         Value::from(node).to_string().as_bytes(),
     )?;
+
     for field in ["annotations", "labels"] {
         let Some(added) = binding["metadata"][field]
             .as_object()
@@ -151,6 +160,7 @@ fn with_node(pod: &Bytes, binding: &Value, node: &str, now: &str) -> Option<Stor
         map.extend(added.clone());
         edits.set(&path, Value::Object(map).to_string().as_bytes())?;
     }
+
     let mut status: Map<String, Value> = read(&["status"])
         .and_then(object::into_map)
         .unwrap_or_default();
@@ -165,6 +175,7 @@ fn with_node(pod: &Bytes, binding: &Value, node: &str, now: &str) -> Option<Stor
         conditions.retain(|condition| condition["type"] != "PodScheduled");
         conditions.push(condition);
     }
+
     edits.set(&["status"], Value::Object(status).to_string().as_bytes())?;
     edits.set(&["metadata", "resourceVersion"], b"\"\"")?;
     Some(object::stored(edits.finish()))

@@ -1,7 +1,12 @@
 //! `eviction` subresource: deletes a pod if its PodDisruptionBudget allows it.
 //! <https://kubernetes.io/docs/concepts/scheduling-eviction/api-eviction/>
 //!
-//! One transaction charges the budget and deletes the pod, so concurrent evictions cannot exceed a budget.
+//! One transaction charges the budget and deletes the pod, so concurrent evictions cannot exceed a
+//! budget.
+//!
+//! If the budget refuses the eviction of a pod on a cordoned node, and one more healthy pod would
+//! satisfy the budget, the pod gets the annotation `SURGE_UNTIL`. It asks the pod's controller to
+//! start a replacement, so that a later retry can succeed.
 
 use api::component::condition;
 use api::component::disruption::{self, DISRUPTION_ALLOWED, SURGE_UNTIL, SYNC_FAILED};
@@ -31,8 +36,12 @@ const BUDGETS: GroupResource = GroupResource {
 /// Maximum number of evictions that the disruption controller has not seen yet, as in Kubernetes.
 const MAX_DISRUPTED_PODS: usize = 2000;
 
-/// Time for which a replacement keeps running after a refused eviction. `kubectl drain` retries every 5 seconds.
+/// Time for which a replacement keeps running after a refused eviction. `kubectl drain` retries
+/// every 5 seconds.
 const SURGE_DURATION: SignedDuration = SignedDuration::from_mins(2);
+
+/// Seconds after which a client should retry if the controller has not processed the budget yet.
+const RETRY_AFTER_SECONDS: u32 = 10;
 
 /// Stored PodDisruptionBudget.
 struct Budget<'a> {
@@ -51,6 +60,7 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
             errors::bad_request("name in URL does not match name in Eviction object").into(),
         );
     }
+
     let warnings = Admission::create(call, call.name()).admit(&mut eviction)?;
     let mut options = DeleteOptions {
         grace: call.options().grace_period_seconds,
@@ -60,8 +70,11 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     if eviction["deleteOptions"].is_object() {
         delete_options::merge(&mut options, &eviction["deleteOptions"])?;
     }
+
     let mut response = errors::response(&Status::success(StatusCode::CREATED.as_u16()));
     response.headers.extend(create::warnings_headers(&warnings));
+
+    // Plan the deletion. It is committed only if the budget allows it.
     let (entry, pod) = call.stored()?;
     delete::check_preconditions(call, &options, &pod)?;
     let mut evicted = pod.clone();
@@ -88,6 +101,7 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
         }
         return Err(refusal.into());
     }
+
     let RequestPlan::Commit(CommitPlan { mut txn, .. }) = deletion else {
         return Ok(RequestPlan::Respond(response));
     };
@@ -105,34 +119,38 @@ fn budget_of<'a>(call: &RequestContext<'a>, pod: &Value) -> PlanResult<Option<Bu
     if is_terminal(pod) || is_terminating(pod) || pod["status"]["phase"] == "Pending" {
         return Ok(None);
     }
+
     let prefix = storage_keys::namespace_prefix(BUDGETS.group, BUDGETS.resource, call.namespace());
-    let mut found = None;
+    let mut budget = None;
     for (key, entry) in call.state.snapshot.prefix(prefix.as_bytes()) {
         let document = call.parsed(entry)?;
         let selector = &document["spec"]["selector"];
         let selects = !selector.is_null()
             && LabelSelector::from_object(selector)
                 .is_ok_and(|selector| selector.matches(&pod["metadata"]["labels"]));
-        if selects
-            && found
-                .replace(Budget {
-                    key,
-                    entry,
-                    document,
-                })
-                .is_some()
-        {
-            let message = "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.";
+        if !selects {
+            continue;
+        }
+        if budget.is_some() {
+            let message = "This pod has more than one PodDisruptionBudget, which the eviction \
+                subresource does not support.";
             return Err(Status::unknown_reason(message).into());
         }
+        budget = Some(Budget {
+            key,
+            entry,
+            document,
+        });
     }
-    Ok(found)
+    Ok(budget)
 }
 
-/// Returns the transaction that asks the controller of a pod on a cordoned node to start a replacement, unless this
-/// was done recently.
+/// Returns the transaction that asks the controller of a pod on a cordoned node to start a
+/// replacement, unless this was done recently.
 fn request_replacement(call: &RequestContext<'_>, entry: &KeyValue, mut pod: Value) -> Option<Txn> {
+    // Only a pod with a controller can be replaced.
     controller_of(&pod)?;
+
     let node = object::find(
         call.state.snapshot,
         "",
@@ -147,13 +165,11 @@ fn request_replacement(call: &RequestContext<'_>, entry: &KeyValue, mut pod: Val
     if node["spec"]["unschedulable"] != true || is_recent {
         return None;
     }
+
     let until = api::time::format(call.now.checked_add(SURGE_DURATION).ok()?);
     object::map_field_mut(object::meta_mut(&mut pod), "annotations")
         .insert(SURGE_UNTIL.into(), until.into());
-    let mut txn = Txn {
-        compares: Vec::new(),
-        ops: Vec::new(),
-    };
+    let mut txn = Txn::default();
     replace(&mut txn, call.key(call.name()), entry, pod);
     Some(txn)
 }
@@ -180,14 +196,20 @@ impl Budget<'_> {
 
     /// Whether evicting the pod counts as a disruption (KEP-3017).
     fn protects(&self, pod: &Value) -> bool {
-        let is_healthy =
-            (1..=self.status("currentHealthy")).contains(&self.status("desiredHealthy"));
-        is_ready(pod)
-            || !(is_healthy || self.document["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow")
+        if is_ready(pod) {
+            return true;
+        }
+
+        // A pod that is not ready may go if enough other pods are healthy, or if the policy says
+        // so.
+        let desired = self.status("desiredHealthy");
+        let has_enough_pods = desired > 0 && self.status("currentHealthy") >= desired;
+        !has_enough_pods && self.document["spec"]["unhealthyPodEvictionPolicy"] != "AlwaysAllow"
     }
 
-    /// Whether exactly the number of pods in `minAvailable` is healthy, so that one more would allow an eviction.
-    /// `maxUnavailable: 0` and `minAvailable: 100%` are meant to forbid evictions.
+    /// Whether exactly the number of pods in `minAvailable` is healthy, so that one more would
+    /// allow an eviction. `maxUnavailable: 0` and `minAvailable: 100%` are meant to forbid
+    /// evictions.
     fn has_no_pod_to_spare(&self) -> bool {
         self.document["spec"]["minAvailable"] == self.status("currentHealthy")
     }
@@ -206,12 +228,13 @@ impl Budget<'_> {
                 ),
             )
         };
-        if self.status("observedGeneration")
-            < self.document["metadata"]["generation"]
-                .as_i64()
-                .unwrap_or(0)
-        {
-            return refuse("is still being processed by the server.", 10);
+
+        let generation = self.document["metadata"]["generation"].as_i64();
+        if self.status("observedGeneration") < generation.unwrap_or(0) {
+            return refuse(
+                "is still being processed by the server.",
+                RETRY_AFTER_SECONDS,
+            );
         }
         if self.document["status"]["disruptedPods"]
             .as_object()
@@ -224,8 +247,9 @@ impl Budget<'_> {
         if self.status("disruptionsAllowed") > 0 {
             return Ok(());
         }
-        let failure =
-            condition(&self.document, DISRUPTION_ALLOWED).filter(|it| it["reason"] == SYNC_FAILED);
+
+        let failure = condition(&self.document, DISRUPTION_ALLOWED)
+            .filter(|condition| condition["reason"] == SYNC_FAILED);
         let desired = self.status("desiredHealthy");
         let current = self.status("currentHealthy");
         let why = match failure.and_then(|failure| failure["message"].as_str()) {
@@ -240,7 +264,8 @@ impl Budget<'_> {
         refuse(&why, 0)
     }
 
-    /// Subtracts one disruption. `disruptedPods` keeps the controller from counting the pod while its cache is behind.
+    /// Subtracts one disruption. `disruptedPods` keeps the controller from counting the pod while
+    /// its cache is behind.
     fn charge(mut self, call: &RequestContext<'_>, txn: &mut Txn) {
         let allowed = self.status("disruptionsAllowed") - 1;
         let status = &mut self.document["status"];

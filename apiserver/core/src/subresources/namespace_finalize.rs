@@ -14,37 +14,40 @@ use crate::verbs::update;
 
 /// Plans a PUT of a Namespace. Only `spec.finalizers` is changed.
 pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
-    let read = body::read(call.request, ExpectedKind::of(call.resource))?;
-    if meta(&read.object, "name") != call.name() {
+    let decoded = body::read(call.request, ExpectedKind::for_resource(call.resource))?;
+    if meta(&decoded.object, "name") != call.name() {
         return Err(errors::bad_request(
             "the name of the object does not match the name on the URL",
         )
         .into());
     }
+
+    // Take only the preconditions and the finalizers from the request.
     let old = update::StoredObject::read(call, call.entry()?)?;
     let mut new = old.document.clone();
     for field in ["resourceVersion", "uid"] {
         object::set_or_remove(
             object::meta_mut(&mut new),
             field,
-            read.object["metadata"][field].clone(),
+            decoded.object["metadata"][field].clone(),
         );
     }
-    let finalizers = match items(&read.object["spec"]["finalizers"]) {
+    let finalizers = match items(&decoded.object["spec"]["finalizers"]) {
         [] => Value::Null,
-        some => some.to_vec().into(),
+        names => names.to_vec().into(),
     };
     object::set_or_remove(
         object::object_field_mut(&mut new, "spec"),
         "finalizers",
         finalizers,
     );
+
     update::replace(
         call,
         ids,
         old,
         new,
         ObjectPart::Sub("finalize"),
-        read.warnings,
+        decoded.warnings,
     )
 }

@@ -40,18 +40,22 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     })
 }
 
-/// Runs policies and webhooks on a connection. Returns the request with the changed options if they changed any.
+/// Runs policies and webhooks on a connection. Returns the request with the changed options if they
+/// changed any.
 fn admit_connect(call: &RequestContext<'_>) -> PlanResult<Option<ParsedRequest>> {
     if call.subresource() == "log" {
         return Ok(None);
     }
-    let options = connect_options::of_request(call);
+    let options = connect_options::from_request(call);
     let changed = admit_options(call, options.clone())?;
-    Ok((changed != options).then(|| connect_options::into_request(call, &changed)))
+    if changed == options {
+        return Ok(None);
+    }
+    Ok(Some(connect_options::into_request(call, &changed)))
 }
 
-/// Runs policies and webhooks on the options of a connection. Returns the resulting options. Warnings are dropped,
-/// because streams cannot transfer them.
+/// Runs policies and webhooks on the options of a connection. Returns the resulting options.
+/// Warnings are dropped, because streams cannot transfer them.
 pub(crate) fn admit_options(call: &RequestContext<'_>, mut options: Value) -> PlanResult<Value> {
     Admission::connect(call).admit(&mut options)?;
     Ok(options)
@@ -91,6 +95,7 @@ fn plan_connect(call: &RequestContext<'_>) -> PlanResult {
             ports: ports(call)?,
         },
     };
+
     if node.is_empty() {
         return Err(errors::bad_request(&format!(
             "pod {} does not have a host assigned",
@@ -101,8 +106,8 @@ fn plan_connect(call: &RequestContext<'_>) -> PlanResult {
     Ok(connect(call, node, meta(&pod, "uid"), stream))
 }
 
-/// Checks the verb `create` for connections that are opened with GET, as WebSockets are. Otherwise users with read
-/// permission could run commands (KEP-4006, since Kubernetes 1.35).
+/// Checks the verb `create` for connections that are opened with GET, as WebSockets are. Otherwise
+/// users with read permission could run commands (KEP-4006, since Kubernetes 1.35).
 fn check_create_permission(call: &RequestContext<'_>) -> Result<(), ApiError> {
     if call.subresource() == "log" || call.request.info.verb == RequestVerb::Create {
         return Ok(());
@@ -110,9 +115,11 @@ fn check_create_permission(call: &RequestContext<'_>) -> Result<(), ApiError> {
     create::authorize(call)
 }
 
-/// Allows a command with another user than its container only to those who could create the pod with that user.
+/// Checks a command that runs as another user than its container. The caller must be allowed to
+/// create the pod with that user.
 ///
-/// Pod Security limits users only at the level `restricted`, through `runAsNonRoot`. The node enforces that field.
+/// Pod Security limits users only at the level `restricted`, through `runAsNonRoot`. The node
+/// enforces that field.
 fn check_other_user(
     call: &RequestContext<'_>,
     pod: &Value,
@@ -169,7 +176,7 @@ fn check_not_completed(pod: &Value, action: &str) -> Result<(), ApiError> {
 fn container_names(pod: &Value, field: &str) -> Vec<String> {
     items(&pod["spec"][field])
         .iter()
-        .filter_map(|c| c["name"].as_str())
+        .filter_map(|container| container["name"].as_str())
         .map(str::to_owned)
         .collect()
 }
@@ -179,6 +186,7 @@ fn container(call: &RequestContext<'_>, pod: &Value) -> Result<String, ApiError>
     let main = container_names(pod, "containers");
     let init = container_names(pod, "initContainers");
     let ephemeral = container_names(pod, "ephemeralContainers");
+
     let requested = call.request.info.param("container").unwrap_or_default();
     if requested.is_empty() {
         if let [only] = main.as_slice() {
@@ -197,18 +205,13 @@ fn container(call: &RequestContext<'_>, pod: &Value) -> Result<String, ApiError>
         }
         return Err(errors::bad_request(&message));
     }
-    match main
-        .iter()
-        .chain(&init)
-        .chain(&ephemeral)
-        .any(|name| name == requested)
-    {
-        true => Ok(requested.to_owned()),
-        false => Err(errors::bad_request(&format!(
-            "container {requested} is not valid for pod {}",
-            call.name()
-        ))),
+
+    let mut names = main.iter().chain(&init).chain(&ephemeral);
+    if !names.any(|name| name == requested) {
+        let why = format!("container {requested} is not valid for pod {}", call.name());
+        return Err(errors::bad_request(&why));
     }
+    Ok(requested.to_owned())
 }
 
 fn command(call: &RequestContext<'_>) -> Result<Vec<String>, ApiError> {
@@ -216,17 +219,18 @@ fn command(call: &RequestContext<'_>) -> Result<Vec<String>, ApiError> {
     let command: Vec<String> = query
         .iter()
         .filter(|(key, _)| key == "command")
-        .map(|(_, v)| v.clone())
+        .map(|(_, value)| value.clone())
         .collect();
-    match command.is_empty() {
-        true => Err(errors::bad_request(
+    if command.is_empty() {
+        return Err(errors::bad_request(
             "you must specify at least one command for the container",
-        )),
-        false => Ok(command),
+        ));
     }
+    Ok(command)
 }
 
-/// Returns the streams to attach. Output streams are attached by default, standard input only on request.
+/// Returns the streams to attach. Output streams are attached by default, standard input only on
+/// request.
 fn streams(call: &RequestContext<'_>) -> Result<StdioFlags, ApiError> {
     let info = &call.request.info;
     let default_on = |name: &str| info.param(name).is_none() || info.flag(name);
@@ -237,12 +241,12 @@ fn streams(call: &RequestContext<'_>) -> Result<StdioFlags, ApiError> {
         stderr: default_on("stderr") && !tty,
         tty,
     };
-    match streams.stdin || streams.stdout || streams.stderr {
-        true => Ok(streams),
-        false => Err(errors::bad_request(
+    if !(streams.stdin || streams.stdout || streams.stderr) {
+        return Err(errors::bad_request(
             "you must specify at least one of stdin, stdout, stderr",
-        )),
+        ));
     }
+    Ok(streams)
 }
 
 fn ports(call: &RequestContext<'_>) -> Result<Vec<u16>, ApiError> {
@@ -263,38 +267,50 @@ fn ports(call: &RequestContext<'_>) -> Result<Vec<u16>, ApiError> {
         .collect()
 }
 
+/// Returns an integer query parameter; `None` if it is missing. An invalid value is added to
+/// `errors`.
+fn integer_param(
+    call: &RequestContext<'_>,
+    name: &str,
+    min: i64,
+    errors: &mut Vec<FieldError>,
+) -> Option<i64> {
+    let text = call
+        .request
+        .info
+        .param(name)
+        .filter(|text| !text.is_empty())?;
+    match text.parse::<i64>() {
+        Ok(value) if value >= min => Some(value),
+        Ok(value) => {
+            let why = format!("must be greater than or equal to {min}");
+            errors.push(FieldError::invalid(name, value, why));
+            None
+        }
+        Err(_) => {
+            errors.push(FieldError::invalid(name, text, "must be an integer"));
+            None
+        }
+    }
+}
+
 fn logs(call: &RequestContext<'_>, pod: &Value) -> Result<PodLogOptions, ApiError> {
     let info = &call.request.info;
     let mut errors = Vec::new();
-    let mut number = |name: &str, least: i64| {
-        let text = info.param(name).filter(|text| !text.is_empty())?;
-        match text.parse::<i64>() {
-            Ok(value) if value >= least => Some(value),
-            Ok(value) => {
-                let why = format!("must be greater than or equal to {least}");
-                errors.push(FieldError::invalid(name, value, why));
-                None
-            }
-            Err(_) => {
-                errors.push(FieldError::invalid(name, text, "must be an integer"));
-                None
-            }
-        }
-    };
-    let tail_lines = number("tailLines", 0);
-    let limit_bytes = number("limitBytes", 1);
-    let since_seconds = number("sinceSeconds", 1);
+    let tail_lines = integer_param(call, "tailLines", 0, &mut errors);
+    let limit_bytes = integer_param(call, "limitBytes", 1, &mut errors);
+    let since_seconds = integer_param(call, "sinceSeconds", 1, &mut errors);
+
     let since_time = info
         .param("sinceTime")
         .filter(|time| !time.is_empty())
         .map(str::to_owned);
-    if since_time
-        .as_deref()
-        .is_some_and(|time| api::time::parse(time).is_err())
+    if let Some(time) = &since_time
+        && api::time::parse(time).is_err()
     {
         errors.push(FieldError::invalid(
             "sinceTime",
-            since_time.clone().unwrap_or_default(),
+            time.as_str(),
             "must be an RFC 3339 time",
         ));
     }
@@ -304,6 +320,7 @@ fn logs(call: &RequestContext<'_>, pod: &Value) -> Result<PodLogOptions, ApiErro
             "at most one of `sinceTime` or `sinceSeconds` may be specified",
         ));
     }
+
     if !errors.is_empty() {
         return Err(Status::invalid("", "PodLogOptions", call.name(), &errors).into());
     }

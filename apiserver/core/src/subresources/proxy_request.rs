@@ -25,7 +25,8 @@ pub mod html;
 
 /// Port of the kubelet API. The agent serves it through its tunnel.
 const AGENT_PORT: u16 = 10250;
-/// Methods that are forwarded. With any other, clients could read the observations of an agent, which are for servers.
+/// Methods that are forwarded. With other methods, clients could read the observations of an agent,
+/// which are only for servers.
 const METHODS: [Method; 7] = [
     Method::GET,
     Method::HEAD,
@@ -59,8 +60,10 @@ pub(crate) fn plan(
     if !METHODS.contains(&info.method) {
         return Err(Status::method_not_allowed_here().into());
     }
+
     // Policies and webhooks can reject the request, but not change the path.
-    pod_connect::admit_options(call, pod_connect::connect_options::of_request(call))?;
+    pod_connect::admit_options(call, pod_connect::connect_options::from_request(call))?;
+
     let singular = &call.resource.singular;
     let target_name = split_name(call.name()).ok_or_else(|| {
         errors::bad_request(&format!("invalid {singular} request {:?}", call.name()))
@@ -80,19 +83,24 @@ pub(crate) fn plan(
         Action::ServiceProxy => service(call, &object, &target_name, ids)?,
         _ => self::node(&object, &target_name)?,
     };
-    let upgrade = call.request.headers.contains_key(header::UPGRADE);
-    if info.proxy_path.is_empty() && matches!(info.method, Method::GET | Method::HEAD) && !upgrade {
-        return Ok(redirect_to_slash(info).map(RequestPlan::Respond)?);
+
+    let is_upgrade = call.request.headers.contains_key(header::UPGRADE);
+    if info.proxy_path.is_empty()
+        && matches!(info.method, Method::GET | Method::HEAD)
+        && !is_upgrade
+    {
+        return Ok(RequestPlan::Respond(redirect_to_slash(info)?));
     }
-    let root = if info.proxy_path.is_empty() {
+
+    let path = if info.proxy_path.is_empty() {
         "/"
     } else {
         &info.proxy_path
     };
     let target = if info.raw_query.is_empty() {
-        root.to_owned()
+        path.to_owned()
     } else {
-        format!("{root}?{}", info.raw_query)
+        format!("{path}?{}", info.raw_query)
     };
     let prefix = info
         .path
@@ -107,7 +115,8 @@ pub(crate) fn plan(
     Ok(connect(call, &node, meta(&object, "uid"), proxied))
 }
 
-/// Redirects to the same path with a trailing slash. Without it, relative links of the backend would be wrong.
+/// Redirects to the same path with a trailing slash. Without it, relative links of the backend
+/// would be wrong.
 fn redirect_to_slash(info: &RequestInfo) -> Result<Response, ApiError> {
     let separator = if info.raw_query.is_empty() { "" } else { "?" };
     let location = HeaderValue::from_str(&format!("{}/{separator}{}", info.path, info.raw_query))
@@ -126,34 +135,40 @@ fn split_name(name: &str) -> Option<ProxyTargetName<'_>> {
         [scheme, name, port] => (*scheme, *name, *port),
         _ => return None,
     };
-    let known = matches!(scheme, "" | "http" | "https");
-    (known && !name.is_empty()).then_some(ProxyTargetName {
+    if !matches!(scheme, "" | "http" | "https") || name.is_empty() {
+        return None;
+    }
+    Some(ProxyTargetName {
         tls: scheme == "https",
         name,
         port,
     })
 }
 
-/// Parses an IP address. Rejects those that a node must not connect to.
+/// Parses an IP address. Fails if a node must not connect to that address.
 fn address(text: &str) -> Result<IpAddr, ApiError> {
     service_endpoints::parse_reachable_ip(text)
         .ok_or_else(|| errors::bad_request("address not allowed"))
 }
 
+/// Resolves a port of a pod, given by number or name. The default is the pod's first port.
 fn pod(pod: &Value, target_name: &ProxyTargetName<'_>) -> Result<ResolvedBackend, ApiError> {
     let mut ports = items(&pod["spec"]["containers"])
         .iter()
-        .flat_map(|c| items(&c["ports"]));
+        .flat_map(|container| items(&container["ports"]));
     let number = |port: &Value| service_endpoints::as_port(port["containerPort"].as_u64());
     let port = match (target_name.port, target_name.port.parse::<u16>()) {
-        ("", _) => ports
-            .find_map(number)
-            .or(Some(if target_name.tls { 443 } else { 80 })),
-        (_, Ok(number)) => Some(number).filter(|number| *number > 0),
+        ("", _) => {
+            let scheme_port = if target_name.tls { 443 } else { 80 };
+            Some(ports.find_map(number).unwrap_or(scheme_port))
+        }
+        (_, Ok(0)) => None,
+        (_, Ok(number)) => Some(number),
         (name, Err(_)) => ports.find(|port| port["name"] == *name).and_then(number),
     };
     let port = port
         .ok_or_else(|| errors::bad_request(&format!("pod has no port {:?}", target_name.port)))?;
+
     let ip = address(pod["status"]["podIP"].as_str().unwrap_or_default())?;
     let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
     if node.is_empty() {
@@ -172,6 +187,7 @@ fn pod(pod: &Value, target_name: &ProxyTargetName<'_>) -> Result<ResolvedBackend
     })
 }
 
+/// Resolves a port of a node. The default is the API of its agent.
 fn node(node: &Value, target_name: &ProxyTargetName<'_>) -> Result<ResolvedBackend, ApiError> {
     let name = meta(node, "name").to_owned();
     let port: Option<u16> = target_name.port.parse().ok().filter(|port| *port > 0);
@@ -181,6 +197,7 @@ fn node(node: &Value, target_name: &ProxyTargetName<'_>) -> Result<ResolvedBacke
             backend: ProxyBackend::Agent,
         });
     }
+
     let port = port.ok_or_else(|| {
         errors::bad_request(&format!(
             "invalid port {:?} in a request to a node",
@@ -190,8 +207,8 @@ fn node(node: &Value, target_name: &ProxyTargetName<'_>) -> Result<ResolvedBacke
     let addresses = items(&node["status"]["addresses"]);
     let address = addresses
         .iter()
-        .find(|a| a["type"] == "InternalIP")
-        .and_then(|a| a["address"].as_str());
+        .find(|entry| entry["type"] == "InternalIP")
+        .and_then(|entry| entry["address"].as_str());
     let ip = self::address(address.unwrap_or_default())?;
     Ok(ResolvedBackend {
         node: name,
@@ -219,15 +236,17 @@ fn service(
         })?,
         Err(_) => target_name.port,
     };
-    let mut found =
+
+    let mut endpoints =
         service_endpoints::ready_endpoints(call.state.snapshot, call.namespace(), name, port);
-    found.retain(|endpoint| endpoint.node.is_some());
-    if found.is_empty() {
+    endpoints.retain(|endpoint| endpoint.node.is_some());
+    if endpoints.is_empty() {
         return Err(
             Status::unavailable(format!("no endpoints available for service {name:?}")).into(),
         );
     }
-    let Endpoint { node, ip, port } = found.swap_remove(ids.random_below(found.len()));
+
+    let Endpoint { node, ip, port } = endpoints.swap_remove(ids.random_below(endpoints.len()));
     let node = node.unwrap_or_default();
     Ok(ResolvedBackend {
         node,

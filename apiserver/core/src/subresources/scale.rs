@@ -1,4 +1,7 @@
 //! `scale` subresource: the number of replicas of a workload, as a `Scale` of `autoscaling/v1`.
+//!
+//! A `Scale` is not stored. A write sets the replicas of the workload, which is then validated and
+//! stored. Admission sees the `Scale`, not the workload.
 
 use api::selector::LabelSelector;
 use api::{crd, kinds};
@@ -27,6 +30,7 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
     } = update::StoredObject::read(call, call.entry()?)?;
     let mut warnings = Vec::new();
     let mut new = old.clone();
+
     let current = scale_of(call, &old);
     let mut requested = match call.request.info.verb {
         RequestVerb::Get => {
@@ -36,16 +40,16 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
             )));
         }
         RequestVerb::Patch if call.request.is_apply() => {
-            let (requested, entries);
-            (requested, entries, warnings) = apply::scale(call, &old)?;
-            field_manager::set_entries(&mut new, entries);
-            requested
+            let applied = apply::scale(call, &old)?;
+            warnings = applied.warnings;
+            field_manager::set_entries(&mut new, applied.managed_fields);
+            applied.scale
         }
         RequestVerb::Patch => apply_patch(call, current, &mut warnings)?,
         _ => {
-            let read = body::read(call.request, expected())?;
-            warnings = read.warnings;
-            read.object
+            let decoded = body::read(call.request, expected())?;
+            warnings = decoded.warnings;
+            decoded.object
         }
     };
     if meta(&requested, "name") != call.name() {
@@ -54,33 +58,12 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
         )
         .into());
     }
+
     let old_scale = scale_of(call, &old);
     let mut admission = Admission::update(call, &old_scale);
     admission.mutate(&mut requested)?;
-    let replicas = requested["spec"]["replicas"].as_i64().unwrap_or(0);
-    if replicas < 0 {
-        let error = api::field_error::FieldError::invalid(
-            "spec.replicas",
-            replicas,
-            "must be greater than or equal to 0",
-        );
-        return Err(
-            api::status::Status::invalid("autoscaling", "Scale", call.name(), &[error]).into(),
-        );
-    }
-    for field in ["resourceVersion", "uid"] {
-        object::set_or_remove(
-            object::meta_mut(&mut new),
-            field,
-            requested["metadata"][field].clone(),
-        );
-    }
-    match scale_paths(call) {
-        Some(paths) => crd::put(&mut new, &paths.spec, replicas.into()),
-        None => drop(
-            object::object_field_mut(&mut new, "spec").insert("replicas".into(), replicas.into()),
-        ),
-    }
+    copy_to_workload(call, &requested, &mut new)?;
+
     let key = call.key(call.name());
     let mut txn =
         Txn::default().with_condition(key.clone(), Condition::Revision(entry.mod_revision));
@@ -88,6 +71,7 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
     let changed =
         update::prepare_update(call, ids, (&mut new, &old), part, &mut txn, &mut warnings)?;
     warnings.extend(admission.validate(&scale_of(call, &new))?);
+
     let headers = create::warnings_headers(&warnings);
     if !changed || call.options().dry_run {
         return Ok(RequestPlan::Respond(Response {
@@ -95,6 +79,7 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
             ..Response::document(StatusCode::OK, &scale_of(call, &new))
         }));
     }
+
     let mut scale = scale_of(call, &new);
     call.convert_to_storage_version(&mut new)?;
     let value = object::encode(&mut new);
@@ -106,19 +91,51 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
             expires_at_ms: None,
         },
     );
+
     let reply = ResponseTemplate::from_revisions(move |revisions| {
-        scale["metadata"]["resourceVersion"] = revisions
-            .first()
-            .copied()
-            .unwrap_or_default()
-            .to_string()
-            .into();
+        let revision = revisions.first().copied().unwrap_or_default();
+        scale["metadata"]["resourceVersion"] = revision.to_string().into();
         Response {
             headers,
             ..Response::document(StatusCode::OK, &scale)
         }
     });
     Ok(RequestPlan::Commit(CommitPlan { txn, reply }))
+}
+
+/// Copies the replicas and the preconditions of a Scale to its workload. Fails if the replicas are
+/// negative.
+fn copy_to_workload(
+    call: &RequestContext<'_>,
+    scale: &Value,
+    workload: &mut Value,
+) -> Result<(), ApiError> {
+    let replicas = scale["spec"]["replicas"].as_i64().unwrap_or(0);
+    if replicas < 0 {
+        let error = api::field_error::FieldError::invalid(
+            "spec.replicas",
+            replicas,
+            "must be greater than or equal to 0",
+        );
+        return Err(
+            api::status::Status::invalid("autoscaling", "Scale", call.name(), &[error]).into(),
+        );
+    }
+
+    for field in ["resourceVersion", "uid"] {
+        object::set_or_remove(
+            object::meta_mut(workload),
+            field,
+            scale["metadata"][field].clone(),
+        );
+    }
+
+    if let Some(paths) = scale_paths(call) {
+        crd::put(workload, &paths.spec, replicas.into());
+    } else {
+        object::object_field_mut(workload, "spec").insert("replicas".into(), replicas.into());
+    }
+    Ok(())
 }
 
 fn expected() -> ExpectedKind<'static> {
@@ -153,20 +170,22 @@ fn scale_of(call: &RequestContext<'_>, workload: &Value) -> Value {
     ] {
         metadata[field] = workload["metadata"][field].clone();
     }
+
     let (spec_replicas, status_replicas, selector) = match scale_paths(call) {
         Some(paths) => {
-            let at = |path: &[Box<str>]| crd::at(workload, path);
+            let field = |path: &[Box<str>]| crd::at(workload, path);
             let selector = paths
                 .selector
                 .as_ref()
-                .and_then(|path| at(path)?.as_str().map(str::to_owned));
-            (at(&paths.spec), at(&paths.status), selector)
+                .and_then(|path| field(path)?.as_str().map(str::to_owned));
+            (field(&paths.spec), field(&paths.status), selector)
         }
         None => {
             let selector = &workload["spec"]["selector"];
-            let selector = match call.is(kinds::REPLICATION_CONTROLLER) {
-                true => LabelSelector::from_object(&json!({"matchLabels": selector})).ok(),
-                false => LabelSelector::from_object(selector).ok(),
+            let selector = if call.is(kinds::REPLICATION_CONTROLLER) {
+                LabelSelector::from_object(&json!({"matchLabels": selector})).ok()
+            } else {
+                LabelSelector::from_object(selector).ok()
             };
             let selector = selector.map(|selector| selector.to_string());
             (
@@ -176,6 +195,7 @@ fn scale_of(call: &RequestContext<'_>, workload: &Value) -> Value {
             )
         }
     };
+
     let mut status = json!({"replicas": status_replicas.and_then(Value::as_i64).unwrap_or(0)});
     if let Some(selector) = selector {
         status["selector"] = selector.into();
@@ -187,5 +207,11 @@ fn scale_of(call: &RequestContext<'_>, workload: &Value) -> Value {
     {
         spec["replicas"] = replicas.into();
     }
-    json!({"kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": metadata, "spec": spec, "status": status})
+    json!({
+        "kind": "Scale",
+        "apiVersion": "autoscaling/v1",
+        "metadata": metadata,
+        "spec": spec,
+        "status": status,
+    })
 }

@@ -1,4 +1,5 @@
-//! `token` subresource of service accounts: issues a token that expires, and that can be bound to an object.
+//! `token` subresource of service accounts: issues a token that expires, and that can be bound to
+//! an object.
 
 use api::field_error::FieldError;
 use api::json::fields::items;
@@ -19,6 +20,7 @@ use crate::response::Response;
 use crate::storage_keys;
 use crate::verbs::create;
 
+// Limits and default of `spec.expirationSeconds`.
 const MIN_SECONDS: i64 = 600;
 const DEFAULT_SECONDS: i64 = 3600;
 const MAX_SECONDS: i64 = 1 << 32;
@@ -30,9 +32,12 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
     object::object_field_mut(&mut request, "spec")
         .entry("expirationSeconds")
         .or_insert(DEFAULT_SECONDS.into());
+
     let mut admission = Admission::create(call, call.name());
     admission.mutate(&mut request)?;
     let (_, account) = call.stored()?;
+
+    // NodeRestriction needs the audiences as they were requested, without the default.
     let audiences = items(&request["spec"]["audiences"]).to_vec();
     set_defaults(call, &mut request);
     let seconds = request["spec"]["expirationSeconds"]
@@ -40,6 +45,7 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
         .unwrap_or(DEFAULT_SECONDS);
     check_seconds(seconds)?;
     let warnings = admission.validate(&request)?;
+
     let mut private_claims = json!({
         "namespace": call.namespace(),
         "serviceaccount": {"name": call.name(), "uid": meta(&account, "uid")},
@@ -59,11 +65,13 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
         "jti": ids.uid(),
         "kubernetes.io": private_claims,
     }))?;
-    let end = call
+
+    let expires_at = call
         .now
         .saturating_add(SignedDuration::from_secs(seconds))
         .unwrap_or(call.now);
-    request["status"] = json!({"token": token, "expirationTimestamp": api::time::format(end)});
+    request["status"] =
+        json!({"token": token, "expirationTimestamp": api::time::format(expires_at)});
     let headers = create::warnings_headers(&warnings);
     Ok(RequestPlan::Respond(Response {
         headers,
@@ -80,6 +88,7 @@ fn set_defaults(call: &RequestContext<'_>, request: &mut Value) {
         "creationTimestamp".into(),
         api::time::format(call.now).into(),
     );
+
     let spec = object::object_field_mut(request, "spec");
     if spec
         .get("audiences")
@@ -91,10 +100,12 @@ fn set_defaults(call: &RequestContext<'_>, request: &mut Value) {
 }
 
 fn check_seconds(seconds: i64) -> Result<(), ApiError> {
-    let why = match seconds {
-        s if s < MIN_SECONDS => "may not specify a duration less than 10 minutes",
-        s if s > MAX_SECONDS => "may not specify a duration larger than 2^32 seconds",
-        _ => return Ok(()),
+    let why = if seconds < MIN_SECONDS {
+        "may not specify a duration less than 10 minutes"
+    } else if seconds > MAX_SECONDS {
+        "may not specify a duration larger than 2^32 seconds"
+    } else {
+        return Ok(());
     };
     let error = FieldError::invalid("spec.expirationSeconds", seconds, why);
     Err(Status::invalid("authentication.k8s.io", "TokenRequest", "", &[error]).into())
@@ -109,22 +120,24 @@ fn bind(
     if !reference.is_object() {
         return Ok(());
     }
+
     let text = |field: &str| reference[field].as_str().unwrap_or_default();
     let bindable = [
         (kinds::POD, "pod"),
         (kinds::SECRET, "secret"),
         (kinds::NODE, "node"),
     ];
-    let found = bindable
+    let target = bindable
         .into_iter()
         .find(|(kind, _)| kind.names.kind == text("kind"));
-    let Some((kind, claim)) = found.filter(|_| matches!(text("apiVersion"), "v1" | "")) else {
+    let (Some((kind, claim)), "v1" | "") = (target, text("apiVersion")) else {
         return Err(errors::bad_request(&format!(
             "cannot bind token to object of type {}, Kind={}",
             text("apiVersion"),
             text("kind")
         )));
     };
+
     let plural = kind.names.plural;
     let namespace = if kind.is(kinds::NODE) {
         ""
@@ -135,23 +148,26 @@ fn bind(
         group: "",
         resource: plural,
     };
-    let found = call
+    let entry = call
         .state
         .snapshot
         .get(&storage_keys::object("", plural, namespace, text("name")));
-    let bound = call.parsed(found.ok_or_else(|| Status::not_found(resource, text("name")))?)?;
+    let bound = call.parsed(entry.ok_or_else(|| Status::not_found(resource, text("name")))?)?;
     let uid = meta(&bound, "uid");
     if !text("uid").is_empty() && text("uid") != uid {
         let why = format!(
-            "the UID in the bound object reference ({}) does not match the UID in record. The object might have been deleted and then recreated",
+            "the UID in the bound object reference ({}) does not match the UID in record. The \
+             object might have been deleted and then recreated",
             text("uid")
         );
         return Err(Status::conflict(resource, text("name"), why).into());
     }
+
     if kind.is(kinds::POD) {
         if bound["spec"]["serviceAccountName"].as_str() != Some(call.name()) {
             return Err(errors::bad_request(&format!(
-                "cannot bind token for serviceaccount {:?} to pod running with different serviceaccount name.",
+                "cannot bind token for serviceaccount {:?} to pod running with different \
+                 serviceaccount name.",
                 call.name()
             )));
         }
@@ -169,11 +185,12 @@ fn add_node(call: &RequestContext<'_>, pod: &Value, private_claims: &mut Value) 
     else {
         return;
     };
+
     let stored = call
         .state
         .snapshot
         .get(&storage_keys::object("", "nodes", "", name))
-        .map(|it| it.value());
+        .map(|entry| entry.value());
     let uid = stored
         .as_ref()
         .and_then(|json| crate::json_scan::text(json, &["metadata", "uid"]));

@@ -1,4 +1,5 @@
-//! Access and identity reviews, such as TokenReview and SubjectAccessReview: computed on request, never stored.
+//! Access and identity reviews, such as TokenReview and SubjectAccessReview: computed on request,
+//! never stored.
 
 use api::kind::Action;
 use http::StatusCode;
@@ -16,16 +17,17 @@ use crate::user::{MASTERS, User};
 
 /// Plans the creation of a review.
 pub(crate) fn plan(call: &RequestContext<'_>, action: Action) -> PlanResult {
-    let mut review = body::read(call.request, ExpectedKind::of(call.resource))?.object;
+    let mut review = body::read(call.request, ExpectedKind::for_resource(call.resource))?.object;
     if call.resource.namespaced() {
         call.check_namespace(&mut review)?;
     }
+
     // Reviews skip admission: a policy or webhook that rejects them would lock everyone out.
     let status = match action {
         Action::SelfSubjectReview => json!({"userInfo": call.user.to_json()}),
-        Action::TokenReview => token(call, &review),
-        Action::SelfSubjectRulesReview => rules(call, &review)?,
-        Action::SelfSubjectAccessReview => access(call, call.user, &review["spec"])?,
+        Action::TokenReview => review_token(call, &review),
+        Action::SelfSubjectRulesReview => review_rules(call, &review)?,
+        Action::SelfSubjectAccessReview => review_access(call, call.user, &review["spec"])?,
         Action::LocalSubjectAccessReview => {
             if review["spec"]["resourceAttributes"]["namespace"].as_str() != Some(call.namespace())
             {
@@ -34,10 +36,11 @@ pub(crate) fn plan(call: &RequestContext<'_>, action: Action) -> PlanResult {
                 )
                 .into());
             }
-            access(call, &subject(&review["spec"]), &review["spec"])?
+            review_access(call, &subject(&review["spec"]), &review["spec"])?
         }
-        _ => access(call, &subject(&review["spec"]), &review["spec"])?,
+        _ => review_access(call, &subject(&review["spec"]), &review["spec"])?,
     };
+
     object::meta_mut(&mut review).insert("creationTimestamp".into(), Value::Null);
     review["status"] = status;
     Ok(RequestPlan::Respond(Response::document(
@@ -46,7 +49,7 @@ pub(crate) fn plan(call: &RequestContext<'_>, action: Action) -> PlanResult {
     )))
 }
 
-fn token(call: &RequestContext<'_>, review: &Value) -> Value {
+fn review_token(call: &RequestContext<'_>, review: &Value) -> Value {
     let config = call.state.config;
     let text = review["spec"]["token"].as_str().unwrap_or_default();
     let requested = object::strings(&review["spec"]["audiences"]);
@@ -72,7 +75,7 @@ fn subject(spec: &Value) -> User {
     }
 }
 
-fn access(call: &RequestContext<'_>, user: &User, spec: &Value) -> Result<Value, ApiError> {
+fn review_access(call: &RequestContext<'_>, user: &User, spec: &Value) -> Result<Value, ApiError> {
     let resource = &spec["resourceAttributes"];
     let path = &spec["nonResourceAttributes"];
     if resource.is_object() == path.is_object() {
@@ -85,30 +88,21 @@ fn access(call: &RequestContext<'_>, user: &User, spec: &Value) -> Result<Value,
             "at least one of user or group must be specified",
         ));
     }
-    let text = |from: &'_ Value, field: &str| from[field].as_str().unwrap_or_default().to_owned();
-    let from = if resource.is_object() { resource } else { path };
-    let fields = [
-        "verb",
-        "group",
-        "resource",
-        "subresource",
-        "namespace",
-        "name",
-        "path",
-    ]
-    .map(|f| text(from, f));
-    let [verb, group, plural, subresource, namespace, name, url] = &fields;
+
+    let requested = if resource.is_object() { resource } else { path };
+    let text = |field: &str| requested[field].as_str().unwrap_or_default();
     let attributes = AuthzAttributes {
-        verb,
+        verb: text("verb"),
         is_resource: resource.is_object(),
-        group,
-        resource: plural,
-        subresource,
-        namespace,
-        name,
-        path: url,
+        group: text("group"),
+        resource: text("resource"),
+        subresource: text("subresource"),
+        namespace: text("namespace"),
+        name: text("name"),
+        path: text("path"),
         field_selector: "",
     };
+
     let decision = authz::authorize(&call.state, user, &attributes);
     let mut status = json!({"allowed": decision.allowed()});
     let (AuthzDecision::Allow(reason) | AuthzDecision::NoOpinion(reason)) = decision;
@@ -118,33 +112,42 @@ fn access(call: &RequestContext<'_>, user: &User, spec: &Value) -> Result<Value,
     Ok(status)
 }
 
-fn rules(call: &RequestContext<'_>, review: &Value) -> Result<Value, ApiError> {
+fn review_rules(call: &RequestContext<'_>, review: &Value) -> Result<Value, ApiError> {
     let namespace = review["spec"]["namespace"].as_str().unwrap_or_default();
     if namespace.is_empty() {
         return Err(errors::bad_request("no namespace on request"));
     }
-    let mut found = call.state.derived.rules().rules_of(call.user, namespace);
+
+    let mut user_rules = call.state.derived.rules().rules_of(call.user, namespace);
     if call.user.in_group(MASTERS) {
-        found.extend(authz::escalation::everything());
+        user_rules.extend(authz::escalation::everything());
     }
-    let resource_rules: Vec<Value> = found
+
+    let resource_rules: Vec<Value> = user_rules
         .iter()
         .filter(|rule| !rule.resources.is_empty())
         .map(|rule| {
-            let mut entry =
-                json!({"verbs": rule.verbs, "apiGroups": rule.api_groups, "resources": rule.resources});
+            let mut entry = json!({
+                "verbs": rule.verbs,
+                "apiGroups": rule.api_groups,
+                "resources": rule.resources,
+            });
             if !rule.resource_names.is_empty() {
                 entry["resourceNames"] = json!(rule.resource_names);
             }
             entry
         })
         .collect();
-    let non_resource_rules: Vec<Value> = found
+    let non_resource_rules: Vec<Value> = user_rules
         .iter()
         .filter(|rule| !rule.non_resource_urls.is_empty())
         .map(|rule| json!({"verbs": rule.verbs, "nonResourceURLs": rule.non_resource_urls}))
         .collect();
-    Ok(
-        json!({"resourceRules": resource_rules, "nonResourceRules": non_resource_rules, "incomplete": call.user.node().is_some()}),
-    )
+
+    // The permissions that the node authorizer grants cannot be listed as rules.
+    Ok(json!({
+        "resourceRules": resource_rules,
+        "nonResourceRules": non_resource_rules,
+        "incomplete": call.user.node().is_some(),
+    }))
 }

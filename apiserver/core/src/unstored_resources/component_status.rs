@@ -16,21 +16,28 @@ const STORE: &str = "etcd-0";
 
 /// Plans a read of one or all component statuses.
 pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
-    let store: Value = json!({"apiVersion": "v1", "kind": "ComponentStatus", "metadata": {"name": STORE},
-        "conditions": [{"type": "Healthy", "status": "True", "message": "ok"}]});
+    let store: Value = json!({
+        "apiVersion": "v1",
+        "kind": "ComponentStatus",
+        "metadata": {"name": STORE},
+        "conditions": [{"type": "Healthy", "status": "True", "message": "ok"}],
+    });
     let bytes = Bytes::from(store.to_string());
+
     let response = match call.request.info.verb {
         RequestVerb::List => {
             let selector = ObjectSelector::parse(call.resource, call.options())?;
             let selected = selector.is_everything() || selector.matches(&call.key(STORE), &bytes);
-            let item = selected.then(|| bytes.clone().into());
-            call.output().list(
-                item.as_slice(),
-                &ListMeta {
-                    revision: call.state.snapshot.revision(),
-                    ..ListMeta::default()
-                },
-            )
+            let items = if selected {
+                vec![bytes.into()]
+            } else {
+                Vec::new()
+            };
+            let meta = ListMeta {
+                revision: call.state.snapshot.revision(),
+                ..ListMeta::default()
+            };
+            call.output().list(&items, &meta)
         }
         RequestVerb::Get if call.name() == STORE => call.output().object(StatusCode::OK, &bytes),
         RequestVerb::Get => return Err(Status::not_found(call.resource, call.name()).into()),

@@ -1,5 +1,5 @@
-//! `Explanation` and `Plan` in `orlop.dev`: ask why an object does not work, and what a change would do. Nothing is
-//! stored.
+//! `Explanation` and `Plan` in `orlop.dev`: ask why an object does not work, and what a change
+//! would do. Nothing is stored.
 
 use api::status::Status;
 
@@ -11,7 +11,8 @@ use crate::request_context::RequestContext;
 /// Maximum size of a question, which is a few names.
 const MAX_BODY_BYTES: usize = 16 * 1024;
 
-/// Plans the creation of an explanation. Like a review it skips admission, whose failure may be what needs explaining.
+/// Plans the creation of an explanation. Like a review it skips admission, whose failure may be
+/// what needs explaining.
 pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     if call.request.body.len() > MAX_BODY_BYTES {
         return Err(Status::too_large(MAX_BODY_BYTES).into());
@@ -26,7 +27,7 @@ pub(crate) fn plan_simulation(call: &RequestContext<'_>) -> PlanResult {
 
 fn review(call: &RequestContext<'_>, is_simulation: bool) -> PlanResult {
     let mut review = body::document(call.request, &mut Vec::new())?;
-    body::check_type_meta(&mut review, ExpectedKind::of(call.resource))?;
+    body::check_type_meta(&mut review, ExpectedKind::for_resource(call.resource))?;
     Ok(RequestPlan::Explain(Box::new(ExplainPlan {
         review,
         is_simulation,

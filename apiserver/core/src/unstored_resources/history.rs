@@ -20,16 +20,20 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     let mut query = parse_query(call, scope)?;
     let points = query.points();
     if !call.namespace().is_empty() {
-        // An earlier namespace of this name may have belonged to someone else.
+        // An earlier namespace of this name may have belonged to someone else, so hide its history.
         query.seconds = query.seconds.min(namespace_age(call).unwrap_or(0));
     }
+
     let mut nodes = texts(call, kinds::NODE, "", &["metadata", "name"]);
-    nodes.retain(|node| scope != Scope::Node || query.name.is_empty() || query.name == *node);
+    if scope == Scope::Node && !query.name.is_empty() {
+        nodes.retain(|node| *node == query.name);
+    }
     let visible_nodes = if scope == Scope::Node {
         None
     } else {
         visible_nodes(call)
     };
+
     let plan = HistoryPlan {
         query,
         nodes,
@@ -43,12 +47,13 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
 
 /// Returns the scope whose resource is requested.
 pub(crate) fn scope(call: &RequestContext<'_>) -> Option<Scope> {
-    Scope::ALL
-        .into_iter()
-        .find(|scope| *scope.names().1 == *call.resource.plural)
+    Scope::ALL.into_iter().find(|scope| {
+        let (_, plural) = scope.names();
+        *plural == *call.resource.plural
+    })
 }
 
-/// Returns the nodes whose names the caller may know. `None`: all.
+/// Returns the nodes whose names the caller may see; `None` if the caller may see all nodes.
 pub(crate) fn visible_nodes(call: &RequestContext<'_>) -> Option<BTreeSet<String>> {
     if may_list(call, kinds::NODE, "") {
         None
@@ -66,21 +71,21 @@ pub(crate) fn visible_nodes(call: &RequestContext<'_>) -> Option<BTreeSet<String
 
 fn parse_query(call: &RequestContext<'_>, scope: Scope) -> Result<Query, ApiError> {
     let info = &call.request.info;
-    let seconds = info
-        .param("sinceSeconds")
-        .map_or(Some(HOUR), |text| text.parse::<u64>().ok());
-    let seconds = seconds
-        .filter(|seconds| (FINE_STEP..=DAY).contains(seconds))
-        .ok_or_else(|| {
-            errors::bad_request(
+    let seconds = match info.param("sinceSeconds").map(str::parse::<u64>) {
+        None => HOUR,
+        Some(Ok(seconds)) if (FINE_STEP..=DAY).contains(&seconds) => seconds,
+        Some(_) => {
+            return Err(errors::bad_request(
                 "sinceSeconds must be from 10 to 86400: history is kept for 24 hours",
-            )
-        })?;
-    let containers = info
-        .param("containers")
-        .map_or(Ok(false), str::parse::<bool>);
-    let containers =
-        containers.map_err(|_| errors::bad_request("containers must be true or false"))?;
+            ));
+        }
+    };
+    let containers = match info.param("containers") {
+        None | Some("false") => false,
+        Some("true") => true,
+        Some(_) => return Err(errors::bad_request("containers must be true or false")),
+    };
+
     // This is the name for which the request was authorized, if it has one.
     let name = call.name();
     let options = call.options();
@@ -90,6 +95,7 @@ fn parse_query(call: &RequestContext<'_>, scope: Scope) -> Result<Query, ApiErro
             "histories can only be selected by metadata.name=NAME or owner=KIND/NAME",
         ));
     }
+
     Ok(Query {
         scope: Some(scope),
         namespace: call.namespace().to_owned(),
@@ -125,7 +131,9 @@ pub(crate) fn texts(
     let prefix = storage_keys::namespace_prefix("", kind.names.plural, namespace);
     let mut texts = BTreeSet::new();
     for (_, entry) in call.state.snapshot.prefix(prefix.as_bytes()) {
-        texts.extend(json_scan::text(&entry.value(), field).map(String::from));
+        if let Some(text) = json_scan::text(&entry.value(), field) {
+            texts.insert(text.into_owned());
+        }
     }
     texts
 }

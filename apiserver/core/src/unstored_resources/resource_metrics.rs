@@ -17,16 +17,15 @@ pub(crate) fn plan(call: &RequestContext<'_>, kind: MetricsKind) -> PlanResult {
     } else {
         let missing: Box<Response> = Status::not_found(call.resource, call.name()).into();
         let key = storage_keys::object("", &call.resource.plural, call.namespace(), call.name());
-        let entry = call.state.snapshot.get(&key);
-        let target = entry
-            .map(|entry| call.parsed(entry))
-            .transpose()?
-            .and_then(|it| MetricsTarget::of(kind, &it));
-        match target {
+        let Some(entry) = call.state.snapshot.get(&key) else {
+            return Err(missing.into());
+        };
+        match MetricsTarget::from_object(kind, &call.parsed(entry)?) {
             Some(target) => (vec![target], Some(missing)),
             None => return Err(missing.into()),
         }
     };
+
     let api_version = call.resource.api_version().into_owned();
     Ok(RequestPlan::QueryMetrics(Box::new(MetricsPlan {
         api_version,
@@ -45,7 +44,7 @@ fn selected_targets(
     let mut targets = Vec::new();
     for (key, entry) in call.state.snapshot.prefix(prefix.as_bytes()) {
         if selector.matches(key, &entry.value()) {
-            targets.extend(MetricsTarget::of(kind, &call.parsed(entry)?));
+            targets.extend(MetricsTarget::from_object(kind, &call.parsed(entry)?));
         }
     }
     Ok(targets)

@@ -1,4 +1,5 @@
-//! `routeerrors`, `routeprobes` and `routefailures` of `history.orlop.dev`: turns a list request into a query for the gateways.
+//! `routeerrors`, `routeprobes` and `routefailures` of `history.orlop.dev`: turns a list request
+//! into a query for the gateways.
 
 use std::collections::BTreeSet;
 
@@ -14,20 +15,27 @@ use crate::plan_types::route_errors_plan::RouteErrorsPlan;
 use crate::plan_types::{PlanResult, RequestPlan};
 use crate::request_context::RequestContext;
 
+/// Default of the parameters `sinceSeconds` and `releaseSeconds`.
+const DEFAULT_SECONDS: u64 = 60;
+
 /// Plans a list. Without the parameter `routes` it is empty, for clients that list every resource.
 pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     let info = &call.request.info;
     let seconds = |name: &str| {
-        let seconds = info.param(name).map_or(Ok(60), str::parse::<u64>);
-        seconds.map_err(|_| {
+        let Some(text) = info.param(name) else {
+            return Ok(DEFAULT_SECONDS);
+        };
+        text.parse::<u64>().map_err(|_| {
             errors::bad_request("sinceSeconds and releaseSeconds must be numbers of seconds")
         })
     };
+
     let routes: Vec<&str> = info
         .param("routes")
         .map(|list| list.split(',').collect())
         .unwrap_or_default();
-    // The gateway's name of a route is KIND/NAMESPACE/NAME.
+    // The gateway names a route KIND/NAMESPACE/NAME. The client sends only KIND/NAME, so it cannot
+    // name another namespace.
     let is_valid = |route: &&str| route.matches('/').count() == 1;
     if routes.len() > MAX_ROUTES || !routes.iter().all(is_valid) {
         return Err(errors::bad_request(&format!(
@@ -35,6 +43,7 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
         ))
         .into());
     }
+
     // A permission for one name would otherwise cover all routes.
     if !routes.is_empty() && (call.namespace().is_empty() || !call.name().is_empty()) {
         return Err(errors::bad_request(
@@ -42,7 +51,8 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
         )
         .into());
     }
-    // An earlier namespace of this name may have belonged to someone else.
+
+    // An earlier namespace of this name may have belonged to someone else, so hide its errors.
     let oldest = namespace_age(call).unwrap_or(0);
     let observed = seconds("sinceSeconds")?;
     let released = seconds("releaseSeconds")?.max(observed);
@@ -56,6 +66,7 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
         failures: false,
         failed_requests: *call.resource.plural == *FAILURES_RESOURCE,
     };
+
     let nodes = if query.routes.is_empty() {
         BTreeSet::new()
     } else {
@@ -68,7 +79,7 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
         visible_nodes(call),
     );
 
-    // Like a log, paths come from the requests of clients.
+    // Paths come from the requests of clients, so they need the same permission as logs.
     let logs = AuthzAttributes::new("get", "", kinds::POD.names.plural).at(call.namespace(), "");
     let logs = AuthzAttributes {
         subresource: "log",

@@ -24,12 +24,13 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
             ObjectPart::Sub(_) => Err(Status::not_found(call.resource, call.name()).into()),
         };
     };
+
     let stored = update::StoredObject::read(call, entry)?;
     let mut new = field_manager::apply(call, Some(&stored.in_request_version(call)), &config)?;
     check_name(call, &new)?;
     body::decode(
         call.request,
-        ExpectedKind::of(call.resource),
+        ExpectedKind::for_resource(call.resource),
         &mut new,
         &mut Vec::new(),
     )?;
@@ -49,16 +50,18 @@ fn create(
     let uid = meta(config, "uid");
     if !uid.is_empty() {
         let why = format!(
-            "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
+            "uid mismatch: the provided object specified uid {uid}, and no existing object was \
+             found"
         );
         return Err(call.conflict(call.name(), why).into());
     }
+
     let mut new = field_manager::apply(call, None, config)?;
     object::meta_mut(&mut new).remove("resourceVersion");
     check_name(call, &new)?;
     body::decode(
         call.request,
-        ExpectedKind::of(call.resource),
+        ExpectedKind::for_resource(call.resource),
         &mut new,
         &mut Vec::new(),
     )?;
@@ -73,26 +76,39 @@ pub(crate) fn check_name(call: &RequestContext<'_>, config: &Value) -> Result<()
             call.name()
         )));
     }
+
     let namespace = meta(config, "namespace");
     if call.resource.namespaced() && !namespace.is_empty() && namespace != call.namespace() {
         return Err(errors::bad_request(&format!(
-            "the namespace of the object ({namespace}) does not match the namespace on the request ({})",
+            "the namespace of the object ({namespace}) does not match the namespace on the \
+             request ({})",
             call.namespace()
         )));
     }
     call.check_name(config)
 }
 
-/// Plans an apply to a `Scale`. Returns the new `Scale`, the `managedFields` of the workload, and warnings.
-pub(crate) fn scale(
-    call: &RequestContext<'_>,
-    old: &Value,
-) -> PlanResult<(Value, Value, Vec<String>)> {
+/// Result of an apply to the subresource `scale`.
+pub(crate) struct AppliedScale {
+    pub scale: Value,
+    /// The new `managedFields` of the workload.
+    pub managed_fields: Value,
+    pub warnings: Vec<String>,
+}
+
+/// Applies the `Scale` in the request to the workload `old`.
+pub(crate) fn scale(call: &RequestContext<'_>, old: &Value) -> PlanResult<AppliedScale> {
     let mut warnings = Vec::new();
     let scale = body::apply_config(call.request, &mut warnings)?;
     check_name(call, &scale)?;
-    let mut config = serde_json::json!({"apiVersion": call.resource.api_version(), "kind": call.resource.kind,
-        "metadata": {"name": call.name()}});
+
+    // The workload records who owns its replicas, so translate the Scale to a configuration of the
+    // workload.
+    let mut config = serde_json::json!({
+        "apiVersion": call.resource.api_version(),
+        "kind": call.resource.kind,
+        "metadata": {"name": call.name()},
+    });
     let default_path = ["spec".into(), "replicas".into()];
     let path: &[Box<str>] = match call
         .resource
@@ -106,6 +122,7 @@ pub(crate) fn scale(
     if let Some(replicas) = scale["spec"].get("replicas") {
         crd::put(&mut config, path, replicas.clone());
     }
+
     let mut live = old.clone();
     conversion::from_storage_version(call.resource, &mut live);
     // A `Scale` omits 0 replicas, so applying any number changes the field, even 0.
@@ -113,6 +130,7 @@ pub(crate) fn scale(
         crd::put(&mut live, path, Value::Null);
     }
     let mut applied = field_manager::apply(call, Some(&live), &config)?;
+
     let mut new_scale = scale;
     let replicas = crd::at(&applied, path).cloned().unwrap_or_default();
     object::set_or_remove(
@@ -120,9 +138,9 @@ pub(crate) fn scale(
         "replicas",
         replicas,
     );
-    Ok((
-        new_scale,
-        field_manager::take_entries(&mut applied),
+    Ok(AppliedScale {
+        scale: new_scale,
+        managed_fields: field_manager::take_entries(&mut applied),
         warnings,
-    ))
+    })
 }

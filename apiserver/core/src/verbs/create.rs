@@ -1,5 +1,5 @@
-//! Creates objects: assigns a name, sets defaults, runs admission and validation, and writes the object if its name
-//! is free.
+//! Creates objects: assigns a name, sets defaults, runs admission and validation, and writes the
+//! object if its name is free.
 
 use admin_types::restore::RESTORE;
 use api::status::Status;
@@ -31,7 +31,7 @@ const MAX_BASE_LENGTH: usize = 63 - SUFFIX_LENGTH;
 
 /// Plans a POST to a collection.
 pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
-    let decoded = body::read(call.request, ExpectedKind::of(call.resource))?;
+    let decoded = body::read(call.request, ExpectedKind::for_resource(call.resource))?;
     create_object(call, ids, decoded.object, decoded.warnings)
 }
 
@@ -66,12 +66,17 @@ pub(crate) fn create_object(
 
     // A restore keeps the status, which is dropped from any other new object.
     let is_restore = take_restore_annotation(call, &mut new)?;
-    // The status of a CertificateSigningRequest has its approval, which needs a permission for the signer.
-    // That of a ResourceClaim has devices that another claim may have by now.
+    // There are two exceptions. The status of a CertificateSigningRequest contains its approval,
+    // which needs a permission for the signer. The status of a ResourceClaim lists devices that may
+    // be allocated to another claim by now.
     let keeps_status = is_restore
         && !call.is(kinds::CERTIFICATE_SIGNING_REQUEST)
         && !call.is(kinds::RESOURCE_CLAIM);
-    let status = new.get("status").filter(|_| keeps_status).cloned();
+    let status = if keeps_status {
+        new.get("status").cloned()
+    } else {
+        None
+    };
     track_fields(call, &mut new, &mut warnings)?;
 
     // Run mutating admission, which may change the name.
@@ -87,9 +92,9 @@ pub(crate) fn create_object(
     let has_resource_version = !meta(&new, "resourceVersion").is_empty();
     assign_name(call, ids, &mut new)?;
     resource_ops::before_create(resource, &mut new, &ids.uid(), call.now);
-    // Defaulting gives most kinds an empty status, which must not replace the initial one.
-    if let Some(Value::Object(status)) =
-        status.filter(|it| it.as_object().is_some_and(|it| !it.is_empty()))
+    // Defaulting gives most kinds an empty status, which must not replace the initial status.
+    if let Some(Value::Object(status)) = status
+        && !status.is_empty()
     {
         object::object_field_mut(&mut new, "status").extend(status);
     }
@@ -119,21 +124,7 @@ pub(crate) fn create_object(
     allocations::create(call, ids, &mut new, &mut txn.compares, &mut claims)?;
 
     // Validate the complete object, then run validating admission.
-    let errors = api::validation::create(resource, &new);
-    if !errors.is_empty() {
-        let name_or_base = if name.is_empty() {
-            meta(&new, "generateName")
-        } else {
-            &name
-        };
-        return Err(Status::invalid(
-            &call.resource.group,
-            &call.resource.kind,
-            name_or_base,
-            &errors,
-        )
-        .into());
-    }
+    validate(call, &new, &name)?;
     warnings.extend(api::validation::warnings(resource, &new, None));
     warnings.extend(admission.validate(&new)?);
 
@@ -174,8 +165,24 @@ pub(crate) fn create_object(
     }))
 }
 
-/// Removes the annotation [`RESTORE`], and returns whether the object had it. It needs the verb `restore` on namespaces
-/// at the cluster scope, because a restore writes a status that no subresource has checked.
+/// Validates a new object by the rules of its kind.
+fn validate(call: &RequestContext<'_>, new: &Value, name: &str) -> Result<(), ApiError> {
+    let errors = api::validation::create(call.storage_resource(), new);
+    if errors.is_empty() {
+        return Ok(());
+    }
+
+    let name = if name.is_empty() {
+        meta(new, "generateName")
+    } else {
+        name
+    };
+    Err(Status::invalid(&call.resource.group, &call.resource.kind, name, &errors).into())
+}
+
+/// Removes the annotation [`RESTORE`], and returns whether the object had it. It needs the verb
+/// `restore` on namespaces at the cluster scope, because a restore writes a status that no
+/// subresource has checked.
 fn take_restore_annotation(call: &RequestContext<'_>, new: &mut Value) -> Result<bool, ApiError> {
     if new["metadata"]["annotations"][RESTORE].is_null() {
         return Ok(false);
@@ -193,7 +200,8 @@ fn take_restore_annotation(call: &RequestContext<'_>, new: &mut Value) -> Result
     Ok(true)
 }
 
-/// Removes metadata that a new object cannot have, and gives the remaining fields to the writer.
+/// Removes metadata that a new object cannot have, and makes the field manager the owner of the
+/// remaining fields.
 fn track_fields(
     call: &RequestContext<'_>,
     new: &mut Value,
@@ -275,25 +283,26 @@ pub(crate) fn warnings_headers(warnings: &[String]) -> Vec<(HeaderName, HeaderVa
     const MAX_WARNINGS: usize = 32;
     const MAX_BYTES: usize = 4096;
 
-    let mut total = 0;
-    let fits = |text: &&String| {
-        total += text.len();
-        total <= MAX_BYTES
-    };
-    warnings
-        .iter()
-        .take(MAX_WARNINGS)
-        .take_while(fits)
-        .filter_map(|text| warning(text))
-        .collect()
+    let mut headers = Vec::new();
+    let mut total_bytes = 0;
+    for text in warnings.iter().take(MAX_WARNINGS) {
+        total_bytes += text.len();
+        if total_bytes > MAX_BYTES {
+            break;
+        }
+        if let Some(header) = warning(text) {
+            headers.push(header);
+        }
+    }
+    headers
 }
 
 /// Returns the expiry time of an object, in milliseconds, if its kind expires.
 pub(crate) fn expiry(call: &RequestContext<'_>) -> Option<i64> {
-    call.resource
-        .behavior
-        .expires
-        .then(|| call.now.as_millisecond() + call.state.config.event_ttl.as_millis() as i64)
+    if !call.resource.behavior.expires {
+        return None;
+    }
+    Some(call.now.as_millisecond() + call.state.config.event_ttl.as_millis() as i64)
 }
 
 /// Records the requesting user in the spec of a CertificateSigningRequest.
@@ -317,7 +326,7 @@ fn assign_name(
     }
 
     // Shorten the base at a character boundary, so that the suffix fits.
-    let char_ends = base.char_indices().map(|(at, c)| at + c.len_utf8());
+    let char_ends = base.char_indices().map(|(offset, c)| offset + c.len_utf8());
     let end = char_ends.take_while(|end| *end <= MAX_BASE_LENGTH).last();
     let base = &base[..end.unwrap_or(0)];
 

@@ -1,4 +1,8 @@
 //! Deletes objects: immediately, after a grace period, or after the last finalizer is removed.
+//!
+//! An object that cannot be removed at once is *marked*: it gets a `deletionTimestamp`, and is then
+//! *terminating*. It is removed by a later deletion or update that leaves it without finalizers and
+//! without a grace period.
 
 use api::json::fields::items;
 use api::kind::Deletion;
@@ -22,6 +26,10 @@ use crate::{allocations, crd_names};
 
 pub(crate) mod collection;
 
+/// Grace period of a pod without `terminationGracePeriodSeconds`.
+const DEFAULT_GRACE_SECONDS: i64 = 30;
+
+// Finalizers of the garbage collector.
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
 
@@ -37,15 +45,21 @@ enum DeletionStep {
 
 /// Plans the deletion of one object.
 pub(crate) fn delete_object(call: &RequestContext<'_>) -> PlanResult {
-    let mut options = delete_options::of_request(call.request)?;
-    options.dry_run &= !call.is_nested;
-    // Preconditions name an object that has existed.
+    let mut options = delete_options::from_request(call.request)?;
+    // A nested dry run needs a transaction, which it commits to a copy of the store.
+    if call.is_nested {
+        options.dry_run = false;
+    }
+
+    // A host can hold a node name without a Node. A request with preconditions refers to a real
+    // object, so it does not release such a name.
     if options.uid.is_none()
         && options.revision.is_none()
         && let Some(txn) = allocations::release_unused(call)
     {
         return plan_release(call, &options, txn);
     }
+
     let (entry, old) = call.stored()?;
     check_preconditions(call, &options, &old)?;
     let warnings = admit_delete(call, &old)?;
@@ -53,7 +67,8 @@ pub(crate) fn delete_object(call: &RequestContext<'_>) -> PlanResult {
     Ok(planned.warn(&warnings.iter().map(String::as_str).collect::<Vec<_>>()))
 }
 
-/// Plans the deletion of an object that has its name, but was never created. Admission sees only that name.
+/// Plans the release of a name that is claimed, although its object was never created. Admission
+/// sees an object with only that name.
 fn plan_release(call: &RequestContext<'_>, options: &DeleteOptions, txn: Txn) -> PlanResult {
     let version = call.resource.api_version();
     let kind = &call.resource.kind;
@@ -61,6 +76,7 @@ fn plan_release(call: &RequestContext<'_>, options: &DeleteOptions, txn: Txn) ->
         call,
         &json!({"apiVersion": version, "kind": kind, "metadata": {"name": call.name()}}),
     )?;
+
     let response = errors::response(&Status::deleted(call.resource, call.name(), ""));
     let planned = if options.dry_run {
         RequestPlan::Respond(response)
@@ -84,7 +100,8 @@ fn admit_delete(call: &RequestContext<'_>, old: &Value) -> PlanResult<Vec<String
     Admission::delete(call, &old).admit(&mut Value::Null)
 }
 
-/// Plans the deletion of the object in `entry`. If it is only marked as terminating, it gets the content of `old`.
+/// Plans the deletion of the object in `entry`. If it is only marked as terminating, it gets the
+/// content of `old`.
 pub(crate) fn delete_stored(
     call: &RequestContext<'_>,
     options: &DeleteOptions,
@@ -111,7 +128,7 @@ pub(crate) fn delete_stored(
             Ok(RequestPlan::Commit(CommitPlan { txn, reply }))
         }
         DeletionStep::Remove if options.dry_run => {
-            Ok(RequestPlan::Respond(removed(call, entry, &old)))
+            Ok(RequestPlan::Respond(removal_response(call, entry, &old)))
         }
         DeletionStep::Remove => plan_removal(call, entry, &old, txn),
     }
@@ -130,13 +147,13 @@ fn plan_removal(
         let value: Stored = object::encode(&mut document);
         create::stored(call, value, StatusCode::OK, Vec::new())?
     } else {
-        ResponseTemplate::fixed(removed(call, entry, last))
+        ResponseTemplate::fixed(removal_response(call, entry, last))
     };
     Ok(RequestPlan::Commit(CommitPlan { txn, reply }))
 }
 
-/// Plans the removal of a terminating object after an update has removed its last finalizer. The response is the
-/// object at its previous revision, not the status of a deletion.
+/// Plans the removal of a terminating object after an update has removed its last finalizer. The
+/// response is the object at its previous revision, not the status of a deletion.
 pub(crate) fn plan_removal_after_update(
     call: &RequestContext<'_>,
     entry: &KeyValue,
@@ -144,6 +161,7 @@ pub(crate) fn plan_removal_after_update(
     mut txn: Txn,
 ) -> PlanResult {
     remove(call, &last, &mut txn);
+
     object::set_or_remove(
         meta_mut(&mut last),
         "resourceVersion",
@@ -158,8 +176,8 @@ pub(crate) fn plan_removal_after_update(
     Ok(RequestPlan::Commit(CommitPlan { txn, reply }))
 }
 
-/// Adds the deletion of an object and of everything that it has allocated to the transaction. `last` is its last
-/// state.
+/// Adds the deletion of an object and of everything that it has allocated to the transaction.
+/// `last` is its last state.
 fn remove(call: &RequestContext<'_>, last: &Value, txn: &mut Txn) {
     txn.ops.insert(
         0,
@@ -170,7 +188,7 @@ fn remove(call: &RequestContext<'_>, last: &Value, txn: &mut Txn) {
     allocations::release(call, last, txn);
 }
 
-fn removed(call: &RequestContext<'_>, entry: &KeyValue, last: &Value) -> Response {
+fn removal_response(call: &RequestContext<'_>, entry: &KeyValue, last: &Value) -> Response {
     if call.resource.behavior.returns_deleted {
         return call.output().object(StatusCode::OK, &entry.value());
     }
@@ -181,25 +199,35 @@ fn removed(call: &RequestContext<'_>, entry: &KeyValue, last: &Value) -> Respons
     ))
 }
 
+/// Checks that the object has the UID and the `resourceVersion` that the options require.
 pub(crate) fn check_preconditions(
     call: &RequestContext<'_>,
     options: &DeleteOptions,
     old: &Value,
 ) -> Result<(), ApiError> {
-    let check = |expected: &Option<String>, field: &str, word: &str| {
-        match expected {
-        Some(expected) if expected != meta(old, field) => Err(call.conflict(
-            call.name(),
-            format!(
-                "Precondition failed: {word} in precondition: {expected}, {word} in object meta: {}",
-                meta(old, field)
-            ),
-        )),
-        _ => Ok(()),
+    for (expected, field, label) in [
+        (&options.uid, "uid", "UID"),
+        (&options.revision, "resourceVersion", "ResourceVersion"),
+    ] {
+        let actual = meta(old, field);
+        if let Some(expected) = expected
+            && expected != actual
+        {
+            let why = format!(
+                "Precondition failed: {label} in precondition: {expected}, {label} in object \
+                 meta: {actual}"
+            );
+            return Err(call.conflict(call.name(), why));
+        }
     }
-    };
-    check(&options.uid, "uid", "UID")?;
-    check(&options.revision, "resourceVersion", "ResourceVersion")
+    Ok(())
+}
+
+/// Returns the grace period of a terminating object in seconds; 0 if it has none.
+fn deletion_grace(object: &Value) -> i64 {
+    object["metadata"]["deletionGracePeriodSeconds"]
+        .as_i64()
+        .unwrap_or(0)
 }
 
 /// Decides how a deletion affects an object.
@@ -210,23 +238,24 @@ fn deletion_step(call: &RequestContext<'_>, options: &DeleteOptions, old: &Value
         Deletion::GracePeriod => pod_grace(options, old),
         Deletion::Immediate => 0,
     };
+
     let mut new = old.clone();
     let propagation = options
         .propagation
         .or_else(|| default_propagation(call, old));
     let finalizers_changed = set_finalizers(&mut new, propagation);
+
     if is_terminating(old) {
-        let shortened = shorten(&mut new, old, options.grace, grace);
-        let zero = new["metadata"]["deletionGracePeriodSeconds"]
-            .as_i64()
-            .unwrap_or(0)
-            == 0;
-        return match finalizers(&new).is_empty() && zero {
-            true => DeletionStep::Remove,
-            false if shortened || finalizers_changed => DeletionStep::Mark(new),
-            false => DeletionStep::Nothing,
+        let shortened = shorten_grace_period(&mut new, old, options.grace, grace);
+        return if finalizers(&new).is_empty() && deletion_grace(&new) == 0 {
+            DeletionStep::Remove
+        } else if shortened || finalizers_changed {
+            DeletionStep::Mark(new)
+        } else {
+            DeletionStep::Nothing
         };
     }
+
     if grace == 0 && finalizers(&new).is_empty() {
         return DeletionStep::Remove;
     }
@@ -243,12 +272,15 @@ fn definition_step(
     let mut new = old.clone();
     let finalizers_changed = set_finalizers(&mut new, options.propagation);
     if is_terminating(old) {
-        return match finalizers(&new).is_empty() {
-            true => DeletionStep::Remove,
-            false if finalizers_changed => DeletionStep::Mark(new),
-            false => DeletionStep::Nothing,
+        return if finalizers(&new).is_empty() {
+            DeletionStep::Remove
+        } else if finalizers_changed {
+            DeletionStep::Mark(new)
+        } else {
+            DeletionStep::Nothing
         };
     }
+
     crd_names::mark_terminating(call, &mut new);
     set_deletion_timestamp(&mut new, call.now, 0);
     DeletionStep::Mark(new)
@@ -258,19 +290,21 @@ fn definition_step(
 fn namespace_step(call: &RequestContext<'_>, options: &DeleteOptions, old: &Value) -> DeletionStep {
     let mut new = old.clone();
     let finalizers_changed = set_finalizers(&mut new, options.propagation);
-    let is_empty = items(&new["spec"]["finalizers"]).is_empty() && finalizers(&new).is_empty();
-    match (is_terminating(old), is_empty) {
-        (_, true) => DeletionStep::Remove,
-        (true, false) if finalizers_changed => DeletionStep::Mark(new),
-        (true, false) => DeletionStep::Nothing,
-        (false, false) => {
-            set_deletion_timestamp(&mut new, call.now, 0);
-            meta_mut(&mut new).remove("deletionGracePeriodSeconds");
-            object::object_field_mut(&mut new, "status")
-                .insert("phase".into(), "Terminating".into());
-            DeletionStep::Mark(new)
-        }
+    if items(&new["spec"]["finalizers"]).is_empty() && finalizers(&new).is_empty() {
+        return DeletionStep::Remove;
     }
+    if is_terminating(old) {
+        return if finalizers_changed {
+            DeletionStep::Mark(new)
+        } else {
+            DeletionStep::Nothing
+        };
+    }
+
+    set_deletion_timestamp(&mut new, call.now, 0);
+    meta_mut(&mut new).remove("deletionGracePeriodSeconds");
+    object::object_field_mut(&mut new, "status").insert("phase".into(), "Terminating".into());
+    DeletionStep::Mark(new)
 }
 
 /// Returns the grace period of a pod, in seconds.
@@ -283,15 +317,14 @@ fn pod_grace(options: &DeleteOptions, pod: &Value) -> i64 {
     if finished || unbound {
         return 0;
     }
-    let own = || {
-        pod["spec"]["terminationGracePeriodSeconds"]
-            .as_i64()
-            .unwrap_or(30)
-    };
-    match options.grace.unwrap_or_else(own) {
-        negative if negative < 0 => 1,
-        grace => grace,
-    }
+
+    let spec_grace = pod["spec"]["terminationGracePeriodSeconds"].as_i64();
+    let grace = options
+        .grace
+        .or(spec_grace)
+        .unwrap_or(DEFAULT_GRACE_SECONDS);
+    // A negative grace period counts as one second, so that it does not force the deletion.
+    if grace < 0 { 1 } else { grace }
 }
 
 /// Marks an object as terminating. Its `deletionTimestamp` is `grace` seconds after `now`.
@@ -308,17 +341,17 @@ fn set_deletion_timestamp(object: &mut Value, now: Timestamp, grace: i64) {
     }
 }
 
-/// Shortens the grace period of a terminating object. A second deletion cannot extend it.
-fn shorten(new: &mut Value, old: &Value, requested: Option<i64>, grace: i64) -> bool {
-    let current = old["metadata"]["deletionGracePeriodSeconds"]
-        .as_i64()
-        .unwrap_or(0);
+/// Shortens the grace period of a terminating object, and returns whether it has changed. A second
+/// deletion cannot extend it.
+fn shorten_grace_period(new: &mut Value, old: &Value, requested: Option<i64>, grace: i64) -> bool {
+    let current = deletion_grace(old);
     if requested.is_none() || grace >= current {
         return false;
     }
     let Ok(end) = api::time::parse(meta(old, "deletionTimestamp")) else {
         return false;
     };
+
     let earlier = end
         .saturating_sub(SignedDuration::from_secs(current - grace))
         .unwrap_or(end);
@@ -333,25 +366,26 @@ fn shorten(new: &mut Value, old: &Value, requested: Option<i64>, grace: i64) -> 
 
 /// Adds the kind's warning to a deletion that specifies no propagation policy.
 pub(crate) fn warn_about_propagation(call: &RequestContext<'_>, plan: RequestPlan) -> PlanResult {
-    match call.resource.behavior.propagation_warning {
-        Some(warning)
-            if delete_options::of_request(call.request)?
-                .propagation
-                .is_none() =>
-        {
-            Ok(plan.warn(&[warning]))
-        }
-        _ => Ok(plan),
+    let Some(warning) = call.resource.behavior.propagation_warning else {
+        return Ok(plan);
+    };
+    let options = delete_options::from_request(call.request)?;
+    if options.propagation.is_some() {
+        return Ok(plan);
     }
+    Ok(plan.warn(&[warning]))
 }
 
 /// Returns the propagation policy of a deletion that specifies none.
 fn default_propagation(call: &RequestContext<'_>, old: &Value) -> Option<DeletionPropagation> {
     let mut finalizers = finalizers(old).iter();
     let is_decided = is_terminating(old)
-        || finalizers.any(|each| matches!(each.as_str(), Some(ORPHAN | FOREGROUND)));
-    (call.resource.behavior.orphans_dependents && !is_decided)
-        .then_some(DeletionPropagation::Orphan)
+        || finalizers.any(|finalizer| matches!(finalizer.as_str(), Some(ORPHAN | FOREGROUND)));
+    if call.resource.behavior.orphans_dependents && !is_decided {
+        Some(DeletionPropagation::Orphan)
+    } else {
+        None
+    }
 }
 
 /// Sets the garbage collector's finalizers for a propagation policy. Returns whether they changed.
@@ -362,21 +396,28 @@ fn set_finalizers(object: &mut Value, policy: Option<DeletionPropagation>) -> bo
         DeletionPropagation::Foreground => Some(FOREGROUND),
         DeletionPropagation::Background => None,
     };
-    let before = finalizers(object).to_vec();
-    let mut after: Vec<Value> = before
+
+    let old_finalizers = finalizers(object).to_vec();
+    let mut new_finalizers: Vec<Value> = old_finalizers
         .iter()
-        .filter(|f| !matches!(f.as_str(), Some(ORPHAN | FOREGROUND)))
+        .filter(|name| !matches!(name.as_str(), Some(ORPHAN | FOREGROUND)))
         .cloned()
         .collect();
-    after.extend(finalizer.map(Value::from));
-    let same = before.len() == after.len() && after.iter().all(|f| before.contains(f));
-    if same {
+    if let Some(finalizer) = finalizer {
+        new_finalizers.push(finalizer.into());
+    }
+    let is_unchanged = old_finalizers.len() == new_finalizers.len()
+        && new_finalizers
+            .iter()
+            .all(|name| old_finalizers.contains(name));
+    if is_unchanged {
         return false;
     }
-    let value = if after.is_empty() {
+
+    let value = if new_finalizers.is_empty() {
         Value::Null
     } else {
-        json!(after)
+        json!(new_finalizers)
     };
     object::set_or_remove(meta_mut(object), "finalizers", value);
     true
@@ -386,10 +427,7 @@ fn set_finalizers(object: &mut Value, policy: Option<DeletionPropagation>) -> bo
 pub(crate) fn completes_deletion(call: &RequestContext<'_>, new: &Value) -> bool {
     is_terminating(new)
         && finalizers(new).is_empty()
-        && new["metadata"]["deletionGracePeriodSeconds"]
-            .as_i64()
-            .unwrap_or(0)
-            == 0
+        && deletion_grace(new) == 0
         && (call.resource.behavior.deletion != Deletion::NamespaceContent
             || items(&new["spec"]["finalizers"]).is_empty())
 }

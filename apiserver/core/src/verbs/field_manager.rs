@@ -1,7 +1,8 @@
 //! Field ownership of a request.
 //!
-//! It is computed in the version of the request, after defaulting and before admission. So what admission, the
-//! strategy and the allocators add has no owner, and a later apply leaves it unchanged.
+//! It is computed in the version of the request, after defaulting and before admission. So what
+//! admission, the strategy and the allocators add has no owner, and a later apply leaves it
+//! unchanged.
 
 use std::cell::Cell;
 
@@ -38,7 +39,7 @@ impl VersionConverter for RequestVersions<'_> {
         let mut versions = definition.resources.iter().chain(&definition.unserved);
         versions
             .find(|version| version.api_version() == api_version)
-            .map(|version| &**version)
+            .map(AsRef::as_ref)
     }
 
     fn convert(
@@ -57,7 +58,8 @@ impl VersionConverter for RequestVersions<'_> {
     }
 }
 
-/// Calls `write` with the converter and the manager of the request. Also returns why a conversion had no result.
+/// Calls `write` with the converter and the manager of the request. Also returns why a conversion
+/// had no result.
 fn with_manager<T>(
     call: &RequestContext<'_>,
     operation: ManagerOperation,
@@ -77,8 +79,8 @@ fn with_manager<T>(
     (write(&versions, &writer), versions.error.take())
 }
 
-/// Merges an applied configuration into the live object, which has the version of the request. Returns the result
-/// with its `managedFields`.
+/// Merges an applied configuration into the live object, which has the version of the request.
+/// Returns the result with its `managedFields`.
 pub(crate) fn apply(
     call: &RequestContext<'_>,
     live: Option<&Value>,
@@ -95,6 +97,7 @@ pub(crate) fn apply(
                 call.options().force,
             )
         });
+
     let mut outcome =
         outcome.map_err(|error| conversion_error.unwrap_or_else(|| error.to_status().into()))?;
     if !outcome.entries.is_empty() {
@@ -103,8 +106,8 @@ pub(crate) fn apply(
     Ok(outcome.object)
 }
 
-/// Gives the changed fields to the manager of the request. Both objects have their storage version. Does nothing for
-/// an apply, whose result already has its owners.
+/// Makes the field manager of the request the owner of the changed fields. Both objects are in
+/// their storage version. Does nothing for an apply, whose result already has its owners.
 pub(crate) fn track(
     call: &RequestContext<'_>,
     part: ObjectPart,
@@ -114,17 +117,20 @@ pub(crate) fn track(
     if call.request.is_apply() {
         return Ok(());
     }
+
     let resource = call.resource;
-    let is_part = resource
+    let writes_part = resource
         .subresource(part.name())
-        .is_some_and(|sub| sub.behavior.action == Action::ObjectPart);
-    if resource.served_version().is_none() && !is_part {
+        .is_some_and(|subresource| subresource.behavior.action == Action::ObjectPart);
+    if resource.served_version().is_none() && !writes_part {
         return update_entries(call, old, new);
     }
+
+    // Compare copies of the objects in the version of the request.
     let mut old = old.cloned();
     let mut written = new.clone();
     if let Some(old) = &mut old {
-        if is_part {
+        if writes_part {
             // The body is a whole object, of which the subresource ignores most fields.
             resource_ops::before_update(call.storage_resource(), part, &mut written, old, call.now);
         }
@@ -147,7 +153,8 @@ fn update_entries(
         });
     match conversion_error {
         Some(pending @ PlanError::NeedsWebhooks(_)) => Err(pending),
-        // As in Kubernetes, a failed conversion keeps the previous entries and does not fail an update.
+        // As in Kubernetes, a failed conversion keeps the previous entries and does not fail an
+        // update.
         _ => Ok(()),
     }
 }
@@ -162,7 +169,8 @@ pub(crate) fn set_entries(object: &mut Value, entries: Value) {
     object::set_or_remove(meta_mut(object), "managedFields", entries);
 }
 
-/// Whether both objects have the same `managedFields`, except for the times and the order, which depends on them.
+/// Whether both objects have the same `managedFields`. The times of the entries are ignored, and so
+/// is their order, which depends on the times.
 pub(crate) fn same_owners(new: &Value, old: &Value) -> bool {
     fn owners(object: &Value) -> Vec<([Option<&str>; 4], &Value)> {
         let entries = items(&object["metadata"]["managedFields"]).iter();

@@ -33,10 +33,11 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
     if call.request.is_apply() {
         return apply::plan(call, ids);
     }
+
     let mut warnings = Vec::new();
     let (kind, patch) = read(call, &mut warnings)?;
     let entry = call.entry()?;
-    let stored = match UnparsedFields::of_status_patch(call, &patch, entry) {
+    let stored = match UnparsedFields::for_status_patch(call, &patch, entry) {
         Some((document, unparsed)) => update::StoredObject {
             entry,
             document,
@@ -45,17 +46,19 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
         },
         None => update::StoredObject::read(call, entry)?,
     };
+
     let mut new = stored.in_request_version(call);
     resource_ops::patch(call.resource.schema, kind, &mut new, &patch)?;
     call.check_name(&new)?;
     body::decode(
         call.request,
-        ExpectedKind::of(call.resource),
+        ExpectedKind::for_resource(call.resource),
         &mut new,
         &mut warnings,
     )?;
     call.check_namespace(&mut new)?;
     update::require_resource_version(call, &new)?;
+
     conversion::to_storage_version(call.resource, &mut new);
     update::replace(call, ids, stored, new, update::part(call), warnings)
 }
@@ -76,6 +79,7 @@ pub(crate) fn read(
         }
         _ => return Err(Status::unsupported_media_type(ACCEPTED).into()),
     };
+
     let patch = body::json(&call.request.body, warnings)?;
     if kind != resource_ops::PatchType::Json && !patch.is_object() {
         let prefix = if kind == resource_ops::PatchType::Merge {
@@ -83,14 +87,15 @@ pub(crate) fn read(
         } else {
             ""
         };
-        let found = match &patch {
+        let json_type = match &patch {
             Value::Bool(_) => "bool",
             Value::Number(_) => "number",
             Value::String(_) => "string",
             _ => "array",
         };
         return Err(errors::bad_request(&format!(
-            "{prefix}json: cannot unmarshal {found} into Go value of type map[string]interface {{}}"
+            "{prefix}json: cannot unmarshal {json_type} into Go value of type \
+             map[string]interface {{}}"
         )));
     }
     Ok((kind, patch))

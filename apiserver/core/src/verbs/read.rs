@@ -1,4 +1,7 @@
 //! Reads single objects, and consistent lists in pages.
+//!
+//! All pages of a list come from the same revision, which the continue token records. *Candidates*
+//! are the entries that a list has to visit; the selector then decides which of them it contains.
 
 use api::kinds;
 use api::work;
@@ -37,6 +40,8 @@ pub(crate) fn list(call: &RequestContext<'_>) -> PlanResult {
     let snapshot = call.state.snapshot;
     let selector = ObjectSelector::parse(call.resource, options)?;
     check_version(call)?;
+
+    // The first page of a list without selectors may be in the cache.
     let prefix = call.prefix();
     let is_cacheable =
         selector.is_everything() && options.continue_token.is_empty() && call.is_plain();
@@ -45,51 +50,55 @@ pub(crate) fn list(call: &RequestContext<'_>) -> PlanResult {
     } else {
         options.limit as usize
     };
-    let cache = is_cacheable.then(|| call.state.derived.lists());
+    let cache = call.state.derived.lists();
     let page = FirstPage {
         prefix: &prefix,
         version: &call.resource.version,
         limit,
         revision: snapshot.revision(),
     };
-    if let Some(body) = cache.and_then(|lists| lists.get(page)) {
+    if is_cacheable && let Some(body) = cache.get(page) {
         return Ok(RequestPlan::Respond(crate::Response {
             body,
             ..crate::Response::json(StatusCode::OK, "")
         }));
     }
-    let token = token(call)?;
-    let start = token.as_ref().map_or_else(
-        || prefix.clone(),
-        |token| format!("{prefix}{}", token.start),
-    );
+
+    // Fill the page, and find the key at which the next page starts.
+    let token = parse_continue_token(call)?;
+    let start = match &token {
+        Some(token) => format!("{prefix}{}", token.start),
+        None => prefix.clone(),
+    };
     let converted = convert_candidates(call, &selector, &prefix, &start)?;
     let mut items = Vec::new();
     let mut rest = candidates(call, &selector, &prefix, &start);
-    let mut next = None;
+    let mut next_key = None;
     for (key, entry) in rest.by_ref() {
         let Some(object) = selected(&selector, &converted, key, entry) else {
             continue;
         };
         if items.len() == limit {
-            next = Some(key);
+            next_key = Some(key);
             break;
         }
         items.push(object);
     }
+
     let mut meta = ListMeta {
         revision: snapshot.revision(),
         ..ListMeta::default()
     };
-    if let Some(next) = next {
-        let start = String::from_utf8_lossy(&next[prefix.len()..]).into_owned();
+    if let Some(next_key) = next_key {
+        let start = String::from_utf8_lossy(&next_key[prefix.len()..]).into_owned();
         if selector.is_everything() {
             let total = match &token {
                 Some(token) => token.remaining,
                 None => call.state.object_count(&prefix),
             };
-            let left = total.and_then(|total| total.checked_sub(items.len() as u64));
-            meta.remaining = Some(left.unwrap_or_else(|| rest.count() as u64 + 1));
+            let remaining = total.and_then(|total| total.checked_sub(items.len() as u64));
+            // Without a known total, count the rest. The loop has already consumed `next_key`.
+            meta.remaining = Some(remaining.unwrap_or_else(|| rest.count() as u64 + 1));
         }
         let token = ContinueToken {
             revision: snapshot.revision(),
@@ -98,14 +107,16 @@ pub(crate) fn list(call: &RequestContext<'_>) -> PlanResult {
         };
         meta.continue_token = token.encode();
     }
+
     let response = call.output().list(&convert_selected(call, items)?, &meta);
-    if let Some(lists) = cache {
-        lists.put(page, &response.body);
+    if is_cacheable {
+        cache.put(page, &response.body);
     }
     Ok(RequestPlan::Respond(response))
 }
 
-/// Converts stored objects to the version of the request if the selector can only be evaluated there.
+/// Converts stored objects to the version of the request if the selector can only be evaluated
+/// there.
 pub(crate) fn convert_candidates(
     call: &RequestContext<'_>,
     selector: &ObjectSelector,
@@ -122,7 +133,8 @@ pub(crate) fn convert_candidates(
     Ok(stored.into_iter().zip(converted).collect())
 }
 
-/// Returns the object of an entry if the selector matches it. It stays packed, unless it was converted.
+/// Returns the object of an entry if the selector matches it. It stays packed, unless it was
+/// converted.
 pub(crate) fn selected(
     selector: &ObjectSelector,
     converted: &ConvertedObjects,
@@ -132,12 +144,12 @@ pub(crate) fn selected(
     if selector.is_everything() && converted.is_empty() {
         return Some(entry.stored().clone());
     }
+
     let stored = entry.value();
     match converted.get(&stored) {
-        Some(object) => selector.matches(key, object).then(|| object.clone().into()),
-        None => selector
-            .matches(key, &stored)
-            .then(|| entry.stored().clone()),
+        Some(object) if selector.matches(key, object) => Some(object.clone().into()),
+        None if selector.matches(key, &stored) => Some(entry.stored().clone()),
+        _ => None,
     }
 }
 
@@ -156,8 +168,8 @@ pub(crate) fn convert_selected(
 
 type Entries<'a> = Box<dyn Iterator<Item = (&'a Bytes, &'a KeyValue)> + 'a>;
 
-/// Iterates in key order over the entries that can match the selector. A selector for one node or name avoids a
-/// full scan.
+/// Iterates in key order over the entries that can match the selector. A selector for one node or
+/// name avoids a full scan.
 pub(crate) fn candidates<'a>(
     call: &RequestContext<'a>,
     selector: &ObjectSelector,
@@ -166,9 +178,10 @@ pub(crate) fn candidates<'a>(
 ) -> Entries<'a> {
     let snapshot = call.state.snapshot;
     let derived = call.state.derived;
-    if let Some(node) = selector
-        .node()
-        .filter(|_| derived.revision() == snapshot.revision())
+
+    // The index of pods by node is exact only at the revision of the snapshot.
+    if let Some(node) = selector.node()
+        && derived.revision() == snapshot.revision()
         && call.is(kinds::POD)
     {
         let prefix = prefix.as_bytes().to_vec();
@@ -181,6 +194,9 @@ pub(crate) fn candidates<'a>(
                 .inspect(|_| work::charge(ENTRY_WORK)),
         );
     }
+
+    // A name identifies a single key, unless the list spans namespaces. The range is empty if that
+    // key is before `start`.
     if let Some(name) = selector.name()
         && (!call.resource.namespaced() || !call.namespace().is_empty())
     {
@@ -193,6 +209,7 @@ pub(crate) fn candidates<'a>(
         };
         return Box::new(snapshot.range(from.as_bytes(), end.as_bytes()));
     }
+
     if start == prefix {
         return Box::new(
             snapshot
@@ -209,11 +226,12 @@ pub(crate) fn candidates<'a>(
 }
 
 /// Parses the continue token. Returns `None` for the first page.
-fn token(call: &RequestContext<'_>) -> Result<Option<ContinueToken>, ApiError> {
+fn parse_continue_token(call: &RequestContext<'_>) -> Result<Option<ContinueToken>, ApiError> {
     let token = &call.options().continue_token;
     if token.is_empty() {
         return Ok(None);
     }
+
     let token = ContinueToken::parse(token)
         .ok_or_else(|| errors::bad_request("continue key is not valid: the token is malformed"))?;
     if token.revision != 0 && token.revision != call.state.snapshot.revision() {
@@ -226,16 +244,11 @@ fn token(call: &RequestContext<'_>) -> Result<Option<ContinueToken>, ApiError> {
 fn check_version(call: &RequestContext<'_>) -> Result<(), ApiError> {
     let options = call.options();
     let version = &options.resource_version;
-    let invalid = |field: &str, why: &str| {
-        Err(errors::bad_request(&format!(
-            "{field}: Invalid value: {why}"
-        )))
-    };
     if !version.is_empty() && version.parse::<u64>().is_err() {
-        return invalid(
-            "resourceVersion",
-            &format!("{version:?}: strconv.ParseUint: parsing {version:?}: invalid syntax"),
-        );
+        return Err(errors::bad_request(&format!(
+            "resourceVersion: Invalid value: {version:?}: strconv.ParseUint: parsing {version:?}: \
+             invalid syntax"
+        )));
     }
     if !options.continue_token.is_empty() && !version.is_empty() && version != "0" {
         return Err(errors::bad_request(

@@ -26,7 +26,7 @@ impl UnparsedFields {
     /// Parses only those parts of a stored object that a patch of its status can change.
     ///
     /// Returns `None` if the whole object must be parsed.
-    pub fn of_status_patch(
+    pub fn for_status_patch(
         call: &RequestContext<'_>,
         patch: &Value,
         entry: &KeyValue,
@@ -47,9 +47,14 @@ impl UnparsedFields {
         if !is_supported {
             return None;
         }
+
         let (document, unparsed) = UnparsedFields::split(&entry.value())?;
-        // The write may remove the last finalizer of a terminating object. Then the response is the whole object.
-        (!object::is_terminating(&document)).then_some((document, unparsed))
+        // The write may remove the last finalizer of a terminating object. Then the response is the
+        // whole object.
+        if object::is_terminating(&document) {
+            return None;
+        }
+        Some((document, unparsed))
     }
 
     fn split(stored: &Bytes) -> Option<(Value, UnparsedFields)> {
@@ -58,23 +63,21 @@ impl UnparsedFields {
         for (name, range) in json_scan::members(stored) {
             if PARSED.contains(&&*name) {
                 // Error ignored: stored objects are valid JSON.
-                document.insert(
-                    name.into_owned(),
-                    serde_json::from_slice(&stored[range]).ok()?,
-                );
+                let value = serde_json::from_slice(&stored[range]).ok()?;
+                document.insert(name.into_owned(), value);
             } else {
                 members.push((name.into_owned(), range));
             }
         }
-        document.contains_key("metadata").then(|| {
-            (
-                Value::Object(document),
-                UnparsedFields {
-                    stored: stored.clone(),
-                    members,
-                },
-            )
-        })
+        if !document.contains_key("metadata") {
+            return None;
+        }
+
+        let unparsed = UnparsedFields {
+            stored: stored.clone(),
+            members,
+        };
+        Some((Value::Object(document), unparsed))
     }
 
     /// Encodes a document together with its unparsed members.

@@ -1,5 +1,5 @@
-//! Updates objects: PUT, and the part that PUT and PATCH share. With optimistic concurrency: an object is replaced
-//! only if it still has the `resourceVersion` that the request is based on.
+//! Updates objects: PUT, and the part that PUT and PATCH share. With optimistic concurrency: an
+//! object is replaced only if it still has the `resourceVersion` that the request is based on.
 
 use api::conversion;
 use api::status::Status;
@@ -28,7 +28,8 @@ pub(crate) struct StoredObject<'a> {
     pub document: Value,
     /// The members that were not parsed.
     pub unparsed: UnparsedFields,
-    /// Whether it was stored in a former storage version or schema. Then even an update without changes writes it.
+    /// Whether it was stored in a former storage version or schema. Then even an update without
+    /// changes writes it.
     pub is_outdated: bool,
 }
 
@@ -36,6 +37,11 @@ pub(crate) struct StoredObject<'a> {
 
 impl<'a> StoredObject<'a> {
     /// Parses a whole object. A custom resource is pruned and defaulted as for a GET.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the object is not valid JSON or cannot be defaulted, or if a conversion webhook has
+    /// failed or must be called first.
     pub fn read(call: &RequestContext<'_>, entry: &'a KeyValue) -> PlanResult<StoredObject<'a>> {
         let stored = call.parsed(entry)?;
         let storage = call.resource.stored_as.as_ref();
@@ -43,22 +49,23 @@ impl<'a> StoredObject<'a> {
             stored["apiVersion"] != *api::registry::api_version(group, version)
         });
         let mut document = call.convert_from_storage_version(stored)?;
-        // An object may be stored without zero values. The update gets them, which must not count as a change.
+
+        // An object may be stored without zero values. Add them here, so that the zero values in
+        // the update do not count as a change.
         if call.resource.crd_version.is_none()
             && let Some(fields) = document.as_object_mut()
         {
             api::schema::builtin().default_object(call.storage_resource().schema, fields);
         }
-        if let Some(custom) = call
-            .resource
-            .crd_version
-            .as_ref()
-            .filter(|custom| entry.mod_revision <= custom.since)
+
+        if let Some(custom) = &call.resource.crd_version
+            && entry.mod_revision <= custom.since
         {
-            let before = document.clone();
+            let original = document.clone();
             custom.apply_current_schema(&mut document);
-            is_outdated |= document != before;
+            is_outdated |= document != original;
         }
+
         Ok(StoredObject {
             entry,
             document,
@@ -97,7 +104,7 @@ pub(crate) fn part(call: &RequestContext<'_>) -> ObjectPart {
 
 /// Plans a PUT of an object or of a subresource.
 pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
-    let mut decoded = body::read(call.request, ExpectedKind::of(call.resource))?;
+    let mut decoded = body::read(call.request, ExpectedKind::for_resource(call.resource))?;
     let new = &mut decoded.object;
     call.check_namespace(new)?;
     if meta(new, "name").is_empty() {
@@ -105,6 +112,7 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
     }
     call.check_name(new)?;
     conversion::to_storage_version(call.resource, new);
+
     let part = part(call);
     let Some(entry) = call.state.snapshot.get(&call.key(call.name())) else {
         return create_on_update(call, ids, decoded, part);
@@ -130,6 +138,7 @@ pub(crate) fn require_resource_version(
     {
         return Ok(());
     }
+
     let error = api::field_error::FieldError::invalid(
         "metadata.resourceVersion",
         0,
@@ -155,6 +164,7 @@ fn create_on_update(
     if part != ObjectPart::Main || !is_new || !call.resource.behavior.create_on_update {
         return Err(Status::not_found(call.resource, call.name()).into());
     }
+
     create::authorize(call)?;
     meta_mut(&mut decoded.object).remove("resourceVersion");
     conversion::from_storage_version(call.resource, &mut decoded.object);
@@ -179,6 +189,7 @@ pub(crate) fn replace(
     let unchanged = Condition::Revision(entry.mod_revision);
     let mut txn = Txn::default().with_condition(call.key(call.name()), unchanged);
     let changed = prepare_update(call, ids, (&mut new, &old), part, &mut txn, &mut warnings)?;
+
     let headers = warnings_headers(&warnings);
     if !changed && !is_outdated {
         return respond(call, StatusCode::OK, entry.value(), headers);
@@ -189,6 +200,7 @@ pub(crate) fn replace(
     if delete::completes_deletion(call, &new) {
         return delete::plan_removal_after_update(call, entry, new, txn);
     }
+
     call.convert_to_storage_version(&mut new)?;
     let value = unparsed.encode(&mut new);
     let key = call.key(call.name());
@@ -204,8 +216,8 @@ pub(crate) fn replace(
     Ok(RequestPlan::Commit(CommitPlan { txn, reply }))
 }
 
-/// Prepares a changed object for the store: checks preconditions, restores metadata of the server, and runs
-/// strategy, admission and validation. Returns whether the object must be written.
+/// Prepares a changed object for the store: checks preconditions, restores metadata of the server,
+/// and runs strategy, admission and validation. Returns whether the object must be written.
 pub(crate) fn prepare_update(
     call: &RequestContext<'_>,
     ids: &mut IdGenerator<'_>,
@@ -217,8 +229,9 @@ pub(crate) fn prepare_update(
     let resource = call.storage_resource();
     check_preconditions(call, new, old)?;
     copy_server_fields(new, old);
-    // Set defaults first. A field that is omitted and gets its default again does not count as a change, and
-    // must not increase the generation.
+
+    // Set defaults first. A field that is omitted and gets its default again does not count as a
+    // change, and must not increase the generation.
     resource_ops::default(resource, new)?;
     warnings.extend(api::validation::finalizers::warnings(
         resource,
@@ -227,18 +240,25 @@ pub(crate) fn prepare_update(
     ));
     warnings.extend(object::deduplicate_owners(new));
     field_manager::track(call, part, Some(old), new)?;
+
     // For `scale`, the caller runs admission on the Scale.
-    let mut admission = (part != ObjectPart::Sub("scale")).then(|| Admission::update(call, old));
+    let mut admission = if part == ObjectPart::Sub("scale") {
+        None
+    } else {
+        Some(Admission::update(call, old))
+    };
     if let Some(admission) = &mut admission
         && admission.mutate(new)?
     {
         check_name_unchanged(call, new)?;
         copy_server_fields(new, old);
     }
-    // Subresources restore the previous metadata.
+
+    // Subresources restore the previous metadata, so set the new `managedFields` aside.
     let entries = field_manager::take_entries(new);
     resource_ops::before_update(resource, part, new, old, call.now);
     field_manager::set_entries(new, entries);
+
     if part == ObjectPart::Main {
         admission::update_policy_status(call, new, Some(old));
         escalation::check(call, new, Some(old))?;
@@ -246,6 +266,7 @@ pub(crate) fn prepare_update(
     } else if part == ObjectPart::Sub("status") {
         allocations::update_status(call, new, old, txn);
     }
+
     let errors = resource_ops::validate_update(resource, part, new, old);
     if !errors.is_empty() {
         return Err(Status::invalid(
@@ -263,6 +284,7 @@ pub(crate) fn prepare_update(
         warnings.extend(admission.validate(new)?);
         admission.append_to(txn);
     }
+
     Ok(!is_unchanged(new, old) || !field_manager::same_owners(new, old))
 }
 
@@ -300,6 +322,7 @@ fn check_preconditions(
         );
         return Err(call.conflict(call.name(), why));
     }
+
     if !version.is_empty() && version != "0" && version != meta(old, "resourceVersion") {
         if version.parse::<u64>().is_err() {
             return Err(errors::bad_request(&format!(
@@ -322,6 +345,7 @@ fn copy_server_fields(new: &mut Value, old: &Value) {
         "resourceVersion",
         "generateName",
     ];
+
     let metadata = meta_mut(new);
     metadata.remove("selfLink");
     for field in SERVER_FIELDS {

@@ -12,7 +12,7 @@ use crate::webhook_calls::{WebhookError, WebhookRoute, WebhookTarget};
 use crate::{object, service_endpoints};
 
 /// Default port of a service reference.
-const PORT: u64 = 443;
+const DEFAULT_PORT: u64 = 443;
 
 /// A parsed `clientConfig`.
 #[derive(Clone, Debug)]
@@ -43,10 +43,11 @@ impl WebhookClientConfig {
             None => WebhookAddress::Service {
                 namespace: text(&service["namespace"]),
                 name: text(&service["name"]),
-                port: service["port"].as_u64().unwrap_or(PORT),
+                port: service["port"].as_u64().unwrap_or(DEFAULT_PORT),
                 path: text(&service["path"]),
             },
         };
+
         // Error ignored: the API server has validated the base64.
         let ca_bundle = config["caBundle"]
             .as_str()
@@ -58,6 +59,10 @@ impl WebhookClientConfig {
     }
 
     /// Returns where to send a call, with the ready endpoints of a service in this snapshot.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the service does not exist, lacks the port, or has no ready endpoints.
     pub fn target(
         &self,
         snapshot: &Snapshot,
@@ -72,23 +77,25 @@ impl WebhookClientConfig {
                 port,
                 ..
             } => {
-                let missing = |why: String| WebhookError::Call(format!("Post {url:?}: {why}"));
+                let call_error = |why: String| WebhookError::Call(format!("Post {url:?}: {why}"));
                 let service = object::find(snapshot, "", "services", namespace, name);
                 let service =
-                    service.ok_or_else(|| missing(format!("service {name:?} not found")))?;
+                    service.ok_or_else(|| call_error(format!("service {name:?} not found")))?;
                 let port_name = service_endpoints::port_name(&service, *port).ok_or_else(|| {
-                    missing(format!("no service port {port} found for service {name:?}"))
+                    call_error(format!("no service port {port} found for service {name:?}"))
                 })?;
+
                 let endpoints =
                     service_endpoints::ready_endpoints(snapshot, namespace, name, port_name);
                 if endpoints.is_empty() {
-                    return Err(missing(format!(
+                    return Err(call_error(format!(
                         "no endpoints available for service {name:?}"
                     )));
                 }
                 WebhookRoute::Endpoints(endpoints)
             }
         };
+
         Ok(WebhookTarget {
             url,
             route,
@@ -160,7 +167,8 @@ mod tests {
             .expect("an error");
         assert_eq!(
             error.to_string(),
-            "failed to call webhook: Post \"https://s.n.svc:443/?timeout=1s\": service \"s\" not found"
+            "failed to call webhook: Post \"https://s.n.svc:443/?timeout=1s\": service \"s\" not \
+             found"
         );
     }
 }

@@ -41,7 +41,8 @@ fn histories_do_not_depend_on_what_the_caller_may_not_read() {
     }
 }
 
-/// Returns the history of a node. Hidden are another namespace, and an earlier one with the name `shop`.
+/// Returns the history of a node. Hidden are another namespace, and an earlier one with the name
+/// `shop`.
 fn record(has_hidden: bool) -> History {
     let mut history = History::default();
     for now in (0..=NOW).step_by(10) {
@@ -52,7 +53,7 @@ fn record(has_hidden: bool) -> History {
         }
         for ((namespace, name), scope) in subjects
             .iter()
-            .flat_map(|it| SCOPES.map(|scope| (it.clone(), scope)))
+            .flat_map(|subject| SCOPES.map(|scope| (subject.clone(), scope)))
         {
             let subject = Subject {
                 scope,

@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 
 use super::harness::check;
 
-/// Creates an object `o` of each kind whose status the node `o` may write. The pod is bound to it, and uses the claim.
+/// Creates an object `o` of each kind whose status the node `o` may write. The pod is bound to it,
+/// and uses the claim.
 const OBJECTS: &str = r#"
 POST /api/v1/nodes {"metadata":{"name":"o","labels":{"l":"1"},"annotations":{"orlop.dev/ssh-destination":"root@o"}}}
 -> 201

@@ -1,4 +1,5 @@
-//! Test harness: runs the steps of a fixture with the API server core and an in-memory state machine.
+//! Test harness: runs the steps of a fixture with the API server core and an in-memory state
+//! machine.
 
 use std::collections::BTreeMap;
 
@@ -191,7 +192,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the error or a description of the forwarded request, if the request is for an aggregated API.
+    /// Returns the error or a description of the forwarded request, if the request is for an
+    /// aggregated API.
     fn forward(&self, request: &ParsedRequest) -> Option<(u16, Value)> {
         let state = ClusterState {
             snapshot: self.machine.snapshot(),
@@ -577,8 +579,8 @@ impl Cluster {
     }
 }
 
-/// Returns the review that a webhook responds with. `"convert"` stands for a webhook that converts between two
-/// versions: one has `host` and `port`, the other `hostPort`.
+/// Returns the review that a webhook responds with. `"convert"` stands for a webhook that converts
+/// between two versions: one has `host` and `port`, the other `hostPort`.
 fn review_response(webhook_call: &WebhookCall, configured: &Value, body: &Value) -> Value {
     let (api_version, kind) = match webhook_call.review {
         ReviewKind::Admission => ("admission.k8s.io/v1", "AdmissionReview"),
@@ -620,7 +622,7 @@ fn convert(object: &Value, api_version: &Value) -> Value {
         false => {
             let (host, port) = spec["hostPort"]
                 .as_str()
-                .and_then(|it| it.split_once(':'))
+                .and_then(|rest| rest.split_once(':'))
                 .unwrap_or_default();
             json!({"host": host, "port": port})
         }

@@ -1,7 +1,7 @@
 //! Dry runs of the writes of the App controller, as the author.
 //!
-//! They are committed to a copy of the store. So a RoleBinding finds its Role, a pod its ServiceAccount, and a quota
-//! is charged for all objects together.
+//! They are committed to a copy of the store. So a RoleBinding finds its Role, a pod its
+//! ServiceAccount, and a quota is charged for all objects together.
 
 use std::sync::Arc;
 
@@ -30,7 +30,8 @@ pub(super) struct DryRun<'a> {
     app: &'a App,
     store: StateMachine,
     indexes: StateIndexes,
-    /// Calls that the dry runs so far wait for. They are collected, so that the server makes them in parallel.
+    /// Calls that the dry runs so far wait for. They are collected, so that the server makes them
+    /// in parallel.
     pending: Vec<WebhookCall>,
     warnings: Vec<String>,
 }
@@ -122,8 +123,8 @@ impl<'a> DryRun<'a> {
         )
     }
 
-    /// Returns the number of the next revision; for a Job, the first one whose name is free. The Jobs of a deleted App
-    /// with the same name can still exist.
+    /// Returns the number of the next revision; for a Job, the first one whose name is free. The
+    /// Jobs of a deleted App with the same name can still exist.
     fn next_revision(&self, entry: &Entry<'_>) -> i64 {
         let last = self
             .app
@@ -213,12 +214,14 @@ impl<'a> DryRun<'a> {
             served: &entry.resource,
             accepted: NegotiatedOutput::default(),
             deletion_cursor: None,
-            // Patches of webhooks can contain the data of Secrets, which the audit policy for Apps does not expect.
+            // Patches of webhooks can contain the data of Secrets, which the audit policy for Apps
+            // does not expect.
             audit: &Default::default(),
             is_nested: true,
             ..*self.call
         };
-        // The response of a webhook fits only the same object, whichever others were committed before it.
+        // The response of a webhook fits only the same object, whichever others were committed
+        // before it.
         let seed = ring::digest::digest(&ring::digest::SHA256, entry.id.to_string().as_bytes());
         let mut rng = StdRng::from_seed(seed.as_ref().try_into().unwrap_or_default());
         (call.plan_object)(&call, &mut IdGenerator::new(&mut rng))

@@ -1,4 +1,5 @@
-//! One entry of `spec.objects`: its resource, the fields that it may not have, and errors that name it.
+//! One entry of `spec.objects`: its resource, the fields that it may not have, and errors that name
+//! it.
 
 use std::fmt::Display;
 
@@ -23,7 +24,8 @@ use crate::storage_keys;
 /// Annotation in which kubectl keeps a copy of an object.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// End of the refusal of a NetworkAttachmentDefinition.
-const NETWORK_ADVICE: &str = "; a network on the LAN bypasses NetworkPolicies, so ask an administrator of the cluster to deploy this change";
+const NETWORK_ADVICE: &str = "; a network on the LAN bypasses NetworkPolicies, so ask an \
+    administrator of the cluster to deploy this change";
 
 /// Entry whose kind is served.
 pub(super) struct Entry<'a> {
@@ -49,7 +51,7 @@ impl<'a> Entry<'a> {
         let (group, version) = split_api_version(api_version);
         let subject = format!("spec.objects[{index}] ({})", describe(&id));
         let why = match resource_of(call, group, version, &id.kind)
-            .filter(|it| it.api_version() == api_version)
+            .filter(|resource| resource.api_version() == api_version)
         {
             Some(resource) if !resource.namespaced() => {
                 "its kind has no namespace; apply it separately".into()
@@ -94,7 +96,7 @@ impl<'a> Entry<'a> {
     }
 
     /// Like [`Entry::removed`], for an entry that a rollback to a revision writes or deletes.
-    pub fn of_rollback(
+    pub fn for_rollback(
         call: &RequestContext<'_>,
         revision: i64,
         object: &'a Value,
@@ -130,7 +132,8 @@ impl<'a> Entry<'a> {
             .is_some()
     }
 
-    /// Returns its position in the order of dry runs. What the admission of other objects reads comes first.
+    /// Returns its position in the order of dry runs. What the admission of other objects reads
+    /// comes first.
     pub fn rank(&self) -> usize {
         let first = [
             ("", "ServiceAccount"),
@@ -142,8 +145,8 @@ impl<'a> Entry<'a> {
             .unwrap_or(first.len())
     }
 
-    /// Fails unless the author may do all that the controller may do for the entry. Whether the object exists now does
-    /// not matter, since that can change first.
+    /// Fails unless the author may do all that the controller may do for the entry. Whether the
+    /// object exists now does not matter, since that can change first.
     pub fn authorize_writes(
         &self,
         call: &RequestContext<'_>,
@@ -154,23 +157,21 @@ impl<'a> Entry<'a> {
         if !self.id.is_job() {
             self.authorize(call, app, "patch")?;
         }
-        // A rollback deletes what its revision has added, and the run of a Job deletes the previous one.
+        // A rollback deletes what its revision has added, and the run of a Job deletes the previous
+        // one.
         if self.id.is_job() || is_added && !self.id.is_claim() {
             self.authorize(call, app, "delete")?;
         }
 
         let job = as_job(self.object);
         let job = job.as_ref().and_then(|job| Entry::removed(call, job));
-        job.map_or(Ok(()), |job| {
-            Entry {
-                subject: self.subject.clone(),
-                ..job
-            }
-            .authorize_writes(call, app, true)
-        })
+        let Some(mut job) = job else { return Ok(()) };
+        job.subject.clone_from(&self.subject);
+        job.authorize_writes(call, app, true)
     }
 
-    /// Fails unless the author may use a verb on the object. A Job has another name in each revision.
+    /// Fails unless the author may use a verb on the object. A Job has another name in each
+    /// revision.
     pub fn authorize(
         &self,
         call: &RequestContext<'_>,
@@ -187,7 +188,8 @@ impl<'a> Entry<'a> {
         invalid(app, &[field_error(self.subject.as_str(), why)])
     }
 
-    /// Returns the response for the App, given that for this entry. Clients would take a 404 or a 409 for one of the App.
+    /// Converts the error response for this entry to an error of the App. A 404 or 409 is not
+    /// passed on, because clients would assume that it refers to the App.
     pub fn refusal(&self, call: &RequestContext<'_>, app: &App, response: &Response) -> ApiError {
         let status = object::parse(&response.body.to_bytes()).unwrap_or_default();
         let why = status["message"]
@@ -196,7 +198,8 @@ impl<'a> Entry<'a> {
         let message = format!("{}: {why}", self.subject);
         match response.status {
             StatusCode::FORBIDDEN => call.forbidden(name_of(app), message),
-            // As in Kubernetes, an apply with an unknown field or a wrong type is a 500, which clients would retry.
+            // As in Kubernetes, an apply with an unknown field or a wrong type is a 500, which
+            // clients would retry.
             _ if why.starts_with("failed to create typed patch object") => self.invalid(app, why),
             code if code.is_server_error() || code == StatusCode::TOO_MANY_REQUESTS => {
                 Box::new(Response::failure(
@@ -227,7 +230,8 @@ fn describe(ObjectId { kind, name, .. }: &ObjectId) -> String {
     format!("{kind} {name:?}")
 }
 
-/// Fails unless the author may use a verb on an object of a group and resource. The message starts with `subject`.
+/// Fails unless the author may use a verb on an object of a group and resource. The message starts
+/// with `subject`.
 pub(super) fn authorize(
     call: &RequestContext<'_>,
     app: &App,
@@ -289,7 +293,8 @@ pub(super) fn invalid(app: &App, errors: &[FieldError]) -> ApiError {
     Status::invalid(GROUP, "App", name_of(app), errors).into()
 }
 
-/// Returns the errors about fields that the controller would ignore, or write with permissions that the author lacks.
+/// Returns the errors about fields that the controller would ignore, or write with permissions that
+/// the author lacks.
 pub(super) fn check_fields(path: &str, object: &Value, namespace: &str) -> Vec<FieldError> {
     let name = meta(object, "name");
     let annotations = &object["metadata"]["annotations"];
@@ -328,7 +333,8 @@ pub(super) fn check_fields(path: &str, object: &Value, namespace: &str) -> Vec<F
     errors
 }
 
-/// Whether a value has only the zero values that generated manifests have, such as `status: {loadBalancer: {}}`.
+/// Whether a value has only the zero values that generated manifests have, such as
+/// `status: {loadBalancer: {}}`.
 fn is_empty(value: &Value) -> bool {
     match value {
         Value::Object(fields) => fields.values().all(is_empty),

@@ -1,8 +1,8 @@
 //! RBAC escalation check for the Roles and RoleBindings of an App.
 //!
-//! A dry run is not enough. It accepts whatever an object has already, but the controller can write that again after an
-//! administrator has revoked it. And it sees one version of a Role, but a rollout or a rollback can combine a
-//! RoleBinding with the others.
+//! A dry run is not enough. It accepts whatever an object has already, but the controller can write
+//! that again after an administrator has revoked it. And it sees one version of a Role, but a
+//! rollout or a rollback can combine a RoleBinding with the others.
 
 use api_typed::app::{App, AppSpec, ObjectId};
 
@@ -36,11 +36,16 @@ pub(super) fn check(
     if escalation::may_bind(&for_entry, names.plural, &id.name) {
         return Ok(());
     }
-    let mut versions = Vec::from_iter(entry::stored(call, kinds::ROLE, &id.name));
-    let kept = reachable_specs(call, app).map_err(|why| entry.invalid(app, why))?;
+
+    // The author needs the permissions of each version of the Role that the binding can meet.
+    let mut versions = Vec::new();
+    if let Some(stored) = entry::stored(call, kinds::ROLE, &id.name) {
+        versions.push(stored);
+    }
+    let reachable = reachable_specs(call, app).map_err(|why| entry.invalid(app, why))?;
     let objects = [&app.spec, previous]
         .into_iter()
-        .chain(&kept)
+        .chain(&reachable)
         .flat_map(|spec| &spec.objects);
     versions.extend(objects.filter(|object| ObjectId::of(object) == id).cloned());
     if versions.is_empty() {
@@ -55,11 +60,13 @@ pub(super) fn check(
 /// Revision that cannot be verified.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the Roles of revision {0} are unknown, because its ControllerRevision is missing or was changed; this needs the verb bind"
+    "the Roles of revision {0} are unknown, because its ControllerRevision is missing or was \
+     changed; this needs the verb bind"
 )]
 struct Unverified(i64);
 
-/// Returns the specs that the controller can still apply: from the one that a failure would return to.
+/// Returns the specs that the controller can still apply: from the one that a failure would return
+/// to.
 fn reachable_specs(call: &RequestContext<'_>, app: &App) -> Result<Vec<AppSpec>, Unverified> {
     let Some(status) = &app.status else {
         return Ok(Vec::new());

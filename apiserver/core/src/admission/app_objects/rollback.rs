@@ -1,7 +1,7 @@
 //! Authorizes the writes of an automatic rollback.
 //!
-//! The author of a change can make the new revision fail. Its rollback also undoes the changes of other users since
-//! the revision that it returns to.
+//! The author of a change can make the new revision fail. Its rollback also undoes the changes of
+//! other users since the revision that it returns to.
 
 use std::collections::BTreeMap;
 
@@ -11,20 +11,20 @@ use super::entry::{self, Entry, field_error, invalid};
 use super::{authorize_data, grants, has_all_permissions};
 use crate::admission::plugin::prelude::*;
 
-/// Fails unless the author may make the writes that lead from the `previous` spec to each revision that a failure of
-/// the new one can return to.
+/// Fails unless the author may make the writes that lead from the `previous` spec to each revision
+/// that a failure of the new one can return to.
 pub(super) fn check(
     call: &RequestContext<'_>,
     app: &App,
     previous: &AppSpec,
 ) -> Result<(), ApiError> {
-    let Some(status) = app
-        .status
-        .as_ref()
-        .filter(|_| app.spec.rollout.auto_rollback)
-    else {
+    let Some(status) = &app.status else {
         return Ok(());
     };
+    if !app.spec.rollout.auto_rollback {
+        return Ok(());
+    }
+
     // The last revision can still succeed before the controller sees the change.
     let unfinished = status
         .revisions
@@ -35,7 +35,7 @@ pub(super) fn check(
         .fallback(i64::MAX)
         .into_iter()
         .chain(unfinished)
-        .filter(|it| it.digest != digest)
+        .filter(|revision| revision.digest != digest)
     {
         let number = revision.number;
         match entry::stored_spec(call, revision) {
@@ -44,8 +44,9 @@ pub(super) fn check(
             // The ControllerRevision can be created again before the rollback.
             None => {
                 let why = format!(
-                    "a rollback to revision {number} cannot be authorized, because its ControllerRevision is missing \
-                     or was changed; turn automatic rollbacks off until a revision has succeeded"
+                    "a rollback to revision {number} cannot be authorized, because its \
+                     ControllerRevision is missing or was changed; turn automatic rollbacks off \
+                     until a revision has succeeded"
                 );
                 return Err(invalid(
                     app,
@@ -57,7 +58,7 @@ pub(super) fn check(
     Ok(())
 }
 
-/// Checks the writes that lead from the `previous` spec to `target`, that of the revision `number`.
+/// Checks the writes that lead from the `previous` spec to `target`, the spec of revision `number`.
 fn check_return(
     call: &RequestContext<'_>,
     app: &App,
@@ -73,7 +74,7 @@ fn check_return(
     for entry in target
         .objects
         .iter()
-        .filter_map(|object| Entry::of_rollback(call, number, object))
+        .filter_map(|object| Entry::for_rollback(call, number, object))
     {
         // Jobs do not run in a rollback.
         if before.remove(&entry.id) != Some(entry.object) && !entry.id.is_job() {
@@ -84,7 +85,7 @@ fn check_return(
     }
     let pruned = before
         .into_values()
-        .filter_map(|object| Entry::of_rollback(call, number, object));
+        .filter_map(|object| Entry::for_rollback(call, number, object));
     pruned
         .filter(|entry| !entry.id.is_claim())
         .try_for_each(|entry| entry.authorize(call, app, "delete"))

@@ -10,7 +10,7 @@ use crate::object;
 use crate::request::delete_options;
 use crate::request_context::RequestContext;
 
-/// Kind of a request's body: that of the resource, or that of a subresource, such as `Scale`.
+/// Kind of a request's body: the kind of the resource, or of a subresource such as `Scale`.
 #[derive(Clone, Copy)]
 pub(crate) struct RequestKind<'r> {
     pub group: &'r str,
@@ -27,8 +27,8 @@ pub(crate) struct RequestKind<'r> {
 
 impl<'r> RequestKind<'r> {
     /// Returns the kind that the request would have in this version of its resource.
-    pub fn of(call: &RequestContext<'_>, resource: &'r Resource) -> RequestKind<'r> {
-        let own = RequestKind {
+    pub fn for_resource(call: &RequestContext<'_>, resource: &'r Resource) -> RequestKind<'r> {
+        let resource_kind = RequestKind {
             group: &resource.group,
             version: &resource.version,
             kind: &resource.kind,
@@ -38,17 +38,22 @@ impl<'r> RequestKind<'r> {
         };
         match resource
             .subresource(call.subresource())
-            .filter(|below| !below.kind.is_empty())
+            .filter(|subresource| !subresource.kind.is_empty())
         {
-            Some(below) if *below.kind != *own.kind || *below.group != *own.group => RequestKind {
-                group: &below.group,
-                version: &below.version,
-                kind: &below.kind,
-                schemas: schema::builtin(),
-                schema: below.schema,
-                is_own: false,
-            },
-            _ => own,
+            Some(subresource)
+                if *subresource.kind != *resource_kind.kind
+                    || *subresource.group != *resource_kind.group =>
+            {
+                RequestKind {
+                    group: &subresource.group,
+                    version: &subresource.version,
+                    kind: &subresource.kind,
+                    schemas: schema::builtin(),
+                    schema: subresource.schema,
+                    is_own: false,
+                }
+            }
+            _ => resource_kind,
         }
     }
 
@@ -57,7 +62,8 @@ impl<'r> RequestKind<'r> {
     }
 }
 
-/// Builds the AdmissionRequest, without `uid` and objects, for a rule that matched the resource version `matched`.
+/// Builds the AdmissionRequest, without `uid` and objects, for a rule that matched the resource
+/// version `matched`.
 ///
 /// Empty fields are left out.
 pub(crate) fn build_request(
@@ -70,20 +76,27 @@ pub(crate) fn build_request(
     }: &AdmissionAttributes<'_>,
     matched: &Resource,
 ) -> Map<String, Value> {
-    let path = |resource: &Resource| json!({"group": resource.group, "version": resource.version, "resource": resource.plural});
+    let path = |resource: &Resource| {
+        json!({
+            "group": resource.group,
+            "version": resource.version,
+            "resource": resource.plural,
+        })
+    };
     // The namespace of a Namespace is its own name.
     let namespace = if call.is(kinds::NAMESPACE) {
         name
     } else {
         call.namespace()
     };
+
     let fields = [
-        ("kind", RequestKind::of(call, matched).to_json()),
+        ("kind", RequestKind::for_resource(call, matched).to_json()),
         ("resource", path(matched)),
         ("subResource", subresource.into()),
         (
             "requestKind",
-            RequestKind::of(call, call.resource).to_json(),
+            RequestKind::for_resource(call, call.resource).to_json(),
         ),
         ("requestResource", path(call.resource)),
         ("requestSubResource", subresource.into()),
@@ -103,7 +116,7 @@ pub(crate) fn build_request(
 /// Whether the request is a dry run.
 pub(crate) fn is_dry_run(call: &RequestContext<'_>, operation: AdmissionOperation) -> bool {
     let in_delete_options =
-        || delete_options::of_request(call.request).is_ok_and(|given| given.dry_run);
+        || delete_options::from_request(call.request).is_ok_and(|given| given.dry_run);
     call.options().dry_run || (operation == AdmissionOperation::Delete && in_delete_options())
 }
 
@@ -115,6 +128,7 @@ pub(crate) fn options(call: &RequestContext<'_>, operation: AdmissionOperation) 
         AdmissionOperation::Delete => return deletion_options(call),
         AdmissionOperation::Connect => return Value::Null,
     };
+
     let mut options = json!({"kind": kind, "apiVersion": "meta.k8s.io/v1"});
     if call.options().dry_run {
         options["dryRun"] = json!(["All"]);
@@ -134,23 +148,27 @@ pub(crate) fn options(call: &RequestContext<'_>, operation: AdmissionOperation) 
 
 fn deletion_options(call: &RequestContext<'_>) -> Value {
     // Invalid options were rejected before admission.
-    let given = delete_options::of_request(call.request).unwrap_or_default();
+    let requested = delete_options::from_request(call.request).unwrap_or_default();
+
     let mut options = json!({"kind": "DeleteOptions", "apiVersion": "meta.k8s.io/v1"});
     let map = object::map_of(&mut options);
-    if given.dry_run {
+    if requested.dry_run {
         map.insert("dryRun".into(), json!(["All"]));
     }
-    if let Some(grace) = given.grace {
+    if let Some(grace) = requested.grace {
         map.insert("gracePeriodSeconds".into(), grace.into());
     }
-    if let Some(propagation) = given.propagation {
+    if let Some(propagation) = requested.propagation {
         map.insert("propagationPolicy".into(), propagation.as_str().into());
     }
-    let conditions = [("uid", given.uid), ("resourceVersion", given.revision)];
-    let conditions: Map<String, Value> = conditions
-        .into_iter()
-        .filter_map(|(field, value)| Some((field.to_owned(), value?.into())))
-        .collect();
+
+    let mut conditions = Map::new();
+    if let Some(uid) = requested.uid {
+        conditions.insert("uid".into(), uid.into());
+    }
+    if let Some(revision) = requested.revision {
+        conditions.insert("resourceVersion".into(), revision.into());
+    }
     if !conditions.is_empty() {
         map.insert("preconditions".into(), Value::Object(conditions));
     }

@@ -23,7 +23,8 @@ const CONDITIONS_BUDGET: u64 = RUNTIME_COST_BUDGET / 4;
 #[derive(Debug, thiserror::Error)]
 pub(in crate::admission) enum ExpressionError {
     #[error(
-        "validation failed due to running out of cost budget, no further validation rules will be run"
+        "validation failed due to running out of cost budget, no further validation rules will be \
+         run"
     )]
     OutOfBudget,
     #[error("expression '{text}' resulted in error: {error}")]
@@ -34,7 +35,8 @@ pub(in crate::admission) enum ExpressionError {
 #[derive(Debug, thiserror::Error)]
 pub(in crate::admission) struct ConditionErrors(Vec<ExpressionError>);
 
-/// Input of a policy's expressions: the request in the version that the policy matches, and related data.
+/// Input of a policy's expressions: the request in the version that the policy matches, and related
+/// data.
 pub(in crate::admission) struct CelInput<'a> {
     object: Value,
     old: Value,
@@ -44,16 +46,17 @@ pub(in crate::admission) struct CelInput<'a> {
     request_attributes: AccessAttributes,
 }
 
-/// Variables of one evaluation. Those that the policy defines are computed at first use.
+/// Variables of one evaluation. The variables that the policy defines are computed at first use.
 pub(in crate::admission) struct CelVariables<'a> {
     compiled: &'a CompiledPolicy,
-    fixed: [Cel<'a>; variable_index::VARIABLES],
-    found: RefCell<Vec<Option<EvalResult<'a>>>>,
+    predefined: [Cel<'a>; variable_index::VARIABLES],
+    /// Results of the policy's variables; `None` for a variable that has not been used yet.
+    cache: RefCell<Vec<Option<EvalResult<'a>>>>,
 }
 
 /// Remaining cost budget for the expressions of a policy.
 pub(in crate::admission) struct CelBudget {
-    left: u64,
+    remaining: u64,
 }
 
 /// Authorizer for the user of the request.
@@ -67,15 +70,15 @@ struct UserAuthorizer<'a> {
 
 impl<'a> CelInput<'a> {
     /// Creates the input of a policy.
-    pub fn of_policy(matcher: &Matcher<'a>, objects: VersionedObjects<'_>) -> CelInput<'a> {
+    pub fn for_policy(matcher: &Matcher<'a>, objects: VersionedObjects<'_>) -> CelInput<'a> {
         CelInput {
             namespace: visible_fields(&matcher.namespace),
-            ..CelInput::of_webhook(matcher, objects)
+            ..CelInput::for_webhook(matcher, objects)
         }
     }
 
     /// Creates the input of the `matchConditions` of a webhook. `namespaceObject` is null.
-    pub fn of_webhook(matcher: &Matcher<'a>, objects: VersionedObjects<'_>) -> CelInput<'a> {
+    pub fn for_webhook(matcher: &Matcher<'a>, objects: VersionedObjects<'_>) -> CelInput<'a> {
         let call = matcher.call;
         let attributes = &matcher.attributes;
         let info = &call.request.info;
@@ -111,7 +114,7 @@ impl<'a> CelInput<'a> {
         params: &'v Value,
     ) -> CelVariables<'v> {
         let read = |value: &'v Value| Cel::from_json(value);
-        let fixed = [
+        let predefined = [
             read(&self.object),
             read(&self.old),
             read(&self.request),
@@ -120,11 +123,11 @@ impl<'a> CelInput<'a> {
             Cel::request_resource(&self.authorizer, self.request_attributes.clone()),
             read(params),
         ];
-        let found = RefCell::new(vec![None; compiled.variables.len()]);
+        let cache = RefCell::new(vec![None; compiled.variables.len()]);
         CelVariables {
             compiled,
-            fixed,
-            found,
+            predefined,
+            cache,
         }
     }
 }
@@ -139,28 +142,34 @@ fn visible_fields(namespace: &Value) -> Value {
         map.remove("managedFields");
         map.remove("ownerReferences");
     }
-    json!({"metadata": metadata, "spec": namespace["spec"], "status": {"phase": namespace["status"]["phase"]}})
+    json!({
+        "metadata": metadata,
+        "spec": namespace["spec"],
+        "status": {"phase": namespace["status"]["phase"]},
+    })
 }
 
 // === impl CelVariables ===
 
 impl<'a> Activation<'a> for CelVariables<'a> {
-    fn get(&self, at: usize, spent: &mut u64, limit: u64) -> EvalResult<'a> {
-        if let Some(value) = self.fixed.get(at) {
+    fn get(&self, index: usize, spent: &mut u64, limit: u64) -> EvalResult<'a> {
+        if let Some(value) = self.predefined.get(index) {
             return Ok(value.clone());
         }
-        let own = at - variable_index::VARIABLES;
-        if let Some(Some(found)) = self.found.borrow().get(own) {
-            return found.clone();
+
+        let policy_index = index - variable_index::VARIABLES;
+        if let Some(Some(result)) = self.cache.borrow().get(policy_index) {
+            return result.clone();
         }
+
         let program = self
             .compiled
             .variables
-            .get(own)
+            .get(policy_index)
             .ok_or(EvalError::NoOverload)?;
         let (result, cost) = program.evaluate(self, limit.saturating_sub(*spent));
         *spent = spent.saturating_add(cost);
-        if let Some(slot) = self.found.borrow_mut().get_mut(own) {
+        if let Some(slot) = self.cache.borrow_mut().get_mut(policy_index) {
             *slot = Some(result.clone());
         }
         result
@@ -169,6 +178,10 @@ impl<'a> Activation<'a> for CelVariables<'a> {
 
 impl<'a> CelVariables<'a> {
     /// Evaluates an expression.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the evaluation fails, or costs more than the rest of `budget`.
     pub fn value(
         &self,
         program: &Program,
@@ -176,21 +189,25 @@ impl<'a> CelVariables<'a> {
         budget: &mut CelBudget,
     ) -> Result<Cel<'a>, ExpressionError> {
         let (result, spent) = program.evaluate(self, PER_CALL_LIMIT);
-        if spent > budget.left {
-            budget.left = 0;
+        if spent > budget.remaining {
+            budget.remaining = 0;
             return Err(ExpressionError::OutOfBudget);
         }
-        budget.left -= spent;
+        budget.remaining -= spent;
         result.map_err(|error| ExpressionError::Failed {
             text: text.to_owned(),
             error,
         })
     }
 
-    /// Whether all conditions are true. If one is false, errors of the others do not matter.
+    /// Returns whether all conditions are true.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a condition cannot be evaluated, unless another condition is false.
     pub fn all_hold(&self, conditions: &[CompiledExpression]) -> Result<bool, ConditionErrors> {
         let mut budget = CelBudget {
-            left: CONDITIONS_BUDGET,
+            remaining: CONDITIONS_BUDGET,
         };
         let mut errors = Vec::new();
         for condition in conditions {
@@ -213,17 +230,10 @@ impl<'a> CelVariables<'a> {
 impl fmt::Display for ConditionErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0.as_slice() {
-            [one] => one.fmt(f),
-            several => {
-                write!(
-                    f,
-                    "[{}]",
-                    several
-                        .iter()
-                        .map(ToString::to_string)
-                        .collect::<Vec<_>>()
-                        .join(", ")
-                )
+            [error] => error.fmt(f),
+            errors => {
+                let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
+                write!(f, "[{}]", messages.join(", "))
             }
         }
     }
@@ -234,7 +244,7 @@ impl fmt::Display for ConditionErrors {
 impl CelBudget {
     pub fn new() -> CelBudget {
         CelBudget {
-            left: RUNTIME_COST_BUDGET,
+            remaining: RUNTIME_COST_BUDGET,
         }
     }
 }

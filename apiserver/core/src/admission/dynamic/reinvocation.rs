@@ -1,5 +1,6 @@
-//! Second round of the mutating phase. It follows if a policy or webhook has changed the object. All built-in plugins
-//! run again, and those policies and webhooks with `reinvocationPolicy: IfNeeded` that have not seen the latest change.
+//! Second round of the mutating phase. It follows if a policy or webhook has changed the object.
+//! All built-in plugins run again, and those policies and webhooks with
+//! `reinvocationPolicy: IfNeeded` that have not seen the latest change.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +45,8 @@ impl Reinvocation {
                 .is_some_and(|result| result != object)
     }
 
-    /// Replaces the object with the result of a mutator, if it has one.
+    /// Replaces the object with the `result` of a mutator; `None` leaves it unchanged.
+    /// `is_reinvoked` says whether the mutator has `reinvocationPolicy: IfNeeded`.
     pub fn record(
         &mut self,
         mutator: Mutator,

@@ -1,4 +1,5 @@
-//! Converts objects to the version that a policy or webhook matches, and decodes the objects that they have changed.
+//! Converts objects to the version that a policy or webhook matches, and decodes the objects that
+//! they have changed.
 
 use api::conversion;
 use api::registry::Resource;
@@ -22,36 +23,46 @@ pub(crate) struct VersionedObjects<'r> {
 // === impl Matcher ===
 
 impl Matcher<'_> {
-    /// Converts the object and the previous one. Bodies of subresources, such as `Scale`, have only one version.
+    /// Converts the new and the old object to the version of `resource`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a conversion webhook has failed, or must be called first.
     pub fn in_version<'r>(
         &self,
         resource: &'r Resource,
         object: &Value,
     ) -> PlanResult<VersionedObjects<'r>> {
-        let call = self.call;
-        let convert = |object: &Value| {
-            if object.is_null() || !RequestKind::of(call, resource).is_own {
-                return Ok(object.clone());
-            }
-            if needs_webhook(call, resource) {
-                return crd_conversion::convert_object(call, resource, object);
-            }
-            let mut object = object.clone();
-            conversion::from_storage_version(resource, &mut object);
-            // A custom object may be stored in a former storage version.
-            object::map_of(&mut object)
-                .insert("apiVersion".to_owned(), resource.api_version().into());
-            Ok(object)
-        };
         Ok(VersionedObjects {
             resource,
-            object: convert(object)?,
-            old: convert(self.attributes.old)?,
+            object: self.convert(resource, object)?,
+            old: self.convert(resource, self.attributes.old)?,
         })
     }
 
-    /// Decodes a changed object in the version `matched` as if a client had sent it, converts it back, and sets its
-    /// defaults.
+    fn convert(&self, resource: &Resource, object: &Value) -> PlanResult<Value> {
+        // Bodies of subresources, such as `Scale`, have only one version.
+        if object.is_null() || !RequestKind::for_resource(self.call, resource).is_own {
+            return Ok(object.clone());
+        }
+        if needs_webhook(self.call, resource) {
+            return crd_conversion::convert_object(self.call, resource, object);
+        }
+
+        let mut object = object.clone();
+        conversion::from_storage_version(resource, &mut object);
+        // A custom object may be stored in a former storage version.
+        object::map_of(&mut object).insert("apiVersion".to_owned(), resource.api_version().into());
+        Ok(object)
+    }
+
+    /// Decodes a changed object in the version `matched` as if a client had sent it, converts it
+    /// back, and sets its defaults.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the object does not fit its schema, names another namespace, or cannot be
+    /// converted.
     pub fn decode_changed(&self, matched: &Resource, mut object: Value) -> PlanResult<Value> {
         let call = self.call;
         let RequestKind {
@@ -61,7 +72,7 @@ impl Matcher<'_> {
             schemas,
             schema,
             is_own,
-        } = RequestKind::of(call, matched);
+        } = RequestKind::for_resource(call, matched);
         let Some(schema) = schema else {
             return Ok(object);
         };
@@ -72,6 +83,7 @@ impl Matcher<'_> {
             schemas,
             schema,
         };
+
         // Custom objects are pruned with the schema of the requested version.
         let is_custom = is_own && matched.crd_version.is_some();
         if is_custom && needs_webhook(call, matched) {
@@ -79,12 +91,13 @@ impl Matcher<'_> {
         }
         redecode(
             if is_custom {
-                ExpectedKind::of(call.resource)
+                ExpectedKind::for_resource(call.resource)
             } else {
                 expected
             },
             &mut object,
         )?;
+
         if is_own {
             call.check_namespace(&mut object)?;
             conversion::to_storage_version(
@@ -102,7 +115,8 @@ fn needs_webhook(call: &RequestContext<'_>, matched: &Resource) -> bool {
     served_resource::uses_webhook(matched) && matched.version != call.resource.version
 }
 
-/// Decodes a document that policies or webhooks have changed. Fields that its schema does not have are dropped.
+/// Decodes a document that policies or webhooks have changed. Fields that its schema does not have
+/// are dropped.
 fn redecode(expected: ExpectedKind<'_>, object: &mut Value) -> Result<(), ApiError> {
     let map = object::map_of(object);
     map.insert("apiVersion".to_owned(), expected.api_version().into());

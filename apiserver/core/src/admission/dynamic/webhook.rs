@@ -1,4 +1,5 @@
-//! What mutating and validating webhooks share: match conditions, the call, and the checks of the response.
+//! What mutating and validating webhooks share: match conditions, the call, and the checks of the
+//! response.
 
 use api::admission_policy::CompiledPolicy;
 use api::status::Status;
@@ -24,6 +25,11 @@ pub(crate) enum CallState<'a> {
 
 impl<'a> Matcher<'a> {
     /// Returns the objects that a webhook gets; `None` if it does not match the request.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the objects cannot be converted, if a match condition fails and the failure policy
+    /// is `Fail`, or if the webhook does not support the requested dry run.
     pub fn match_webhook(
         &self,
         hook: &AdmissionWebhook,
@@ -33,8 +39,9 @@ impl<'a> Matcher<'a> {
             return Ok(None);
         };
         let objects = self.in_version(matched, object)?;
+
         if !hook.conditions.is_empty() {
-            let input = CelInput::of_webhook(self, objects.clone());
+            let input = CelInput::for_webhook(self, objects.clone());
             match input
                 .variables(&CompiledPolicy::default(), &Value::Null)
                 .all_hold(&hook.conditions)
@@ -47,6 +54,7 @@ impl<'a> Matcher<'a> {
                 Ok(false) | Err(_) => return Ok(None),
             }
         }
+
         if !hook.supports_dry_run
             && admission_request::is_dry_run(self.call, self.attributes.operation)
         {
@@ -78,9 +86,11 @@ impl<'a> Matcher<'a> {
         objects: VersionedObjects<'_>,
     ) -> Result<WebhookCall, WebhookError> {
         if !hook.supports_v1 {
-            let why = "could not create admission objects: webhook does not accept known AdmissionReview versions (v1)";
+            let why = "could not create admission objects: webhook does not accept known \
+                AdmissionReview versions (v1)";
             return Err(WebhookError::Call(why.to_owned()));
         }
+
         let target = hook.client.target(self.call.state.snapshot, hook.timeout)?;
         let mut request =
             admission_request::build_request(self.call, &self.attributes, objects.resource);
@@ -99,17 +109,15 @@ pub(crate) fn apply_failure_policy(
     hook: &AdmissionWebhook,
     error: &WebhookError,
 ) -> Result<(), ApiError> {
-    match hook.ignore_failures {
-        true => Ok(()),
-        false => Err(errors::internal(&format!(
-            "failed calling webhook {:?}: {error}",
-            hook.name
-        ))),
+    if hook.ignore_failures {
+        return Ok(());
     }
+    let why = format!("failed calling webhook {:?}: {error}", hook.name);
+    Err(errors::internal(&why))
 }
 
-/// Records the audit annotations of a response, and checks that it allows the request. The error contains the message
-/// of the webhook.
+/// Records the audit annotations of a response, and checks that it allows the request. The error
+/// contains the message of the webhook.
 pub(crate) fn check_allowed(
     call: &RequestContext<'_>,
     hook: &AdmissionWebhook,
@@ -128,6 +136,7 @@ pub(crate) fn check_allowed(
     if response["allowed"] == true {
         return Ok(());
     }
+
     let status = &response["status"];
     let text = |field: &str| status[field].as_str().filter(|text| !text.is_empty());
     let denied = format!("admission webhook {:?} denied the request", hook.name);
@@ -135,14 +144,21 @@ pub(crate) fn check_allowed(
         Some(why) => format!("{denied}: {why}"),
         None => format!("{denied} without explanation"),
     };
+
     // A rejection needs an error code, whatever the webhook returns.
     let code = status["code"]
         .as_u64()
         .and_then(|code| u16::try_from(code).ok())
         .filter(|code| *code >= 400);
     let code = code.unwrap_or(StatusCode::BAD_REQUEST.as_u16());
-    let mut body = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
-        "message": message, "code": code});
+    let mut body = json!({
+        "kind": "Status",
+        "apiVersion": "v1",
+        "metadata": {},
+        "status": "Failure",
+        "message": message,
+        "code": code,
+    });
     for field in ["reason", "details"] {
         if !status[field].is_null() {
             body[field] = status[field].clone();

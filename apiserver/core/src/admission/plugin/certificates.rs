@@ -7,8 +7,8 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use super::prelude::*;
 use crate::authz::{self, AuthzAttributes};
 
-/// Checks that the user has `verb` on the signer of `object`, or on all signers of its domain. `action` describes the
-/// verb in the message.
+/// Checks that the user has `verb` on the signer of `object`, or on all signers of its domain.
+/// `action` describes the verb in the message.
 pub(crate) fn check_signer_permission(
     admission: &Admission<'_>,
     object: &Value,
@@ -17,9 +17,11 @@ pub(crate) fn check_signer_permission(
 ) -> PlanResult<()> {
     let call = admission.call;
     let signer = object["spec"]["signerName"].as_str().unwrap_or_default();
-    let wildcard = signer
-        .split_once('/')
-        .map_or_else(String::new, |(domain, _)| format!("{domain}/*"));
+    let wildcard = match signer.split_once('/') {
+        Some((domain, _)) => format!("{domain}/*"),
+        None => String::new(),
+    };
+
     let signers = AuthzAttributes::new(
         verb,
         kinds::CERTIFICATE_SIGNING_REQUEST.names.group,

@@ -14,26 +14,24 @@ pub(crate) fn default_class(
     annotations: &[&str],
 ) -> Option<String> {
     let prefix = storage_keys::prefix(kind.names.group, kind.names.plural);
-    let defaults = call
-        .state
-        .snapshot
-        .prefix(prefix.as_bytes())
-        .filter_map(|(_, entry)| {
-            let class = entry.value();
-            let text = |path: &[&str]| {
-                json_scan::text(&class, path)
-                    .unwrap_or_default()
-                    .into_owned()
-            };
-            let is_default = annotations
-                .iter()
-                .any(|key| text(&["metadata", "annotations", key]) == "true");
-            is_default.then(|| {
-                (
-                    Reverse(text(&["metadata", "creationTimestamp"])),
-                    text(&["metadata", "name"]),
-                )
-            })
-        });
-    defaults.min().map(|(_, name)| name)
+    let mut defaults = Vec::new();
+    for (_, entry) in call.state.snapshot.prefix(prefix.as_bytes()) {
+        let class = entry.value();
+        let text = |path: &[&str]| {
+            json_scan::text(&class, path)
+                .unwrap_or_default()
+                .into_owned()
+        };
+        let is_default = annotations
+            .iter()
+            .any(|key| text(&["metadata", "annotations", key]) == "true");
+        if is_default {
+            let created = text(&["metadata", "creationTimestamp"]);
+            defaults.push((Reverse(created), text(&["metadata", "name"])));
+        }
+    }
+
+    // Among classes of the same age, the first name in alphabetical order wins.
+    let (_, name) = defaults.into_iter().min()?;
+    Some(name)
 }

@@ -36,19 +36,22 @@ fn pod_without_security_context_violates_only_restricted() {
         None,
         spec.clone(),
         &[
-            "allowPrivilegeEscalation != false (container \"c\" must set securityContext.allowPrivilegeEscalation=false)",
-            "unrestricted capabilities (container \"c\" must set securityContext.capabilities.drop=[\"ALL\"])",
-            "runAsNonRoot != true (pod or container \"c\" must set securityContext.runAsNonRoot=true)",
-            "seccompProfile (pod or container \"c\" must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\")",
+            "allowPrivilegeEscalation != false (container \"c\" must set \
+             securityContext.allowPrivilegeEscalation=false)",
+            "unrestricted capabilities (container \"c\" must set \
+             securityContext.capabilities.drop=[\"ALL\"])",
+            "runAsNonRoot != true (pod or container \"c\" must set \
+             securityContext.runAsNonRoot=true)",
+            "seccompProfile (pod or container \"c\" must set securityContext.seccompProfile.type \
+             to \"RuntimeDefault\" or \"Localhost\")",
         ],
     );
     check(
         SecurityLevel::Restricted,
         Some(7),
         spec,
-        &[
-            "runAsNonRoot != true (pod or container \"c\" must set securityContext.runAsNonRoot=true)",
-        ],
+        &["runAsNonRoot != true (pod or container \"c\" must set \
+             securityContext.runAsNonRoot=true)"],
     );
     check(
         SecurityLevel::Restricted,
@@ -74,14 +77,16 @@ fn baseline_rejects_host_access_and_privileges() {
                 "securityContext": {"privileged": true, "seccompProfile": {"type": "RuntimeDefault"}}}]});
     let expected = [
         "forbidden AppArmor profile (pod must not set AppArmor profile type to \"Unconfined\")",
-        "non-default capabilities (container \"c\" must not include \"NET_ADMIN\" in securityContext.capabilities.add)",
+        "non-default capabilities (container \"c\" must not include \"NET_ADMIN\" in \
+         securityContext.capabilities.add)",
         "host namespaces (hostNetwork=true, hostPID=true)",
         "hostPath volumes (volume \"root\")",
         "hostPort (container \"c\" uses hostPort 80)",
         "probe or lifecycle host (container \"d\" uses probe or lifecycle host \"example.com\")",
         "privileged (containers \"i\", \"d\" must not set securityContext.privileged=true)",
         "procMount (container \"i\" must not set securityContext.procMount to \"Unmasked\")",
-        "seLinuxOptions (pod and container \"c\" set forbidden securityContext.seLinuxOptions: type \"spc_t\"; user may not be set)",
+        "seLinuxOptions (pod and container \"c\" set forbidden securityContext.seLinuxOptions: \
+         type \"spc_t\"; user may not be set)",
         "seccompProfile (pod must not set securityContext.seccompProfile.type to \"Unconfined\")",
         "forbidden sysctls (kernel.msgmax)",
         "hostProcess (pod must not set securityContext.windowsOptions.hostProcess=true)",
@@ -170,8 +175,10 @@ fn invalid_enforce_label_counts_as_restricted() {
     assert_eq!(
         words,
         [
-            "metadata.labels[pod-security.kubernetes.io/enforce]: Invalid value: \"strict\": must be one of privileged, baseline, restricted",
-            "metadata.labels[pod-security.kubernetes.io/enforce-version]: Invalid value: \"1.30\": must be \"latest\" or \"v1.x\"",
+            "metadata.labels[pod-security.kubernetes.io/enforce]: Invalid value: \"strict\": must \
+             be one of privileged, baseline, restricted",
+            "metadata.labels[pod-security.kubernetes.io/enforce-version]: Invalid value: \
+             \"1.30\": must be \"latest\" or \"v1.x\"",
         ]
     );
 }

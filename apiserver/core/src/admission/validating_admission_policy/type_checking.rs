@@ -1,5 +1,5 @@
-//! Type checking of validating policies: compiles their expressions for the types of the resources that they match.
-//! The status of the policy shows the warnings; they reject nothing.
+//! Type checking of validating policies: compiles their expressions for the types of the resources
+//! that they match. The status of the policy shows the warnings; they reject nothing.
 
 use std::sync::Arc;
 
@@ -28,16 +28,17 @@ pub(crate) fn update_policy_status(
     if old.is_some_and(|old| old["spec"] == new["spec"] && old["status"].is_object()) {
         return;
     }
+
     let warnings = warnings(call, &new["spec"]);
     let generation = new["metadata"]["generation"].as_i64().unwrap_or(1);
-    let checked = if warnings.is_empty() {
+    let type_checking = if warnings.is_empty() {
         json!({})
     } else {
         json!({"expressionWarnings": warnings})
     };
     let status = object::object_field_mut(new, "status");
     status.insert("observedGeneration".into(), generation.into());
-    status.insert("typeChecking".into(), checked);
+    status.insert("typeChecking".into(), type_checking);
 }
 
 fn warnings(call: &RequestContext<'_>, spec: &Value) -> Vec<Value> {
@@ -47,8 +48,9 @@ fn warnings(call: &RequestContext<'_>, spec: &Value) -> Vec<Value> {
         .into_iter()
         .filter_map(|(group, version, plural)| call.state.resource(&group, &version, &plural));
     let params = param_type(call, spec);
+
     // Field paths with the warnings from all types.
-    let mut found: Vec<(String, String)> = Vec::new();
+    let mut warnings_by_path: Vec<(String, String)> = Vec::new();
     for resource in served.take(MAX_TYPES) {
         let Some(object) = cel_type(&resource) else {
             continue;
@@ -67,23 +69,27 @@ fn warnings(call: &RequestContext<'_>, spec: &Value) -> Vec<Value> {
             };
             let line = format!(
                 "{}, Kind={}: {detail}\n",
-                versioned(&resource),
+                group_version(&resource),
                 resource.kind
             );
-            match found.iter_mut().find(|(path, _)| *path == error.path) {
+            match warnings_by_path
+                .iter_mut()
+                .find(|(path, _)| *path == error.path)
+            {
                 Some((_, warning)) => *warning = format!("{warning}\n{line}"),
-                None => found.push((error.path, line)),
+                None => warnings_by_path.push((error.path, line)),
             }
         }
     }
-    found
+
+    warnings_by_path
         .into_iter()
         .map(|(path, warning)| json!({"fieldRef": path, "warning": warning}))
         .collect()
 }
 
 /// Formats group and version as Go does: `/v1` for the core group.
-fn versioned(resource: &Resource) -> String {
+fn group_version(resource: &Resource) -> String {
     format!("{}/{}", resource.group, resource.version)
 }
 

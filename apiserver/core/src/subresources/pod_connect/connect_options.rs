@@ -1,4 +1,5 @@
-//! Options of a connection, as the object that Kubernetes builds from the query, such as `PodExecOptions`.
+//! Options of a connection, as the object that Kubernetes builds from the query, such as
+//! `PodExecOptions`.
 
 use serde_json::{Value, json};
 
@@ -10,7 +11,7 @@ use crate::request_context::RequestContext;
 const FLAGS: &[&str] = &["stdin", "stdout", "stderr", "tty"];
 
 /// Returns the options of a request.
-pub(crate) fn of_request(call: &RequestContext<'_>) -> Value {
+pub(crate) fn from_request(call: &RequestContext<'_>) -> Value {
     let info = &call.request.info;
     let kind = call
         .resource
@@ -22,10 +23,15 @@ pub(crate) fn of_request(call: &RequestContext<'_>) -> Value {
         map.insert("path".into(), info.proxy_path.as_str().into());
         return options;
     }
+
     for (name, value) in &info.query {
         match name.as_str() {
-            flag if FLAGS.contains(&flag) => drop(map.insert(flag.into(), info.flag(flag).into())),
-            "container" => drop(map.insert(name.clone(), value.as_str().into())),
+            flag if FLAGS.contains(&flag) => {
+                map.insert(flag.into(), info.flag(flag).into());
+            }
+            "container" => {
+                map.insert(name.clone(), value.as_str().into());
+            }
             "command" => object::append(map, "command", [Value::from(value.as_str())]),
             "ports" => {
                 let numbers = value.split(',').filter_map(|port| port.parse::<u16>().ok());
@@ -37,32 +43,31 @@ pub(crate) fn of_request(call: &RequestContext<'_>) -> Value {
     options
 }
 
-/// Returns the request with other options.
+/// Returns a copy of the request whose query contains `options` instead of the client's options.
 pub(crate) fn into_request(call: &RequestContext<'_>, options: &Value) -> ParsedRequest {
     let mut request = call.request.clone();
     let is_option =
         |name: &str| FLAGS.contains(&name) || matches!(name, "container" | "command" | "ports");
     request.info.query.retain(|(name, _)| !is_option(name));
-    for (name, value) in options
-        .as_object()
-        .into_iter()
-        .flatten()
-        .filter(|(name, _)| is_option(name))
-    {
+
+    for (name, value) in api::json::fields::entries(options) {
+        if !is_option(name) {
+            continue;
+        }
         let texts: Vec<String> = match value {
             Value::Array(items) => items.iter().map(text).collect(),
             value => vec![text(value)],
         };
-        request
-            .info
-            .query
-            .extend(texts.into_iter().map(|value| (name.clone(), value)));
+        for text in texts {
+            request.info.query.push((name.to_owned(), text));
+        }
     }
     request
 }
 
 fn text(value: &Value) -> String {
-    value
-        .as_str()
-        .map_or_else(|| value.to_string(), str::to_owned)
+    match value {
+        Value::String(text) => text.clone(),
+        _ => value.to_string(),
+    }
 }

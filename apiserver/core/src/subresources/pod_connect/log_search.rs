@@ -24,7 +24,8 @@ pub(super) fn plan(call: &RequestContext<'_>, json: &str) -> Result<LogSearchPla
     query.regex().map_err(|error| invalid("pattern", &error))?;
     LabelSelector::parse(&query.selector).map_err(|error| invalid("label selector", &error))?;
 
-    // A permission for the name that stands for all pods is not enough.
+    // A search in all pods needs the permission for all logs. A rule that lists only the
+    // placeholder name is not enough.
     let any_log = AuthzAttributes {
         verb: "get",
         name: "",
@@ -33,6 +34,7 @@ pub(super) fn plan(call: &RequestContext<'_>, json: &str) -> Result<LogSearchPla
     if call.name() == ALL_PODS {
         authz::check(&call.state, call.user, &any_log)?;
     }
+
     let secrets = AuthzAttributes {
         resource: kinds::SECRET.names.plural,
         subresource: "",

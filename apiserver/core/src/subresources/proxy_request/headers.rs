@@ -1,5 +1,5 @@
-//! Headers of proxied requests and responses: removes those that belong to one connection or to the server, and
-//! rewrites `Location`.
+//! Headers of proxied requests and responses. Hop-by-hop headers and credentials are removed, and
+//! `Location` is rewritten.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
@@ -32,8 +32,8 @@ pub fn request_headers(headers: &HeaderMap, proxied: &ProxyRequest) -> HeaderMap
     out
 }
 
-/// Returns the headers of a client that a backend may see, without credentials and impersonation. `Connection: Upgrade`
-/// is set if the client requests an upgrade.
+/// Returns the headers of a client that a backend may see, without credentials and impersonation.
+/// `Connection: Upgrade` is set if the client requests an upgrade.
 pub(crate) fn forwarded_request_headers(headers: &HeaderMap) -> HeaderMap {
     let mut out = without_hop_by_hop(headers);
     // The HTTP client sets the length of the body. The server has answered `Expect` already.
@@ -45,6 +45,7 @@ pub(crate) fn forwarded_request_headers(headers: &HeaderMap) -> HeaderMap {
         out.remove(name);
     }
     remove_prefixed(&mut out, "impersonate-");
+
     if let Some(upgrade) = upgrade(headers) {
         out.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
         out.insert(header::UPGRADE, upgrade.clone());
@@ -52,7 +53,8 @@ pub(crate) fn forwarded_request_headers(headers: &HeaderMap) -> HeaderMap {
     out
 }
 
-/// Returns the headers of a backend that the client may see, without those of an upgrade.
+/// Returns the headers of a backend that the client may see. The headers of an upgrade are removed
+/// too.
 pub fn forwarded_response_headers(headers: &HeaderMap) -> HeaderMap {
     let mut out = without_hop_by_hop(headers);
     // The backend must not allow other origins to read the API.
@@ -72,7 +74,8 @@ pub(crate) fn remove_prefixed(headers: &mut HeaderMap, prefix: &str) {
     }
 }
 
-/// Returns the headers of the response to the client, with a `Location` that leads through the proxy.
+/// Returns the headers of the response to the client, with a `Location` that leads through the
+/// proxy.
 pub fn response_headers(headers: &HeaderMap, proxied: &ProxyRequest, host: &str) -> HeaderMap {
     let mut out = forwarded_response_headers(headers);
     let location = out
@@ -88,10 +91,10 @@ pub fn response_headers(headers: &HeaderMap, proxied: &ProxyRequest, host: &str)
 
 /// Returns the protocol that the client wants to upgrade to.
 pub fn upgrade(headers: &HeaderMap) -> Option<&HeaderValue> {
-    connection_options(headers)
-        .any(|option| option.eq_ignore_ascii_case("upgrade"))
-        .then(|| headers.get(header::UPGRADE))
-        .flatten()
+    if !connection_options(headers).any(|option| option.eq_ignore_ascii_case("upgrade")) {
+        return None;
+    }
+    headers.get(header::UPGRADE)
 }
 
 fn connection_options(headers: &HeaderMap) -> impl Iterator<Item = &str> {
@@ -113,14 +116,15 @@ fn without_hop_by_hop(headers: &HeaderMap) -> HeaderMap {
     out
 }
 
-/// Rewrites a URL of the backend so that it leads through the proxy. Other hosts and relative references
-/// stay unchanged.
+/// Rewrites a URL of the backend so that it leads through the proxy. Other hosts and relative
+/// references stay unchanged.
 pub(super) fn rewrite_location(location: &str, proxied: &ProxyRequest, host: &str) -> String {
+    // Split the URL into scheme, authority and path.
     let authority_at = match location.split_once("://") {
         Some((scheme, _)) if scheme.bytes().all(|byte| byte.is_ascii_alphanumeric()) => {
-            scheme.len() + 3
+            scheme.len() + "://".len()
         }
-        _ if location.starts_with("//") => 2,
+        _ if location.starts_with("//") => "//".len(),
         _ => 0,
     };
     let (start, rest) = location.split_at(authority_at);
@@ -130,6 +134,7 @@ pub(super) fn rewrite_location(location: &str, proxied: &ProxyRequest, host: &st
         rest.find(['/', '?', '#']).unwrap_or(rest.len())
     };
     let (authority, path) = rest.split_at(path_at);
+
     let is_backend = match &proxied.backend {
         ProxyBackend::Address { ip, port, .. } => {
             std::net::SocketAddr::new(*ip, *port).to_string() == authority
@@ -137,15 +142,20 @@ pub(super) fn rewrite_location(location: &str, proxied: &ProxyRequest, host: &st
         }
         ProxyBackend::Agent => false,
     };
-    let origin = match (authority.is_empty(), is_backend, authority == host) {
-        (true, ..) | (_, true, _) => "",
-        (.., true) => &location[..authority_at + path_at],
-        _ => return location.to_owned(),
+    let origin = if authority.is_empty() || is_backend {
+        ""
+    } else if authority == host {
+        &location[..authority_at + path_at]
+    } else {
+        return location.to_owned();
     };
-    let absolute = path.starts_with('/') || (path.is_empty() && !authority.is_empty());
-    if !absolute {
+
+    let is_absolute = path.starts_with('/') || (path.is_empty() && !authority.is_empty());
+    if !is_absolute {
         return location.to_owned();
     }
+
+    // Add the prefix of the proxy, unless the backend has already done so.
     match path.strip_prefix(&*proxied.prefix) {
         Some(rest) if rest.is_empty() || rest.starts_with(['/', '?', '#']) => {
             format!("{origin}{path}")

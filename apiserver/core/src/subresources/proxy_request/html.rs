@@ -1,4 +1,5 @@
-//! Rewrites the links in proxied HTML pages, so that they lead through the proxy. All other bytes stay unchanged.
+//! Rewrites the links in proxied HTML pages, so that they lead through the proxy. All other bytes
+//! stay unchanged.
 
 use std::ops::Range;
 
@@ -36,14 +37,15 @@ const RAW_TEXT: &[&str] = &[
     "iframe", "noembed", "noframes", "noscript", "script", "style", "textarea", "title", "xmp",
 ];
 
-/// Position in a page. Follows the tokenization of the HTML standard (section 13.2.5) as far as start tags need it.
+/// Position in a page. Follows the tokenization of the HTML standard (section 13.2.5) as far as
+/// start tags need it.
 struct Scanner<'a> {
     page: &'a [u8],
-    at: usize,
+    offset: usize,
 }
 
-/// Returns the page with rewritten links; `None` if it exceeds [`MAX_PAGE_BYTES`]. `host` is the host that the client
-/// has requested.
+/// Returns the page with rewritten links; `None` if it exceeds [`MAX_PAGE_BYTES`]. `host` is the
+/// host that the client has requested.
 pub fn rewrite_links(page: &[u8], proxied: &ProxyRequest, host: &str) -> Option<Vec<u8>> {
     // The prefix comes from the request, and must not end an attribute value.
     let prefix = proxied.prefix.replace('"', "%22").replace('\'', "%27");
@@ -51,7 +53,8 @@ pub fn rewrite_links(page: &[u8], proxied: &ProxyRequest, host: &str) -> Option<
         prefix,
         ..proxied.clone()
     };
-    let mut scanner = Scanner { page, at: 0 };
+
+    let mut scanner = Scanner { page, offset: 0 };
     let mut out = Vec::with_capacity(page.len());
     let mut copied = 0;
     while let Some(element) = scanner.next_start_tag() {
@@ -72,8 +75,12 @@ pub fn rewrite_links(page: &[u8], proxied: &ProxyRequest, host: &str) -> Option<
             scanner.skip_past(&[b"</", element].concat());
         }
     }
+
     out.extend_from_slice(&page[copied..]);
-    (page.len().max(out.len()) <= MAX_PAGE_BYTES).then_some(out)
+    if page.len() > MAX_PAGE_BYTES || out.len() > MAX_PAGE_BYTES {
+        return None;
+    }
+    Some(out)
 }
 
 fn is_one_of(name: &[u8], names: &[&str]) -> bool {
@@ -92,36 +99,39 @@ impl<'a> Scanner<'a> {
             if self.peek()?.is_ascii_alphabetic() {
                 return Some(&self.page[self.word(b"/>")]);
             }
-            if self.page[self.at..].starts_with(b"!--") {
+            if self.page[self.offset..].starts_with(b"!--") {
                 self.skip_past(b"-->");
             }
         }
     }
 
-    /// Returns the name of the next attribute and the position of its value; `None` at the end of the tag.
+    /// Returns the name of the next attribute and the position of its value; `None` at the end of
+    /// the tag.
     fn next_attribute(&mut self) -> Option<(&'a [u8], Range<usize>)> {
         self.take_while(|byte| byte.is_ascii_whitespace() || byte == b'/');
         if self.peek()? == b'>' {
             return None;
         }
+
         let name = &self.page[self.word(b"=/>")];
         self.take_while(|byte| byte.is_ascii_whitespace());
         if self.peek()? != b'=' {
-            return Some((name, self.at..self.at));
+            return Some((name, self.offset..self.offset));
         }
-        self.at += 1;
+
+        self.offset += 1;
         self.take_while(|byte| byte.is_ascii_whitespace());
         let quote @ (b'"' | b'\'') = self.peek()? else {
             return Some((name, self.word(b">")));
         };
-        self.at += 1;
+        self.offset += 1;
         let value = self.take_while(|byte| byte != quote);
         self.skip_past(&[quote]);
         Some((name, value))
     }
 
     fn peek(&self) -> Option<u8> {
-        self.page.get(self.at).copied()
+        self.page.get(self.offset).copied()
     }
 
     /// Advances to the next white space or one of `ends`.
@@ -130,20 +140,23 @@ impl<'a> Scanner<'a> {
     }
 
     fn take_while(&mut self, matches: impl Fn(u8) -> bool) -> Range<usize> {
-        let start = self.at;
-        self.at += self.page[start..]
+        let start = self.offset;
+        self.offset += self.page[start..]
             .iter()
             .take_while(|byte| matches(**byte))
             .count();
-        start..self.at
+        start..self.offset
     }
 
     /// Advances past the next occurrence of `text`, ignoring case, or to the end of the page.
     fn skip_past(&mut self, text: &[u8]) {
-        let found = self.page[self.at..]
+        let distance = self.page[self.offset..]
             .windows(text.len())
             .position(|part| part.eq_ignore_ascii_case(text));
-        self.at = found.map_or(self.page.len(), |offset| self.at + offset + text.len());
+        self.offset = match distance {
+            Some(distance) => self.offset + distance + text.len(),
+            None => self.page.len(),
+        };
     }
 }
 

@@ -1,4 +1,7 @@
 //! Deletes collections in batches. Each batch is a transaction of limited size.
+//!
+//! A [`DeletionCursor`] records where the next batch starts. Objects that are created after the
+//! first batch was planned are not deleted.
 
 use bytes::Bytes;
 use serde_json::Value;
@@ -33,12 +36,13 @@ fn run_admission(
             pending.extend(webhooks.calls);
             Ok(())
         }
-        other => other.map(drop),
+        Err(error) => Err(error),
+        Ok(_warnings) => Ok(()),
     }
 }
 
-/// Adds the deletion of one object to the transaction. Returns the index of its operation, if there is one, and the
-/// resulting object.
+/// Adds the deletion of one object to the transaction. Returns the index of its operation, if there
+/// is one, and the resulting object.
 fn add_deletion(
     call: &RequestContext<'_>,
     key: &Bytes,
@@ -47,13 +51,13 @@ fn add_deletion(
     mut old: Value,
     txn: &mut Txn,
 ) -> (Option<usize>, Stored) {
-    let op = Some(txn.ops.len());
+    let op_index = Some(txn.ops.len());
     match step {
         DeletionStep::Nothing => (None, Stored::plain(entry.value())),
         DeletionStep::Remove => {
             txn.ops.push(Op::Delete { key: key.clone() });
             allocations::release(call, &old, txn);
-            (op, object::encode(&mut old))
+            (op_index, object::encode(&mut old))
         }
         DeletionStep::Mark(mut marked) => {
             let value = object::encode(&mut marked);
@@ -63,7 +67,7 @@ fn add_deletion(
                 value: value.clone(),
                 expires_at_ms,
             });
-            (op, value)
+            (op_index, value)
         }
     }
 }
@@ -76,24 +80,24 @@ fn convert_for_response(
     if !served_resource::uses_webhook(call.resource) {
         return Ok(objects);
     }
+
     let bytes: Vec<&Bytes> = objects.iter().map(|(_, value)| &value.bytes).collect();
     let converted = call.convert_to_request_version(&bytes)?;
-    let converted = converted
-        .into_iter()
-        .zip(&objects)
-        .map(|(bytes, (op, _))| match op {
-            Some(op) => (
-                Some(*op),
-                create::with_revision_slot(&bytes).unwrap_or_else(|| Stored::plain(bytes)),
-            ),
-            None => (None, Stored::plain(bytes)),
-        });
-    Ok(converted.collect())
+    let mut results = Vec::with_capacity(objects.len());
+    for (bytes, (op_index, _)) in converted.into_iter().zip(&objects) {
+        // Only an object that the transaction changes gets a new revision.
+        let value = match op_index {
+            Some(_) => create::with_revision_slot(&bytes).unwrap_or_else(|| Stored::plain(bytes)),
+            None => Stored::plain(bytes),
+        };
+        results.push((*op_index, value));
+    }
+    Ok(results)
 }
 
 /// Plans the deletion of a collection, starting at the cursor of the request.
 pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
-    let options = delete_options::of_request(call.request)?;
+    let options = delete_options::from_request(call.request)?;
     let selector = ObjectSelector::parse(call.resource, call.options())?;
     let prefix = call.prefix();
     let snapshot = call.state.snapshot;
@@ -104,12 +108,14 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
             after: Bytes::from(prefix.clone()),
             until: snapshot.revision(),
         });
+    // Appending a zero byte gives the smallest key after the cursor.
     let start = format!("{}\0", String::from_utf8_lossy(&from.after));
+
     let mut txn = Txn::default();
     let mut objects = Vec::new();
-    let mut bytes = 0;
+    let mut batch_bytes = 0;
     let mut next = None;
-    let mut last: Option<&Bytes> = None;
+    let mut last_key: Option<&Bytes> = None;
     let mut pending = Vec::new();
     let converted = read::convert_candidates(call, &selector, &prefix, &start)?;
     for (key, entry) in read::candidates(call, &selector, &prefix, &start) {
@@ -118,17 +124,18 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
         if entry.create_revision > from.until || !selector.matches(key, served) {
             continue;
         }
-        if txn.ops.len() >= MAX_BATCH_OBJECTS || bytes >= MAX_BATCH_BYTES {
-            next = last.map(|last| DeletionCursor {
-                after: last.clone(),
+        if txn.ops.len() >= MAX_BATCH_OBJECTS || batch_bytes >= MAX_BATCH_BYTES {
+            next = last_key.map(|last_key| DeletionCursor {
+                after: last_key.clone(),
                 until: from.until,
             });
             break;
         }
-        last = Some(key);
+
+        last_key = Some(key);
         let old = call.parsed(entry)?;
         run_admission(call, &old, &mut pending)?;
-        let (op, value) = add_deletion(
+        let (op_index, value) = add_deletion(
             call,
             key,
             entry,
@@ -136,23 +143,27 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
             old,
             &mut txn,
         );
-        if op.is_some() {
+        if op_index.is_some() {
             txn.compares.push(Compare {
                 key: key.clone(),
                 expect: Condition::Revision(entry.mod_revision),
             });
         }
-        bytes += key.len() * 2 + value.bytes.len();
-        objects.push((op, value));
+
+        // The transaction contains the key twice: in the precondition and in the operation.
+        batch_bytes += key.len() * 2 + value.bytes.len();
+        objects.push((op_index, value));
         if options.dry_run {
             // A dry run writes nothing, so its size is not limited.
             txn = Txn::default();
-            bytes = 0;
+            batch_bytes = 0;
         }
     }
+
     if !pending.is_empty() {
         return Err(PlanError::NeedsWebhooks(WebhookCalls { calls: pending }));
     }
+
     let objects = convert_for_response(call, objects)?;
     let response = BatchResponse {
         objects,
@@ -168,6 +179,8 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
             headers: Vec::new(),
         })));
     }
+
+    // The whole collection fits into one transaction.
     let finish = move |revisions: &[u64]| {
         let mut deleted = DeletedObjects::default();
         response.record(revisions, &mut deleted);
