@@ -1,5 +1,5 @@
-//! Backup files: the complete state at one revision, and metadata such as certificates and keys. Encrypted with a
-//! separate key.
+//! Backup files: the complete state at one revision, and metadata such as certificates and keys.
+//! Encrypted with a separate key.
 //!
 //! ```text
 //! backup = header | length u32 | encrypted metadata, tag | checkpoint (crate::checkpoint)
@@ -29,6 +29,7 @@ const MAX_METADATA_BYTES: u32 = 1 << 20;
 
 /// Encodes a backup file, one chunk at a time.
 pub struct BackupEncoder {
+    /// Header and encrypted metadata; `None` after they were returned as the first chunk.
     start: Option<Vec<u8>>,
     encoder: CheckpointEncoder,
 }
@@ -53,9 +54,9 @@ pub enum BackupError {
 // === impl BackupEncoder ===
 
 impl BackupEncoder {
-    /// Creates a backup of a state, encrypted with this key. `metadata` is any data that the caller needs to restore
-    /// the cluster. `format` is the format version of the state; use [`FORMAT`], unless an older release must read
-    /// the backup.
+    /// Creates a backup of a state, encrypted with this key. `metadata` is any data that the caller
+    /// needs to restore the cluster. `format` is the format version of the state; use [`FORMAT`],
+    /// unless an older release must read the backup.
     ///
     /// # Errors
     /// Returns an error if encryption fails, or if this release cannot write the format version.
@@ -69,16 +70,16 @@ impl BackupEncoder {
         let keys = keys(key);
         let mut rng = ChaCha20Rng::from_seed(seed);
         let (header, cipher) = keys.create(MAGIC, VERSION, 0, &mut rng)?;
+
         let mut encrypted = metadata.to_vec();
         let tag = cipher.seal(0, &MAGIC, &mut encrypted)?;
         encrypted.extend_from_slice(&tag);
+
         let mut start = header.encode().to_vec();
-        start.extend_from_slice(
-            &u32::try_from(encrypted.len())
-                .unwrap_or(u32::MAX)
-                .to_le_bytes(),
-        );
+        let length = u32::try_from(encrypted.len()).unwrap_or(u32::MAX);
+        start.extend_from_slice(&length.to_le_bytes());
         start.extend_from_slice(&encrypted);
+
         Ok(BackupEncoder {
             start: Some(start),
             encoder: CheckpointEncoder::with_version(checkpoint, format, &keys, &mut rng)?,
@@ -110,6 +111,7 @@ pub fn read(
     file.read_exact(&mut head)
         .map_err(|_| BackupError::Truncated)?;
     let cipher = keys.open(&FileHeader::decode(&head, &MAGIC, VERSION)?)?;
+
     let mut length = [0; 4];
     file.read_exact(&mut length)
         .map_err(|_| BackupError::Truncated)?;
@@ -117,14 +119,16 @@ pub fn read(
     if length > MAX_METADATA_BYTES || (length as usize) < TAG_LEN {
         return Err(BackupError::Truncated);
     }
-    let mut encrypted = vec![0; length as usize];
-    file.read_exact(&mut encrypted)
+
+    let mut metadata = vec![0; length as usize];
+    file.read_exact(&mut metadata)
         .map_err(|_| BackupError::Truncated)?;
-    let plain = cipher.open(0, &MAGIC, &mut encrypted)?;
-    encrypted.truncate(plain);
+    let plaintext_len = cipher.open(0, &MAGIC, &mut metadata)?;
+    metadata.truncate(plaintext_len);
+
     let mut rest = FileTail::new(file)?;
     let (_, checkpoint) = checkpoint::read(&mut rest, &keys).map_err(BackupError::Damaged)?;
-    Ok((encrypted, checkpoint))
+    Ok((metadata, checkpoint))
 }
 
 fn keys(key: [u8; 32]) -> EncryptionKeys {
@@ -139,12 +143,12 @@ struct FileTail<F> {
 
 impl<F: Seek> FileTail<F> {
     fn new(mut file: F) -> std::io::Result<Self> {
-        let at = file.stream_position()?;
+        let position = file.stream_position()?;
         let end = file.seek(SeekFrom::End(0))?;
-        file.seek(SeekFrom::Start(at))?;
+        file.seek(SeekFrom::Start(position))?;
         Ok(FileTail {
             file,
-            length: end.saturating_sub(at),
+            length: end.saturating_sub(position),
         })
     }
 }

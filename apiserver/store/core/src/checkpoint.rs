@@ -1,4 +1,5 @@
-//! Checkpoint files: the complete state at one log index, in encrypted blocks, written and read as a stream.
+//! Checkpoint files: the complete state at one log index, in encrypted blocks, written and read as
+//! a stream.
 //!
 //! ```text
 //! checkpoint = header (crypt::HEADER_LEN bytes, number = applied index), block*
@@ -6,8 +7,9 @@
 //! chunk      = 1, metadata   |   2, objects   |   2, objects, 3
 //! ```
 //!
-//! The nonce of a block is its number. The last block has an end marker, so a truncated file is detected. To send a
-//! snapshot to another member, the chunks are sent unencrypted; the receiver encrypts them with its own key.
+//! The nonce of a block is its number. The last block has an end marker, so a truncated file is
+//! detected. A snapshot for another member consists of the chunks without this encryption, and the
+//! receiver encrypts them with its own key.
 
 mod chunks;
 mod reader;
@@ -33,16 +35,19 @@ pub use receiver::{ReceivedSnapshot, SnapshotReceiver};
 pub const MAGIC: [u8; 8] = *b"ORLOPCKP";
 /// Format version that this code writes.
 pub const VERSION: u32 = 2;
-/// Oldest format version that this code can read and write. A release that raises [`VERSION`] must still write the
-/// previous one, for a downgrade.
+/// Oldest format version that this code can read and write. A release that raises [`VERSION`] must
+/// still write the previous version, for a downgrade.
 pub const MIN_VERSION: u32 = 2;
 
 /// A chunk ends when it has at least this size.
 const BLOCK: usize = 256 << 10;
+/// Size of the length and the checksum at the start of each block.
+const BLOCK_HEADER_LEN: usize = 8;
 /// Bytes written between two syncs.
 const SYNC_EVERY: usize = 4 << 20;
 
-/// Contents of a checkpoint: the state and the Raft membership at one log index. Cheap to create and to clone.
+/// Contents of a checkpoint: the state and the Raft membership at one log index. Cheap to create
+/// and to clone.
 #[derive(Clone, Debug, Default)]
 pub struct CheckpointData {
     /// Last applied log entry.
@@ -53,8 +58,8 @@ pub struct CheckpointData {
     pub sessions: BTreeMap<u64, ClientSession>,
     /// Names and addresses of the members, and the ids of removed members.
     pub members: Membership,
-    /// Whether the leader sent this checkpoint. Then the older log of this member may contain entries that were never
-    /// committed.
+    /// Whether the leader sent this checkpoint. Then the older log of this member may contain
+    /// entries that were never committed.
     pub from_leader: bool,
     /// Live keys and values.
     pub snapshot: Snapshot,
@@ -97,6 +102,7 @@ pub struct CheckpointEncoder {
 struct BlockEncryptor {
     cipher: FileCipher,
     header: FileHeader,
+    /// Number of the next block.
     block: u64,
 }
 
@@ -113,6 +119,9 @@ impl CheckpointData {
 
 impl CheckpointEncoder {
     /// Creates an encoder that encrypts with the active key.
+    ///
+    /// # Errors
+    /// Returns an error if the cipher cannot be initialized.
     pub fn new(
         checkpoint: CheckpointData,
         keys: &EncryptionKeys,
@@ -138,6 +147,7 @@ impl CheckpointEncoder {
                 newest: VERSION,
             });
         }
+
         let encryptor = BlockEncryptor::new(checkpoint.applied.index, version, keys, rng)?;
         Ok(Self {
             chunks: ChunkEncoder::new(checkpoint),
@@ -146,11 +156,14 @@ impl CheckpointEncoder {
     }
 
     /// Returns the next block, or `None` at the end.
+    ///
+    /// # Errors
+    /// Returns an error if encryption fails.
     pub fn next_block(&mut self) -> Result<Option<Vec<u8>>, CryptError> {
         let start = self.encryptor.start();
-        let at = start.len();
+        let chunk_offset = start.len();
         match self.chunks.next_chunk(start) {
-            Some(block) => Ok(Some(self.encryptor.seal(block, at)?)),
+            Some(block) => Ok(Some(self.encryptor.seal(block, chunk_offset)?)),
             None => Ok(None),
         }
     }
@@ -173,26 +186,31 @@ impl BlockEncryptor {
         })
     }
 
-    /// Returns a buffer with the bytes before the next chunk: the file header, if this is the first block, and room
-    /// for length and checksum.
+    /// Returns a buffer with the bytes before the next chunk: the file header, if this is the first
+    /// block, and room for length and checksum.
     fn start(&self) -> Vec<u8> {
         let mut start = Vec::with_capacity(BLOCK + 4096);
         if self.block == 0 {
             start.extend_from_slice(&self.header.encode());
         }
-        start.extend_from_slice(&[0; 8]);
+        start.extend_from_slice(&[0; BLOCK_HEADER_LEN]);
         start
     }
 
-    /// Encrypts the chunk at offset `at` of a buffer from [`Self::start`].
-    fn seal(&mut self, mut block: Vec<u8>, at: usize) -> Result<Vec<u8>, CryptError> {
-        let tag = self.cipher.seal(self.block, &[], &mut block[at..])?;
+    /// Encrypts the chunk at `chunk_offset` in a buffer from [`Self::start`], and fills in the
+    /// length and the checksum.
+    fn seal(&mut self, mut block: Vec<u8>, chunk_offset: usize) -> Result<Vec<u8>, CryptError> {
+        let tag = self
+            .cipher
+            .seal(self.block, &[], &mut block[chunk_offset..])?;
         block.extend_from_slice(&tag);
         self.block += 1;
-        let len = (block.len() - at) as u32;
-        let crc = crc32fast::hash(&block[at..]);
-        block[at - 8..at - 4].copy_from_slice(&len.to_le_bytes());
-        block[at - 4..at].copy_from_slice(&crc.to_le_bytes());
+
+        let len = (block.len() - chunk_offset) as u32;
+        let crc = crc32fast::hash(&block[chunk_offset..]);
+        let header = &mut block[chunk_offset - BLOCK_HEADER_LEN..chunk_offset];
+        header[..4].copy_from_slice(&len.to_le_bytes());
+        header[4..].copy_from_slice(&crc.to_le_bytes());
         Ok(block)
     }
 }
@@ -200,6 +218,9 @@ impl BlockEncryptor {
 /// Writes a checkpoint to a temporary file, syncs it, renames it and verifies it.
 ///
 /// After success, the log entries and older checkpoints that it covers can be deleted.
+///
+/// # Errors
+/// Returns an error if the file cannot be written, or does not pass the verification.
 pub fn write(
     disk: &dyn Disk,
     keys: &EncryptionKeys,
@@ -212,13 +233,14 @@ pub fn write(
     if disk.list()?.contains(&partial) {
         disk.remove(&partial)?;
     }
+
     let mut encoder = CheckpointEncoder::new(checkpoint, keys, rng)?;
-    let written = write_blocks(disk, &partial, &mut encoder);
-    if let Err(error) = written {
+    if let Err(error) = write_blocks(disk, &partial, &mut encoder) {
         // Free the space. If this fails, the next start removes the file.
         let _ = disk.remove(&partial);
         return Err(error);
     }
+
     disk.rename(&partial, &name)?;
     disk.sync_dir()?;
     verify(&mut *disk.open(&name)?, keys)
@@ -233,7 +255,7 @@ fn write_blocks(
     let mut unsynced = 0;
     while let Some(block) = encoder.next_block()? {
         file.append(&block)?;
-        // Sync often, so that the syncs of the write-ahead log never wait behind a large one.
+        // Sync often, so that the syncs of the write-ahead log never wait behind a large sync.
         unsynced += block.len();
         if unsynced >= SYNC_EVERY {
             file.sync()?;

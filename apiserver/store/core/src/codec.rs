@@ -1,4 +1,8 @@
-//! Binary encoding of log, checkpoints and commands: little-endian integers, varints, length-prefixed bytes.
+//! Binary encoding of log, checkpoints and commands: little-endian integers, varints,
+//! length-prefixed bytes.
+//!
+//! A *varint* is an unsigned LEB128 number: seven bits per byte, the least significant bits first.
+//! The high bit of a byte is set if another byte follows. For example, 300 is `0xac 0x02`.
 
 use bytes::Bytes;
 
@@ -31,7 +35,7 @@ pub enum DecodeError {
     },
 }
 
-/// Encoder.
+/// Encoder that appends values to a buffer.
 #[derive(Debug, Default)]
 pub struct ByteWriter {
     out: Vec<u8>,
@@ -41,7 +45,7 @@ pub struct ByteWriter {
 #[derive(Debug)]
 pub struct ByteReader<'a> {
     data: &'a Bytes,
-    at: usize,
+    position: usize,
 }
 
 // === impl ByteWriter ===
@@ -93,7 +97,9 @@ impl ByteWriter {
     /// Writes a length-prefixed list of varints.
     pub fn numbers(&mut self, numbers: &[u64]) {
         self.varint(numbers.len() as u64);
-        numbers.iter().for_each(|number| self.varint(*number));
+        for number in numbers {
+            self.varint(*number);
+        }
     }
 
     /// Returns the number of bytes written.
@@ -117,22 +123,29 @@ impl ByteWriter {
 impl<'a> ByteReader<'a> {
     /// Creates a reader at the start of `data`.
     pub fn new(data: &'a Bytes) -> Self {
-        Self { data, at: 0 }
+        Self { data, position: 0 }
     }
 
     /// Reads one byte.
+    ///
+    /// # Errors
+    /// Returns an error if no data remains.
     pub fn u8(&mut self) -> Result<u8, DecodeError> {
-        let byte = *self.data.get(self.at).ok_or(DecodeError::Truncated)?;
-        self.at += 1;
+        let byte = *self.data.get(self.position).ok_or(DecodeError::Truncated)?;
+        self.position += 1;
         Ok(byte)
     }
 
     /// Reads a varint.
+    ///
+    /// # Errors
+    /// Returns an error if the data is truncated, or the number has more than 64 bits.
     pub fn varint(&mut self) -> Result<u64, DecodeError> {
         let mut value = 0u64;
         for shift in (0..64).step_by(7) {
             let byte = self.u8()?;
             let part = u64::from(byte & 0x7f);
+            // The tenth byte has room for only one bit.
             if shift == 63 && part > 1 {
                 return Err(DecodeError::Range);
             }
@@ -145,6 +158,9 @@ impl<'a> ByteReader<'a> {
     }
 
     /// Reads an optional varint.
+    ///
+    /// # Errors
+    /// Returns an error if the tag is neither 0 nor 1, or the varint is invalid.
     pub fn optional(&mut self) -> Result<Option<u64>, DecodeError> {
         match self.u8()? {
             0 => Ok(None),
@@ -153,28 +169,36 @@ impl<'a> ByteReader<'a> {
         }
     }
 
-    /// Reads the length of a list whose items take at least `min_size` bytes each. Rejects lengths that the remaining
-    /// data cannot contain, so that corrupt data cannot cause a large allocation.
+    /// Reads the length of a list whose items take at least `min_size` bytes each. Rejects lengths
+    /// that the remaining data cannot contain, so that corrupt data cannot cause a large
+    /// allocation.
+    ///
+    /// # Errors
+    /// Returns an error if the length is invalid, or too large for the remaining data.
     pub fn count(&mut self, min_size: usize) -> Result<usize, DecodeError> {
         let count = usize::try_from(self.varint()?).map_err(|_| DecodeError::Range)?;
-        if count
-            .checked_mul(min_size.max(1))
-            .is_none_or(|bytes| bytes > self.left())
-        {
+        let min_bytes = count.checked_mul(min_size.max(1));
+        if min_bytes.is_none_or(|bytes| bytes > self.left()) {
             return Err(DecodeError::Truncated);
         }
         Ok(count)
     }
 
     /// Reads length-prefixed bytes.
+    ///
+    /// # Errors
+    /// Returns an error if the length is invalid, or the data is truncated.
     pub fn bytes(&mut self) -> Result<Bytes, DecodeError> {
         let count = self.count(1)?;
-        let bytes = self.data.slice(self.at..self.at + count);
-        self.at += count;
+        let bytes = self.data.slice(self.position..self.position + count);
+        self.position += count;
         Ok(bytes)
     }
 
     /// Reads a length-prefixed list of varints.
+    ///
+    /// # Errors
+    /// Returns an error if a varint is invalid, or the data is truncated.
     pub fn numbers(&mut self) -> Result<Vec<u64>, DecodeError> {
         let count = self.count(1)?;
         (0..count).map(|_| self.varint()).collect()
@@ -182,9 +206,12 @@ impl<'a> ByteReader<'a> {
 
     /// Returns the number of remaining bytes.
     pub fn left(&self) -> usize {
-        self.data.len() - self.at
+        self.data.len() - self.position
     }
 
+    /// Checks that all data was read.
+    ///
+    /// # Errors
     /// Returns an error if data remains.
     pub fn end(&self) -> Result<(), DecodeError> {
         match self.left() {

@@ -9,7 +9,8 @@ use crate::txn::{Compare, Condition, Op, Txn, Value};
 /// Format version that this code writes.
 pub const FORMAT: u8 = 2;
 
-/// Data of one Raft entry. A command is applied at most once, even if it is in the log several times.
+/// Data of one Raft entry. A command is applied at most once, even if it is in the log several
+/// times.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Command {
     /// Unique id of the command.
@@ -34,11 +35,13 @@ pub struct ProposalId {
 pub enum RaftRequest {
     /// Client transaction.
     Txn(Txn),
-    /// Deletes expired keys, each only if its revision is still the given one.
+    /// Deletes expired keys. Each key comes with a revision, and is deleted only if it was not
+    /// written since.
     ExpireKeys(Vec<(Bytes, u64)>),
     /// Sets the name and address of the proposing member.
     SetMemberInfo(Member),
-    /// Asks all members to report the hash of their state at this log entry, for the corruption check.
+    /// Asks all members to report the hash of their state at this log entry, for the corruption
+    /// check.
     ComputeHash,
     /// Reports the state hash of the proposing member.
     ReportHash {
@@ -49,31 +52,44 @@ pub enum RaftRequest {
     },
 }
 
+// Tags of the variants of `RaftRequest`.
 const TXN: u8 = 1;
-const EXPIRE: u8 = 2;
-const DESCRIBE: u8 = 3;
-const MARK: u8 = 4;
-const REPORT: u8 = 5;
+const EXPIRE_KEYS: u8 = 2;
+const SET_MEMBER_INFO: u8 = 3;
+const COMPUTE_HASH: u8 = 4;
+const REPORT_HASH: u8 = 5;
+
+// Tags of the variants of `Condition`.
 const ABSENT: u8 = 0;
 const PRESENT: u8 = 1;
 const REVISION: u8 = 2;
+
+// Tags of the variants of `Op`.
 const PUT: u8 = 0;
 const DELETE: u8 = 1;
 
 /// Encodes a command as the data of one Raft entry.
 pub fn encode(command: &Command) -> Vec<u8> {
-    let size: usize = command.requests.iter().map(|body| body.size() + 16).sum();
+    let size: usize = command
+        .requests
+        .iter()
+        .map(|request| request.size() + 16)
+        .sum();
     let mut out = ByteWriter::with_capacity(size + 48);
+
     out.u8(FORMAT);
     encode_id(&mut out, command.origin);
     out.varint(command.requests.len() as u64);
-    for body in &command.requests {
-        encode_request(&mut out, body);
+    for request in &command.requests {
+        encode_request(&mut out, request);
     }
     out.finish()
 }
 
 /// Decodes the data of a Raft entry; keys and values are slices of `data`.
+///
+/// # Errors
+/// Returns an error if the data is malformed, or has another format version.
 pub fn decode(data: &Bytes) -> Result<Command, DecodeError> {
     let mut input = ByteReader::new(data);
     let format = input.u8()?;
@@ -106,14 +122,14 @@ fn decode_id(input: &mut ByteReader<'_>) -> Result<ProposalId, DecodeError> {
     })
 }
 
-fn encode_request(out: &mut ByteWriter, body: &RaftRequest) {
-    match body {
+fn encode_request(out: &mut ByteWriter, request: &RaftRequest) {
+    match request {
         RaftRequest::Txn(txn) => {
             out.u8(TXN);
             encode_txn(out, txn);
         }
         RaftRequest::ExpireKeys(keys) => {
-            out.u8(EXPIRE);
+            out.u8(EXPIRE_KEYS);
             out.varint(keys.len() as u64);
             for (key, revision) in keys {
                 out.bytes(key);
@@ -121,12 +137,12 @@ fn encode_request(out: &mut ByteWriter, body: &RaftRequest) {
             }
         }
         RaftRequest::SetMemberInfo(member) => {
-            out.u8(DESCRIBE);
+            out.u8(SET_MEMBER_INFO);
             member.encode(out);
         }
-        RaftRequest::ComputeHash => out.u8(MARK),
+        RaftRequest::ComputeHash => out.u8(COMPUTE_HASH),
         RaftRequest::ReportHash { check_index, hash } => {
-            out.u8(REPORT);
+            out.u8(REPORT_HASH);
             out.varint(*check_index);
             out.varint(*hash);
         }
@@ -136,14 +152,19 @@ fn encode_request(out: &mut ByteWriter, body: &RaftRequest) {
 fn decode_request(input: &mut ByteReader<'_>) -> Result<RaftRequest, DecodeError> {
     Ok(match input.u8()? {
         TXN => RaftRequest::Txn(decode_txn(input)?),
-        EXPIRE => {
+        EXPIRE_KEYS => {
             let count = input.count(2)?;
-            let keys = (0..count).map(|_| Ok((input.bytes()?, input.varint()?)));
-            RaftRequest::ExpireKeys(keys.collect::<Result<_, DecodeError>>()?)
+            let mut keys = Vec::with_capacity(count);
+            for _ in 0..count {
+                let key = input.bytes()?;
+                let revision = input.varint()?;
+                keys.push((key, revision));
+            }
+            RaftRequest::ExpireKeys(keys)
         }
-        DESCRIBE => RaftRequest::SetMemberInfo(Member::decode(input)?),
-        MARK => RaftRequest::ComputeHash,
-        REPORT => RaftRequest::ReportHash {
+        SET_MEMBER_INFO => RaftRequest::SetMemberInfo(Member::decode(input)?),
+        COMPUTE_HASH => RaftRequest::ComputeHash,
+        REPORT_HASH => RaftRequest::ReportHash {
             check_index: input.varint()?,
             hash: input.varint()?,
         },
@@ -164,6 +185,7 @@ fn encode_txn(out: &mut ByteWriter, txn: &Txn) {
             }
         }
     }
+
     out.varint(txn.ops.len() as u64);
     for op in &txn.ops {
         match op {
@@ -199,37 +221,43 @@ fn decode_txn(input: &mut ByteReader<'_>) -> Result<Txn, DecodeError> {
         };
         compares.push(Compare { key, expect });
     }
+
     let count = input.count(2)?;
     let mut ops = Vec::with_capacity(count);
     for _ in 0..count {
-        ops.push(match input.u8()? {
-            PUT => {
-                let key = input.bytes()?;
-                let bytes = input.bytes()?;
-                let revision_offset = input.optional()?.map(|at| at as u32);
-                let expires_at_ms = input.optional()?.map(|ms| ms as i64);
-                Op::Put {
-                    key,
-                    value: Value {
-                        bytes,
-                        revision_offset,
-                    },
-                    expires_at_ms,
-                }
-            }
-            DELETE => Op::Delete {
-                key: input.bytes()?,
-            },
-            other => return Err(DecodeError::Tag { found: other }),
-        });
+        ops.push(decode_op(input)?);
     }
     Ok(Txn { compares, ops })
+}
+
+fn decode_op(input: &mut ByteReader<'_>) -> Result<Op, DecodeError> {
+    match input.u8()? {
+        PUT => {
+            let key = input.bytes()?;
+            let bytes = input.bytes()?;
+            let revision_offset = input.optional()?.map(|offset| offset as u32);
+            let expires_at_ms = input.optional()?.map(|ms| ms as i64);
+            let value = Value {
+                bytes,
+                revision_offset,
+            };
+            Ok(Op::Put {
+                key,
+                value,
+                expires_at_ms,
+            })
+        }
+        DELETE => Ok(Op::Delete {
+            key: input.bytes()?,
+        }),
+        found => Err(DecodeError::Tag { found }),
+    }
 }
 
 // === impl RaftRequest ===
 
 impl RaftRequest {
-    /// Approximate encoded size in bytes.
+    /// Returns the approximate encoded size in bytes.
     pub fn size(&self) -> usize {
         match self {
             Self::Txn(txn) => txn.size(),

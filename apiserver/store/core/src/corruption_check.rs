@@ -1,5 +1,9 @@
-//! Corruption check: members report hashes of their state at the same log index through the log, and each member
-//! compares them.
+//! Detects members whose state differs from the state of the majority.
+//!
+//! 1. The leader proposes a `ComputeHash` entry. Its log index identifies the check.
+//! 2. Each member that applies the entry records the hash of its state, and proposes a `ReportHash`
+//!    entry with that hash.
+//! 3. After each report, a member compares its own hash with the reports of the voters.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +18,7 @@ pub struct CorruptionChecker {
 
 #[derive(Clone, Debug, Default)]
 struct HashReports {
+    /// Hash of this member's state.
     local: u64,
     /// Hash by member.
     reports: BTreeMap<u64, u64>,
@@ -66,15 +71,17 @@ impl CorruptionChecker {
         let Some(check) = self.checks.get(&index) else {
             return HashCheckResult::Pending;
         };
+
         let reported: Vec<u64> = voters
             .iter()
             .filter_map(|voter| check.reports.get(voter).copied())
             .collect();
-        let majority = reported.iter().find(|hash| {
-            let same = reported.iter().filter(|other| other == hash).count();
-            same * 2 > voters.len()
+        let majority_hash = reported.iter().find(|hash| {
+            let votes = reported.iter().filter(|other| other == hash).count();
+            votes * 2 > voters.len()
         });
-        match majority {
+
+        match majority_hash {
             Some(hash) if *hash == check.local => HashCheckResult::Consistent,
             Some(_) => HashCheckResult::Corrupt,
             None if reported.len() == voters.len() && !reported.is_empty() => {

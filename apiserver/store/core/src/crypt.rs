@@ -1,4 +1,11 @@
 //! Encryption at rest. Each file has its own cipher, derived from the key that its header names.
+//!
+//! The cipher is AES-256-GCM. Its key is derived with HMAC-SHA256 from the encryption key, the
+//! magic number of the file type, and a random salt. Nonces therefore have to be unique only within
+//! one file. The header also holds a *key check*, derived in the same way, which tells a wrong key
+//! from damaged data.
+
+use std::ops::Range;
 
 use bytes::Bytes;
 use rand::RngCore;
@@ -10,6 +17,16 @@ use zeroize::Zeroizing;
 pub const HEADER_LEN: usize = 64;
 /// Length of the authentication tag that follows encrypted data.
 pub const TAG_LEN: usize = 16;
+
+// Positions of the fields in a file header. Numbers are little-endian.
+const MAGIC_FIELD: Range<usize> = 0..8;
+const VERSION_FIELD: Range<usize> = 8..12;
+/// CRC-32 of the whole header, calculated with zeros in this field.
+const CHECKSUM_FIELD: Range<usize> = 12..16;
+const KEY_ID_FIELD: Range<usize> = 16..24;
+const NUMBER_FIELD: Range<usize> = 24..32;
+const SALT_FIELD: Range<usize> = 32..48;
+const KEY_CHECK_FIELD: Range<usize> = 48..64;
 
 /// Encryption key with the id that file headers refer to.
 #[derive(Clone, derive_more::Debug)]
@@ -56,7 +73,8 @@ pub enum CryptError {
     Header,
     /// The file was written by a newer release.
     #[error(
-        "unsupported file format version {found} (this version supports up to {known}); use a newer orlop"
+        "unsupported file format version {found} (this version supports up to {known}); use a \
+         newer orlop"
     )]
     Version {
         /// Version in the file header.
@@ -125,17 +143,17 @@ impl EncryptionKey {
 // === impl EncryptionKeys ===
 
 impl EncryptionKeys {
-    /// Creates a key set. New files are encrypted with `active`; files encrypted with a retired key can still be
-    /// read.
+    /// Creates a key set. New files are encrypted with `active`; files encrypted with a retired key
+    /// can still be read.
     pub fn new(active: EncryptionKey, retired: Vec<EncryptionKey>) -> Self {
         Self { active, retired }
     }
 
-    /// Returns a key set with a new active key. The current one becomes a retired key.
+    /// Returns a key set with a new active key. The previous active key is retired.
     pub fn with_active(&self, key: EncryptionKey) -> Self {
         let mut retired = self.retired.clone();
         retired.push(self.active.clone());
-        retired.retain(|old| old.id != key.id);
+        retired.retain(|retired_key| retired_key.id != key.id);
         Self {
             active: key,
             retired,
@@ -148,6 +166,9 @@ impl EncryptionKeys {
     }
 
     /// Returns the header and the cipher of a new file.
+    ///
+    /// # Errors
+    /// Returns an error if the cipher cannot be initialized.
     pub fn create(
         &self,
         magic: [u8; 8],
@@ -158,7 +179,7 @@ impl EncryptionKeys {
         let mut salt = [0; 16];
         rng.fill_bytes(&mut salt);
         let key_id = self.active.id;
-        let check = check(&self.active, &magic, &salt);
+        let check = key_check(&self.active, &magic, &salt);
         let header = FileHeader {
             magic,
             version,
@@ -171,20 +192,24 @@ impl EncryptionKeys {
     }
 
     /// Returns the cipher of an existing file.
+    ///
+    /// # Errors
+    /// Returns an error if the key that the header names is missing, or is not the key that
+    /// encrypted the file.
     pub fn open(&self, header: &FileHeader) -> Result<FileCipher, CryptError> {
         let id = header.key_id;
         let mut keys = std::iter::once(&self.active).chain(&self.retired);
         let key = keys
             .find(|key| key.id == id)
             .ok_or(CryptError::UnknownKey { id })?;
-        if check(key, &header.magic, &header.salt) != header.check {
+        if key_check(key, &header.magic, &header.salt) != header.check {
             return Err(CryptError::WrongKey { id });
         }
         FileCipher::new(key, header)
     }
 }
 
-fn check(key: &EncryptionKey, magic: &[u8; 8], salt: &[u8; 16]) -> [u8; 16] {
+fn key_check(key: &EncryptionKey, magic: &[u8; 8], salt: &[u8; 16]) -> [u8; 16] {
     let mut check = [0; 16];
     check.copy_from_slice(&key.derive(b"orlop key check", magic, salt)[..16]);
     check
@@ -196,49 +221,57 @@ impl FileHeader {
     /// Encodes the header.
     pub fn encode(&self) -> [u8; HEADER_LEN] {
         let mut out = [0; HEADER_LEN];
-        out[..8].copy_from_slice(&self.magic);
-        out[8..12].copy_from_slice(&self.version.to_le_bytes());
-        out[16..24].copy_from_slice(&self.key_id.to_le_bytes());
-        out[24..32].copy_from_slice(&self.number.to_le_bytes());
-        out[32..48].copy_from_slice(&self.salt);
-        out[48..64].copy_from_slice(&self.check);
+        out[MAGIC_FIELD].copy_from_slice(&self.magic);
+        out[VERSION_FIELD].copy_from_slice(&self.version.to_le_bytes());
+        out[KEY_ID_FIELD].copy_from_slice(&self.key_id.to_le_bytes());
+        out[NUMBER_FIELD].copy_from_slice(&self.number.to_le_bytes());
+        out[SALT_FIELD].copy_from_slice(&self.salt);
+        out[KEY_CHECK_FIELD].copy_from_slice(&self.check);
+
         let crc = crc32fast::hash(&out);
-        out[12..16].copy_from_slice(&crc.to_le_bytes());
+        out[CHECKSUM_FIELD].copy_from_slice(&crc.to_le_bytes());
         out
     }
 
-    /// Decodes the header of a file with this magic number. `max_version` is the newest supported version.
+    /// Decodes the header of a file with this magic number. `max_version` is the newest supported
+    /// version.
+    ///
+    /// # Errors
+    /// Returns an error if the header is truncated or corrupt, or has another magic number or a
+    /// newer version.
     pub fn decode(data: &[u8], magic: &[u8; 8], max_version: u32) -> Result<Self, CryptError> {
         let data: &[u8; HEADER_LEN] = data.first_chunk().ok_or(CryptError::Header)?;
-        let mut unsigned = *data;
-        unsigned[12..16].fill(0);
-        let crc = crc32fast::hash(&unsigned).to_le_bytes();
-        if data[..8] != magic[..] || data[12..16] != crc {
+        let mut without_checksum = *data;
+        without_checksum[CHECKSUM_FIELD].fill(0);
+        let crc = crc32fast::hash(&without_checksum).to_le_bytes();
+        if data[MAGIC_FIELD] != magic[..] || data[CHECKSUM_FIELD] != crc {
             return Err(CryptError::Header);
         }
-        let word = |at: usize| le_u64(&data[at..at + 8]);
-        let version = le_u32(&data[8..12]);
+
+        let version = le_u32(&data[VERSION_FIELD]);
         if version > max_version {
             return Err(CryptError::Version {
                 found: version,
                 known: max_version,
             });
         }
+
         let mut header = Self {
             magic: *magic,
             version,
-            key_id: word(16),
-            number: word(24),
+            key_id: le_u64(&data[KEY_ID_FIELD]),
+            number: le_u64(&data[NUMBER_FIELD]),
             salt: [0; 16],
             check: [0; 16],
         };
-        header.salt.copy_from_slice(&data[32..48]);
-        header.check.copy_from_slice(&data[48..64]);
+        header.salt.copy_from_slice(&data[SALT_FIELD]);
+        header.check.copy_from_slice(&data[KEY_CHECK_FIELD]);
         Ok(header)
     }
 }
 
-/// Returns the key id of a file of any type, or `None` if the data does not start with a file header.
+/// Returns the key id of a file of any type, or `None` if the data does not start with a file
+/// header.
 pub fn key_id(data: &[u8]) -> Option<u64> {
     let magic = data.first_chunk()?;
     // Error ignored: this only probes for a header.
@@ -271,8 +304,11 @@ impl FileCipher {
         })
     }
 
-    /// Encrypts `text` in place and returns the tag, which must follow the encrypted data. `context` is
-    /// authenticated, but not encrypted.
+    /// Encrypts `text` in place and returns the tag, which must follow the encrypted data.
+    /// `context` is authenticated, but not encrypted.
+    ///
+    /// # Errors
+    /// Returns an error if `text` is too long for the cipher.
     pub fn seal(
         &self,
         number: u64,
@@ -289,6 +325,9 @@ impl FileCipher {
     }
 
     /// Decrypts data with its tag in place. Returns the length of the plaintext.
+    ///
+    /// # Errors
+    /// Returns an error if the data, `number` or `context` differs from what was sealed.
     pub fn open(
         &self,
         number: u64,
@@ -304,6 +343,9 @@ impl FileCipher {
     }
 
     /// Decrypts owned data with its tag.
+    ///
+    /// # Errors
+    /// Returns an error if the data, `number` or `context` differs from what was sealed.
     pub fn open_owned(
         &self,
         number: u64,

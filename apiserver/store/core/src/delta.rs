@@ -1,13 +1,14 @@
-//! Delta compression of values: an event stores the replaced value as a delta to the new value, because most updates
-//! change little. A packed value is a delta to the value of another key.
+//! Delta compression of values: an event stores the replaced value as a delta to the new value,
+//! because most updates change little. A packed value is a delta to the value of another key.
 //!
-//! A delta is an [LZ4 block](https://github.com/lz4/lz4/blob/dev/doc/lz4_Block_format.md) with the other value as its
-//! dictionary. It is fast to create, and works for any content.
+//! A delta is an [LZ4 block](https://github.com/lz4/lz4/blob/dev/doc/lz4_Block_format.md) with the
+//! other value as its dictionary. It is fast to create, and works for any content.
 
 use bytes::Bytes;
 use lz4_flex::block::{compress_into_with_dict, decompress_with_dict, get_maximum_output_size};
 
-/// Maximum size of both values: the window of LZ4. For larger values, a delta takes long and saves little.
+/// Maximum size of both values: the window of LZ4. For larger values, a delta takes long and saves
+/// little.
 const MAX_VALUE_BYTES: usize = 64 << 10;
 
 /// Delta from a base value to another value.
@@ -20,18 +21,22 @@ pub(crate) struct Delta {
 // === impl Delta ===
 
 impl Delta {
-    /// Returns the delta from `base` to `value`, or `None` if it is not much smaller than the value.
+    /// Returns the delta from `base` to `value`, or `None` if it is not much smaller than the
+    /// value.
     pub(crate) fn diff(value: &[u8], base: &[u8]) -> Option<Self> {
         if value.len().max(base.len()) > MAX_VALUE_BYTES {
             return None;
         }
         let length = u32::try_from(value.len()).ok()?;
 
-        // The block is copied. Shrinking the buffer would leave a gap after each delta, which glibc's allocator keeps
-        // for as long as the delta lives.
+        // The block is copied. Shrinking the buffer would leave a gap after each delta, which
+        // glibc's allocator keeps for as long as the delta lives.
         let mut buffer = vec![0; get_maximum_output_size(value.len())];
         let size = compress_into_with_dict(value, &mut buffer, base).ok()?;
-        (size < value.len() / 2).then(|| Self {
+        if size >= value.len() / 2 {
+            return None;
+        }
+        Some(Self {
             block: buffer[..size].into(),
             length,
         })

@@ -46,7 +46,8 @@ pub(crate) struct PreviousMeta {
 // === impl KvEvent ===
 
 impl KvEvent {
-    /// Creates an event for tests of event consumers. [`EventHistory`](crate::history::EventHistory) cannot undo it.
+    /// Creates an event for tests of event consumers.
+    /// [`EventHistory`](crate::history::EventHistory) cannot undo it.
     pub fn for_tests(revision: u64, key: impl Into<Bytes>, change: KvChange) -> Self {
         Self {
             revision,
@@ -56,7 +57,7 @@ impl KvEvent {
         }
     }
 
-    /// Returns the value before the change.
+    /// Returns the value before the change, or `None` if the change created the key.
     pub fn previous(&self) -> Option<&Bytes> {
         match &self.change {
             KvChange::Put { previous, .. } => previous.as_ref(),

@@ -1,5 +1,5 @@
-//! Creates the initial state of a new cluster from an existing state: from a backup, or from the last member of a
-//! cluster that has lost its quorum (as `etcd --force-new-cluster`).
+//! Creates the initial state of a new cluster from an existing state: from a backup, or from the
+//! last member of a cluster that has lost its quorum (as `etcd --force-new-cluster`).
 
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, EntryType};
@@ -10,8 +10,9 @@ use crate::membership::{ConfChangeContext, Member, Membership};
 use crate::recovery::{INITIAL_POSITION, RecoveredState};
 use crate::state::LogPosition;
 
-/// The new cluster continues at a revision this much higher than the old one. Watches from before then get an error
-/// that their revision was compacted, instead of different events with the same revisions.
+/// The new cluster continues at a revision this much higher than the last revision of the old
+/// cluster. Earlier watches then receive an error that their revision was compacted, instead of
+/// different events with the same revisions.
 pub const REVISION_BUMP: u64 = 1_000_000_000;
 
 /// A log entry cannot be applied.
@@ -24,8 +25,11 @@ pub struct ReplayError {
     pub reason: String,
 }
 
-/// Applies a member's complete log and returns the resulting state. Its last entries may never have been committed;
-/// without the other members this cannot be known.
+/// Applies a member's complete log and returns the resulting state. Its last entries may never have
+/// been committed; without the other members this cannot be known.
+///
+/// # Errors
+/// Returns an error if a log entry cannot be decoded.
 pub fn replay(recovered: RecoveredState) -> Result<CheckpointData, ReplayError> {
     let RecoveredState {
         checkpoint,
@@ -34,12 +38,12 @@ pub fn replay(recovered: RecoveredState) -> Result<CheckpointData, ReplayError> 
     } = recovered;
     let conf_state = checkpoint.conf_state.clone();
     let mut state = checkpoint.into_state();
-    for entry in entries
-        .iter()
-        .filter(|entry| entry.index > state.applied().index)
-        .cloned()
-        .collect::<Vec<_>>()
-    {
+
+    let checkpoint_index = state.applied().index;
+    for entry in entries {
+        if entry.index <= checkpoint_index {
+            continue;
+        }
         if entry.entry_type == EntryType::EntryConfChange {
             change_members(&mut state.members, &entry.data).map_err(|error| ReplayError {
                 index: entry.index,
@@ -58,6 +62,7 @@ pub fn replay(recovered: RecoveredState) -> Result<CheckpointData, ReplayError> 
             term: entry.term,
         });
     }
+
     Ok(CheckpointData {
         applied: state.applied(),
         conf_state,
@@ -68,7 +73,8 @@ pub fn replay(recovered: RecoveredState) -> Result<CheckpointData, ReplayError> 
     })
 }
 
-/// Applies a membership change. The new cluster must know all former members, to refuse them and not to reuse their ids.
+/// Applies a membership change. The new cluster must know all former members, to refuse them and
+/// not to reuse their ids.
 fn change_members(members: &mut Membership, data: &[u8]) -> Result<(), Box<dyn std::error::Error>> {
     let change = ConfChange::parse_from_bytes(data)?;
     let id = change.node_id;
@@ -83,15 +89,17 @@ fn change_members(members: &mut Membership, data: &[u8]) -> Result<(), Box<dyn s
     Ok(())
 }
 
-/// Returns the initial state of a new cluster with the same objects, whose only member is `id`. All other members
-/// count as removed.
+/// Returns the initial state of a new cluster with the same objects, whose only member is `id`. All
+/// other members count as removed.
 pub fn force_new_cluster(checkpoint: CheckpointData, id: u64, member: Member) -> CheckpointData {
     let Membership { known, mut removed } = checkpoint.members;
     removed.extend(known.into_keys());
     removed.remove(&id);
+
     let mut snapshot = checkpoint.snapshot;
     snapshot.revision += REVISION_BUMP;
     snapshot.compacted_revision = snapshot.revision;
+
     CheckpointData {
         applied: INITIAL_POSITION,
         conf_state: ConfState {
@@ -115,7 +123,7 @@ mod tests {
 
     #[test]
     fn changes_of_the_members_since_the_checkpoint_count() {
-        let mut members = Membership::of(&[1, 2]);
+        let mut members = Membership::from_ids(&[1, 2]);
         let member = Member {
             name: "s3".to_owned(),
             address: "10.0.0.3:6443".to_owned(),
@@ -147,7 +155,7 @@ mod tests {
         let snapshot = Snapshot::for_tests([("a", "1"), ("b", "2")]);
         let hash = snapshot.hash();
         let revision = snapshot.revision();
-        let members = Membership::of(&[1, 2, 3]);
+        let members = Membership::from_ids(&[1, 2, 3]);
         let before = CheckpointData {
             applied: LogPosition { index: 77, term: 5 },
             members,

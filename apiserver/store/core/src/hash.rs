@@ -1,4 +1,7 @@
 //! State hash: the sum of the hashes of all live entries, so each write updates it cheaply.
+//!
+//! The hash detects accidental differences, and is not cryptographic. Checkpoints store it and
+//! members compare it, so its values must never change.
 
 const SEEDS: [u64; 3] = [
     0x9e37_79b9_7f4a_7c15,
@@ -8,19 +11,19 @@ const SEEDS: [u64; 3] = [
 
 /// Returns the hash of one live entry. The state hash is the wrapping sum over all entries.
 pub fn entry(key: &[u8], revision: u64, value: &[u8]) -> u64 {
-    let mut hash = bytes(fold(SEEDS[0] ^ revision, SEEDS[1]), key);
-    hash = bytes(hash, value);
+    let mut hash = hash_bytes(fold(SEEDS[0] ^ revision, SEEDS[1]), key);
+    hash = hash_bytes(hash, value);
     fold(hash ^ SEEDS[2], SEEDS[0] ^ revision)
 }
 
-fn bytes(seed: u64, data: &[u8]) -> u64 {
+/// Mixes `data` into a hash, 16 bytes at a time.
+fn hash_bytes(seed: u64, data: &[u8]) -> u64 {
     let mut hash = fold(seed ^ data.len() as u64, SEEDS[1]);
     let (chunks, rest) = data.as_chunks::<16>();
     for chunk in chunks {
-        hash = fold(
-            word(&chunk[..8]) ^ SEEDS[1] ^ hash,
-            word(&chunk[8..]) ^ SEEDS[2],
-        ) ^ hash.rotate_left(23);
+        let low = word(&chunk[..8]) ^ SEEDS[1] ^ hash;
+        let high = word(&chunk[8..]) ^ SEEDS[2];
+        hash = fold(low, high) ^ hash.rotate_left(23);
     }
     for part in rest.chunks(8) {
         hash =
@@ -29,6 +32,7 @@ fn bytes(seed: u64, data: &[u8]) -> u64 {
     hash
 }
 
+/// Decodes up to eight bytes as a little-endian number.
 fn word(part: &[u8]) -> u64 {
     let mut word = [0; 8];
     word[..part.len()].copy_from_slice(part);

@@ -1,8 +1,9 @@
-//! Recent events, for watches and paged lists. Compaction drops the oldest ones, by size and age.
+//! Recent events, for watches and paged lists. Compaction drops the oldest events, by size and age.
 //!
-//! Objects such as Leases and pod statuses are rewritten all the time, so full copies of each version would be large.
-//! Therefore only the newest value is stored (in the live state); each event keeps a delta to the value it replaced.
-//! Older values are rebuilt from newest to oldest when a reader needs them.
+//! Objects such as Leases and pod statuses are rewritten all the time, so full copies of each
+//! version would be large. Therefore only the newest value is stored (in the live state); each
+//! event keeps a delta to the value it replaced. Older values are rebuilt from newest to oldest
+//! when a reader needs them.
 
 mod rewind;
 
@@ -16,13 +17,14 @@ use crate::delta::Delta;
 use crate::event::{KvChange, KvEvent, PreviousMeta};
 use crate::snapshot::{KeyValue, Snapshot};
 
-/// Number of slots for events up to which unused ones are kept.
+/// Capacity, in events, below which the queue is never shrunk.
 const MIN_CAPACITY: usize = 256;
 
-/// Limits of the event history. When one is exceeded, the oldest events are dropped.
+/// Limits of the event history. When a limit is exceeded, the oldest events are dropped.
 #[derive(Clone, Copy, Debug)]
 pub struct HistoryLimits {
-    /// Maximum memory of the events in bytes. A large store has more: see [`EventHistory::set_data_bytes`].
+    /// Maximum memory of the events in bytes. A large store has more: see
+    /// [`EventHistory::set_data_bytes`].
     pub bytes: usize,
     /// Maximum age of an event in milliseconds.
     pub age_ms: i64,
@@ -95,7 +97,7 @@ struct DeltaEvent {
 /// New value of an event. For a deletion: the last value, with the revision of the deletion.
 #[derive(Clone, Debug)]
 enum NewValue {
-    /// The value itself, of a deletion.
+    /// The value itself. Only deletions need this, because their value is not live.
     Inline(Bytes),
     /// Still live, with this length. A reference to it would keep it in memory after it was packed.
     Live { length: usize },
@@ -114,6 +116,8 @@ impl Default for HistoryLimits {
     }
 }
 
+// === impl EventHistory ===
+
 impl EventHistory {
     /// Creates an empty history that starts after `revision`.
     pub fn new(revision: u64, limits: HistoryLimits) -> Self {
@@ -131,8 +135,9 @@ impl EventHistory {
         self.compacted_revision
     }
 
-    /// Sets the size of the live keys and values. The events may have a quarter of it, if that is above the limit:
-    /// a list of a large store takes longer, and must end before its revision is compacted.
+    /// Sets the size of the live keys and values. The events may use a quarter of that size, even
+    /// if this exceeds the limit: a list of a large store takes longer, and must end before its
+    /// revision is compacted.
     pub fn set_data_bytes(&mut self, bytes: u64) {
         self.data_bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
     }
@@ -158,14 +163,15 @@ impl EventHistory {
     /// Compacts the history: drops events beyond the limits.
     pub fn trim(&mut self, now_ms: i64) {
         let max_bytes = self.limits.bytes.max(self.data_bytes / 4);
-        while let Some((at, stored)) = self.events.front() {
-            if self.bytes <= max_bytes && now_ms.saturating_sub(*at) <= self.limits.age_ms {
+        while let Some((time_ms, stored)) = self.events.front() {
+            if self.bytes <= max_bytes && now_ms.saturating_sub(*time_ms) <= self.limits.age_ms {
                 break;
             }
             self.bytes -= stored.size();
             self.compacted_revision += 1;
             self.events.pop_front();
         }
+
         // After a burst of writes, the empty slots would keep megabytes.
         if self.events.capacity() > MIN_CAPACITY.max(4 * self.events.len()) {
             self.events.shrink_to(2 * self.events.len());
@@ -173,11 +179,18 @@ impl EventHistory {
     }
 
     /// Returns the events after `revision`.
+    ///
+    /// # Errors
+    /// Returns an error if `revision` was compacted.
     pub fn since(&self, revision: u64) -> Result<EventSlice, CompactedError> {
         self.since_matching(revision, |_| true)
     }
 
-    /// Returns the events after `revision` whose keys match. Events of other keys are neither copied nor rebuilt.
+    /// Returns the events after `revision` whose keys match. Events of other keys are neither
+    /// copied nor rebuilt.
+    ///
+    /// # Errors
+    /// Returns an error if `revision` was compacted.
     pub fn since_matching(
         &self,
         revision: u64,
@@ -187,48 +200,54 @@ impl EventHistory {
         Ok(self.slice(first, self.events.len(), matches))
     }
 
-    /// Returns the events that lead from revision `to` to the later revision `from`.
-    pub fn between(&self, to: u64, from: u64) -> Result<EventSlice, CompactedError> {
-        let first = self.offset(to)?;
-        let end = self.offset(from)?;
+    /// Returns the events that lead from revision `older` to revision `newer`.
+    ///
+    /// # Errors
+    /// Returns an error if either revision was compacted.
+    pub fn between(&self, older: u64, newer: u64) -> Result<EventSlice, CompactedError> {
+        let first = self.offset(older)?;
+        let end = self.offset(newer)?;
         Ok(self.slice(first.min(end), end, |_| true))
     }
 
-    /// Values are rebuilt only from later events of the same key, so the filter drops nothing that is needed.
+    /// Returns the matching events at the offsets `first..end`, with all later matching events.
+    ///
+    /// Values are rebuilt only from later events of the same key, so the filter drops nothing that
+    /// is needed.
     fn slice(&self, first: usize, end: usize, matches: impl Fn(&[u8]) -> bool) -> EventSlice {
-        let revision = |at: usize| self.compacted_revision + 1 + at as u64;
-        let stored = (first..)
-            .zip(self.events.range(first..))
-            .filter(|(_, (_, stored))| matches(stored.key()));
+        let revision = |offset: usize| self.compacted_revision + 1 + offset as u64;
+        let mut stored = Vec::new();
+        for (offset, (_, event)) in (first..).zip(self.events.range(first..)) {
+            if matches(event.key()) {
+                stored.push((revision(offset), event.clone()));
+            }
+        }
         EventSlice {
             revisions: revision(first)..revision(end),
-            stored: stored
-                .map(|(at, (_, stored))| (revision(at), stored.clone()))
-                .collect(),
+            stored,
         }
     }
 
+    /// Returns the offset in `events` of the first event after `revision`.
     fn offset(&self, revision: u64) -> Result<usize, CompactedError> {
-        let later = revision
-            .checked_sub(self.compacted_revision)
-            .ok_or(CompactedError {
+        if revision < self.compacted_revision {
+            return Err(CompactedError {
                 requested: revision,
                 oldest: self.compacted_revision,
-            })?;
-        Ok(usize::try_from(later)
-            .unwrap_or(usize::MAX)
-            .min(self.events.len()))
+            });
+        }
+        let offset = usize::try_from(revision - self.compacted_revision).unwrap_or(usize::MAX);
+        Ok(offset.min(self.events.len()))
     }
 
-    /// Drops the value of the event at `revision`: the newest event contains it as its previous value.
+    /// Drops the value of the event at `revision`: the newest event contains it as its previous
+    /// value.
     fn drop_value(&mut self, revision: u64) {
-        let Some(at) = revision
-            .checked_sub(self.compacted_revision + 1)
-            .and_then(|at| usize::try_from(at).ok())
-        else {
+        if revision <= self.compacted_revision {
             return;
-        };
-        let Some((_, stored)) = self.events.get_mut(at) else {
+        }
+        let offset = usize::try_from(revision - self.compacted_revision - 1).unwrap_or(usize::MAX);
+        let Some((_, stored)) = self.events.get_mut(offset) else {
             return;
         };
         self.bytes -= stored.size();
@@ -240,16 +259,17 @@ impl EventHistory {
 // === impl EventSlice ===
 
 impl EventSlice {
-    /// Returns about how much memory the rebuilt values of [`Self::events`] need. This can be much more than the
-    /// history itself, if large objects had small changes.
+    /// Returns about how much memory the rebuilt values of [`Self::events`] need. This can be much
+    /// more than the history itself, if large objects had small changes.
     pub fn rebuilt_bytes(&self, live: &Snapshot) -> usize {
-        let unpacked = |key: &Bytes| {
+        let unpacked_len = |key: &Bytes| {
             live.get(key)
                 .filter(|entry| entry.stored().is_packed())
                 .map_or(0, KeyValue::value_len)
         };
+
         let rebuilt = self.stored.iter().map(|(_, stored)| match stored {
-            StoredEvent::Created { key, .. } => unpacked(key),
+            StoredEvent::Created { key, .. } => unpacked_len(key),
             StoredEvent::CreatedThenReplaced { .. } | StoredEvent::Full(_) => 0,
             StoredEvent::Packed(packed) => match &packed.written {
                 NewValue::Inline(value) => value.len(),
@@ -260,11 +280,13 @@ impl EventSlice {
         rebuilt.sum()
     }
 
-    /// Returns the events, oldest first. `live` must be the state at the time when this slice was created.
+    /// Returns the events, oldest first. `live` must be the state at the time when this slice was
+    /// created.
     pub fn events(self, live: &Snapshot) -> Vec<Arc<KvEvent>> {
         if self.revisions.is_empty() {
             return Vec::new();
         }
+
         // Values of the requested events, found as the previous values of later events.
         let mut replaced: BTreeMap<u64, Bytes> = BTreeMap::new();
         let mut events = Vec::new();
@@ -276,6 +298,7 @@ impl EventSlice {
             if !is_requested && replaced_revision.is_none() {
                 continue;
             }
+
             let event = stored.event(*revision, live, &mut replaced);
             if let (Some(revision), Some(previous)) = (replaced_revision, event.previous()) {
                 replaced.insert(revision, previous.clone());
@@ -284,6 +307,7 @@ impl EventSlice {
                 events.push(event);
             }
         }
+
         events.reverse();
         events
     }
@@ -322,22 +346,26 @@ impl StoredEvent {
                 };
             }
         };
-        match event.previous_meta.zip(Delta::diff(previous, written)) {
-            None => Self::Full(event.clone()),
-            Some((previous_meta, delta)) => Self::Packed(Arc::new(DeltaEvent {
-                key: event.key.clone(),
-                written: if is_deletion {
-                    NewValue::Inline(written.clone())
-                } else {
-                    NewValue::Live {
-                        length: written.len(),
-                    }
-                },
-                previous_meta,
-                delta,
-                is_deletion,
-            })),
-        }
+
+        let (Some(previous_meta), Some(delta)) =
+            (event.previous_meta, Delta::diff(previous, written))
+        else {
+            return Self::Full(event.clone());
+        };
+        let written = if is_deletion {
+            NewValue::Inline(written.clone())
+        } else {
+            NewValue::Live {
+                length: written.len(),
+            }
+        };
+        Self::Packed(Arc::new(DeltaEvent {
+            key: event.key.clone(),
+            written,
+            previous_meta,
+            delta,
+            is_deletion,
+        }))
     }
 
     fn key(&self) -> &Bytes {
@@ -357,8 +385,8 @@ impl StoredEvent {
         }
     }
 
-    /// Returns the size in bytes. Values shared with the live state count too, because they can be dropped from
-    /// there.
+    /// Returns the size in bytes. Values shared with the live state count too, because they can be
+    /// dropped from there.
     fn size(&self) -> usize {
         match self {
             Self::Created { key, length } => *length as usize + key.len() + KvEvent::OVERHEAD,
@@ -384,39 +412,33 @@ impl StoredEvent {
         }
     }
 
-    /// Rebuilds the event. `replaced` has the previous values of later events, by the revision that wrote them; the
-    /// value of this event is removed from it.
+    /// Rebuilds the event. `replaced` has the previous values of later events, by the revision that
+    /// wrote them; the value of this event is removed from it.
     fn event(
         &self,
         revision: u64,
         live: &Snapshot,
         replaced: &mut BTreeMap<u64, Bytes>,
     ) -> Arc<KvEvent> {
-        // The value can always be rebuilt: if it is no longer live, the event that replaced or deleted it contains
-        // it, and events are dropped oldest first.
+        // The value can always be rebuilt: a value that is no longer live is contained in the later
+        // event that replaced it, and events are dropped oldest first.
         let mut take_value = || replaced.remove(&revision).unwrap_or_default();
         let live_value = || {
             live.get(self.key())
                 .map(KeyValue::value)
                 .unwrap_or_default()
         };
-        let (key, change, previous_meta) = match self {
-            Self::Created { key, .. } => (
-                key,
-                KvChange::Put {
-                    value: live_value(),
-                    previous: None,
-                },
-                None,
-            ),
-            Self::CreatedThenReplaced { key } => (
-                key,
-                KvChange::Put {
-                    value: take_value(),
-                    previous: None,
-                },
-                None,
-            ),
+
+        let mut previous_meta = None;
+        let change = match self {
+            Self::Created { .. } => KvChange::Put {
+                value: live_value(),
+                previous: None,
+            },
+            Self::CreatedThenReplaced { .. } => KvChange::Put {
+                value: take_value(),
+                previous: None,
+            },
             Self::Packed(packed) => {
                 let written = match &packed.written {
                     NewValue::Inline(value) => value.clone(),
@@ -424,23 +446,24 @@ impl StoredEvent {
                     NewValue::InNextEvent => take_value(),
                 };
                 let previous = packed.delta.apply(&written).unwrap_or_default();
-                let change = match packed.is_deletion {
-                    true => KvChange::Delete {
+                previous_meta = Some(packed.previous_meta);
+                if packed.is_deletion {
+                    KvChange::Delete {
                         final_value: written,
                         previous,
-                    },
-                    false => KvChange::Put {
+                    }
+                } else {
+                    KvChange::Put {
                         value: written,
                         previous: Some(previous),
-                    },
-                };
-                (&packed.key, change, Some(packed.previous_meta))
+                    }
+                }
             }
             Self::Full(event) => return event.clone(),
         };
         Arc::new(KvEvent {
             revision,
-            key: key.clone(),
+            key: self.key().clone(),
             change,
             previous_meta,
         })

@@ -1,8 +1,8 @@
-//! List of the log's segments with their lengths, in a file of its own. It shows at startup that a segment is missing
-//! or truncated, which the remaining files cannot show.
+//! List of the log's segments with their lengths, in a file of its own. It shows at startup that a
+//! segment is missing or truncated, which the remaining files cannot show.
 //!
-//! It is replaced each time a segment is begun, after that segment is durable and before it gets its first record. So
-//! after a power failure, everything that it lists exists.
+//! The manifest is replaced each time a segment is begun, after that segment is durable and before
+//! its first record is written. So after a power failure, everything that it lists exists.
 
 use bytes::Bytes;
 
@@ -16,8 +16,10 @@ pub const NAME: &str = "manifest";
 const NEW_NAME: &str = "manifest.partial";
 const MAGIC: &[u8; 8] = b"ORLOPMAN";
 /// Length of the magic number and the CRC-32 of all that follows.
-const HEAD: usize = 12;
+const HEADER_LEN: usize = 12;
 const VERSION: u8 = 1;
+/// Minimum size of an encoded [`SegmentEntry`]: one byte for each field.
+const MIN_ENTRY_BYTES: usize = 3;
 
 /// Entry of the manifest: one segment of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,14 +34,18 @@ pub struct SegmentEntry {
 
 /// Replaces the manifest durably. All listed segments must be durable.
 ///
-/// If the disk is full, the manifest is removed instead, and nothing is checked until the next segment begins. An error
-/// would leave the new segment behind while the log continues in the previous one. Recovery would then take a partial
-/// record there for damage.
+/// If the disk is full, the manifest is removed instead, and nothing is checked until the next
+/// segment begins. An error would leave the new segment behind while the log continues in the
+/// previous segment. Recovery would then mistake a partial record there for damage.
+///
+/// # Errors
+/// Returns an error if the manifest can be neither replaced nor, on a full disk, removed.
 pub fn write(disk: &dyn Disk, segments: &[SegmentEntry]) -> Result<(), DiskError> {
     match replace(disk, segments) {
         Err(DiskError::Full) => {}
         replaced => return replaced,
     }
+
     for name in [NEW_NAME, NAME] {
         match disk.remove(name) {
             Ok(()) | Err(DiskError::NotFound { .. }) => {}
@@ -50,7 +56,7 @@ pub fn write(disk: &dyn Disk, segments: &[SegmentEntry]) -> Result<(), DiskError
 }
 
 fn replace(disk: &dyn Disk, segments: &[SegmentEntry]) -> Result<(), DiskError> {
-    let mut out = ByteWriter::with_capacity(HEAD + 16 + segments.len() * 16);
+    let mut out = ByteWriter::with_capacity(HEADER_LEN + 16 + segments.len() * 16);
     out.u8(VERSION);
     out.varint(segments.len() as u64);
     for segment in segments {
@@ -60,6 +66,7 @@ fn replace(disk: &dyn Disk, segments: &[SegmentEntry]) -> Result<(), DiskError> 
     }
     let body = out.finish();
     let data = [&MAGIC[..], &crc32fast::hash(&body).to_le_bytes(), &body].concat();
+
     let mut file = match disk.create(NEW_NAME, 0) {
         // Left over from a failed attempt.
         Err(DiskError::Exists { .. }) => {
@@ -74,33 +81,39 @@ fn replace(disk: &dyn Disk, segments: &[SegmentEntry]) -> Result<(), DiskError> 
     disk.sync_dir()
 }
 
-/// Reads the manifest. Returns `None` if there is none: the log was never written.
+/// Reads the manifest. Returns `None` if there is no manifest, and `Some(Err(_))` if it is corrupt.
+///
+/// # Errors
+/// Returns an error if the file cannot be read.
 pub fn read(disk: &dyn Disk) -> Result<Option<Result<Vec<SegmentEntry>, DecodeError>>, DiskError> {
     match disk.open(NAME) {
-        Ok(mut file) => Ok(Some(decode(&Bytes::from(read_to_end(&mut *file)?)))),
+        Ok(mut file) => {
+            let data = Bytes::from(read_to_end(&mut *file)?);
+            Ok(Some(decode(&data)))
+        }
         Err(DiskError::NotFound { .. }) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
 fn decode(data: &Bytes) -> Result<Vec<SegmentEntry>, DecodeError> {
-    if data.len() < HEAD
+    if data.len() < HEADER_LEN
         || !data.starts_with(MAGIC)
-        || crc32fast::hash(&data[HEAD..]) != le_u32(&data[8..])
+        || crc32fast::hash(&data[HEADER_LEN..]) != le_u32(&data[MAGIC.len()..])
     {
         return Err(DecodeError::Truncated);
     }
-    let body = data.slice(HEAD..);
+
+    let body = data.slice(HEADER_LEN..);
     let mut input = ByteReader::new(&body);
-    match input.u8()? {
-        VERSION => {}
-        found => {
-            return Err(DecodeError::Version {
-                found: found.into(),
-            });
-        }
+    let version = input.u8()?;
+    if version != VERSION {
+        return Err(DecodeError::Version {
+            found: version.into(),
+        });
     }
-    let count = input.count(3)?;
+
+    let count = input.count(MIN_ENTRY_BYTES)?;
     let mut segments = Vec::with_capacity(count);
     for _ in 0..count {
         let number = input.varint()?;

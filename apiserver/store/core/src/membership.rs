@@ -6,6 +6,9 @@ use bytes::Bytes;
 
 use crate::codec::{ByteReader, ByteWriter, DecodeError};
 
+/// Minimum size of an encoded member: its id, and the lengths of its name and address.
+const MIN_MEMBER_BYTES: usize = 3;
+
 /// Raft role of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
@@ -47,7 +50,7 @@ pub struct ConfChangeContext {
 impl Membership {
     /// Creates a membership with ids only.
     #[cfg(test)]
-    pub(crate) fn of(ids: &[u64]) -> Self {
+    pub(crate) fn from_ids(ids: &[u64]) -> Self {
         Self {
             known: ids.iter().map(|id| (*id, Member::default())).collect(),
             removed: BTreeSet::new(),
@@ -71,12 +74,9 @@ impl Membership {
 
     /// Returns an id that no current or removed member has.
     pub fn next_member_id(&self) -> u64 {
-        let highest = self
-            .known
-            .last_key_value()
-            .map(|(id, _)| *id)
-            .max(self.removed.last().copied());
-        highest.unwrap_or(0) + 1
+        let highest_current = self.known.keys().next_back().copied().unwrap_or(0);
+        let highest_removed = self.removed.last().copied().unwrap_or(0);
+        highest_current.max(highest_removed) + 1
     }
 
     pub(crate) fn set(&mut self, id: u64, member: Member) {
@@ -98,9 +98,11 @@ impl Membership {
     }
 
     pub(crate) fn decode(input: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
-        let count = input.count(3)?;
-        let known = (0..count).map(|_| Ok((input.varint()?, Member::decode(input)?)));
-        let known = known.collect::<Result<_, DecodeError>>()?;
+        let mut known = BTreeMap::new();
+        for _ in 0..input.count(MIN_MEMBER_BYTES)? {
+            let id = input.varint()?;
+            known.insert(id, Member::decode(input)?);
+        }
         Ok(Self {
             known,
             removed: input.numbers()?.into_iter().collect(),
@@ -130,7 +132,8 @@ impl Member {
 impl ConfChangeContext {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = ByteWriter::default();
-        out.numbers(&[self.proposer.0, self.proposer.1, self.number]);
+        let (member, incarnation) = self.proposer;
+        out.numbers(&[member, incarnation, self.number]);
         self.member.encode(&mut out);
         out.finish()
     }

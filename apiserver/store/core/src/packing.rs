@@ -1,7 +1,12 @@
 //! Packs values in memory as deltas to their neighbors in key order, which are often almost equal
 //! (docs/adr/064-packed-values.md).
 //!
-//! Packing changes nothing that a reader, a file or another member can see. So each member does it when it has time.
+//! A *plain* value is stored as it is. A *packed* value is a delta to a plain value, its *base*. A
+//! *sweep* visits all keys in small steps, and tries to pack the values that were written since the
+//! previous sweep.
+//!
+//! Packing changes nothing that a reader, a file or another member can see. So each member does it
+//! when it has time.
 
 use std::ops::Bound;
 use std::time::Duration;
@@ -16,9 +21,11 @@ use crate::stored_value::StoredValue;
 pub(crate) const MIN_STORE_BYTES: u64 = 4 << 20;
 /// Smaller values are neither packed nor used as a base.
 const MIN_VALUE_BYTES: usize = 256;
-/// A larger delta must be at most a third of its value. Otherwise the value is a better base for those after it.
+/// A delta above this size must be at most a third of its value. Otherwise the value stays plain,
+/// as a better base for the following values.
 const SMALL_DELTA_BYTES: usize = 384;
-/// Ratio of the memory of deltas to that of the values that stay plain only to be a fresh base.
+/// Average number of bytes of deltas for each byte of the values that stay plain only to be a fresh
+/// base.
 const DELTA_BYTES_PER_BASE_BYTE: usize = 8;
 
 /// Minimum number of writes between two sweeps.
@@ -38,10 +45,10 @@ const VALUE_WORK: usize = 8192;
 /// Work of visiting a key.
 const KEY_WORK: usize = 64;
 
-/// Packs values that it gets in key order.
+/// Packs values that are passed to it in key order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Packer {
-    /// The value before the next one.
+    /// Most recent value. The next value is packed against the base of this value.
     previous: Option<StoredValue>,
 }
 
@@ -65,7 +72,8 @@ struct Sweep {
 // === impl Packer ===
 
 impl Packer {
-    /// Creates a packer for a value of `key`. It follows the value of that key in `snapshot`, or else the previous one.
+    /// Creates a packer for a value of `key`. It starts from the value of that key in `snapshot`,
+    /// or else from the value of the preceding key.
     pub(crate) fn at(snapshot: &Snapshot, key: &Bytes) -> Self {
         Self {
             previous: snapshot
@@ -75,23 +83,24 @@ impl Packer {
         }
     }
 
-    /// Returns the entry, packed if its value is similar to the previous one.
+    /// Returns the entry, packed if its value is similar to the previous value.
     pub(crate) fn pack(&mut self, entry: KeyValue) -> KeyValue {
         let entry = match self.packed(&entry) {
             Some(packed) => entry.with_stored(packed),
             None => entry,
         };
-        self.pass(&entry);
+        self.remember(&entry);
         entry
     }
 
-    /// Notes an entry that stays as it is.
-    fn pass(&mut self, entry: &KeyValue) {
+    /// Makes an entry the previous value, unless it is too small to be a base.
+    fn remember(&mut self, entry: &KeyValue) {
         if entry.value_len() >= MIN_VALUE_BYTES {
             self.previous = Some(entry.stored().clone());
         }
     }
 
+    /// Returns the packed form of a value, or `None` if the value should stay as it is.
     fn packed(&self, entry: &KeyValue) -> Option<StoredValue> {
         let value = entry.stored();
         let previous = self.previous.as_ref()?;
@@ -102,12 +111,17 @@ impl Packer {
         {
             return None;
         }
+
         let packed = value.packed_like(previous)?;
-        let is_similar = packed.own_bytes() <= SMALL_DELTA_BYTES.max(value.len() / 3);
-        // A mediocre base would be passed on for ever. The larger the deltas are, the sooner it is replaced.
-        let lot = hash::entry(&[], entry.mod_revision, &[]) as usize
-            % (DELTA_BYTES_PER_BASE_BYTE * value.len());
-        (is_similar && lot >= packed.own_bytes()).then_some(packed)
+        if packed.own_bytes() > SMALL_DELTA_BYTES.max(value.len() / 3) {
+            return None;
+        }
+
+        // Leave a pseudo-random share of the values plain, or a mediocre base would be used
+        // forever. The larger the deltas are, the sooner their base is replaced.
+        let random = hash::entry(&[], entry.mod_revision, &[]) as usize;
+        let becomes_base = random % (DELTA_BYTES_PER_BASE_BYTE * value.len()) < packed.own_bytes();
+        if becomes_base { None } else { Some(packed) }
     }
 }
 
@@ -122,18 +136,23 @@ impl Sweeper {
         }
     }
 
-    /// Does a bounded amount of work. Returns the time until the next step, or `None` if only writes can cause one.
+    /// Does a bounded amount of work. Returns the time until the next step, or `None` if there is
+    /// nothing to do until more is written.
     pub(crate) fn step(&mut self, live: &mut Snapshot) -> Option<Duration> {
         let Some(sweep) = &mut self.sweep else {
-            let is_due = self.has_backlog(live, MIN_SWEEP_WRITES);
-            self.sweep = is_due.then(|| Sweep {
+            if !self.has_backlog(live, MIN_SWEEP_WRITES) {
+                return None;
+            }
+            self.sweep = Some(Sweep {
                 revision: live.revision,
                 ..Sweep::default()
             });
-            return is_due.then_some(MIN_AGE);
+            return Some(MIN_AGE);
         };
+
         if sweep.advance(live, self.swept_revision) {
-            (self.swept_revision, self.sweep) = (sweep.revision, None);
+            self.swept_revision = sweep.revision;
+            self.sweep = None;
         }
         Some(STEP_PAUSE)
     }
@@ -155,13 +174,15 @@ impl Sweeper {
 // === impl Sweep ===
 
 impl Sweep {
-    /// Packs the next values that were written after `swept_revision`. Returns whether the sweep is complete.
+    /// Packs the next values that were written after `swept_revision`. Returns whether the sweep is
+    /// complete.
     fn advance(&mut self, live: &mut Snapshot, swept_revision: u64) -> bool {
         let mut work = 0;
         let mut next_key = None;
         let mut packed = Vec::new();
-        // Looking at the value of each key would cost a cache miss. Only the last of a run is needed.
-        let mut passed = None;
+        // Looking at the value of each skipped key would cost a cache miss. Only the last skipped
+        // value is needed, as a possible base.
+        let mut last_skipped = None;
         let rest = (Bound::Included(&self.next_key[..]), Bound::Unbounded);
         for (key, entry) in live.objects.range::<_, [u8]>(rest) {
             if work >= STEP_WORK {
@@ -170,10 +191,10 @@ impl Sweep {
             }
             work += KEY_WORK;
             if entry.mod_revision <= swept_revision {
-                passed = Some(entry);
+                last_skipped = Some(entry);
             } else if entry.mod_revision <= self.revision && entry.value_len() >= MIN_VALUE_BYTES {
-                if let Some(passed) = passed.take() {
-                    self.packer.pass(passed);
+                if let Some(last_skipped) = last_skipped.take() {
+                    self.packer.remember(last_skipped);
                 }
                 work += VALUE_WORK + entry.value_len();
                 let entry = self.packer.pack(entry.clone());
@@ -182,12 +203,14 @@ impl Sweep {
                 }
             }
         }
-        if let Some(passed) = passed {
-            self.packer.pass(passed);
+
+        if let Some(last_skipped) = last_skipped {
+            self.packer.remember(last_skipped);
         }
         for (key, entry) in packed {
             live.objects.insert(key, entry);
         }
+
         let is_complete = next_key.is_none();
         self.next_key = next_key.unwrap_or_default();
         is_complete

@@ -1,8 +1,17 @@
-//! A Raft member without I/O: handles events and returns actions. Contains the consensus (raft-rs) and the state
-//! machine.
+//! A Raft member without I/O: handles events and returns actions. Contains the consensus (raft-rs)
+//! and the state machine.
 //!
-//! The caller ([`Replica`](crate::replica::Replica)) passes events with the current time, then takes actions until
-//! there are none, and executes them in order. [`RaftAction`] documents what each action requires.
+//! The caller ([`Replica`](crate::replica::Replica)) passes events with the current time, then
+//! takes actions until there are none, and executes them in order. [`RaftAction`] documents what
+//! each action requires.
+//!
+//! # The path of a write
+//!
+//! 1. `proposals` combines waiting transactions into a command, and proposes it until it is
+//!    applied.
+//! 2. On the leader, `batching` appends the commands of all members to the log in rounds.
+//! 3. `ready` turns the output of Raft into actions that write, sync and send the entries.
+//! 4. `apply` applies committed entries, and publishes the new state with the responses.
 
 mod apply;
 mod batching;
@@ -48,7 +57,8 @@ pub const EXPIRE_BYTES: usize = 256 << 10;
 const INCARNATIONS_PER_START_TIME: u64 = 1 << 20;
 
 /// Fatal error of a member that was removed.
-const REMOVED_MESSAGE: &str = "this member was removed from the cluster; rename its data directory, which may have local volumes, and join again";
+const REMOVED_MESSAGE: &str = "this member was removed from the cluster; rename its data \
+     directory, which may have local volumes, and join again";
 
 /// Raft member. See the module documentation.
 pub struct RaftNode {
@@ -70,9 +80,9 @@ pub struct RaftNode {
     received_snapshot: Option<ReceivedSnapshot>,
     /// Installed snapshot: the sync that makes it durable, and its index.
     installed_snapshot: Option<(u64, u64)>,
+    /// Leader and term for which the last change of leader was handled.
     leader_and_term: (u64, u64),
-    /// Last acknowledgement to the leader: term, index and tick.
-    last_ack: (u64, u64, u64),
+    last_ack: SentAck,
     election: ElectionTimeout,
     rng: ChaCha20Rng,
     tick: u64,
@@ -81,8 +91,10 @@ pub struct RaftNode {
     /// Current length of a tick in milliseconds.
     tick_ms: i64,
     next_expiry_ms: i64,
+    /// Size of the log entries that no checkpoint covers yet.
     log_bytes: u64,
-    /// Index up to which the log is replayed without events: see [`RaftSettings::replay_event_bytes`].
+    /// Index up to which the log is replayed without events: see
+    /// [`RaftSettings::replay_event_bytes`].
     last_unpublished_index: u64,
     checkpoint: CheckpointSchedule,
     overload: OverloadTransfer,
@@ -92,9 +104,18 @@ pub struct RaftNode {
     halted: bool,
 }
 
+/// Acknowledgement of log entries that this member sent to the leader.
+#[derive(Clone, Copy, Debug, Default)]
+struct SentAck {
+    term: u64,
+    index: u64,
+    tick: u64,
+}
+
 /// Random election timeout for one term and role.
 #[derive(Clone, Copy, Debug, Default)]
 struct ElectionTimeout {
+    /// Term and role for which the timeout was chosen.
     epoch: Option<(u64, StateRole)>,
     ticks: usize,
 }
@@ -102,6 +123,7 @@ struct ElectionTimeout {
 #[derive(Clone, Copy, Debug, Default)]
 struct CheckpointSchedule {
     running: bool,
+    /// Whether a checkpoint was requested, regardless of the size of the log.
     wanted: bool,
     /// Size of the log when the last checkpoint was started.
     started_at_bytes: u64,
@@ -114,7 +136,11 @@ struct CheckpointSchedule {
 impl RaftNode {
     /// Creates a node from the recovered state. A single-member cluster elects itself immediately.
     ///
-    /// `start_time` is the basis of the incarnation number. It should grow with every start, like the current time.
+    /// `start_time` is the basis of the incarnation number. It should grow with every start, like
+    /// the current time.
+    ///
+    /// # Errors
+    /// Returns an error if raft-rs rejects the settings or the recovered state.
     pub fn new(
         settings: RaftSettings,
         recovered: RecoveredState,
@@ -142,7 +168,7 @@ impl RaftNode {
         let raft = RawNode::new(&config(&settings, applied.index), storage, &logger)?;
         let state = checkpoint.into_state();
 
-        // The incarnation must exceed those of all earlier processes of this member.
+        // The incarnation must exceed the incarnations of all earlier processes of this member.
         let mut rng = ChaCha20Rng::seed_from_u64(seed);
         let min = start_time
             .saturating_mul(INCARNATIONS_PER_START_TIME)
@@ -169,7 +195,7 @@ impl RaftNode {
             received_snapshot: None,
             installed_snapshot: None,
             leader_and_term: (0, 0),
-            last_ack: (0, 0, 0),
+            last_ack: SentAck::default(),
             election: ElectionTimeout::default(),
             rng,
             tick: 0,
@@ -192,8 +218,8 @@ impl RaftNode {
         }
 
         node.randomize_election();
-        // Apply committed entries first: they may remove the other members, and only then can this member elect
-        // itself.
+        // Apply committed entries first: they may remove the other members, and only then can this
+        // member elect itself.
         node.process_ready();
         if node.is_only_member() && !node.halted {
             node.raft.campaign()?;
@@ -203,7 +229,8 @@ impl RaftNode {
         Ok(node)
     }
 
-    /// Sets the name and address of this member. They are published to the cluster when there is a leader.
+    /// Sets the name and address of this member. They are published to the cluster when there is a
+    /// leader.
     pub fn set_member_info(&mut self, member: Member) {
         self.member_info = Some(member);
         self.maybe_publish_member_info();
@@ -265,10 +292,12 @@ impl RaftNode {
         self.actions.pop_front()
     }
 
+    /// Passes waiting work to Raft, and turns the results into actions.
     fn advance(&mut self) {
         if self.is_leader() && self.leader_and_term == (self.settings.member, self.term()) {
-            // Append new proposals and send the commit index before applying committed entries. Applying can stop
-            // this member (if it was removed); the other members must already have been told by then.
+            // Append new proposals and send the commit index before applying committed entries.
+            // Applying can stop this member (if it was removed); the other members must already
+            // have been told by then.
             self.propose_waiting();
             self.maybe_notify_commit();
         }
@@ -290,7 +319,10 @@ impl RaftNode {
 
     /// Returns the leader, if this member knows one.
     pub fn leader(&self) -> Option<u64> {
-        Some(self.raft.raft.leader_id).filter(|leader| *leader != raft::INVALID_ID)
+        match self.raft.raft.leader_id {
+            raft::INVALID_ID => None,
+            leader => Some(leader),
+        }
     }
 
     /// Returns the current Raft term.
@@ -298,8 +330,8 @@ impl RaftNode {
         self.raft.raft.term
     }
 
-    /// Returns whether the applied state is certainly the newest, without asking other members: there are none, and
-    /// all committed entries are applied.
+    /// Returns whether the applied state is certainly the newest, without asking other members:
+    /// there are none, and all committed entries are applied.
     pub fn is_up_to_date(&self) -> bool {
         let raft = &self.raft.raft;
         self.is_only_member()
@@ -308,8 +340,8 @@ impl RaftNode {
             && raft.raft_log.committed == self.state.applied().index
     }
 
-    /// Returns how often this member has transferred leadership because its disk was slow or full. Counts only
-    /// successful transfers since the process start.
+    /// Returns how often this member has transferred leadership because its disk was slow or full.
+    /// Counts only successful transfers since the process start.
     pub fn leader_transfers(&self) -> u64 {
         self.overload.leader_transfers
     }
@@ -331,27 +363,31 @@ impl RaftNode {
 
     /// Returns the Raft match index of each member. Empty if this member is not the leader.
     pub fn match_indexes(&self) -> BTreeMap<u64, u64> {
-        let progress = self.raft.raft.prs().iter().filter(|_| self.is_leader());
+        if !self.is_leader() {
+            return BTreeMap::new();
+        }
+        let progress = self.raft.raft.prs().iter();
         progress
             .map(|(member, progress)| (*member, progress.matched))
             .collect()
     }
 
-    /// Returns the best candidate for a leadership transfer: the other voter with the highest match index.
+    /// Returns the best candidate for a leadership transfer: the other voter with the highest match
+    /// index.
     pub fn transferee_candidate(&self) -> Option<u64> {
         let matched = self.match_indexes();
-        let others = self
+        let other_voters = self
             .conf_state()
             .voters
             .iter()
             .filter(|voter| **voter != self.settings.member);
-        others
+        other_voters
             .copied()
             .max_by_key(|voter| matched.get(voter).copied().unwrap_or(0))
     }
 
-    /// Returns whether this member has received an initial state. A joining member without one does not know the
-    /// other members, so it cannot ask them whether it was removed.
+    /// Returns whether this member has received an initial state. A joining member without one does
+    /// not know the other members, so it cannot ask them whether it was removed.
     pub fn is_initialized(&self) -> bool {
         self.state.applied().index > 0
     }
@@ -375,6 +411,7 @@ impl RaftNode {
         self.fail(REMOVED_MESSAGE.into());
     }
 
+    /// Handles a message from another member.
     fn step(&mut self, message: Message) {
         if self.state.members().was_removed(message.from) {
             return;
@@ -387,8 +424,9 @@ impl RaftNode {
                     let last = self.raft.raft.raft_log.last_index();
                     let commit = message.commit;
                     self.fail(format!(
-                        "this member lost acknowledged log entries: the log ends at {last}, but {commit} is \
-                         committed. Remove it from the cluster, rename its data directory, which may have local volumes, and join again"
+                        "this member lost acknowledged log entries: the log ends at {last}, but \
+                         {commit} is committed. Remove it from the cluster, rename its data \
+                         directory, which may have local volumes, and join again"
                     ));
                 }
                 return;
@@ -398,30 +436,33 @@ impl RaftNode {
 
         self.on_transferee_vote(&message);
         let from = message.from;
-        let responds = message.get_msg_type() == MessageType::MsgAppendResponse;
-        let Some(message) = self
-            .add_forwarded(message)
-            .and_then(|message| self.answer_two_member_quorum(message))
-        else {
+        let is_append_response = message.get_msg_type() == MessageType::MsgAppendResponse;
+
+        // The leader handles forwarded proposals and some read requests without Raft.
+        let Some(message) = self.add_forwarded(message) else {
             return;
         };
-        if responds && message.reject {
+        let Some(message) = self.answer_two_member_quorum(message) else {
+            return;
+        };
+        if is_append_response && message.reject {
             self.flush_before_resend();
         }
         self.record_read_index_response(&message);
 
         // Raft returns an error for messages that it ignores.
-        drop(self.raft.step(message));
-        if responds && let Some(progress) = self.raft.raft.mut_prs().get_mut(from) {
-            // A delayed rejection must not move `next_idx` behind what the follower has acknowledged.
+        let _ = self.raft.step(message);
+        if is_append_response && let Some(progress) = self.raft.raft.mut_prs().get_mut(from) {
+            // A delayed rejection must not move `next_idx` behind what the follower has
+            // acknowledged.
             progress.next_idx = progress.next_idx.max(progress.matched + 1);
         }
         self.randomize_election();
     }
 
-    /// Flushes queued messages before the leader resends older log entries to a follower. With `batch_append`, Raft
-    /// would otherwise add those older entries to any queued message without entries, even if that message refers to
-    /// a later index.
+    /// Flushes queued messages before the leader resends older log entries to a follower. With
+    /// `batch_append`, Raft would otherwise add those older entries to any queued message without
+    /// entries, even if that message refers to a later index.
     fn flush_before_resend(&mut self) {
         if self.is_leader() {
             self.process_ready();
@@ -441,24 +482,25 @@ impl RaftNode {
         }
     }
 
-    /// Handles a lost connection. If the leader is unreachable, it has probably crashed, so start an election before
-    /// the full timeout. If it has not, this does no harm: the pre-vote does not increase the term.
+    /// Handles a lost connection. If the leader is unreachable, it has probably crashed, so start
+    /// an election before the full timeout. If it has not, this does no harm: the pre-vote does not
+    /// increase the term.
     fn unreachable(&mut self, member: u64) {
         self.flush_before_resend();
         self.raft.report_unreachable(member);
         self.leader_state.learner_checks.remove(&member);
 
         if self.leader() == Some(member) && !self.is_leader() {
-            let min = self.settings.election_ticks;
-            self.raft.raft.election_elapsed = self.raft.raft.election_elapsed.max(min);
-            self.election.ticks = min + self.rng.random_range(1..=3);
+            let min_ticks = self.settings.election_ticks;
+            self.raft.raft.election_elapsed = self.raft.raft.election_elapsed.max(min_ticks);
+            self.election.ticks = min_ticks + self.rng.random_range(1..=3);
             self.randomize_election();
         }
     }
 
-    /// Ensures that this incarnation has the highest number of all incarnations of this member. An earlier one can
-    /// have a higher number, if the clock was ahead then; the state machine would ignore the commands of this one as
-    /// outdated.
+    /// Ensures that this process has the highest incarnation of this member. An earlier process can
+    /// have had a higher incarnation if its clock was ahead. The state machine would then ignore
+    /// the commands of this process as outdated.
     fn ensure_newest_incarnation(&mut self) {
         let next = self.state.next_incarnation(self.settings.member);
         if next > self.incarnation + 1 {
@@ -474,16 +516,16 @@ impl RaftNode {
         }
     }
 
-    /// Sets the election timeout from this node's random number generator. Raft's own choice uses a thread-local
-    /// generator and would make runs irreproducible.
+    /// Sets the election timeout from this node's random number generator. Raft's own choice uses a
+    /// thread-local generator and would make runs irreproducible.
     fn randomize_election(&mut self) {
         let raft = &self.raft.raft;
         let epoch = (raft.term, raft.state);
         if self.election.epoch != Some(epoch) {
-            let min = self.settings.election_ticks;
+            let min_ticks = self.settings.election_ticks;
             self.election = ElectionTimeout {
                 epoch: Some(epoch),
-                ticks: self.rng.random_range(min..min * 2),
+                ticks: self.rng.random_range(min_ticks..min_ticks * 2),
             };
         }
         self.raft
@@ -497,9 +539,10 @@ impl RaftNode {
             .settings
             .checkpoint_log_bytes
             .max(replay::max_log_bytes(data_bytes));
-        let due = self.log_bytes >= min_log_bytes.max(self.checkpoint.retry_at_bytes);
+        let is_due = self.log_bytes >= min_log_bytes.max(self.checkpoint.retry_at_bytes);
         let is_empty = self.state.applied().index == 0;
-        if self.halted || is_empty || self.checkpoint.running || !(due || self.checkpoint.wanted) {
+        if self.halted || is_empty || self.checkpoint.running || !(is_due || self.checkpoint.wanted)
+        {
             return;
         }
 
@@ -526,9 +569,9 @@ impl RaftNode {
     }
 }
 
-/// Returns a new incarnation number, at least `min`. The random part separates two starts that saw the same clock
-/// value before anything was applied; otherwise proposals of the earlier start would be taken for proposals of this
-/// one.
+/// Returns a new incarnation number, at least `min`. The random part separates two starts that saw
+/// the same clock value before anything was applied; otherwise proposals of the earlier start would
+/// be taken for proposals of this start.
 fn new_incarnation(min: u64, rng: &mut ChaCha20Rng) -> u64 {
     min.saturating_add(rng.random_range(0..INCARNATIONS_PER_START_TIME))
 }

@@ -1,5 +1,11 @@
-//! Recovery at startup: reads checkpoint and log, repairs what a crash can cause, and reports an error for any other
-//! damage.
+//! Recovery at startup: reads checkpoint and log, repairs what a crash can cause, and reports an
+//! error for any other damage.
+//!
+//! 1. Partial files are deleted, and the newest valid checkpoint is loaded.
+//! 2. The [`manifest`] shows whether a log segment is missing or truncated.
+//! 3. The segments are read in parallel, and joined in order. A partial record at the end of the
+//!    newest segment is cut off, because it was never synced.
+//! 4. [`decide`] checks that the log continues the checkpoint, and contains all committed entries.
 
 mod segment_file;
 
@@ -18,14 +24,14 @@ use crate::wal_segment::{self, SegmentError};
 
 use segment_file::SegmentFile;
 
-/// Log position of the first checkpoint. The log of every cluster starts after it, so a joining member always needs a
-/// snapshot first.
+/// Log position of the first checkpoint. The log of every cluster starts after it, so a joining
+/// member always needs a snapshot first.
 pub const INITIAL_POSITION: LogPosition = LogPosition { index: 1, term: 1 };
 
 /// What to do if the end of the log is lost.
-const LOST_END: &str = "Starting without it would lose acknowledged writes. Put the file back, remove this member and \
-    join it again, or restore a backup. If there is neither, `orlop member recover --force-new-cluster` continues \
-    with what is left";
+const LOST_END: &str = "Starting without it would lose acknowledged writes. Put the file back, \
+     remove this member and join it again, or restore a backup. If there is neither, \
+     `orlop member recover --force-new-cluster` continues with what is left";
 
 /// How to initialize an empty disk. Ignored if the disk has data.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,7 +119,8 @@ pub enum RecoveryError {
     NoCheckpoint,
     /// Log entries are missing.
     #[error(
-        "log entries {from} to {to} are missing; remove the member and join it again, or restore a backup"
+        "log entries {from} to {to} are missing; remove the member and join it again, or restore a \
+         backup"
     )]
     Gap {
         /// First missing log index.
@@ -123,7 +130,8 @@ pub enum RecoveryError {
     },
     /// Committed log entries are missing at the end.
     #[error(
-        "committed log entries are missing: the log ends at {last}, {committed} is committed. {how}",
+        "committed log entries are missing: the log ends at {last}, {committed} is committed. \
+         {how}",
         how = LOST_END
     )]
     Short {
@@ -147,8 +155,8 @@ pub struct LogSummary {
     pub span: Option<(u64, u64)>,
     /// Term of the entry at the checkpoint's index, if the log has it.
     pub term_at_checkpoint: Option<u64>,
-    /// Whether the checkpoint is a snapshot from the leader. Then the log may contain entries that were never
-    /// committed.
+    /// Whether the checkpoint is a snapshot from the leader. Then the log may contain entries that
+    /// were never committed.
     pub received: bool,
     /// Last recorded commit index.
     pub committed: u64,
@@ -164,19 +172,21 @@ pub enum LogDecision {
 }
 
 /// Checks that checkpoint and log match, and decides what to do with the log entries.
+///
+/// # Errors
+/// Returns an error if entries are missing after the checkpoint or before the commit index, or the
+/// log contradicts a checkpoint that this member wrote.
 pub fn decide(checkpoint: LogPosition, log: &LogSummary) -> Result<LogDecision, RecoveryError> {
-    let last = log
-        .span
-        .map_or(checkpoint.index, |(_, last)| last.max(checkpoint.index));
-    if let Some((first, _)) = log
-        .span
-        .filter(|(first, last)| *last > checkpoint.index && *first > checkpoint.index + 1)
+    if let Some((first, last)) = log.span
+        && last > checkpoint.index
+        && first > checkpoint.index + 1
     {
         return Err(RecoveryError::Gap {
             from: checkpoint.index + 1,
             to: first - 1,
         });
     }
+
     if log
         .term_at_checkpoint
         .is_some_and(|term| term != checkpoint.term)
@@ -188,19 +198,29 @@ pub fn decide(checkpoint: LogPosition, log: &LogSummary) -> Result<LogDecision, 
             index: checkpoint.index,
         });
     }
+
+    let last = match log.span {
+        Some((_, last)) => last.max(checkpoint.index),
+        None => checkpoint.index,
+    };
     if log.committed > last {
         return Err(RecoveryError::Short {
             last,
             committed: log.committed,
         });
     }
-    match log.span {
-        Some((_, last)) if last > checkpoint.index => Ok(LogDecision::Replay),
-        _ => Ok(LogDecision::DropLog),
+    if last > checkpoint.index {
+        Ok(LogDecision::Replay)
+    } else {
+        Ok(LogDecision::DropLog)
     }
 }
 
 /// Recovers the state from the disk. An empty disk is initialized according to `start`.
+///
+/// # Errors
+/// Returns an error if the disk fails, a file cannot be decrypted, or the files have damage that a
+/// crash cannot explain.
 pub fn recover(
     disk: &dyn Disk,
     keys: &EncryptionKeys,
@@ -213,6 +233,7 @@ pub fn recover(
     for name in &names.partial {
         disk.remove(name)?;
     }
+
     if !names.checkpoints.is_empty() {
         return recover_from(disk, keys, &names, Purpose::Start, executor);
     }
@@ -226,7 +247,12 @@ pub fn recover(
     }
 }
 
-/// Reads the state for disaster recovery, without changing the disk. Accepts that the end of the log is lost.
+/// Reads the state for disaster recovery, without changing the disk. Accepts that the end of the
+/// log is lost.
+///
+/// # Errors
+/// Returns an error if the disk fails, no checkpoint can be used, or the log is corrupt or has a
+/// gap.
 pub fn salvage(disk: &dyn Disk, keys: &EncryptionKeys) -> Result<RecoveredState, RecoveryError> {
     recover_from(
         disk,
@@ -256,13 +282,14 @@ fn bootstrap(
         members,
         ..CheckpointData::default()
     };
-    let written = checkpoint::write(disk, keys, rng, checkpoint);
-    written
-        .map(|_| ())
-        .map_err(|source| checkpoint_error(checkpoint::name(INITIAL_POSITION.index), source))
+
+    checkpoint::write(disk, keys, rng, checkpoint)
+        .map_err(|source| checkpoint_error(checkpoint::name(INITIAL_POSITION.index), source))?;
+    Ok(())
 }
 
-/// Recovers a joining member that has not received a snapshot yet: its log has terms and votes, but no entries.
+/// Recovers a joining member that has not received a snapshot yet: its log has terms and votes, but
+/// no entries.
 fn recover_uninitialized(
     disk: &dyn Disk,
     keys: &EncryptionKeys,
@@ -282,6 +309,7 @@ fn recover_uninitialized(
     if !log.entries.is_empty() || log.hard_state.commit > 0 {
         return Err(RecoveryError::NoCheckpoint);
     }
+
     Ok(RecoveredState {
         next_segment: log.next_segment(names),
         checkpoint: CheckpointData::default(),
@@ -307,31 +335,29 @@ fn recover_from(
     let (header, checkpoint) = load_newest(disk, keys, &names.checkpoints, executor, &mut notes)?;
     let index = checkpoint.applied.index;
     let mut log = LogLoader::read(disk, keys, index, names, purpose, executor, &mut notes)?;
+
     let log_summary = LogSummary {
-        span: log
-            .entries
-            .first()
-            .zip(log.entries.last())
-            .map(|(first, last)| (first.index, last.index)),
-        term_at_checkpoint: log
-            .entries
-            .iter()
-            .find(|entry| entry.index == index)
-            .map(|entry| entry.term),
+        span: log.span(),
+        term_at_checkpoint: log.term_at(index),
         received: checkpoint.from_leader,
         committed: match purpose {
+            // Even a damaged checkpoint proves that its index was committed.
             Purpose::Start => log.hard_state.commit.max(newest),
             Purpose::Salvage => 0,
         },
     };
     let decision = decide(checkpoint.applied, &log_summary)?;
     let next_segment = log.next_segment(names);
+
+    // The checkpoint can be newer than the last hard state in the log.
     let mut hard_state = log.hard_state;
     if hard_state.term < checkpoint.applied.term {
         hard_state.term = checkpoint.applied.term;
         hard_state.vote = 0;
     }
     hard_state.commit = hard_state.commit.max(index);
+
+    // Keep the entries after the checkpoint, unless the whole log is obsolete.
     let first_new = log.entries.partition_point(|entry| entry.index <= index);
     let mut entries = log.entries.split_off(first_new);
     let has_other_term = log_summary
@@ -351,19 +377,22 @@ fn recover_from(
         obsolete_segments = std::mem::take(&mut log.segments);
         entries.clear();
     }
+
+    // Checkpoints that are newer than the loaded checkpoint have failed to load.
     let (damaged, old_checkpoints): (Vec<_>, Vec<_>) = names
         .checkpoints
         .iter()
         .copied()
-        .filter(|found| *found != index)
-        .partition(|found| *found > index);
+        .filter(|file_index| *file_index != index)
+        .partition(|file_index| *file_index > index);
     if purpose == Purpose::Start && !damaged.is_empty() {
         // Delete damaged checkpoints first: a new checkpoint may get the same name.
-        for found in &damaged {
-            disk.remove(&checkpoint::name(*found))?;
+        for file_index in &damaged {
+            disk.remove(&checkpoint::name(*file_index))?;
         }
         disk.sync_dir()?;
     }
+
     Ok(RecoveredState {
         checkpoint,
         hard_state,
@@ -377,8 +406,8 @@ fn recover_from(
     })
 }
 
-/// Loads the newest valid checkpoint. Missing keys and newer format versions are errors; they do not cause a fallback
-/// to an older checkpoint.
+/// Loads the newest valid checkpoint. Missing keys and newer format versions are errors; they do
+/// not cause a fallback to an older checkpoint.
 fn load_newest(
     disk: &dyn Disk,
     keys: &EncryptionKeys,
@@ -390,7 +419,7 @@ fn load_newest(
     for index in indexes {
         let file = checkpoint::name(*index);
         match checkpoint::read_with(&mut *disk.open(&file)?, keys, executor) {
-            Ok(found) => return Ok(found),
+            Ok(loaded) => return Ok(loaded),
             Err(CheckpointError::Disk(error)) => return Err(error.into()),
             Err(CheckpointError::Crypt(source)) if source != CryptError::Header => {
                 return Err(RecoveryError::Crypt { file, source });
@@ -413,7 +442,7 @@ fn checkpoint_error(file: String, source: CheckpointError) -> RecoveryError {
     }
 }
 
-// === Names ===
+// === FileList ===
 
 /// Why the state is read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -428,9 +457,9 @@ enum Purpose {
 /// Files of a store by type.
 #[derive(Debug, Default)]
 struct FileList {
-    /// Newest first.
+    /// Log indexes of the checkpoints, newest first.
     checkpoints: Vec<u64>,
-    /// Oldest first.
+    /// Numbers of the log segments, oldest first.
     segments: Vec<u64>,
     partial: Vec<String>,
     has_manifest: bool,
@@ -451,6 +480,7 @@ impl FileList {
                 names.segments.push(segment);
             }
         }
+
         names
             .checkpoints
             .sort_unstable_by(|left, right| right.cmp(left));
@@ -459,7 +489,7 @@ impl FileList {
     }
 }
 
-// === Log ===
+// === LogLoader ===
 
 /// Builds the log from its segments.
 #[derive(Debug, Default)]
@@ -471,7 +501,7 @@ struct LogLoader {
     segments: Vec<ClosedSegment>,
     uses_retired_key: bool,
     purpose: Purpose,
-    /// What must exist.
+    /// Segments that must exist.
     manifest: Vec<SegmentEntry>,
 }
 
@@ -494,6 +524,7 @@ impl LogLoader {
             log.manifest = read_manifest(disk, names, notes)?;
             log.check_manifest(disk, names)?;
         }
+
         let is_newest = |number: &u64| names.segments.last() == Some(number);
         let files = executor::map(
             executor,
@@ -504,13 +535,24 @@ impl LogLoader {
                 segment_file::read(disk, keys, *number, is_newest(number) && !is_listed)
             },
         );
-        for (number, found) in names.segments.iter().zip(files) {
-            log.load(disk, *number, found?, is_newest(number), notes)?;
+        for (number, segment_file) in names.segments.iter().zip(files) {
+            log.load(disk, *number, segment_file?, is_newest(number), notes)?;
         }
         Ok(log)
     }
 
-    /// Checks that no segment is missing or truncated. Those that the checkpoint covers may have been deleted.
+    /// Returns the first and the last log index, or `None` if the log has no entries.
+    fn span(&self) -> Option<(u64, u64)> {
+        Some((self.entries.first()?.index, self.entries.last()?.index))
+    }
+
+    fn term_at(&self, index: u64) -> Option<u64> {
+        let entry = self.entries.iter().find(|entry| entry.index == index)?;
+        Some(entry.term)
+    }
+
+    /// Checks that no segment is missing or truncated. Segments that the checkpoint covers may have
+    /// been deleted.
     fn check_manifest(&self, disk: &dyn Disk, names: &FileList) -> Result<(), RecoveryError> {
         for segment in &self.manifest {
             let file = crate::wal::segment_name(segment.number);
@@ -523,6 +565,7 @@ impl LogLoader {
                 }
                 return Err(RecoveryError::Missing { file });
             }
+
             let len = disk.open(&file)?.len();
             if len < segment.len {
                 return Err(RecoveryError::Truncated {
@@ -535,8 +578,8 @@ impl LogLoader {
         Ok(())
     }
 
-    /// Returns the number after the last segment. A segment that was deleted because its creation was interrupted
-    /// leaves no gap.
+    /// Returns the number after the last segment. A segment that was deleted because its creation
+    /// was interrupted leaves no gap.
     fn next_segment(&self, names: &FileList) -> u64 {
         let last = self
             .segments
@@ -546,13 +589,13 @@ impl LogLoader {
         last.map_or(1, |last| last + 1)
     }
 
-    /// Adds the next segment; `None` for one that was never used.
+    /// Adds the next segment to the log. `segment_file` is `None` if the segment was never used.
     fn load(
         &mut self,
         disk: &dyn Disk,
         number: u64,
-        found: Option<SegmentFile>,
-        newest: bool,
+        segment_file: Option<SegmentFile>,
+        is_newest: bool,
         notes: &mut Vec<String>,
     ) -> Result<(), RecoveryError> {
         let file = crate::wal::segment_name(number);
@@ -560,7 +603,7 @@ impl LogLoader {
             len,
             uses_retired_key,
             contents: scanned,
-        }) = found
+        }) = segment_file
         else {
             notes.push(format!("{file}: removed incomplete segment"));
             if self.purpose == Purpose::Start {
@@ -569,9 +612,10 @@ impl LogLoader {
             }
             return Ok(());
         };
+
         self.uses_retired_key |= uses_retired_key;
         self.join(disk, number, first_entry_index(&scanned))?;
-        if scanned.torn && !newest {
+        if scanned.torn && !is_newest {
             let source = SegmentError::Damaged {
                 offset: scanned.end,
                 reason: "partial record, but later segments exist",
@@ -584,6 +628,7 @@ impl LogLoader {
                 scanned.end
             ));
         }
+
         let indexes = scanned
             .records
             .iter()
@@ -594,9 +639,10 @@ impl LogLoader {
             last_index: indexes.max().unwrap_or(0),
             len: scanned.end,
         };
-        if newest && self.purpose == Purpose::Start {
+        if is_newest && self.purpose == Purpose::Start {
             self.close_newest(disk, &segment, len)?;
         }
+
         for record in scanned.records {
             if let Some(hard_state) = record.hard_state {
                 self.hard_state = hard_state;
@@ -609,7 +655,8 @@ impl LogLoader {
         Ok(())
     }
 
-    /// Removes everything after the last valid record of the newest segment, whose file has `len` bytes.
+    /// Removes everything after the last valid record of the newest segment, whose file has `len`
+    /// bytes.
     fn close_newest(
         &self,
         disk: &dyn Disk,
@@ -617,11 +664,12 @@ impl LogLoader {
         len: u64,
     ) -> Result<(), RecoveryError> {
         if len <= newest.len {
-            // The process may have been killed before its last sync. Sync now, because the new process relies on this
-            // data.
+            // The process may have been killed before its last sync. Sync now, because the new
+            // process relies on this data.
             return Ok(disk.sync(&newest.name())?);
         }
-        // The manifest must never list more than there is.
+
+        // Update the manifest before truncating, because it must never list more data than exists.
         let segments: Vec<_> = self
             .segments
             .iter()
@@ -632,8 +680,8 @@ impl LogLoader {
         Ok(disk.truncate(&newest.name(), newest.len)?)
     }
 
-    /// Checks that a segment follows the previous one. Gaps are allowed in the part that the checkpoint covers: its
-    /// deletion was interrupted, and is completed here.
+    /// Checks that a segment follows the previous segment. Gaps are allowed in the part that the
+    /// checkpoint covers: its deletion was interrupted, and is completed here.
     fn join(
         &mut self,
         disk: &dyn Disk,
@@ -647,6 +695,7 @@ impl LogLoader {
         {
             return Ok(());
         }
+
         let last = self.entries.last().map_or(0, |entry| entry.index);
         if last > self.checkpoint {
             return Err(RecoveryError::Gap {
@@ -654,6 +703,7 @@ impl LogLoader {
                 to: first_entry.saturating_sub(1).max(last + 1),
             });
         }
+
         for segment in self.segments.drain(..) {
             if self.purpose == Purpose::Start {
                 disk.remove(&segment.name())?;
@@ -672,27 +722,29 @@ impl LogLoader {
                     to: entry.index - 1,
                 });
             }
-            let kept = self
+            let kept_count = self
                 .entries
                 .partition_point(|previous| previous.index < entry.index);
-            self.entries.truncate(kept);
+            self.entries.truncate(kept_count);
         }
         self.entries.push(entry);
         Ok(())
     }
 }
 
-/// Returns the segments that must exist. The manifest says nothing if there is a newer segment: the process ended before
-/// it could list that one.
+/// Returns the segments that must exist. The manifest is ignored if a newer segment exists, because
+/// the process then exited before it could update the manifest.
 fn read_manifest(
     disk: &dyn Disk,
     names: &FileList,
     notes: &mut Vec<String>,
 ) -> Result<Vec<SegmentEntry>, RecoveryError> {
     match manifest::read(disk)? {
-        Some(Ok(listed))
-            if names.segments.last() <= listed.iter().map(|segment| &segment.number).max() =>
-        {
+        Some(Ok(listed)) => {
+            let newest_listed = listed.iter().map(|segment| &segment.number).max();
+            if names.segments.last() > newest_listed {
+                return Ok(Vec::new());
+            }
             Ok(listed)
         }
         Some(Err(error)) => {
@@ -702,7 +754,7 @@ fn read_manifest(
             ));
             Ok(Vec::new())
         }
-        _ => Ok(Vec::new()),
+        None => Ok(Vec::new()),
     }
 }
 

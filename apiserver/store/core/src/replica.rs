@@ -1,5 +1,5 @@
-//! A [`RaftNode`] with its files: executes the node's disk actions in order. Publishing, sending and background jobs
-//! are left to the caller, as [`ReplicaOutput`]s.
+//! A [`RaftNode`] with its files: executes the node's disk actions in order. Publishing, sending
+//! and background jobs are left to the caller, as [`ReplicaOutput`]s.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,6 +24,8 @@ use crate::wal_segment;
 
 /// Number of segments at which a checkpoint is written, even if they are small.
 const MAX_SEGMENTS: usize = 64;
+/// Number of log entries whose overhead is included when space is reserved for a record.
+const RESERVED_ENTRIES: usize = 16;
 
 /// Raft member with its log and checkpoints on a disk.
 pub struct Replica {
@@ -61,9 +63,9 @@ pub enum ReplicaOutput {
     },
     /// Send messages to other members. Messages may get lost.
     Send(Vec<Message>),
-    /// Send a snapshot to another member. Encode it with [`checkpoint::ChunkEncoder`]; the receiver stores it with
-    /// [`checkpoint::SnapshotReceiver`] and passes it with the message to its node ([`RaftEvent::InstallSnapshot`]).
-    /// Then report [`RaftEvent::SnapshotSent`].
+    /// Send a snapshot to another member. Encode it with [`checkpoint::ChunkEncoder`]; the receiver
+    /// stores it with [`checkpoint::SnapshotReceiver`] and passes it with the message to its node
+    /// ([`RaftEvent::InstallSnapshot`]). Then report [`RaftEvent::SnapshotSent`].
     SendSnapshot {
         /// The `MsgSnapshot`.
         message: Box<Message>,
@@ -142,9 +144,12 @@ pub enum ReplicaFailure {
 // === impl Replica ===
 
 impl Replica {
-    /// Recovers the state from the disk and starts the node. In a single-member cluster the state is then complete;
-    /// otherwise it is complete after the first confirmed read. Also returns the notes about repairs
-    /// ([`RecoveredState::notes`](recovery::RecoveredState::notes)).
+    /// Recovers the state from the disk and starts the node. In a single-member cluster the state
+    /// is then complete; otherwise it is complete after the first confirmed read. Also returns the
+    /// notes about repairs ([`RecoveredState::notes`](recovery::RecoveredState::notes)).
+    ///
+    /// # Errors
+    /// Returns an error if recovery fails, the log cannot be written, or this member was removed.
     pub fn open(
         disk: Arc<dyn Disk>,
         keys: EncryptionKeys,
@@ -155,6 +160,9 @@ impl Replica {
     }
 
     /// Opens a replica like [`Self::open`], and reads its files on the threads of `executor`.
+    ///
+    /// # Errors
+    /// Returns an error if recovery fails, the log cannot be written, or this member was removed.
     pub fn open_with(
         disk: Arc<dyn Disk>,
         keys: EncryptionKeys,
@@ -167,6 +175,7 @@ impl Replica {
         let mut recovered =
             recovery::recover(&*disk, &keys, member, &settings.start, &mut rng, executor)?;
         let notes = std::mem::take(&mut recovered.notes);
+
         let mut wal = Wal::new(
             disk.clone(),
             keys.clone(),
@@ -178,6 +187,7 @@ impl Replica {
         );
         wal.retire_segments(&recovered.obsolete_segments)
             .map_err(ReplicaFailure::Log)?;
+
         let mut checkpoints = recovered.old_checkpoints.clone();
         let index = recovered.checkpoint.applied.index;
         checkpoints.push(index);
@@ -190,6 +200,7 @@ impl Replica {
             now_ms,
         )
         .map_err(|error| ReplicaOpenError::Raft(error.to_string()))?;
+
         let mut replica = Self {
             node,
             wal,
@@ -200,6 +211,7 @@ impl Replica {
             unsynced: None,
             outputs: Vec::new(),
         };
+
         replica.run_actions()?;
         replica.sync_all(now_ms)?;
         let (Bootstrap::NewCluster(member_info) | Bootstrap::Join(member_info)) = &settings.start;
@@ -208,6 +220,8 @@ impl Replica {
             replica.run_actions()?;
             replica.sync_all(now_ms)?;
         }
+
+        // Delete the files that the checkpoint covers, in case the previous process did not.
         replica.purge(index)?;
         if wants_checkpoint {
             replica.handle(RaftEvent::TriggerCheckpoint, now_ms)?;
@@ -216,16 +230,25 @@ impl Replica {
     }
 
     /// Proposes transactions. They share one log entry and one sync.
+    ///
+    /// # Errors
+    /// Returns an error if the log cannot be written or the node halts. The error is fatal.
     pub fn commit(&mut self, txns: Vec<(u64, Txn)>, now_ms: i64) -> Result<(), ReplicaFailure> {
         self.process(txns, Vec::new(), now_ms)
     }
 
     /// Handles an event and executes the resulting actions.
+    ///
+    /// # Errors
+    /// Returns an error if the log cannot be written or the node halts. The error is fatal.
     pub fn handle(&mut self, event: RaftEvent, now_ms: i64) -> Result<(), ReplicaFailure> {
         self.process(Vec::new(), vec![event], now_ms)
     }
 
     /// Handles transactions and events together, transactions first. They share one sync.
+    ///
+    /// # Errors
+    /// Returns an error if the log cannot be written or the node halts. The error is fatal.
     pub fn process(
         &mut self,
         txns: Vec<(u64, Txn)>,
@@ -236,8 +259,11 @@ impl Replica {
         self.sync_all(now_ms)
     }
 
-    /// First half of [`Self::process`]: everything up to the sync. Send the messages in the outputs before calling
-    /// [`Self::sync`], so that the other members write and sync at the same time.
+    /// First half of [`Self::process`]: everything up to the sync. Send the messages in the outputs
+    /// before calling [`Self::sync`], so that the other members write and sync at the same time.
+    ///
+    /// # Errors
+    /// Returns an error if the log cannot be written or the node halts. The error is fatal.
     pub fn begin(
         &mut self,
         txns: Vec<(u64, Txn)>,
@@ -258,6 +284,7 @@ impl Replica {
             ));
             self.node.handle(RaftEvent::DiskFull, now_ms);
         }
+
         let mut reserved = 0;
         for event in events {
             let needed = self.log_bytes(&event);
@@ -265,6 +292,7 @@ impl Replica {
                 reserved += needed;
                 self.node.handle(event, now_ms);
             } else if matches!(event, RaftEvent::Tick) {
+                // Raft still needs the tick, but it must not propose the deletion of expired keys.
                 self.node.handle(RaftEvent::ExpiryRejected, now_ms);
                 self.node.handle(event, now_ms);
             } else {
@@ -275,7 +303,11 @@ impl Replica {
         self.run_actions()
     }
 
-    /// Syncs the log and executes the resulting actions. Returns `false` if there was nothing to sync.
+    /// Syncs the log and executes the resulting actions. Returns `false` if there was nothing to
+    /// sync.
+    ///
+    /// # Errors
+    /// Returns an error if the log cannot be synced or the node halts. The error is fatal.
     pub fn sync(&mut self, now_ms: i64) -> Result<bool, ReplicaFailure> {
         let Some(number) = self.unsynced.take() else {
             return Ok(false);
@@ -293,8 +325,10 @@ impl Replica {
 
     /// Returns how much a leader may add to the log because of an event.
     fn log_bytes(&self, event: &RaftEvent) -> usize {
+        if !self.node.is_leader() {
+            return 0;
+        }
         match event {
-            _ if !self.node.is_leader() => 0,
             RaftEvent::Tick => EXPIRE_BYTES,
             event => event.log_bytes(),
         }
@@ -302,16 +336,17 @@ impl Replica {
 
     /// Reserves space in the log. Returns `false` if the disk is full.
     fn reserve(&mut self, bytes: usize) -> Result<bool, ReplicaFailure> {
-        match self.wal.reserve(wal_segment::max_record_size(bytes, 16)) {
+        let record_bytes = wal_segment::max_record_size(bytes, RESERVED_ENTRIES);
+        match self.wal.reserve(record_bytes) {
             Ok(()) => Ok(true),
             Err(WalError::Disk(DiskError::Full)) => Ok(false),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Uses this key for new files. The log continues in a new segment, and a checkpoint is written. After this
-    /// checkpoint or the next one, no file needs the previous key ([`key_ids`]). A repeated call with the same key
-    /// only writes another checkpoint.
+    /// Uses this key for new files. The log continues in a new segment, and a checkpoint is
+    /// written. After this checkpoint or the next one, no file needs the previous key
+    /// ([`key_ids`]). A repeated call with the same key only writes another checkpoint.
     ///
     /// # Errors
     /// Returns an error if the log cannot be written.
@@ -329,6 +364,9 @@ impl Replica {
     }
 
     /// Creates a receiver for a snapshot in this format version.
+    ///
+    /// # Errors
+    /// Returns an error if this release does not support the version.
     pub fn receiver(&mut self, version: u32) -> Result<SnapshotReceiver, CheckpointError> {
         let rng = ChaCha20Rng::from_rng(&mut self.rng);
         SnapshotReceiver::new(
@@ -355,7 +393,8 @@ impl Replica {
         self.node.state().snapshot()
     }
 
-    /// Packs some values of the applied state: see [`pack_values`](crate::state::StateMachine::pack_values).
+    /// Packs some values of the applied state: see
+    /// [`pack_values`](crate::state::StateMachine::pack_values).
     pub fn pack_values(&mut self) -> Option<std::time::Duration> {
         self.node.pack_values()
     }
@@ -374,7 +413,7 @@ impl Replica {
                     checkpoint,
                 }),
                 RaftAction::InstallSnapshot { file, index } => self.install(&file, index)?,
-                RaftAction::Discard { file } => self.job(JobKind::Remove(vec![file])),
+                RaftAction::Discard { file } => self.queue_job(JobKind::Remove(vec![file])),
                 RaftAction::ResetState(snapshot) => {
                     self.outputs.push(ReplicaOutput::ResetState(snapshot))
                 }
@@ -387,9 +426,7 @@ impl Replica {
                 RaftAction::ReadReady { request_ids } => {
                     self.outputs.push(ReplicaOutput::Confirm(request_ids))
                 }
-                RaftAction::Reject(request_ids) => {
-                    self.outputs.push(ReplicaOutput::Refuse(request_ids))
-                }
+                RaftAction::Reject(rejected) => self.outputs.push(ReplicaOutput::Refuse(rejected)),
                 RaftAction::Checkpoint(checkpoint) => self.begin_checkpoint(checkpoint)?,
                 RaftAction::PurgeLog { index } => self.purge(index)?,
                 RaftAction::Halt { reason } => return Err(ReplicaFailure::Halted { reason }),
@@ -399,21 +436,20 @@ impl Replica {
     }
 
     fn begin_checkpoint(&mut self, checkpoint: Box<CheckpointData>) -> Result<(), ReplicaFailure> {
-        match self
-            .wal
-            .roll(wal_segment::max_record_size(self.node.batched_bytes(), 16))
-        {
+        let needed = wal_segment::max_record_size(self.node.batched_bytes(), RESERVED_ENTRIES);
+        match self.wal.roll(needed) {
             // On a full disk the log continues in the old segment. A later checkpoint covers it.
             Ok(()) | Err(WalError::Disk(DiskError::Full)) => {}
             Err(error) => return Err(error.into()),
         }
+
         self.checkpoints.push(checkpoint.applied.index);
-        self.job(JobKind::Checkpoint(checkpoint));
+        self.queue_job(JobKind::Checkpoint(checkpoint));
         Ok(())
     }
 
-    /// Renames a received snapshot to a checkpoint, then deletes the older log. A crash between any two steps leaves
-    /// either the old or the new state.
+    /// Renames a received snapshot to a checkpoint, then deletes the older log. A crash between any
+    /// two steps leaves either the old or the new state.
     fn install(&mut self, file: &str, index: u64) -> Result<(), ReplicaFailure> {
         self.disk
             .rename(file, &checkpoint::name(index))
@@ -423,37 +459,34 @@ impl Replica {
         Ok(self.wal.reset()?)
     }
 
+    /// Queues the deletion of the segments and older checkpoints that the checkpoint at `index`
+    /// covers.
     fn purge(&mut self, index: u64) -> Result<(), ReplicaFailure> {
         let mut names = self.wal.purge_to(index)?;
-        // If a snapshot was installed while this checkpoint was being written, its index was removed from the list.
-        // Add it again, so that the file is tracked and deleted later.
+
+        // If a snapshot was installed while this checkpoint was being written, its index was
+        // removed from the list. Add it again, so that the file is tracked and deleted later.
         self.checkpoints.push(index);
         self.checkpoints.sort_unstable();
         self.checkpoints.dedup();
-        names.extend(
-            self.checkpoints
-                .iter()
-                .filter(|other| **other < index)
-                .map(|other| checkpoint::name(*other)),
-        );
-        self.checkpoints.retain(|other| *other >= index);
+
+        for obsolete in self.checkpoints.extract_if(.., |listed| *listed < index) {
+            names.push(checkpoint::name(obsolete));
+        }
         if !names.is_empty() {
-            self.job(JobKind::Remove(names));
+            self.queue_job(JobKind::Remove(names));
         }
         Ok(())
     }
 
-    fn job(&mut self, work: JobKind) {
-        let disk = self.disk.clone();
-        let keys = self.keys.clone();
-        let rng = ChaCha20Rng::from_rng(&mut self.rng);
-        self.outputs
-            .push(ReplicaOutput::Job(Box::new(BackgroundJob {
-                disk,
-                keys,
-                rng,
-                work,
-            })));
+    fn queue_job(&mut self, work: JobKind) {
+        let job = BackgroundJob {
+            disk: self.disk.clone(),
+            keys: self.keys.clone(),
+            rng: ChaCha20Rng::from_rng(&mut self.rng),
+            work,
+        };
+        self.outputs.push(ReplicaOutput::Job(Box::new(job)));
     }
 }
 
@@ -469,7 +502,11 @@ pub fn key_ids(disk: &dyn Disk) -> Result<BTreeSet<u64>, DiskError> {
             .open(&name)
             .and_then(|mut file| disk::read_up_to(&mut *file, &mut head))
         {
-            Ok(_) => ids.extend(crypt::key_id(&head)),
+            Ok(_) => {
+                if let Some(id) = crypt::key_id(&head) {
+                    ids.insert(id);
+                }
+            }
             // The file was deleted in the meantime.
             Err(DiskError::NotFound { .. }) => {}
             Err(error) => return Err(error),
@@ -483,7 +520,10 @@ pub fn key_ids(disk: &dyn Disk) -> Result<BTreeSet<u64>, DiskError> {
 impl BackgroundJob {
     /// Returns the event to report if the job cannot run or panics.
     pub fn on_abort(&self) -> Option<RaftEvent> {
-        matches!(self.work, JobKind::Checkpoint(_)).then_some(RaftEvent::CheckpointFailed)
+        match self.work {
+            JobKind::Checkpoint(_) => Some(RaftEvent::CheckpointFailed),
+            JobKind::Remove(_) => None,
+        }
     }
 
     /// Runs the job.

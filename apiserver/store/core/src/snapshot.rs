@@ -9,9 +9,10 @@ use crate::event::PreviousMeta;
 use crate::hash;
 use crate::stored_value::StoredValue;
 
-/// Revision of an empty store. The first write gets the next one, so 0 can mean "any".
+/// Revision of an empty store. It is not 0, so that 0 can mean "any revision".
 pub const INITIAL_REVISION: u64 = 1;
 
+// These values stand for `None` in a `KeyValue`, where an `Option` would need more memory per key.
 const NO_EXPIRY: i64 = i64::MAX;
 const NO_REVISION_OFFSET: u32 = u32::MAX;
 
@@ -89,12 +90,18 @@ impl KeyValue {
 
     /// Returns when the key expires, in milliseconds since the Unix epoch.
     pub fn expires_at_ms(&self) -> Option<i64> {
-        (self.expires_at_ms != NO_EXPIRY).then_some(self.expires_at_ms)
+        match self.expires_at_ms {
+            NO_EXPIRY => None,
+            time_ms => Some(time_ms),
+        }
     }
 
     /// Returns the offset of the decimal revision in the value.
     pub fn revision_offset(&self) -> Option<u32> {
-        (self.revision_offset != NO_REVISION_OFFSET).then_some(self.revision_offset)
+        match self.revision_offset {
+            NO_REVISION_OFFSET => None,
+            offset => Some(offset),
+        }
     }
 
     pub(crate) fn previous_meta(&self) -> PreviousMeta {
@@ -156,8 +163,8 @@ impl Snapshot {
         self.revision
     }
 
-    /// Returns the compacted revision at the time of the snapshot: events up to and including it were no longer
-    /// available.
+    /// Returns the compacted revision at the time of the snapshot: events up to and including it
+    /// were no longer available.
     pub fn compacted_revision(&self) -> u64 {
         self.compacted_revision
     }
@@ -168,8 +175,8 @@ impl Snapshot {
         self
     }
 
-    /// Returns this snapshot without the keys that have this prefix. There are no events for the removal, so this is only
-    /// for the initial state of a new cluster.
+    /// Returns this snapshot without the keys that have this prefix. There are no events for the
+    /// removal, so this is only for the initial state of a new cluster.
     pub fn without_prefix(mut self, prefix: &[u8]) -> Self {
         let keys: Vec<Bytes> = self.prefix(prefix).map(|(key, _)| key.clone()).collect();
         for key in keys {
@@ -203,8 +210,8 @@ impl Snapshot {
         self.objects.get(key)
     }
 
-    /// Returns the live keys from `from` (inclusive) to `to` (exclusive), in order. Empty if `to` is not greater than
-    /// `from`.
+    /// Returns the live keys from `from` (inclusive) to `to` (exclusive), in order. Empty if `to`
+    /// is not greater than `from`.
     pub fn range<'a>(
         &'a self,
         from: &[u8],
@@ -230,8 +237,8 @@ impl Snapshot {
             .range::<_, [u8]>((Bound::Included(prefix), upper))
     }
 
-    /// Returns the key and entry of this snapshot if they are equal to the given ones, so that both snapshots share
-    /// the memory.
+    /// Returns clones of this snapshot's key and entry if they equal the arguments, so that both
+    /// snapshots share the memory. Otherwise returns the arguments.
     pub(crate) fn shared(&self, key: Bytes, entry: KeyValue) -> (Bytes, KeyValue) {
         match self.objects.get_key_value(&key[..]) {
             Some((own_key, own_entry)) if *own_entry == entry => {
@@ -247,24 +254,26 @@ impl Snapshot {
             .hash
             .wrapping_add(hash::entry(&key, entry.mod_revision, &entry.value()));
         self.data_bytes += (key.len() + entry.value_len()) as u64;
-        let old = self.objects.insert(key.clone(), entry)?.unpacked();
-        self.subtract(&key, &old);
-        Some(old)
+
+        let previous = self.objects.insert(key.clone(), entry)?.unpacked();
+        self.subtract(&key, &previous);
+        Some(previous)
     }
 
     /// Removes an entry and updates hash and size. Returns the removed entry, unpacked.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<(Bytes, KeyValue)> {
-        let (key, old) = self.objects.remove_with_key(key)?;
-        let old = old.unpacked();
-        self.subtract(&key, &old);
-        Some((key, old))
+        let (key, previous) = self.objects.remove_with_key(key)?;
+        let previous = previous.unpacked();
+        self.subtract(&key, &previous);
+        Some((key, previous))
     }
 
-    fn subtract(&mut self, key: &[u8], old: &KeyValue) {
-        self.hash = self
-            .hash
-            .wrapping_sub(hash::entry(key, old.mod_revision, &old.value()));
-        self.data_bytes -= (key.len() + old.value_len()) as u64;
+    /// Removes the contribution of an entry from the hash and the size.
+    fn subtract(&mut self, key: &[u8], previous: &KeyValue) {
+        self.hash =
+            self.hash
+                .wrapping_sub(hash::entry(key, previous.mod_revision, &previous.value()));
+        self.data_bytes -= (key.len() + previous.value_len()) as u64;
     }
 }
 

@@ -14,6 +14,9 @@ use crate::packing::Sweeper;
 use crate::snapshot::{KeyValue, Snapshot};
 use crate::txn::{Compare, Condition, Op, Txn, TxnOutcome, Value};
 
+/// Upper bound for the size of an expired key in a command, in addition to the key itself.
+const EXPIRED_KEY_OVERHEAD: usize = 32;
+
 /// Replicated state: live keys, log position, sessions for deduplication, and members.
 #[derive(Clone, Debug, Default)]
 pub struct StateMachine {
@@ -22,6 +25,7 @@ pub struct StateMachine {
     pub(crate) sessions: BTreeMap<u64, ClientSession>,
     pub(crate) members: Membership,
     pub(crate) corruption_checker: CorruptionChecker,
+    /// Keys that expire, ordered by their expiry time in milliseconds.
     expiries: BTreeSet<(i64, Bytes)>,
     /// Not replicated: packing changes only how this member holds its values.
     sweeper: Sweeper,
@@ -36,10 +40,11 @@ pub struct LogPosition {
     pub term: u64,
 }
 
-/// Applied commands of one member: the newest one, and a window of older ones.
+/// Record of the applied commands of one member: the newest command, and a window of older
+/// commands.
 ///
-/// Commands older than the window, or of an earlier incarnation, count as applied. So a command is never applied
-/// twice, but one that arrives very late is not applied at all.
+/// Commands older than the window, or of an earlier incarnation, count as applied. A command is
+/// therefore never applied twice, but a command that arrives very late is not applied at all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClientSession {
     /// Newest incarnation of the member.
@@ -53,7 +58,8 @@ pub struct ClientSession {
 // === impl ClientSession ===
 
 impl ClientSession {
-    /// Size of the window: a command can be this much older than the newest one and still be applied.
+    /// Size of the window: a command can still be applied if it is less than this far behind the
+    /// newest command.
     pub const WINDOW: u64 = 64;
 
     /// Marks a command as applied. Returns `false` if it was applied before, or is too old to know.
@@ -69,16 +75,19 @@ impl ClientSession {
             };
             return true;
         }
+
         if origin.sequence > self.highest {
             let ahead = origin.sequence - self.highest;
-            self.window = u32::try_from(ahead)
-                .ok()
-                .and_then(|by| self.window.checked_shl(by))
-                .unwrap_or(0)
-                | 1;
+            let shifted = if ahead < Self::WINDOW {
+                self.window << ahead
+            } else {
+                0
+            };
+            self.window = shifted | 1;
             self.highest = origin.sequence;
             return true;
         }
+
         let behind = self.highest - origin.sequence;
         let seen = behind >= Self::WINDOW || self.window & (1 << behind) != 0;
         if !seen {
@@ -96,7 +105,8 @@ impl StateMachine {
         Self::default()
     }
 
-    /// Creates a state for a simulation, which shares its memory with a snapshot. Its present keys never expire.
+    /// Creates a state for a simulation, which shares its memory with a snapshot. Its present keys
+    /// never expire.
     pub fn fork(snapshot: &Snapshot) -> Self {
         Self {
             live: snapshot.clone(),
@@ -129,13 +139,14 @@ impl StateMachine {
         }
     }
 
-    /// Packs some of the values that have not changed for a moment, to save memory. Returns the time until the next
-    /// call, or `None` if there is nothing to do until more is written.
+    /// Packs some of the values that have not changed for a moment, to save memory. Returns the
+    /// time until the next call, or `None` if there is nothing to do until more is written.
     pub fn pack_values(&mut self) -> Option<Duration> {
         self.sweeper.step(&mut self.live)
     }
 
-    /// Packs all values at once if many were written. This takes long, so it is only for the replay of the log.
+    /// Packs all values at once if many were written. This takes long, so it is only for the replay
+    /// of the log.
     pub(crate) fn pack_replayed_values(&mut self) {
         self.sweeper.catch_up(&mut self.live);
     }
@@ -174,23 +185,28 @@ impl StateMachine {
 
     /// Returns when the next key expires.
     pub fn next_expiry_ms(&self) -> Option<i64> {
-        self.expiries.first().map(|(at, _)| *at)
+        self.expiries.first().map(|(expiry_ms, _)| *expiry_ms)
     }
 
     /// Returns expired keys with their revisions. A command with them has at most `limit` bytes.
     pub fn expired(&self, now_ms: i64, limit: usize) -> Vec<(Bytes, u64)> {
-        let mut left = limit;
-        let due = self.expiries.iter().take_while(|(at, key)| {
-            let fits = left.checked_sub(key.len() + 32);
-            left = fits.unwrap_or(0);
-            *at <= now_ms && fits.is_some()
-        });
-        due.filter_map(|(_, key)| Some((key.clone(), self.live.get(key)?.mod_revision)))
-            .collect()
+        let mut keys = Vec::new();
+        let mut remaining_bytes = limit;
+        for (expiry_ms, key) in &self.expiries {
+            let bytes = key.len() + EXPIRED_KEY_OVERHEAD;
+            if *expiry_ms > now_ms || bytes > remaining_bytes {
+                break;
+            }
+            remaining_bytes -= bytes;
+            if let Some(entry) = self.live.get(key) {
+                keys.push((key.clone(), entry.mod_revision));
+            }
+        }
+        keys
     }
 
-    /// Applies the command in the log entry at `index` and appends its events. Returns one outcome per request, or
-    /// `None` if the command was applied before.
+    /// Applies the command in the log entry at `index` and appends its events. Returns one outcome
+    /// per request, or `None` if the command was applied before.
     pub fn apply(
         &mut self,
         command: &Command,
@@ -200,34 +216,50 @@ impl StateMachine {
         if !self.mark_applied(command.origin) {
             return None;
         }
-        let member = command.origin.member;
-        let outcomes = command.requests.iter().map(|request| {
-            match request {
-                RaftRequest::Txn(txn) => return self.apply_txn(txn, events),
-                RaftRequest::ExpireKeys(keys) => return self.expire(keys, events),
-                RaftRequest::SetMemberInfo(described) if self.members.get(member).is_some() => {
-                    self.members.set(member, described.clone());
+
+        let mut outcomes = Vec::with_capacity(command.requests.len());
+        for request in &command.requests {
+            outcomes.push(self.apply_request(request, command.origin.member, index, events));
+        }
+        Some(outcomes)
+    }
+
+    /// Applies one request that `member` proposed in the log entry at `index`.
+    fn apply_request(
+        &mut self,
+        request: &RaftRequest,
+        member: u64,
+        index: u64,
+        events: &mut Vec<Arc<KvEvent>>,
+    ) -> TxnOutcome {
+        match request {
+            RaftRequest::Txn(txn) => return self.apply_txn(txn, events),
+            RaftRequest::ExpireKeys(keys) => return self.expire(keys, events),
+            RaftRequest::SetMemberInfo(info) => {
+                // A removed member must not add itself again.
+                if self.members.get(member).is_some() {
+                    self.members.set(member, info.clone());
                 }
-                RaftRequest::SetMemberInfo(_) => {}
-                RaftRequest::ComputeHash => self
-                    .corruption_checker
-                    .record_local_hash(index, self.hash()),
-                RaftRequest::ReportHash { check_index, hash } => self
-                    .corruption_checker
-                    .record_hash(*check_index, member, *hash),
             }
-            TxnOutcome::Committed {
-                revisions: Vec::new(),
+            RaftRequest::ComputeHash => self
+                .corruption_checker
+                .record_local_hash(index, self.hash()),
+            RaftRequest::ReportHash { check_index, hash } => {
+                self.corruption_checker
+                    .record_hash(*check_index, member, *hash)
             }
-        });
-        Some(outcomes.collect())
+        }
+        TxnOutcome::Committed {
+            revisions: Vec::new(),
+        }
     }
 
     /// Returns whether the command was applied, or never will be.
     pub fn is_resolved(&self, origin: ProposalId) -> bool {
-        self.sessions
-            .get(&origin.member)
-            .is_some_and(|session| !session.clone().mark_applied(origin))
+        let Some(mut session_copy) = self.sessions.get(&origin.member).copied() else {
+            return false;
+        };
+        !session_copy.mark_applied(origin)
     }
 
     /// Returns the hash for the corruption check: it covers the live keys and the revision.
@@ -257,6 +289,7 @@ impl StateMachine {
         {
             return TxnOutcome::Conflict { compare };
         }
+
         let mut revisions = Vec::with_capacity(txn.ops.len());
         for op in &txn.ops {
             match op {
@@ -267,22 +300,26 @@ impl StateMachine {
                 } => {
                     events.push(Arc::new(self.put(key, value, *expires_at_ms)));
                 }
-                Op::Delete { key } => events.extend(self.delete(key).map(Arc::new)),
+                Op::Delete { key } => {
+                    if let Some(event) = self.delete(key) {
+                        events.push(Arc::new(event));
+                    }
+                }
             }
             revisions.push(self.live.revision);
         }
         TxnOutcome::Committed { revisions }
     }
 
+    /// Deletes expired keys, except the keys that were written again after the leader listed them.
     fn expire(&mut self, keys: &[(Bytes, u64)], events: &mut Vec<Arc<KvEvent>>) -> TxnOutcome {
         let mut revisions = Vec::new();
         for (key, revision) in keys {
-            if self
-                .live
-                .get(key)
-                .is_some_and(|entry| entry.mod_revision == *revision)
+            let mod_revision = self.live.get(key).map(|entry| entry.mod_revision);
+            if mod_revision == Some(*revision)
+                && let Some(event) = self.delete(key)
             {
-                events.extend(self.delete(key).map(Arc::new));
+                events.push(Arc::new(event));
                 revisions.push(self.live.revision);
             }
         }
@@ -290,11 +327,11 @@ impl StateMachine {
     }
 
     fn is_met(&self, compare: &Compare) -> bool {
-        let found = self.live.get(&compare.key).map(|entry| entry.mod_revision);
+        let mod_revision = self.live.get(&compare.key).map(|entry| entry.mod_revision);
         match compare.expect {
-            Condition::Absent => found.is_none(),
-            Condition::Present => found.is_some(),
-            Condition::Revision(revision) => found == Some(revision),
+            Condition::Absent => mod_revision.is_none(),
+            Condition::Present => mod_revision.is_some(),
+            Condition::Revision(revision) => mod_revision == Some(revision),
         }
     }
 
@@ -302,13 +339,13 @@ impl StateMachine {
         self.live.revision += 1;
         let revision = self.live.revision;
         let (bytes, revision_offset) = write_revision(value, revision);
-        // Copy the key, so that the map and the events do not keep the buffer of the whole command in memory.
-        let existing = self
-            .live
-            .objects
-            .get_key_value(&key[..])
-            .map(|(key, entry)| (key.clone(), entry.create_revision));
-        let (key, created) = existing.unwrap_or_else(|| (Bytes::copy_from_slice(key), revision));
+
+        // Copy the key, so that the map and the events do not keep the buffer of the whole command
+        // in memory.
+        let (key, created) = match self.live.objects.get_key_value(&key[..]) {
+            Some((stored_key, entry)) => (stored_key.clone(), entry.create_revision),
+            None => (Bytes::copy_from_slice(key), revision),
+        };
         let entry = KeyValue::new(
             bytes.clone(),
             created,
@@ -316,17 +353,19 @@ impl StateMachine {
             expires_at_ms,
             revision_offset,
         );
-        let old = self.live.put(key.clone(), entry);
-        if let Some(at) = old.as_ref().and_then(KeyValue::expires_at_ms) {
-            self.expiries.remove(&(at, key.clone()));
+        let previous = self.live.put(key.clone(), entry);
+
+        if let Some(expiry_ms) = previous.as_ref().and_then(KeyValue::expires_at_ms) {
+            self.expiries.remove(&(expiry_ms, key.clone()));
         }
-        if let Some(at) = expires_at_ms.filter(|at| *at != i64::MAX) {
-            self.expiries.insert((at, key.clone()));
+        if let Some(expiry_ms) = expires_at_ms.filter(|expiry_ms| *expiry_ms != i64::MAX) {
+            self.expiries.insert((expiry_ms, key.clone()));
         }
-        let previous_meta = old.as_ref().map(KeyValue::previous_meta);
+
+        let previous_meta = previous.as_ref().map(KeyValue::previous_meta);
         let change = KvChange::Put {
             value: bytes,
-            previous: old.map(|old| old.value()),
+            previous: previous.map(|previous| previous.value()),
         };
         KvEvent {
             revision,
@@ -337,16 +376,17 @@ impl StateMachine {
     }
 
     fn delete(&mut self, key: &Bytes) -> Option<KvEvent> {
-        let (key, old) = self.live.remove(key)?;
+        let (key, previous) = self.live.remove(key)?;
         self.live.revision += 1;
         let revision = self.live.revision;
-        if let Some(at) = old.expires_at_ms() {
-            self.expiries.remove(&(at, key.clone()));
+        if let Some(expiry_ms) = previous.expires_at_ms() {
+            self.expiries.remove(&(expiry_ms, key.clone()));
         }
-        let previous_meta = Some(old.previous_meta());
+
+        let previous_meta = Some(previous.previous_meta());
         let change = KvChange::Delete {
-            final_value: replace_revision(&old, revision),
-            previous: old.value(),
+            final_value: replace_revision(&previous, revision),
+            previous: previous.value(),
         };
         Some(KvEvent {
             revision,
@@ -359,33 +399,37 @@ impl StateMachine {
 
 /// Inserts the decimal revision into a value. Returns its offset, too.
 fn write_revision(value: &Value, revision: u64) -> (Bytes, Option<u32>) {
-    let Some(at) = value.revision_offset else {
+    let Some(offset) = value.revision_offset else {
         return (Bytes::copy_from_slice(&value.bytes), None);
     };
-    let at = value.bytes.len().min(at as usize);
-    let (head, tail) = value.bytes.split_at(at);
-    (join(head, revision, tail), Some(at as u32))
+    let offset = value.bytes.len().min(offset as usize);
+    let (head, tail) = value.bytes.split_at(offset);
+    (
+        join_with_revision(head, revision, tail),
+        Some(offset as u32),
+    )
 }
 
 /// Returns the stored value with another revision.
 fn replace_revision(entry: &KeyValue, revision: u64) -> Bytes {
-    let Some(at) = entry.revision_offset() else {
+    let Some(offset) = entry.revision_offset() else {
         return entry.value();
     };
     let value = entry.value();
-    let (head, rest) = value.split_at(at as usize);
-    join(head, revision, &rest[digits(entry.mod_revision)..])
+    let (head, rest) = value.split_at(offset as usize);
+    join_with_revision(head, revision, &rest[digits(entry.mod_revision)..])
 }
 
-fn join(head: &[u8], revision: u64, tail: &[u8]) -> Bytes {
+/// Concatenates `head`, the decimal revision and `tail` in a buffer of exactly that size.
+fn join_with_revision(head: &[u8], revision: u64, tail: &[u8]) -> Bytes {
     let width = digits(revision);
     let mut out = Vec::with_capacity(head.len() + width + tail.len());
     out.extend_from_slice(head);
     out.resize(head.len() + width, b'0');
-    let mut left = revision;
+    let mut remaining = revision;
     for digit in out[head.len()..].iter_mut().rev() {
-        *digit += (left % 10) as u8;
-        left /= 10;
+        *digit += (remaining % 10) as u8;
+        remaining /= 10;
     }
     out.extend_from_slice(tail);
     Bytes::from(out)

@@ -6,15 +6,18 @@ use bytes::Bytes;
 
 use crate::delta::Delta;
 
-/// Value of a key as the store holds it in memory. Clones share the memory, and comparisons look at the content.
+/// Value of a key as the store holds it in memory. Clones share the memory, and comparisons look at
+/// the content.
 ///
-/// Keep this instead of the result of [`Self::bytes`], which can be a copy of many times the size.
+/// Hold on to a `StoredValue` rather than to the result of [`Self::bytes`], which can be a copy
+/// that needs many times the memory.
 #[derive(Clone)]
 pub struct StoredValue(Arc<Form>);
 
 enum Form {
     Plain(Bytes),
-    /// `base` is plain. It is freed with its last user, also if its own key is long gone.
+    /// A delta to `base`, which is always plain. The base stays in memory while any value refers to
+    /// it, even after its own key was deleted.
     Packed {
         base: StoredValue,
         delta: Delta,
@@ -51,12 +54,13 @@ impl StoredValue {
         matches!(*self.0, Form::Packed { .. })
     }
 
-    /// Returns a number that only clones of this value have, as long as one of them exists.
+    /// Returns a number that identifies this value and its clones, for as long as any of them
+    /// exists.
     pub fn address(&self) -> usize {
         Arc::as_ptr(&self.0).addr()
     }
 
-    /// Returns the plain value that this one depends on, which may be itself.
+    /// Returns the plain value that this value depends on. A plain value is its own base.
     pub(crate) fn base(&self) -> &StoredValue {
         match &*self.0 {
             Form::Plain(_) => self,
@@ -72,7 +76,8 @@ impl StoredValue {
         }
     }
 
-    /// Returns this value as a delta to the base of `similar`, or `None` if that is not much smaller.
+    /// Returns this value as a delta to the base of `similar`, or `None` if that is not much
+    /// smaller.
     pub(crate) fn packed_like(&self, similar: &StoredValue) -> Option<StoredValue> {
         let base = similar.base();
         let delta = Delta::diff(&self.bytes(), &base.bytes())?;

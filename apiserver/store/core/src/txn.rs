@@ -2,12 +2,20 @@
 
 use bytes::Bytes;
 
+// Estimates of the encoded size in bytes, in addition to the keys and values themselves.
+const KEY_OVERHEAD: usize = 16;
+const PUT_OVERHEAD: usize = 32;
+
+// Margins in bytes that turn the estimate into an upper bound for the log.
+const LOG_MARGIN_PER_OP: usize = 16;
+const LOG_MARGIN_PER_TXN: usize = 64;
+
 /// Atomic write: if all comparisons are true, all operations are applied in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Txn {
     /// Conditions on the state before the first operation.
     pub compares: Vec<Compare>,
-    /// Operations. Each sees the results of the previous ones.
+    /// Operations. Each operation sees the results of the operations before it.
     pub ops: Vec<Op>,
 }
 
@@ -55,18 +63,18 @@ pub enum Op {
 pub struct Value {
     /// Value without the revision.
     pub bytes: Bytes,
-    /// Offset at which the store inserts the revision as a decimal number; `None` to store the value unchanged. An
-    /// offset after the end means the end.
+    /// Offset at which the store inserts the revision as a decimal number; `None` to store the
+    /// value unchanged. An offset after the end means the end.
     pub revision_offset: Option<u32>,
 }
 
 /// Result of a [`Txn`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TxnOutcome {
-    /// Applied.
+    /// All comparisons were true, and the operations were applied.
     Committed {
-        /// One revision per operation, in order. A delete of a missing key uses no revision and returns the current
-        /// one.
+        /// One revision per operation, in order. A delete of a missing key uses no revision and
+        /// returns the current revision.
         revisions: Vec<u64>,
     },
     /// A comparison failed. Nothing was changed.
@@ -84,14 +92,14 @@ impl Txn {
         let compares: usize = self
             .compares
             .iter()
-            .map(|compare| compare.key.len() + 16)
+            .map(|compare| compare.key.len() + KEY_OVERHEAD)
             .sum();
         let ops: usize = self
             .ops
             .iter()
             .map(|op| match op {
-                Op::Put { key, value, .. } => key.len() + value.bytes.len() + 32,
-                Op::Delete { key } => key.len() + 16,
+                Op::Put { key, value, .. } => key.len() + value.bytes.len() + PUT_OVERHEAD,
+                Op::Delete { key } => key.len() + KEY_OVERHEAD,
             })
             .sum();
         compares + ops
@@ -99,7 +107,7 @@ impl Txn {
 
     /// Returns the maximum size in the log in bytes.
     pub(crate) fn log_bytes(&self) -> usize {
-        self.size() + self.ops.len() * 16 + 64
+        self.size() + self.ops.len() * LOG_MARGIN_PER_OP + LOG_MARGIN_PER_TXN
     }
 
     /// Creates a transaction that stores one value.

@@ -1,4 +1,9 @@
-//! Write-ahead log: segment files that are filled one after the other, and deleted when a checkpoint covers them.
+//! Write-ahead log: segment files that are filled one after the other, and deleted when a
+//! checkpoint covers them.
+//!
+//! Records are appended to the *active* segment. To *roll* the log means to close that segment and
+//! start a new segment. The *hard state* is the term, vote and commit index of Raft. The first
+//! record of each segment contains the hard state, so that older segments can be deleted.
 
 use std::sync::Arc;
 
@@ -35,8 +40,8 @@ pub enum WalError {
     Crypt(#[from] CryptError),
 }
 
-/// Write-ahead log. The space of the active segment is reserved in advance, so a full disk is detected before a write
-/// is accepted, not in the middle of it.
+/// Write-ahead log. The space of the active segment is reserved in advance, so a full disk is
+/// detected before a write is accepted, not in the middle of it.
 pub struct Wal {
     disk: Arc<dyn Disk>,
     keys: EncryptionKeys,
@@ -46,6 +51,7 @@ pub struct Wal {
     active: Option<ActiveSegment>,
     next_number: u64,
     hard_state: HardState,
+    /// Buffer for encoding, which is reused to avoid an allocation per record.
     buffer: Vec<u8>,
 }
 
@@ -95,7 +101,8 @@ impl ActiveSegment {
         }
     }
 
-    /// Returns the entry of the manifest. The whole file is reserved before the first record is written.
+    /// Returns the entry of the manifest. The whole file is reserved before the first record is
+    /// written.
     fn entry(&self) -> SegmentEntry {
         SegmentEntry {
             number: self.number,
@@ -108,7 +115,8 @@ impl ActiveSegment {
 // === impl Wal ===
 
 impl Wal {
-    /// Creates a log that continues after the `closed` segments. The first write creates a new segment.
+    /// Creates a log that continues after the `closed` segments. The first write creates a new
+    /// segment.
     pub fn new(
         disk: Arc<dyn Disk>,
         keys: EncryptionKeys,
@@ -118,18 +126,16 @@ impl Wal {
         next_number: u64,
         hard_state: HardState,
     ) -> Self {
-        let active = None;
-        let buffer = Vec::new();
         Self {
             disk,
             keys,
             rng,
             segment_bytes,
             closed,
-            active,
+            active: None,
             next_number,
             hard_state,
-            buffer,
+            buffer: Vec::new(),
         }
     }
 
@@ -139,41 +145,49 @@ impl Wal {
     }
 
     /// Reserves space, so that appending `bytes` cannot fail because of a full disk.
+    ///
+    /// # Errors
+    /// Returns an error if a new segment is needed but cannot be created, for example because the
+    /// disk is full.
     pub fn reserve(&mut self, bytes: u64) -> Result<(), WalError> {
         let needed = bytes + RESERVED_BYTES;
-        if self
-            .active
-            .as_ref()
-            .is_some_and(|active| active.len + needed <= active.capacity)
-        {
+        if self.has_room_for(needed) {
             return Ok(());
         }
         self.roll(needed)
     }
 
+    fn has_room_for(&self, bytes: u64) -> bool {
+        self.active
+            .as_ref()
+            .is_some_and(|active| active.len + bytes <= active.capacity)
+    }
+
     /// Appends a record. It is durable after the next [`Self::sync`].
+    ///
+    /// # Errors
+    /// Returns an error if the record cannot be encrypted or written.
     pub fn append(&mut self, record: &WalRecord) -> Result<(), WalError> {
-        let data: usize = record
+        let data_bytes: usize = record
             .entries
             .iter()
             .map(|entry| entry.data.len() + entry.context.len())
             .sum();
-        let bound = wal_segment::max_record_size(data, record.entries.len());
-        if self
-            .active
-            .as_ref()
-            .is_none_or(|active| active.len + bound > active.capacity)
-        {
-            self.roll(bound + RESERVED_BYTES)?;
+        let max_bytes = wal_segment::max_record_size(data_bytes, record.entries.len());
+        if !self.has_room_for(max_bytes) {
+            self.roll(max_bytes + RESERVED_BYTES)?;
         }
+
         if let Some(state) = &record.hard_state {
             self.hard_state = state.clone();
         }
         let Some(active) = &mut self.active else {
             return Ok(());
         };
+
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.clear();
+        // Each segment starts with the hard state.
         if !active.has_hard_state && record.hard_state.is_none() {
             let first = WalRecord {
                 hard_state: Some(self.hard_state.clone()),
@@ -187,16 +201,16 @@ impl Wal {
                 buffer,
             )?;
         }
-        let at = active.len + buffer.len() as u64;
-        buffer = wal_segment::encode_record(record, &active.cipher, at, active.durable, buffer)?;
+        let offset = active.len + buffer.len() as u64;
+        buffer =
+            wal_segment::encode_record(record, &active.cipher, offset, active.durable, buffer)?;
+
         active.has_hard_state = true;
         active.file.append(&buffer)?;
         active.len += buffer.len() as u64;
-        active.last_index = record
-            .entries
-            .iter()
-            .map(|entry| entry.index)
-            .fold(active.last_index, u64::max);
+        for entry in &record.entries {
+            active.last_index = active.last_index.max(entry.index);
+        }
         self.buffer = buffer;
         Ok(())
     }
@@ -207,11 +221,12 @@ impl Wal {
     }
 
     /// Makes all appended records durable.
+    ///
+    /// # Errors
+    /// Returns an error if the sync fails. The records since the last sync may then be lost.
     pub fn sync(&mut self) -> Result<(), WalError> {
-        if let Some(active) = self
-            .active
-            .as_mut()
-            .filter(|active| active.durable < active.len)
+        if let Some(active) = &mut self.active
+            && active.durable < active.len
         {
             active.file.sync()?;
             active.durable = active.len;
@@ -220,8 +235,12 @@ impl Wal {
     }
 
     /// Starts a new segment with space for at least `needed` bytes.
+    ///
+    /// # Errors
+    /// Returns an error if the disk is full or fails.
     pub fn roll(&mut self, needed: u64) -> Result<(), WalError> {
         self.sync()?;
+
         let number = self.next_number;
         let min_capacity = needed + HEADER_LEN as u64;
         let (header, cipher) = self.keys.create(
@@ -232,11 +251,13 @@ impl Wal {
         )?;
         let name = segment_name(number);
         let (mut file, capacity) = self.create(&name, min_capacity)?;
-        // Sync the header before the first record is written: recovery treats a segment without a valid header and
-        // without data as unused.
+
+        // Sync the header before the first record is written: recovery treats a segment without a
+        // valid header and without data as unused.
         file.append(&header.encode())?;
         file.sync()?;
         self.disk.sync_dir()?;
+
         let len = HEADER_LEN as u64;
         let active = ActiveSegment {
             file,
@@ -248,16 +269,16 @@ impl Wal {
             capacity,
             has_hard_state: false,
         };
+
+        // List the new segment in the manifest before it receives a record.
         let previous = self.active.as_ref().map(ActiveSegment::close);
-        let closed = self
-            .closed
-            .iter()
-            .chain(&previous)
-            .map(ClosedSegment::entry);
-        manifest::write(
-            &*self.disk,
-            &closed.chain([active.entry()]).collect::<Vec<_>>(),
-        )?;
+        let mut entries: Vec<_> = self.closed.iter().map(ClosedSegment::entry).collect();
+        if let Some(previous) = &previous {
+            entries.push(previous.entry());
+        }
+        entries.push(active.entry());
+        manifest::write(&*self.disk, &entries)?;
+
         self.next_number += 1;
         self.active = Some(active);
         if let Some(previous) = previous {
@@ -268,7 +289,8 @@ impl Wal {
         Ok(())
     }
 
-    /// Creates a segment file of the normal size, or only as large as needed if the disk is nearly full.
+    /// Creates a segment file of the normal size, or only as large as needed if the disk is nearly
+    /// full.
     fn create(&self, name: &str, min_capacity: u64) -> Result<(Box<dyn DiskFile>, u64), DiskError> {
         let normal_capacity = self.segment_bytes.max(min_capacity);
         match self.disk.create(name, normal_capacity) {
@@ -282,18 +304,24 @@ impl Wal {
     }
 
     /// Deletes all entries after a snapshot was installed. Only the hard state is kept.
+    ///
+    /// # Errors
+    /// Returns an error if the hard state cannot be written, or a segment cannot be deleted.
     pub fn reset(&mut self) -> Result<(), WalError> {
         if self.active.is_some() {
             self.roll(RESERVED_BYTES)?;
         }
-        let old = std::mem::take(&mut self.closed);
-        self.retire_segments(&old)
+        let obsolete = std::mem::take(&mut self.closed);
+        self.retire_segments(&obsolete)
     }
 
-    /// Deletes segments, oldest first. Before that, writes the hard state to the active segment, because it may only
-    /// be in the deleted ones.
-    pub fn retire_segments(&mut self, old: &[ClosedSegment]) -> Result<(), WalError> {
-        if old.is_empty() {
+    /// Deletes segments, oldest first. Before that, writes the hard state to the active segment,
+    /// because it may only be in the deleted segments.
+    ///
+    /// # Errors
+    /// Returns an error if the hard state cannot be written, or a segment cannot be deleted.
+    pub fn retire_segments(&mut self, obsolete: &[ClosedSegment]) -> Result<(), WalError> {
+        if obsolete.is_empty() {
             return Ok(());
         }
         self.append(&WalRecord {
@@ -301,13 +329,16 @@ impl Wal {
             entries: Vec::new(),
         })?;
         self.sync()?;
-        // No checkpoint has to cover them, so they must not be missed.
-        let left = self.closed.iter().map(ClosedSegment::entry);
-        let left: Vec<_> = left
-            .chain(self.active.as_ref().map(ActiveSegment::entry))
-            .collect();
-        manifest::write(&*self.disk, &left)?;
-        for segment in old {
+
+        // Remove the segments from the manifest first. Otherwise recovery would report them as
+        // missing, unless a checkpoint happens to cover them.
+        let mut remaining: Vec<_> = self.closed.iter().map(ClosedSegment::entry).collect();
+        if let Some(active) = &self.active {
+            remaining.push(active.entry());
+        }
+        manifest::write(&*self.disk, &remaining)?;
+
+        for segment in obsolete {
             match self.disk.remove(&segment.name()) {
                 Ok(()) | Err(DiskError::NotFound { .. }) => {}
                 Err(error) => return Err(error.into()),
@@ -316,9 +347,12 @@ impl Wal {
         Ok(self.disk.sync_dir()?)
     }
 
-    /// Removes the segments that a checkpoint at `index` covers from the list, and returns their file names. The
-    /// caller may delete them, oldest first. Before that, writes the hard state to the active segment, because it may
-    /// only be in the removed ones.
+    /// Removes the segments that a checkpoint at `index` covers from the list, and returns their
+    /// file names. The caller may delete them, oldest first. Before that, writes the hard state to
+    /// the active segment, because it may only be in the removed segments.
+    ///
+    /// # Errors
+    /// Returns an error if the hard state cannot be written durably.
     pub fn purge_to(&mut self, index: u64) -> Result<Vec<String>, WalError> {
         let covered = self
             .closed
@@ -328,6 +362,7 @@ impl Wal {
         if covered == 0 {
             return Ok(Vec::new());
         }
+
         if self
             .active
             .as_ref()
@@ -339,10 +374,8 @@ impl Wal {
             })?;
         }
         self.sync()?;
-        Ok(self
-            .closed
-            .drain(..covered)
-            .map(|segment| segment.name())
-            .collect())
+
+        let removed = self.closed.drain(..covered);
+        Ok(removed.map(|segment| segment.name()).collect())
     }
 }

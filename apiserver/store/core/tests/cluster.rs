@@ -1,5 +1,5 @@
-//! Clusters of several members: joining, catching up, removal, leadership transfers, reads, restarts and network
-//! faults.
+//! Clusters of several members: joining, catching up, removal, leadership transfers, reads,
+//! restarts and network faults.
 
 mod group;
 
@@ -52,7 +52,7 @@ fn member_joins_as_learner_and_is_promoted() {
 
 #[test]
 fn all_members_accept_writes_and_reads() {
-    let mut group = Group::of(3, 2);
+    let mut group = Group::with_members(3, 2);
     for id in [1, 2, 3] {
         group.put(id, "k", &id.to_string());
         let revision = group.replica(id).snapshot().revision();
@@ -77,7 +77,7 @@ fn all_members_accept_writes_and_reads() {
 
 #[test]
 fn lagging_member_gets_snapshot() {
-    let mut group = Group::of(3, 3);
+    let mut group = Group::with_members(3, 3);
     let leader = group.wait_for_leader();
     let lagging = group.other_than(leader);
     let replaced = group.machines[&lagging].replaced;
@@ -103,7 +103,7 @@ fn lagging_member_gets_snapshot() {
 
 #[test]
 fn snapshot_transfer_succeeds_during_writes() {
-    let mut group = Group::of(3, 4);
+    let mut group = Group::with_members(3, 4);
     let leader = group.wait_for_leader();
     let lagging = group.other_than(leader);
     group.crash(lagging, false);
@@ -125,7 +125,7 @@ fn snapshot_transfer_succeeds_during_writes() {
 
 #[test]
 fn removed_member_stops_also_after_restart() {
-    let mut group = Group::of(3, 5);
+    let mut group = Group::with_members(3, 5);
     let leader = group.wait_for_leader();
     let removed = group.other_than(leader);
     let request_id = group.change(leader, ConfChangeRequest::Remove(removed));
@@ -159,7 +159,7 @@ fn removed_member_stops_also_after_restart() {
 
 #[test]
 fn member_removed_while_offline_learns_of_it() {
-    let mut group = Group::of(3, 6);
+    let mut group = Group::with_members(3, 6);
     let leader = group.wait_for_leader();
     let removed = group.other_than(leader);
     group.crash(removed, false);
@@ -185,7 +185,7 @@ fn member_removed_while_offline_learns_of_it() {
 
 #[test]
 fn learner_removed_while_offline_learns_of_it() {
-    let mut group = Group::of(2, 7);
+    let mut group = Group::with_members(2, 7);
     let request_id = group.change(1, ConfChangeRequest::Add(member(3)));
     assert_eq!(group.wait_for(request_id), RequestResult::Changed(Ok(3)));
     group.add_machine(3, Bootstrap::Join(member(3)));
@@ -209,7 +209,7 @@ fn learner_removed_while_offline_learns_of_it() {
 
 #[test]
 fn joining_member_gives_up_without_contact() {
-    let mut group = Group::of(1, 8);
+    let mut group = Group::with_members(1, 8);
     let request_id = group.change(1, ConfChangeRequest::Add(member(2)));
     assert_eq!(group.wait_for(request_id), RequestResult::Changed(Ok(2)));
     let request_id = group.change(1, ConfChangeRequest::Remove(2));
@@ -234,7 +234,7 @@ fn joining_member_gives_up_without_contact() {
 
 #[test]
 fn initialized_learner_waits_without_timeout() {
-    let mut group = Group::of(1, 8);
+    let mut group = Group::with_members(1, 8);
     let request_id = group.change(1, ConfChangeRequest::Add(member(2)));
     assert_eq!(group.wait_for(request_id), RequestResult::Changed(Ok(2)));
     group.add_machine(2, Bootstrap::Join(member(2)));
@@ -247,7 +247,7 @@ fn initialized_learner_waits_without_timeout() {
 #[test]
 fn removed_leader_transfers_leadership_first() {
     for count in [2, 3] {
-        let mut group = Group::of(count, 7);
+        let mut group = Group::with_members(count, 7);
         let leader = group.wait_for_leader();
         let request_id = group.change(leader, ConfChangeRequest::Remove(leader));
         group.wait_until(10_000, |group| group.machines[&leader].replica.is_none());
@@ -263,11 +263,12 @@ fn removed_leader_transfers_leadership_first() {
 
 #[test]
 fn membership_change_survives_power_failure() {
-    let mut group = Group::of(3, 20);
+    let mut group = Group::with_members(3, 20);
     for id in group.ids() {
         group.crash(id, true);
     }
-    // Member 1 never returns. With the old configuration, in which member 3 had no vote, there would be no quorum.
+    // Member 1 never returns. With the old configuration, in which member 3 had no vote, there
+    // would be no quorum.
     group.boot(2);
     group.boot(3);
     let leader = group.wait_for_leader();
@@ -277,7 +278,7 @@ fn membership_change_survives_power_failure() {
 #[test]
 fn last_member_leads_again_after_restart() {
     for checkpoint_names_both in [false, true] {
-        let mut group = Group::of(2, 21);
+        let mut group = Group::with_members(2, 21);
         if checkpoint_names_both {
             group.send_event(1, RaftEvent::TriggerCheckpoint);
         }
@@ -313,7 +314,7 @@ fn offline_learner_is_not_promoted() {
 
 #[test]
 fn checkpoint_older_than_snapshot_is_deleted() {
-    let mut group = Group::of(3, 23);
+    let mut group = Group::with_members(3, 23);
     let leader = group.wait_for_leader();
     let lagging = group.other_than(leader);
     group.crash(lagging, false);
@@ -374,7 +375,7 @@ fn invalid_membership_changes_are_rejected() {
 
 #[test]
 fn concurrent_joins_get_different_ids() {
-    let mut group = Group::of(3, 9);
+    let mut group = Group::with_members(3, 9);
     let request_ids: Vec<u64> = (1..=3)
         .map(|id| group.change(id, ConfChangeRequest::Add(member(10 + id))))
         .collect();
@@ -396,7 +397,7 @@ fn concurrent_joins_get_different_ids() {
 
 #[test]
 fn leadership_transfer_loses_no_write() {
-    let mut group = Group::of(3, 10);
+    let mut group = Group::with_members(3, 10);
     for round in 0..6 {
         let leader = group.wait_for_leader();
         let next = leader % 3 + 1;
@@ -410,7 +411,7 @@ fn leadership_transfer_loses_no_write() {
 
 #[test]
 fn lost_connection_to_leader_starts_election_early() {
-    let mut group = Group::of(3, 11);
+    let mut group = Group::with_members(3, 11);
     let leader = group.wait_for_leader();
     group.crash(leader, false);
     let died = group.now_ms;
@@ -441,7 +442,7 @@ fn lost_connection_to_leader_starts_election_early() {
 
 #[test]
 fn no_confirmation_without_quorum() {
-    let mut group = Group::of(3, 12);
+    let mut group = Group::with_members(3, 12);
     let leader = group.wait_for_leader();
     group.isolate(leader);
     let write = group.commit(leader, Txn::put("k", "v"));
@@ -464,7 +465,7 @@ fn no_confirmation_without_quorum() {
 
 #[test]
 fn member_continues_after_clock_is_set_back() {
-    let mut group = Group::of(3, 13);
+    let mut group = Group::with_members(3, 13);
     group.now_ms += 100_000_000;
     group.advance_time(2000);
     group.now_ms -= 90_000_000;
@@ -476,7 +477,7 @@ fn member_continues_after_clock_is_set_back() {
 
 #[test]
 fn member_can_write_after_run_with_fast_clock() {
-    let mut group = Group::of(3, 14);
+    let mut group = Group::with_members(3, 14);
     for id in 1..=3 {
         group.machines.get_mut(&id).unwrap().boots = 1_000_000;
         group.crash(id, false);
@@ -490,10 +491,10 @@ fn member_can_write_after_run_with_fast_clock() {
     assert_eq!(group.replica(1).node().state().snapshot().revision(), 7);
 }
 
-/// Simulates a power failure at one disk operation while a follower installs a snapshot. Returns `false` if the
-/// installation finished before.
+/// Simulates a power failure at one disk operation while a follower installs a snapshot. Returns
+/// `false` if the installation finished before.
 fn power_failure_while_installing(operation: u64) -> bool {
-    let mut group = Group::of(3, 15);
+    let mut group = Group::with_members(3, 15);
     let lagging = group.wait_for_leader();
     group.isolate(lagging);
     // Add entries that are never committed, at log indexes that the snapshot covers.
@@ -549,10 +550,10 @@ fn snapshot_installation_is_atomic() {
     assert!(operation > 10, "{operation}");
 }
 
-/// Writes on all members with network faults, crashes and power failures. Checks that each acknowledged write exists
-/// exactly once.
+/// Writes on all members with network faults, crashes and power failures. Checks that each
+/// acknowledged write exists exactly once.
 fn run_with_faults(seed: u64) {
-    let mut group = Group::of(3, seed);
+    let mut group = Group::with_members(3, seed);
     let mut written: BTreeMap<u64, (u64, usize)> = BTreeMap::new();
     group.network = LOSSY_NETWORK;
     for number in 0..300usize {

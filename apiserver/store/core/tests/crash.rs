@@ -1,4 +1,5 @@
-//! Power failures, torn writes, flipped bits, full disks and failed syncs, at every point of a scripted workload.
+//! Power failures, torn writes, flipped bits, full disks and failed syncs, at every point of a
+//! scripted workload.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,8 +46,8 @@ fn value(write: u64) -> String {
     format!("{write}:{}", "x".repeat((write % 7) as usize * 40))
 }
 
-/// Writes values in batches of three and runs background jobs immediately. Adds the acknowledged writes to
-/// `acknowledged`.
+/// Writes values in batches of three and runs background jobs immediately. Adds the acknowledged
+/// writes to `acknowledged`.
 fn write_values(
     replica: &mut Replica,
     acknowledged: &mut BTreeMap<String, u64>,
@@ -135,7 +136,8 @@ fn power_failure_loses_no_acknowledged_write() {
     }
 }
 
-/// Simulates a power failure at one operation and another one during recovery, then continues writing.
+/// Simulates a power failure at one operation and another one during recovery, then continues
+/// writing.
 fn power_cut(cut_at: u64, seed: u64) {
     let context = format!("cut at {cut_at}, seed {seed}");
     let mut rng = ChaCha20Rng::seed_from_u64(seed);

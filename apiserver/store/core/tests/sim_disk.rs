@@ -1,4 +1,5 @@
-//! In-memory disk that injects the faults of real disks: lost and torn writes, failed syncs, a full disk.
+//! In-memory disk that injects the faults of real disks: lost and torn writes, failed syncs, a full
+//! disk.
 //!
 //! The unit tests of this crate and the simulator also include this file.
 
@@ -20,9 +21,11 @@ pub struct SimDisk {
 /// Faults to inject.
 #[derive(Clone, Debug, Default)]
 pub struct DiskFaults {
-    /// Number of the operation (from 0) at which the power fails: it and all later operations return an error.
+    /// Number of the operation (from 0) at which the power fails: it and all later operations
+    /// return an error.
     pub cut_at: Option<u64>,
-    /// Number of the operation from which on syncs fail. Their data is lost at the next power failure.
+    /// Number of the operation from which on syncs fail. Their data is lost at the next power
+    /// failure.
     pub fail_sync_from: Option<u64>,
     /// Capacity of the disk in bytes.
     pub capacity: Option<u64>,
@@ -86,8 +89,8 @@ impl SimDisk {
         self.state.lock().used()
     }
 
-    /// Simulates a power failure and a restart. Of the unsynced data, a random set of sectors survives; of the
-    /// unsynced directory changes, the first ones.
+    /// Simulates a power failure and a restart. Of the unsynced data, a random set of sectors
+    /// survives; of the unsynced directory changes, the first ones.
     pub fn power_cut(&self, rng: &mut impl RngCore) {
         let mut state = self.state.lock();
         let survived = rng.random_range(0..=state.name_changes.len());
@@ -105,7 +108,8 @@ impl SimDisk {
         state.faults = DiskFaults::default();
     }
 
-    /// Flips one bit of a file, as silent data corruption does. Returns `false` if the file is too short.
+    /// Flips one bit of a file, as silent data corruption does. Returns `false` if the file is too
+    /// short.
     pub fn flip_bit(&self, name: &str, bit: u64) -> bool {
         let mut state = self.state.lock();
         let Some(inode) = state.names.get(name).copied() else {

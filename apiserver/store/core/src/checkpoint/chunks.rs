@@ -12,9 +12,12 @@ use crate::membership::Membership;
 use crate::snapshot::{KeyValue, Snapshot};
 use crate::state::{ClientSession, LogPosition};
 
+// Tags at the start of a chunk, and the marker at the end of the last chunk.
 const META: u8 = 1;
 const OBJECTS: u8 = 2;
 const END: u8 = 3;
+/// Minimum size of an encoded session: the length of its list, and four varints.
+const MIN_SESSION_BYTES: usize = 5;
 
 /// Encodes a checkpoint, one chunk at a time.
 pub struct ChunkEncoder {
@@ -24,9 +27,9 @@ pub struct ChunkEncoder {
 
 enum Stage {
     Meta,
-    /// Objects after this key.
+    /// The objects after `last_key` are next. `None` means that no object was encoded yet.
     Objects {
-        after: Option<Bytes>,
+        last_key: Option<Bytes>,
     },
     Done,
 }
@@ -58,24 +61,24 @@ impl ChunkEncoder {
                     &self.checkpoint,
                     self.checkpoint.snapshot.len() as u64,
                 );
-                self.stage = Stage::Objects { after: None };
+                self.stage = Stage::Objects { last_key: None };
             }
-            Stage::Objects { after } => self.objects(&mut out, after),
+            Stage::Objects { last_key } => self.write_objects(&mut out, last_key),
             Stage::Done => return None,
         }
         Some(out.finish())
     }
 
-    fn objects(&mut self, out: &mut ByteWriter, after: Option<Bytes>) {
-        let from = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+    /// Writes one chunk of objects. If the chunk fills up, records where the next chunk continues.
+    fn write_objects(&mut self, out: &mut ByteWriter, last_key: Option<Bytes>) {
+        let from = last_key
+            .as_deref()
+            .map_or(Bound::Unbounded, Bound::Excluded);
         let start_len = out.len();
         out.u8(OBJECTS);
-        for (key, entry) in self
-            .checkpoint
-            .snapshot
-            .objects
-            .range::<_, [u8]>((from, Bound::Unbounded))
-        {
+
+        let objects = &self.checkpoint.snapshot.objects;
+        for (key, entry) in objects.range::<_, [u8]>((from, Bound::Unbounded)) {
             out.bytes(key);
             out.varint(entry.mod_revision);
             out.varint(entry.mod_revision - entry.create_revision);
@@ -84,7 +87,7 @@ impl ChunkEncoder {
             out.bytes(&entry.value());
             if out.len() - start_len >= BLOCK {
                 self.stage = Stage::Objects {
-                    after: Some(key.clone()),
+                    last_key: Some(key.clone()),
                 };
                 return;
             }
@@ -114,11 +117,13 @@ fn write_meta(out: &mut ByteWriter, checkpoint: &CheckpointData, count: u64) {
     out.u8(META);
     out.varint(applied.index);
     out.varint(applied.term);
+
     out.numbers(&conf_state.voters);
     out.numbers(&conf_state.learners);
     out.numbers(&conf_state.voters_outgoing);
     out.numbers(&conf_state.learners_next);
     out.u8(u8::from(conf_state.auto_leave));
+
     out.varint(sessions.len() as u64);
     for (member, session) in sessions {
         out.numbers(&[
@@ -128,6 +133,7 @@ fn write_meta(out: &mut ByteWriter, checkpoint: &CheckpointData, count: u64) {
             session.window,
         ]);
     }
+
     out.varint(snapshot.revision);
     out.varint(snapshot.compacted_revision);
     out.varint(snapshot.hash);
@@ -138,7 +144,7 @@ fn write_meta(out: &mut ByteWriter, checkpoint: &CheckpointData, count: u64) {
 
 pub(super) fn read_meta(chunk: &Bytes) -> Result<CheckpointMeta, DecodeError> {
     let mut input = ByteReader::new(chunk);
-    expect(input.u8()?, META)?;
+    expect_tag(input.u8()?, META)?;
     let applied = LogPosition {
         index: input.varint()?,
         term: input.varint()?,
@@ -151,8 +157,9 @@ pub(super) fn read_meta(chunk: &Bytes) -> Result<CheckpointMeta, DecodeError> {
         auto_leave: input.u8()? != 0,
         ..ConfState::default()
     };
+
     let mut sessions = BTreeMap::new();
-    for _ in 0..input.count(5)? {
+    for _ in 0..input.count(MIN_SESSION_BYTES)? {
         let [member, incarnation, highest, window] = input.numbers()?[..] else {
             return Err(DecodeError::Range);
         };
@@ -165,6 +172,7 @@ pub(super) fn read_meta(chunk: &Bytes) -> Result<CheckpointMeta, DecodeError> {
             },
         );
     }
+
     let snapshot = Snapshot {
         revision: input.varint()?,
         compacted_revision: input.varint()?,
@@ -175,6 +183,7 @@ pub(super) fn read_meta(chunk: &Bytes) -> Result<CheckpointMeta, DecodeError> {
     let from_leader = input.u8()? != 0;
     let members = Membership::decode(&mut input)?;
     input.end()?;
+
     Ok(CheckpointMeta {
         checkpoint: CheckpointData {
             applied,
@@ -188,13 +197,16 @@ pub(super) fn read_meta(chunk: &Bytes) -> Result<CheckpointMeta, DecodeError> {
     })
 }
 
-/// Decodes a chunk of objects. Returns whether it is the last one.
+/// Decodes a chunk of objects, and calls `on_object` for each. Returns whether it is the last
+/// chunk.
 pub(super) fn read_objects(
     chunk: &Bytes,
-    object: &mut impl FnMut(Bytes, KeyValue),
+    on_object: &mut impl FnMut(Bytes, KeyValue),
 ) -> Result<bool, DecodeError> {
     let mut input = ByteReader::new(chunk);
-    expect(input.u8()?, OBJECTS)?;
+    expect_tag(input.u8()?, OBJECTS)?;
+
+    // A single remaining byte can only be the end marker.
     while input.left() > 1 {
         let key = Bytes::copy_from_slice(&input.bytes()?);
         let revision = input.varint()?;
@@ -202,21 +214,22 @@ pub(super) fn read_objects(
             .checked_sub(input.varint()?)
             .ok_or(DecodeError::Range)?;
         let expires_at_ms = input.optional()?.map(|ms| ms as i64);
-        let revision_offset = input.optional()?.map(|at| at as u32);
+        let revision_offset = input.optional()?.map(|offset| offset as u32);
         let value = Bytes::copy_from_slice(&input.bytes()?);
-        object(
+        on_object(
             key,
             KeyValue::new(value, created, revision, expires_at_ms, revision_offset),
         );
     }
+
     if input.left() == 0 {
         return Ok(false);
     }
-    expect(input.u8()?, END)?;
+    expect_tag(input.u8()?, END)?;
     Ok(true)
 }
 
-fn expect(found: u8, expected: u8) -> Result<(), DecodeError> {
+fn expect_tag(found: u8, expected: u8) -> Result<(), DecodeError> {
     if found == expected {
         Ok(())
     } else {

@@ -1,9 +1,14 @@
-//! Reads and verifies checkpoint files. Blocks are read in order, and decrypted and decoded in parallel.
+//! Reads and verifies checkpoint files. Blocks are read in order, and decrypted and decoded in
+//! parallel.
+//!
+//! The unit of work is a *run*: consecutive blocks of about [`RUN_BYTES`] that one thread decodes.
+//! If a file has several errors, the first error in the file is reported, whatever the timing of
+//! the threads.
 
 use bytes::Bytes;
 
 use super::chunks::{self, CheckpointMeta};
-use super::{CheckpointData, CheckpointError, MAGIC, MIN_VERSION, VERSION};
+use super::{BLOCK_HEADER_LEN, CheckpointData, CheckpointError, MAGIC, MIN_VERSION, VERSION};
 use crate::codec::DecodeError;
 use crate::crypt::{EncryptionKeys, FileCipher, FileHeader, HEADER_LEN, TAG_LEN, le_u32};
 use crate::disk::{DiskReader, read_up_to};
@@ -51,6 +56,10 @@ struct DecodedFile<T> {
 }
 
 /// Reads a checkpoint and verifies its object count and state hash.
+///
+/// # Errors
+/// Returns an error if the file cannot be read or decrypted, is corrupt, or has an unsupported
+/// version.
 pub fn read(
     reader: &mut dyn DiskReader,
     keys: &EncryptionKeys,
@@ -59,6 +68,10 @@ pub fn read(
 }
 
 /// Reads a checkpoint like [`read`], on the threads of `executor`.
+///
+/// # Errors
+/// Returns an error if the file cannot be read or decrypted, is corrupt, or has an unsupported
+/// version.
 pub fn read_with(
     reader: &mut dyn DiskReader,
     keys: &EncryptionKeys,
@@ -77,22 +90,21 @@ pub(super) fn read_sharing(
     let load_run = |offset: u64| {
         let mut packer = Packer::default();
         move |key: Bytes, entry: KeyValue| {
-            let (key, entry) = current.shared(key, entry);
-            (
-                key,
-                if offset >= MIN_STORE_BYTES {
-                    packer.pack(entry)
-                } else {
-                    entry
-                },
-            )
+            let (key, mut entry) = current.shared(key, entry);
+            // Small stores are not packed, and neither is the start of a large store.
+            if offset >= MIN_STORE_BYTES {
+                entry = packer.pack(entry);
+            }
+            (key, entry)
         }
     };
+
     let DecodedFile {
         header,
         meta,
         blocks,
     } = decode_file(reader, keys, executor, load_run)?;
+
     let data_bytes = blocks.iter().map(|block| block.data_bytes).sum();
     let objects = blocks.into_iter().flat_map(|block| block.objects).collect();
     let data = meta.checkpoint;
@@ -105,6 +117,10 @@ pub(super) fn read_sharing(
 }
 
 /// Verifies a checkpoint without loading it into memory. Returns its last applied log entry.
+///
+/// # Errors
+/// Returns an error if the file cannot be read or decrypted, is corrupt, or has an unsupported
+/// version.
 pub fn verify(
     reader: &mut dyn DiskReader,
     keys: &EncryptionKeys,
@@ -113,8 +129,8 @@ pub fn verify(
     Ok(file.meta.checkpoint.applied)
 }
 
-/// Decodes and verifies a file. `load_run` gets the offset of each run of blocks, and returns the function that
-/// converts the objects of that run, in key order.
+/// Decodes and verifies a file. `load_run` receives the offset of each run of blocks, and returns
+/// the function that converts the objects of that run, in key order.
 fn decode_file<T: Send, F: FnMut(Bytes, KeyValue) -> T>(
     reader: &mut dyn DiskReader,
     keys: &EncryptionKeys,
@@ -141,9 +157,13 @@ fn decode_file<T: Send, F: FnMut(Bytes, KeyValue) -> T>(
         offset: 0,
         has_failed: false,
     };
-    let chunk = file.read_block()?.ok_or(truncated(0))?.decrypt(&cipher)?;
+
+    // Block 0 holds the metadata, and all other blocks hold objects.
+    let first_block = file.read_block()?.ok_or(truncated(0))?;
+    let chunk = first_block.decrypt(&cipher)?;
     let meta = chunks::read_meta(&chunk)
         .map_err(|source| CheckpointError::Content { block: 0, source })?;
+
     let runs = std::iter::from_fn(|| file.next_run());
     let decoded = executor::map(executor, max_threads, runs, |(offset, run)| {
         let mut load = load_run(offset);
@@ -151,6 +171,7 @@ fn decode_file<T: Send, F: FnMut(Bytes, KeyValue) -> T>(
             .map(|block| block?.decode(&cipher, &mut load))
             .collect::<Vec<_>>()
     });
+
     let blocks = check_blocks(decoded.into_iter().flatten(), &meta)?;
     Ok(DecodedFile {
         header,
@@ -159,33 +180,31 @@ fn decode_file<T: Send, F: FnMut(Bytes, KeyValue) -> T>(
     })
 }
 
-/// Checks that the blocks of objects are complete, and match the metadata. Returns the first error in the file.
+/// Checks that the blocks of objects are complete, and match the metadata. Returns the first error
+/// in the file.
 fn check_blocks<T>(
     mut decoded: impl Iterator<Item = Result<DecodedBlock<T>, CheckpointError>>,
     meta: &CheckpointMeta,
 ) -> Result<Vec<DecodedBlock<T>>, CheckpointError> {
     let mut blocks: Vec<DecodedBlock<T>> = Vec::new();
     while !blocks.last().is_some_and(|block| block.is_last) {
-        blocks.push(decoded.next().ok_or(truncated(blocks.len() as u64 + 1))??);
+        let Some(block) = decoded.next() else {
+            return Err(truncated(blocks.len() as u64 + 1));
+        };
+        blocks.push(block?);
     }
+
     let block = blocks.len() as u64;
     let damaged = |reason| Err(CheckpointError::Damaged { block, reason });
-    if blocks
-        .iter()
-        .map(|block| block.objects.len() as u64)
-        .sum::<u64>()
-        != meta.count
-    {
+    let object_count: u64 = blocks.iter().map(|block| block.objects.len() as u64).sum();
+    if object_count != meta.count {
         return damaged("object count mismatch");
     }
-    if blocks
-        .iter()
-        .map(|block| block.hash)
-        .fold(0, u64::wrapping_add)
-        != meta.checkpoint.snapshot.hash
-    {
+    let hashes = blocks.iter().map(|block| block.hash);
+    if hashes.fold(0, u64::wrapping_add) != meta.checkpoint.snapshot.hash {
         return damaged("state hash mismatch");
     }
+
     match decoded.next() {
         None => Ok(blocks),
         Some(Err(error @ CheckpointError::Disk(_))) => Err(error),
@@ -214,18 +233,23 @@ impl BlockReader<'_> {
             self.has_failed = block.is_err();
             run.push(block);
         }
-        (!run.is_empty()).then_some((start, run))
+
+        if run.is_empty() {
+            return None;
+        }
+        Some((start, run))
     }
 
     /// Returns the next block, or `None` if the file ends before its first byte.
     fn read_block(&mut self) -> Result<Option<EncryptedBlock>, CheckpointError> {
         let number = self.next_number;
-        let mut head = [0; 8];
+        let mut head = [0; BLOCK_HEADER_LEN];
         match read_up_to(self.reader, &mut head)? {
             0 => return Ok(None),
             len if len < head.len() => return Err(truncated(number)),
             _ => {}
         }
+
         let len = le_u32(&head) as usize;
         if !(TAG_LEN..=BLOCK_LIMIT).contains(&len) {
             return Err(CheckpointError::Damaged {
@@ -233,10 +257,12 @@ impl BlockReader<'_> {
                 reason: "invalid block length",
             });
         }
+
         let mut data = vec![0; len];
         if read_up_to(self.reader, &mut data)? < len {
             return Err(truncated(number));
         }
+
         self.next_number += 1;
         self.offset += len as u64;
         Ok(Some(EncryptedBlock {
@@ -275,6 +301,7 @@ impl EncryptedBlock {
             data_bytes += (key.len() + entry.value_len()) as u64;
             objects.push(load(key, entry));
         };
+
         let is_last = chunks::read_objects(&self.decrypt(cipher)?, &mut add)
             .map_err(|source| CheckpointError::Content { block, source })?;
         Ok(DecodedBlock {

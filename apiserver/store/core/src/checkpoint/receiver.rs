@@ -1,5 +1,5 @@
-//! Receives a snapshot from another member: writes its chunks to a checkpoint file, encrypted with this member's key,
-//! and verifies the file.
+//! Receives a snapshot from another member: writes its chunks to a checkpoint file, encrypted with
+//! this member's key, and verifies the file.
 
 use std::sync::Arc;
 
@@ -20,6 +20,7 @@ pub struct SnapshotReceiver {
     rng: ChaCha20Rng,
     /// Current state of this member. Equal objects share its memory.
     current: Snapshot,
+    /// File that is being written; `None` before the first chunk. It is deleted on drop.
     writing: Option<PartialCheckpoint>,
 }
 
@@ -27,6 +28,7 @@ struct PartialCheckpoint {
     name: String,
     file: Box<dyn DiskFile>,
     encryptor: BlockEncryptor,
+    /// Number of bytes written since the last sync.
     unsynced: usize,
 }
 
@@ -43,6 +45,9 @@ pub struct ReceivedSnapshot {
 
 impl SnapshotReceiver {
     /// Creates a receiver for chunks of this format version.
+    ///
+    /// # Errors
+    /// Returns an error if `version` is not the format version of this release.
     pub fn new(
         disk: Arc<dyn Disk>,
         keys: EncryptionKeys,
@@ -67,62 +72,56 @@ impl SnapshotReceiver {
     }
 
     /// Writes the next chunk.
+    ///
+    /// # Errors
+    /// Returns an error if the file cannot be written, or the first chunk is not valid metadata.
     pub fn push(&mut self, chunk: &Bytes) -> Result<(), CheckpointError> {
-        match &mut self.writing {
-            Some(writing) => writing.append(chunk),
-            None => {
-                let (index, metadata) = chunks::mark_from_leader(chunk)
-                    .map_err(|source| CheckpointError::Content { block: 0, source })?;
-                let name = format!("received-{index:016x}.partial");
-                if self.disk.list()?.contains(&name) {
-                    self.disk.remove(&name)?;
-                }
-                let file = self.disk.create(&name, 0)?;
-                let encryptor = BlockEncryptor::new(index, VERSION, &self.keys, &mut self.rng)?;
-                self.writing
-                    .insert(PartialCheckpoint {
-                        name,
-                        file,
-                        encryptor,
-                        unsynced: 0,
-                    })
-                    .append(&metadata)
-            }
+        if let Some(writing) = &mut self.writing {
+            return writing.append(chunk);
         }
+
+        // The first chunk holds the metadata, whose log index names the file.
+        let (index, metadata) = chunks::mark_from_leader(chunk)
+            .map_err(|source| CheckpointError::Content { block: 0, source })?;
+        let name = format!("received-{index:016x}.partial");
+        if self.disk.list()?.contains(&name) {
+            self.disk.remove(&name)?;
+        }
+        let file = self.disk.create(&name, 0)?;
+        let encryptor = BlockEncryptor::new(index, VERSION, &self.keys, &mut self.rng)?;
+        let writing = self.writing.insert(PartialCheckpoint {
+            name,
+            file,
+            encryptor,
+            unsynced: 0,
+        });
+        writing.append(&metadata)
     }
 
-    /// Syncs and verifies the snapshot. Returns an error if it is incomplete.
+    /// Syncs and verifies the snapshot.
+    ///
+    /// # Errors
+    /// Returns an error if the snapshot is incomplete or corrupt, or the disk fails. The file is
+    /// then deleted.
     pub fn finish(mut self) -> Result<ReceivedSnapshot, CheckpointError> {
-        let Some(mut writing) = self.writing.take() else {
+        let Some(writing) = &mut self.writing else {
             return Err(CheckpointError::Damaged {
                 block: 0,
                 reason: "empty snapshot",
             });
         };
+
+        writing.file.sync()?;
         let name = writing.name.clone();
-        let verified = writing
-            .file
-            .sync()
-            .map_err(CheckpointError::from)
-            .and_then(|()| {
-                let (_, checkpoint) = read_sharing(
-                    &mut *self.disk.open(&name)?,
-                    &self.keys,
-                    &self.current,
-                    &Sequential,
-                )?;
-                Ok(checkpoint)
-            });
-        match verified {
-            Ok(checkpoint) => Ok(ReceivedSnapshot {
-                file: name,
-                checkpoint: Box::new(checkpoint),
-            }),
-            Err(error) => {
-                self.writing = Some(writing);
-                Err(error)
-            }
-        }
+        let mut reader = self.disk.open(&name)?;
+        let (_, checkpoint) = read_sharing(&mut *reader, &self.keys, &self.current, &Sequential)?;
+
+        // The file is complete, so `drop` must not delete it.
+        self.writing = None;
+        Ok(ReceivedSnapshot {
+            file: name,
+            checkpoint: Box::new(checkpoint),
+        })
     }
 }
 
@@ -140,11 +139,12 @@ impl Drop for SnapshotReceiver {
 impl PartialCheckpoint {
     fn append(&mut self, chunk: &[u8]) -> Result<(), CheckpointError> {
         let mut block = self.encryptor.start();
-        let at = block.len();
+        let chunk_offset = block.len();
         block.extend_from_slice(chunk);
-        let block = self.encryptor.seal(block, at)?;
+        let block = self.encryptor.seal(block, chunk_offset)?;
         self.file.append(&block)?;
-        // Sync often, so that the syncs of the write-ahead log never wait behind a large one.
+
+        // Sync often, so that the syncs of the write-ahead log never wait behind a large sync.
         self.unsynced += block.len();
         if self.unsynced >= SYNC_EVERY {
             self.file.sync()?;

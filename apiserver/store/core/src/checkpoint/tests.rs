@@ -42,7 +42,7 @@ fn checkpoint(objects: usize, size: usize) -> CheckpointData {
         voters: vec![1, 2],
         ..ConfState::default()
     };
-    let mut members = Membership::of(&[1, 2]);
+    let mut members = Membership::from_ids(&[1, 2]);
     members.set(
         2,
         Member {

@@ -7,7 +7,8 @@ use crate::snapshot::{KeyValue, Snapshot};
 // === impl EventSlice ===
 
 impl EventSlice {
-    /// Returns the snapshot before the requested events, which must be all events up to `newer`, of all keys.
+    /// Returns the snapshot before the requested events. The slice must cover all keys, and end at
+    /// the revision of `newer`.
     pub fn rewind(self, newer: &Snapshot) -> Snapshot {
         let mut snapshot = newer.clone();
         let is_large = newer.data_bytes() > MIN_STORE_BYTES;
@@ -15,10 +16,12 @@ impl EventSlice {
             .stored
             .iter()
             .filter(|(revision, _)| self.revisions.contains(revision));
+
         for (revision, stored) in requested.rev() {
             let key = stored.key();
             if let Some(mut entry) = stored.replaced_entry(&snapshot) {
-                // A value that a requested event wrote is about to be undone as well.
+                // Pack only the values that stay. A value that a requested event wrote is about to
+                // be undone as well.
                 if is_large && entry.mod_revision < self.revisions.start {
                     entry = Packer::at(&snapshot, key).pack(entry);
                 }
@@ -35,15 +38,16 @@ impl EventSlice {
 // === impl StoredEvent ===
 
 impl StoredEvent {
-    /// Returns the entry that this event replaced or deleted. `after` is the snapshot at the revision of the event.
-    fn replaced_entry(&self, after: &Snapshot) -> Option<KeyValue> {
+    /// Returns the entry that this event replaced or deleted, or `None` if it created its key.
+    /// `snapshot` is the state at the revision of the event.
+    fn replaced_entry(&self, snapshot: &Snapshot) -> Option<KeyValue> {
         match self {
             Self::Created { .. } | Self::CreatedThenReplaced { .. } => None,
             Self::Packed(packed) => {
                 let written = match &packed.written {
                     NewValue::Inline(value) => value.clone(),
                     NewValue::Live { .. } | NewValue::InNextEvent => {
-                        after.get(&packed.key)?.value()
+                        snapshot.get(&packed.key)?.value()
                     }
                 };
                 // Cannot fail: the delta was made from this value.

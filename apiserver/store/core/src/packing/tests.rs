@@ -15,7 +15,8 @@ use crate::sim_disk::SimDisk;
 use crate::state::StateMachine;
 use crate::txn::{Op, Txn, Value};
 
-/// Returns a document of about 5 KB, like a pod: 100 fields of its template, and 10 random ones of its own.
+/// Returns a document of about 5 KB, like a pod: 100 fields of its template, and 10 random ones of
+/// its own.
 fn replica(template: u64, number: u64) -> String {
     let mut shared = ChaCha20Rng::seed_from_u64(template);
     let mut own = ChaCha20Rng::seed_from_u64(!number);

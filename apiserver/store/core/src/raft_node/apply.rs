@@ -33,12 +33,14 @@ pub(super) enum ApplyError {
     #[error("joint consensus (ConfChangeV2) is not supported")]
     JointConsensus,
     #[error(
-        "data corruption: this member's state at log index {index} differs from the majority. Remove it from the \
-         cluster, rename its data directory, which may have local volumes, and join again"
+        "data corruption: this member's state at log index {index} differs from the majority. \
+         Remove it from the cluster, rename its data directory, which may have local volumes, and \
+         join again"
     )]
     Corrupt { index: u64 },
     #[error(
-        "data corruption: members have different states at log index {index}, without a majority; restore a backup"
+        "data corruption: members have different states at log index {index}, without a majority; \
+         restore a backup"
     )]
     NoMajority { index: u64 },
 }
@@ -48,9 +50,10 @@ pub(super) enum ApplyError {
 impl RaftNode {
     /// Applies committed entries in order and publishes the result as one batch.
     pub(super) fn apply(&mut self, committed: Vec<Entry>) {
-        let Some(last) = committed.last().map(|entry| entry.index) else {
+        let Some(last_index) = committed.last().map(|entry| entry.index) else {
             return;
         };
+
         let mut batch = ApplyResult::default();
         self.raft.mut_store().begin_apply();
         for entry in committed {
@@ -68,20 +71,25 @@ impl RaftNode {
                 self.fail(format!("cannot apply log entry {}: {reason}", entry.index));
                 return;
             }
+
             self.state.advance(applied);
             if entry.index <= self.last_unpublished_index {
                 batch.events.clear();
             }
         }
-        // Published events keep their values anyway, so packing them now would only delay the start.
-        if last <= self.last_unpublished_index {
+
+        // Published events keep their values anyway, so packing them now would only delay the
+        // start.
+        if last_index <= self.last_unpublished_index {
             self.state.pack_replayed_values();
         }
+
         let applied = self.state.applied();
         self.raft.mut_store().end_apply(applied);
-        self.raft.advance_apply_to(last);
-        self.trim(last);
+        self.raft.advance_apply_to(last_index);
+        self.trim(last_index);
         self.ensure_newest_incarnation();
+
         let ApplyResult {
             events,
             outcomes,
@@ -95,8 +103,9 @@ impl RaftNode {
                 outcomes,
             }));
         }
-        // While there is no leader, these entries are being replayed after a restart. Their hashes were reported
-        // before the restart.
+
+        // While there is no leader, these entries are being replayed after a restart. Their hashes
+        // were reported before the restart.
         if !reports.is_empty() && self.leader().is_some() {
             self.propose_once(reports);
         }
@@ -104,17 +113,14 @@ impl RaftNode {
 
     fn apply_command(&mut self, entry: &Entry, batch: &mut ApplyResult) -> Result<(), ApplyError> {
         let command = command::decode(&entry.data)?;
-        // No outcomes: this command is a duplicate. Its clients got their response when it was applied first, or
-        // never will.
+        // No outcomes: this command is a duplicate. Its clients got their response when it was
+        // applied first, or never will.
         let Some(outcomes) = self.state.apply(&command, entry.index, &mut batch.events) else {
             return Ok(());
         };
-        batch.outcomes.extend(
-            self.proposals
-                .on_applied(command.origin)
-                .into_iter()
-                .zip(outcomes),
-        );
+
+        let request_ids = self.proposals.on_applied(command.origin);
+        batch.outcomes.extend(request_ids.into_iter().zip(outcomes));
         self.handle_hash_requests(&command, entry.index, batch)
     }
 
@@ -125,35 +131,23 @@ impl RaftNode {
         index: u64,
         batch: &mut ApplyResult,
     ) -> Result<(), ApplyError> {
+        let checker = self.state.corruption_checker();
         for request in &command.requests {
             match request {
                 RaftRequest::ComputeHash => {
-                    let hash = self
-                        .state
-                        .corruption_checker()
-                        .local_hash(index)
-                        .unwrap_or_default();
+                    let hash = checker.local_hash(index).unwrap_or_default();
                     batch.reports.push(RaftRequest::ReportHash {
                         check_index: index,
                         hash,
                     });
                 }
                 RaftRequest::ReportHash { check_index, .. } => {
-                    match self
-                        .state
-                        .corruption_checker()
-                        .result(*check_index, &self.conf_state().voters)
-                    {
+                    let index = *check_index;
+                    match checker.result(index, &self.conf_state().voters) {
                         HashCheckResult::Pending | HashCheckResult::Consistent => {}
-                        HashCheckResult::Corrupt => {
-                            return Err(ApplyError::Corrupt {
-                                index: *check_index,
-                            });
-                        }
+                        HashCheckResult::Corrupt => return Err(ApplyError::Corrupt { index }),
                         HashCheckResult::NoMajority => {
-                            return Err(ApplyError::NoMajority {
-                                index: *check_index,
-                            });
+                            return Err(ApplyError::NoMajority { index });
                         }
                     }
                 }

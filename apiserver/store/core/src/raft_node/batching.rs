@@ -1,5 +1,6 @@
-//! Batches proposals on the leader. One replication round trip costs the same for one entry as for a hundred. While
-//! the maximum number of rounds is in flight, new proposals wait and are sent together in the next round.
+//! Batches proposals on the leader. One replication round trip costs the same for one entry as for
+//! a hundred. While the maximum number of rounds is in flight, new proposals wait and are sent
+//! together in the next round.
 //!
 //! The leader batches commit notifications to followers in the same way.
 
@@ -10,6 +11,7 @@ use raft::ProgressState;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 use super::RaftNode;
+use super::entry_cache::ENTRY_OVERHEAD;
 use crate::command::RaftRequest;
 
 /// Entries that wait for the next round, and the rounds in flight.
@@ -19,10 +21,10 @@ pub(super) struct ProposalBatcher {
     bytes: usize,
     /// Last log index of each round that is not completely committed.
     rounds: VecDeque<u64>,
-    /// Whether followers must learn immediately that the waiting entries are committed, because another member or the
-    /// cluster itself waits for one of them.
+    /// Whether followers must learn immediately that the waiting entries are committed, because
+    /// another member or the cluster itself waits for one of them.
     notify_now: bool,
-    /// Last log index for which this is true.
+    /// Last log index whose commit the followers must learn of immediately.
     pub(super) urgent_index: u64,
     /// Time of the last proposal.
     proposed_at_ms: i64,
@@ -37,7 +39,7 @@ pub(super) struct ProposalBatcher {
 impl ProposalBatcher {
     fn push(&mut self, entries: impl IntoIterator<Item = Entry>) {
         for entry in entries {
-            self.bytes += entry.data.len() + 64;
+            self.bytes += entry.data.len() + ENTRY_OVERHEAD;
             self.waiting.push(entry);
         }
     }
@@ -57,15 +59,16 @@ fn proposes_only_commands(message: &Message) -> bool {
 impl RaftNode {
     /// Returns the size of the waiting proposals, for which the log must have space.
     pub(crate) fn batched_bytes(&self) -> usize {
-        let own = if self.is_leader() {
+        let local_bytes = if self.is_leader() {
             self.proposals.waiting_bytes()
         } else {
             0
         };
-        self.batcher.bytes + own
+        self.batcher.bytes + local_bytes
     }
 
-    /// Proposes this member's waiting transactions, and flushes the leader's batch if another round may start.
+    /// Proposes this member's waiting transactions, and flushes the leader's batch if another round
+    /// may start.
     pub(super) fn propose_waiting(&mut self) {
         if !self.may_propose() {
             return;
@@ -112,7 +115,8 @@ impl RaftNode {
         self.raft.step(message).is_ok()
     }
 
-    /// Adds proposals forwarded by other members to the leader's batch. Returns all other messages unchanged.
+    /// Adds proposals forwarded by other members to the leader's batch. Returns all other messages
+    /// unchanged.
     pub(super) fn add_forwarded(&mut self, mut message: Message) -> Option<Message> {
         if !self.is_leader() || !proposes_only_commands(&message) {
             return Some(message);
@@ -123,16 +127,15 @@ impl RaftNode {
         None
     }
 
-    /// Returns whether proposals may be sent now: always as a follower; as the leader, if another round may start.
+    /// Returns whether proposals may be sent now: always as a follower; as the leader, if another
+    /// round may start.
     fn may_propose(&mut self) -> bool {
         let raft = &self.raft.raft;
         let committed = raft.raft_log.committed;
-        while self
-            .batcher
-            .rounds
-            .pop_front_if(|last| *last <= committed)
-            .is_some()
-        {}
+        let rounds = &mut self.batcher.rounds;
+        while rounds.front().is_some_and(|last| *last <= committed) {
+            rounds.pop_front();
+        }
 
         // Raft rejects proposals during a leadership transfer.
         !self.is_leader()
@@ -168,23 +171,30 @@ impl RaftNode {
         }
     }
 
-    /// Sends the commit index to followers. Under load this waits a few milliseconds for the next append, which
-    /// carries the index anyway, unless a client waits for it.
-    pub(super) fn maybe_notify_commit(&mut self) {
-        // Find the lowest commit index that a replicating follower was sent.
+    /// Returns the lowest commit index that was sent to a replicating follower, if it is outdated.
+    /// Returns `None` unless this member is a running leader.
+    fn outdated_sent_commit(&self) -> Option<u64> {
+        if !self.is_leader() || self.halted {
+            return None;
+        }
+
         let raft = &self.raft.raft;
-        let committed = raft.raft_log.committed;
         let sent_commits = &self.leader_state.sent_commits;
         let followers = raft.prs().iter().filter(|(member, progress)| {
             let is_replicating =
                 progress.state == ProgressState::Replicate && !progress.is_paused();
-            is_replicating && **member != self.settings.member && self.is_leader()
+            is_replicating && **member != self.settings.member
         });
-        let min_sent = followers
+        followers
             .map(|(member, _)| sent_commits.get(member).copied().unwrap_or(0))
-            .min();
-        let Some(min_sent) = min_sent.filter(|min_sent| *min_sent < committed && !self.halted)
-        else {
+            .filter(|sent| *sent < raft.raft_log.committed)
+            .min()
+    }
+
+    /// Sends the commit index to followers. Under load this waits a few milliseconds for the next
+    /// append, which carries the index anyway, unless a client waits for it.
+    pub(super) fn maybe_notify_commit(&mut self) {
+        let Some(min_sent) = self.outdated_sent_commit() else {
             self.batcher.commit_notify_at_ms = None;
             return;
         };
@@ -197,8 +207,8 @@ impl RaftNode {
         };
         let latest = self.now_ms + delay_ms;
         // If the clock was set back, do not wait longer.
-        let at = latest.min(*self.batcher.commit_notify_at_ms.get_or_insert(latest));
-        if is_urgent || self.now_ms >= at {
+        let notify_at_ms = latest.min(*self.batcher.commit_notify_at_ms.get_or_insert(latest));
+        if is_urgent || self.now_ms >= notify_at_ms {
             self.batcher.commit_notify_at_ms = None;
             self.raft.raft.bcast_append();
         }

@@ -1,5 +1,6 @@
-//! Membership changes and leadership transfers. Any member accepts them; they go through the log, and all members
-//! decide in the same way when they apply them. `Store::remove_member` first checks that the quorum is not lost.
+//! Membership changes and leadership transfers. Any member accepts them; they go through the log,
+//! and all members decide in the same way when they apply them. `Store::remove_member` first checks
+//! that the quorum is not lost.
 
 use std::collections::VecDeque;
 
@@ -15,7 +16,7 @@ const RETRY_TICKS: u64 = 20;
 /// Ticks that a removed member keeps running, so that the others can commit its removal.
 const LEAVE_TICKS: u64 = 40;
 
-/// Changes requested from this member. Only the first one is in progress.
+/// Changes requested from this member. Only the first change is in progress.
 #[derive(Debug, Default)]
 pub(super) struct ConfChangeQueue {
     queue: VecDeque<PendingConfChange>,
@@ -70,12 +71,13 @@ impl ConfChangeQueue {
 
     /// Proposes the current change again.
     pub(super) fn retry_current(&mut self) {
-        self.queue
-            .iter_mut()
-            .for_each(|pending| pending.proposed = None);
+        for pending in &mut self.queue {
+            pending.proposed = None;
+        }
     }
 
-    /// Retries changes whose proposal may be lost, and rejects those requested before `oldest_tick`.
+    /// Retries changes whose proposal may be lost, and rejects the changes requested before
+    /// `oldest_tick`.
     pub(super) fn pass_tick(
         &mut self,
         tick: u64,
@@ -94,20 +96,23 @@ impl ConfChangeQueue {
         }
 
         for pending in &mut self.queue {
-            pending.proposed.take_if(|at| tick >= *at + RETRY_TICKS);
+            if let Some(proposed_at) = pending.proposed
+                && tick >= proposed_at + RETRY_TICKS
+            {
+                pending.proposed = None;
+            }
         }
     }
 
     /// Completes requests to remove this member. Called when it was removed.
-    pub(super) fn removed(&mut self, own: u64, actions: &mut VecDeque<RaftAction>) {
-        for pending in self
-            .queue
-            .iter()
-            .filter(|pending| pending.change == ConfChangeRequest::Remove(own))
-        {
+    pub(super) fn removed(&mut self, member: u64, actions: &mut VecDeque<RaftAction>) {
+        for pending in &self.queue {
+            if pending.change != ConfChangeRequest::Remove(member) {
+                continue;
+            }
             actions.push_back(RaftAction::ConfChangeDone {
                 request_id: pending.request_id,
-                result: Ok(own),
+                result: Ok(member),
             });
         }
         self.queue.clear();
@@ -124,7 +129,7 @@ impl ConfChangeQueue {
         };
         if pending.id == Some(id) {
             pending.added |= is_valid;
-            // Another new member got this id. Try the next one.
+            // Another new member took this id. Propose again with the next free id.
             if !pending.added {
                 pending.id = None;
                 pending.proposed = None;
@@ -136,6 +141,8 @@ impl ConfChangeQueue {
 // === impl RaftNode ===
 
 impl RaftNode {
+    /// Completes the finished changes at the front of the queue, and takes the next step of the
+    /// first unfinished change.
     pub(super) fn drive_conf_changes(&mut self) {
         while let Some(pending) = self.conf_changes.queue.front().cloned() {
             match self.next_step(&pending) {
@@ -160,16 +167,12 @@ impl RaftNode {
                         ConfChangeRequest::Add(member) => member,
                         _ => Member::default(),
                     };
-                    let proposer = (self.settings.member, self.incarnation);
-                    self.propose_change(
-                        kind,
-                        id,
-                        &ConfChangeContext {
-                            proposer,
-                            number: pending.number,
-                            member,
-                        },
-                    );
+                    let context = ConfChangeContext {
+                        proposer: (self.settings.member, self.incarnation),
+                        number: pending.number,
+                        member,
+                    };
+                    self.propose_change(kind, id, &context);
                     return;
                 }
             }
@@ -186,10 +189,10 @@ impl RaftNode {
     fn next_step(&self, pending: &PendingConfChange) -> ConfChangeStep {
         let members = self.state.members();
         let voters = &self.conf_state().voters;
-        let known = |id: u64| match (members.get(id), members.was_removed(id)) {
-            (_, true) => Err(ConfChangeError::Removed),
-            (None, _) => Err(ConfChangeError::NoSuchMember),
-            (Some(_), _) => Ok(id),
+        let require_member = |id: u64| match members.get(id) {
+            _ if members.was_removed(id) => Err(ConfChangeError::Removed),
+            None => Err(ConfChangeError::NoSuchMember),
+            Some(_) => Ok(id),
         };
 
         match pending.change {
@@ -200,25 +203,26 @@ impl RaftNode {
                     id.unwrap_or_else(|| members.next_member_id()),
                 ),
             },
-            ConfChangeRequest::Promote(id) => match known(id) {
+            ConfChangeRequest::Promote(id) => match require_member(id) {
                 Ok(id) if voters.contains(&id) => ConfChangeStep::Done(Ok(id)),
                 Ok(id) => ConfChangeStep::Propose(ConfChangeType::AddNode, id),
                 Err(error) => ConfChangeStep::Done(Err(error)),
             },
-            ConfChangeRequest::Remove(id) => match known(id) {
+            ConfChangeRequest::Remove(id) => match require_member(id) {
                 Err(ConfChangeError::Removed) => ConfChangeStep::Done(Ok(id)),
                 Err(error) => ConfChangeStep::Done(Err(error)),
                 Ok(id) if voters[..] == [id] => {
                     ConfChangeStep::Done(Err(ConfChangeError::LastVoter))
                 }
-                // Transfer leadership first: a leader that removes itself could stop before another member knows.
+                // Transfer leadership first: a leader that removes itself could stop before another
+                // member knows.
                 Ok(id) if self.leader() == Some(id) => match self.transferee_for(id) {
                     Some(transferee) => ConfChangeStep::Transfer(transferee),
                     None => ConfChangeStep::Wait,
                 },
                 Ok(id) => ConfChangeStep::Propose(ConfChangeType::RemoveNode, id),
             },
-            ConfChangeRequest::TransferLeader(id) => match known(id) {
+            ConfChangeRequest::TransferLeader(id) => match require_member(id) {
                 Ok(id) if self.leader() == Some(id) => ConfChangeStep::Done(Ok(id)),
                 Ok(id) if !voters.contains(&id) => {
                     ConfChangeStep::Done(Err(ConfChangeError::NotVoter))
@@ -255,7 +259,7 @@ impl RaftNode {
         };
         change.set_change_type(kind);
         // If this fails, the change is proposed again later.
-        drop(self.raft.propose_conf_change(Vec::new(), change));
+        let _ = self.raft.propose_conf_change(Vec::new(), change);
     }
 
     /// Applies a membership change. All members ignore it if it is not valid any more.
@@ -295,16 +299,16 @@ impl RaftNode {
         let voters = &self.conf_state().voters;
         match kind {
             ConfChangeType::AddLearnerNode => {
-                let same = members.get(id).is_none_or(|known| known == member);
-                same && !members.was_removed(id) && !voters.contains(&id)
+                let is_same_member = members.get(id).is_none_or(|known| known == member);
+                is_same_member && !members.was_removed(id) && !voters.contains(&id)
             }
             ConfChangeType::AddNode => members.get(id).is_some(),
             ConfChangeType::RemoveNode => members.get(id).is_some() && voters[..] != [id],
         }
     }
 
-    /// Starts the shutdown of this member after its removal. It keeps running for [`LEAVE_TICKS`], so that the others
-    /// can commit the removal.
+    /// Starts the shutdown of this member after its removal. It keeps running for [`LEAVE_TICKS`],
+    /// so that the others can commit the removal.
     fn begin_removal_shutdown(&mut self) {
         if self.is_leader() {
             self.raft.raft.bcast_append();

@@ -7,6 +7,9 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use crate::state::LogPosition;
 
+/// Estimated size of a log entry in addition to its data, in bytes.
+pub(super) const ENTRY_OVERHEAD: usize = 64;
+
 /// Log entries in memory, and the hard state and configuration of Raft.
 ///
 /// The log on disk is only read at startup. A follower that needs older entries gets a snapshot.
@@ -32,7 +35,12 @@ impl EntryCache {
         entries: Vec<Entry>,
     ) -> Self {
         let bytes = entries.iter().map(size).sum();
-        let applied = Some(truncated).filter(|applied| applied.index > 0);
+        // A joining member has no state yet that it could send as a snapshot.
+        let applied = if truncated.index > 0 {
+            Some(truncated)
+        } else {
+            None
+        };
         Self {
             entries: entries.into(),
             bytes,
@@ -65,13 +73,11 @@ impl EntryCache {
     /// Appends entries. Existing entries from the first new index on are replaced.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
-        let kept = self.offset(first.index);
-        let dropped: usize = self
-            .entries
-            .drain(kept.min(self.entries.len())..)
-            .map(|entry| size(&entry))
-            .sum();
-        self.bytes -= dropped;
+        let kept_count = self.offset(first.index).min(self.entries.len());
+        for replaced in self.entries.drain(kept_count..) {
+            self.bytes -= size(&replaced);
+        }
+
         self.bytes += entries.iter().map(size).sum::<usize>();
         self.entries.extend(entries.iter().cloned());
     }
@@ -96,6 +102,7 @@ impl EntryCache {
         self.bytes / self.entries.len().max(1) * count
     }
 
+    /// Returns the position in `entries` of the entry with this log index.
     fn offset(&self, index: u64) -> usize {
         index.saturating_sub(self.truncated.index + 1) as usize
     }
@@ -106,7 +113,7 @@ impl EntryCache {
 }
 
 fn size(entry: &Entry) -> usize {
-    entry.data.len() + entry.context.len() + 64
+    entry.data.len() + entry.context.len() + ENTRY_OVERHEAD
 }
 
 impl Storage for EntryCache {
@@ -130,6 +137,7 @@ impl Storage for EntryCache {
         if high > self.last() + 1 {
             return Err(StorageError::Unavailable.into());
         }
+
         let mut entries: Vec<Entry> = self
             .entries
             .range(self.offset(low)..self.offset(high))
@@ -161,13 +169,15 @@ impl Storage for EntryCache {
     }
 
     fn snapshot(&self, _request_index: u64, _to: u64) -> raft::Result<Snapshot> {
-        // Only the metadata. The state is added when the message is sent.
+        // This returns only the metadata. The state is added when the message is sent.
         let Some(applied) = self.applied else {
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());
         };
+
         let mut snapshot = Snapshot::default();
         let metadata = snapshot.mut_metadata();
-        (metadata.index, metadata.term) = (applied.index, applied.term);
+        metadata.index = applied.index;
+        metadata.term = applied.term;
         metadata.set_conf_state(self.conf_state.clone());
         Ok(snapshot)
     }

@@ -14,7 +14,8 @@ use crate::wal_segment::WalRecord;
 /// Event that a [`RaftNode`](super::RaftNode) handles.
 #[derive(Debug)]
 pub enum RaftEvent {
-    /// Propose a transaction. All transactions passed before the next action is taken share one log entry.
+    /// Propose a transaction. All transactions passed before the next action is taken share one log
+    /// entry.
     Propose {
         /// Id for the response.
         request_id: u64,
@@ -66,7 +67,8 @@ pub enum RaftEvent {
     },
     /// Another member reports that this member was removed from the cluster.
     Removed,
-    /// The disk of this member was slow: the last batch took at least half of the minimum election timeout.
+    /// The disk of this member was slow: the last batch took at least half of the minimum election
+    /// timeout.
     SlowDisk,
     /// The disk has no space for new proposals.
     DiskFull,
@@ -103,8 +105,9 @@ pub enum ConfChangeRequest {
 pub enum RaftAction {
     /// Append a record to the log. It only needs to be durable after the next `Sync`.
     Append(WalRecord),
-    /// Make all appended records durable, then report [`RaftEvent::Persisted`]. Later actions need not wait for it:
-    /// the node itself delays whatever depends on durability. If the sync fails, the process must exit.
+    /// Make all appended records durable, then report [`RaftEvent::Persisted`]. Later actions need
+    /// not wait for it: the node itself delays whatever depends on durability. If the sync fails,
+    /// the process must exit.
     Sync {
         /// Number of the sync.
         number: u64,
@@ -119,8 +122,8 @@ pub enum RaftAction {
         /// Contents of the snapshot.
         checkpoint: Box<CheckpointData>,
     },
-    /// Install a received snapshot: make its file the newest checkpoint and delete the older log. Must be durable
-    /// before the next action.
+    /// Install a received snapshot: make its file the newest checkpoint and delete the older log.
+    /// Must be durable before the next action.
     InstallSnapshot {
         /// File name.
         file: String,
@@ -150,10 +153,11 @@ pub enum RaftAction {
         /// Id of the affected member, or the error.
         result: Result<u64, ConfChangeError>,
     },
-    /// Write a checkpoint in the background, then report the result. Only one is written at a time. Continue the log
-    /// in a new segment, so that the checkpoint covers complete segments.
+    /// Write a checkpoint in the background, then report the result. Only one is written at a time.
+    /// Continue the log in a new segment, so that the checkpoint covers complete segments.
     Checkpoint(Box<CheckpointData>),
-    /// Delete the log segments that the checkpoint at this index covers, and other checkpoints, at any later time.
+    /// Delete the log segments that the checkpoint at this index covers, and other checkpoints, at
+    /// any later time.
     PurgeLog {
         /// Applied index of the checkpoint.
         index: u64,
@@ -208,37 +212,41 @@ pub enum ConfChangeError {
 pub struct RaftSettings {
     /// Id of this member, at least 1.
     pub member: u64,
-    /// Length of a Raft tick in milliseconds, unless members are far apart. Leaders send a heartbeat with every tick.
+    /// Length of a Raft tick in milliseconds, unless members are far apart. Leaders send a
+    /// heartbeat with every tick.
     pub tick_ms: i64,
     /// Minimum election timeout in ticks.
     pub election_ticks: usize,
     /// Minimum log size for a checkpoint, in bytes.
     pub checkpoint_log_bytes: u64,
-    /// Size of the end of the log whose events are published again after a restart, so that watches can continue.
-    /// Earlier events would keep every replaced value in memory.
+    /// Size of the end of the log whose events are published again after a restart, so that watches
+    /// can continue. Earlier events would keep every replaced value in memory.
     pub replay_event_bytes: usize,
     /// Minimum interval between two deletions of expired keys, in milliseconds.
     pub expiry_batch_ms: i64,
     /// Applied log entries to keep in memory for lagging followers, in bytes.
     pub catch_up_bytes: usize,
-    /// The same limit while a snapshot is being sent: the follower needs the entries after it.
+    /// Replaces `catch_up_bytes` while a snapshot is being sent, because the follower needs the
+    /// entries after the snapshot.
     pub snapshot_log_bytes: usize,
     /// Maximum number of this member's proposals in flight; at most half of
     /// [`ClientSession::WINDOW`](crate::state::ClientSession::WINDOW).
     pub max_inflight_proposals: usize,
-    /// Maximum number of append rounds in flight on the leader. Later proposals wait for the next round.
+    /// Maximum number of append rounds in flight on the leader. Later proposals wait for the next
+    /// round.
     pub max_inflight_appends: usize,
-    /// Maximum delay of commit notifications under load, in milliseconds. The next append usually carries the commit
-    /// index before. Without load there is no delay.
+    /// Maximum delay of commit notifications under load, in milliseconds. The next append usually
+    /// carries the commit index before. Without load there is no delay.
     pub commit_notify_delay_ms: i64,
     /// Timeout of write, read and change requests, in ticks.
     pub request_timeout_ticks: u64,
-    /// Ticks after which a joining member without an initial state gives up, if it does not hear from the cluster.
+    /// Ticks after which a joining member without an initial state gives up, if it does not hear
+    /// from the cluster.
     pub join_timeout_ticks: usize,
     /// Interval of the corruption check in ticks.
     pub hash_check_ticks: u64,
-    /// The same while there are only a few writes. A check takes a log entry for each member and one more, so it would
-    /// multiply the writes of an idle cluster.
+    /// Interval of the corruption check while there are only a few writes. A check takes a log
+    /// entry for each member and one more, so it would multiply the writes of an idle cluster.
     pub idle_hash_check_ticks: u64,
 }
 

@@ -1,5 +1,5 @@
-//! Periodic tasks of the leader: promotes learners, starts corruption checks, keeps log entries for lagging
-//! followers, and transfers leadership if its disk is slow or full.
+//! Periodic tasks of the leader: promotes learners, starts corruption checks, keeps log entries for
+//! lagging followers, and transfers leadership if its disk is slow or full.
 
 use std::collections::BTreeMap;
 
@@ -12,19 +12,21 @@ use crate::membership::ConfChangeContext;
 
 /// Number of writes since the last corruption check below which the cluster counts as idle.
 const IDLE_REVISIONS: u64 = 16;
-/// Ticks between two checks of a learner. It is promoted if it has all entries that were committed at the previous
-/// check.
+/// Ticks between two checks of a learner. It is promoted if it has all entries that were committed
+/// at the previous check.
 const PROMOTION_CHECK_TICKS: u64 = 10;
 /// Ticks until this member publishes its name and address again, if they have not been applied.
 const PUBLISH_RETRY_TICKS: u64 = 40;
 
-/// A member that has received a snapshot, but no further entries for this many ticks, counts as unreachable.
+/// A member that has received a snapshot, but no further entries for this many ticks, counts as
+/// unreachable.
 const STUCK_TICKS: u64 = 200;
 
-/// The leader transfers leadership if its disk is slow twice within this many ticks. If the disk is full, it does so
-/// immediately.
+/// The leader transfers leadership if its disk is slow twice within this many ticks. If the disk is
+/// full, it does so immediately.
 const SLOW_DISK_WINDOW_TICKS: u64 = 200;
-/// Minimum number of ticks between two such transfers: if all disks are slow or full, another leader is no better.
+/// Minimum number of ticks between two such transfers: if all disks are slow or full, another
+/// leader is no better.
 const MIN_TRANSFER_INTERVAL_TICKS: u64 = 600;
 
 /// State of leadership transfers because of a slow or full disk.
@@ -47,8 +49,8 @@ pub(super) struct OverloadTransfer {
 pub(super) struct LeaderState {
     /// Snapshot transfers by member.
     pub(super) transfers: BTreeMap<u64, SnapshotProgress>,
-    /// Commit index and tick of the last promotion check, by learner.
-    pub(super) learner_checks: BTreeMap<u64, (u64, u64)>,
+    /// Last promotion check of each learner.
+    pub(super) learner_checks: BTreeMap<u64, PromotionCheck>,
     /// Tick and revision of the last corruption check.
     last_hash_check: Option<(u64, u64)>,
     /// Tick at which this member last published its name and address.
@@ -56,6 +58,13 @@ pub(super) struct LeaderState {
     /// Commit index that was last sent to each member.
     pub(super) sent_commits: BTreeMap<u64, u64>,
     pub(super) deferred: DeferredAppends,
+}
+
+/// State of the leader when it checked whether a learner can be promoted.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PromotionCheck {
+    commit_index: u64,
+    tick: u64,
 }
 
 /// Snapshot sent to a member. To use it, the member also needs the log entries after it.
@@ -78,8 +87,8 @@ impl SnapshotProgress {
         }
     }
 
-    /// Updates the progress. Returns `false` if no log entries need to be kept especially for this member: it makes
-    /// no progress any more, or `is_near` says that the normal limit is enough.
+    /// Updates the progress. Returns `false` if no log entries need to be kept especially for this
+    /// member: it makes no progress any more, or `is_near` says that the normal limit is enough.
     fn needs_log(&mut self, matched: u64, tick: u64, is_near: impl Fn(u64) -> bool) -> bool {
         if matched > self.needs_after || (matched == self.needs_after && self.advanced.is_none()) {
             *self = Self {
@@ -87,8 +96,9 @@ impl SnapshotProgress {
                 advanced: Some(tick),
             };
         }
-        self.advanced
-            .is_none_or(|at| tick < at + STUCK_TICKS && !is_near(self.needs_after))
+        self.advanced.is_none_or(|advanced_at| {
+            tick < advanced_at + STUCK_TICKS && !is_near(self.needs_after)
+        })
     }
 }
 
@@ -110,8 +120,11 @@ impl RaftNode {
 
         // A learner has caught up if it now has what was committed at its previous check.
         let raft = &self.raft.raft;
-        let committed = raft.raft_log.committed;
-        let mut ready = None;
+        let current_check = PromotionCheck {
+            commit_index: raft.raft_log.committed,
+            tick: self.tick,
+        };
+        let mut promotable = None;
         for learner in learners {
             let Some(progress) = raft.prs().get(learner) else {
                 continue;
@@ -120,19 +133,18 @@ impl RaftNode {
                 .leader_state
                 .learner_checks
                 .entry(learner)
-                .or_insert((committed, self.tick));
-            let (checked_commit, checked_at) = *check;
+                .or_insert(current_check);
             // An unreachable learner must not become a voter: the quorum would grow without it.
-            if self.tick < checked_at + PROMOTION_CHECK_TICKS || !progress.recent_active {
+            if self.tick < check.tick + PROMOTION_CHECK_TICKS || !progress.recent_active {
                 continue;
             }
-            if progress.matched >= checked_commit {
-                ready = Some(learner);
+            if progress.matched >= check.commit_index {
+                promotable = Some(learner);
             }
-            *check = (committed, self.tick);
+            *check = current_check;
         }
 
-        if let Some(learner) = ready {
+        if let Some(learner) = promotable {
             self.propose_change(
                 ConfChangeType::AddNode,
                 learner,
@@ -150,23 +162,24 @@ impl RaftNode {
         let is_repeated = self
             .overload
             .slow_at
-            .is_some_and(|at| self.tick <= at + SLOW_DISK_WINDOW_TICKS);
+            .is_some_and(|slow_at| self.tick <= slow_at + SLOW_DISK_WINDOW_TICKS);
         self.overload.slow_at = Some(self.tick);
         if is_repeated {
             self.maybe_transfer_leader();
         }
     }
 
-    /// Handles a full disk. A full follower must still write what the leader sends, and has to exit if it cannot. So
-    /// the leader transfers leadership only if the other active voters form a majority without it. Otherwise it stays
-    /// leader: reads keep working, and writes resume as soon as space is free.
+    /// Handles a full disk. A full follower must still write what the leader sends, and has to exit
+    /// if it cannot. So the leader transfers leadership only if the other active voters form a
+    /// majority without it. Otherwise it stays leader: reads keep working, and writes resume as
+    /// soon as space is free.
     pub(super) fn on_disk_full(&mut self) {
         let prs = self.raft.raft.prs();
         let voters = &self.conf_state().voters;
-        let others = voters
+        let other_voters = voters
             .iter()
             .filter(|voter| **voter != self.settings.member);
-        let active = others.filter(|voter| {
+        let active = other_voters.filter(|voter| {
             prs.get(**voter)
                 .is_some_and(|progress| progress.recent_active)
         });
@@ -184,7 +197,7 @@ impl RaftNode {
         let is_too_early = self
             .overload
             .transferred_at
-            .is_some_and(|at| self.tick < at + MIN_TRANSFER_INTERVAL_TICKS);
+            .is_some_and(|transferred_at| self.tick < transferred_at + MIN_TRANSFER_INTERVAL_TICKS);
         let raft = &self.raft.raft;
         let is_up_to_date = |transferee: &u64| {
             let progress = raft.prs().get(*transferee);
@@ -202,18 +215,15 @@ impl RaftNode {
         }
     }
 
-    /// Records that the transferee campaigns because of the transfer. Its vote request says so; a follower that
-    /// campaigns after a timeout does not count.
+    /// Records that the transferee campaigns because of the transfer. Its vote request says so; a
+    /// follower that campaigns after a timeout does not count.
     pub(super) fn on_transferee_vote(&mut self, message: &Message) {
         let is_vote_request = message.get_msg_type() == MessageType::MsgRequestVote;
         if is_vote_request
             && message.context == raft::CAMPAIGN_TRANSFER
-            && self
-                .overload
-                .transferee
-                .take_if(|transferee| *transferee == message.from)
-                .is_some()
+            && self.overload.transferee == Some(message.from)
         {
+            self.overload.transferee = None;
             self.overload.transferee_vote = Some((message.from, message.term));
         }
     }
@@ -226,14 +236,16 @@ impl RaftNode {
         if self.term() > term || (self.term() == term && self.leader().is_some()) {
             self.overload.transferee_vote = None;
             let is_elected = self.leader() == Some(transferee) && self.term() == term;
-            self.overload.leader_transfers += u64::from(is_elected);
+            if is_elected {
+                self.overload.leader_transfers += 1;
+            }
         }
     }
 
-    /// Starts a corruption check if the state has changed since the last one.
+    /// Starts a corruption check if it is due, and the state has changed since the last check.
     fn maybe_check_hashes(&mut self) {
         let revision = self.state.snapshot().revision();
-        let (at, checked_revision) = *self
+        let (checked_at, checked_revision) = *self
             .leader_state
             .last_hash_check
             .get_or_insert((self.tick, 0));
@@ -244,13 +256,14 @@ impl RaftNode {
             self.settings.hash_check_ticks
         };
 
-        if self.tick >= at + interval && revision != checked_revision {
+        if self.tick >= checked_at + interval && revision != checked_revision {
             self.leader_state.last_hash_check = Some((self.tick, revision));
             self.propose_once(vec![RaftRequest::ComputeHash]);
         }
     }
 
-    /// Publishes the name and address of this member if the cluster knows other ones.
+    /// Publishes the name and address of this member if they differ from what the cluster has
+    /// recorded.
     pub(super) fn maybe_publish_member_info(&mut self) {
         let Some(member_info) = &self.member_info else {
             return;
@@ -259,7 +272,7 @@ impl RaftNode {
         let is_pending = self
             .leader_state
             .published_at
-            .is_some_and(|at| self.tick < at + PUBLISH_RETRY_TICKS);
+            .is_some_and(|published_at| self.tick < published_at + PUBLISH_RETRY_TICKS);
         if is_pending || self.leader().is_none() || known.is_none_or(|known| known == member_info) {
             return;
         }
@@ -268,20 +281,21 @@ impl RaftNode {
         self.propose_once(vec![RaftRequest::SetMemberInfo(member_info.clone())]);
     }
 
-    /// Drops applied log entries from memory. Keeps up to `catch_up_bytes` for lagging followers, and up to
-    /// `snapshot_log_bytes` for members that are receiving a snapshot.
-    pub(super) fn trim(&mut self, last: u64) {
-        let keep = if self.is_only_member() {
+    /// Drops applied log entries from memory. Keeps up to `catch_up_bytes` for lagging followers,
+    /// and up to `snapshot_log_bytes` for members that are receiving a snapshot.
+    pub(super) fn trim(&mut self, applied_index: u64) {
+        let keep_bytes = if self.is_only_member() {
             0
         } else {
             self.settings.catch_up_bytes
         };
 
-        // Forget the snapshot transfers that no longer need the log. The others limit how much is dropped.
+        // Forget the snapshot transfers that no longer need the log. The others limit how much is
+        // dropped.
         let prs = self.raft.raft.prs();
         let log = self.raft.store();
         let tick = self.tick;
-        let is_near = |index| log.bytes_after(index) <= keep / 2;
+        let is_near = |index| log.bytes_after(index) <= keep_bytes / 2;
         self.leader_state.transfers.retain(|member, transfer| {
             prs.get(*member)
                 .is_some_and(|progress| transfer.needs_log(progress.matched, tick, is_near))
@@ -295,8 +309,8 @@ impl RaftNode {
 
         let snapshot_keep = self.settings.snapshot_log_bytes;
         let log = self.raft.mut_store();
-        log.trim(last.min(floor), keep);
-        log.trim(last, snapshot_keep.max(keep));
+        log.trim(applied_index.min(floor), keep_bytes);
+        log.trim(applied_index, snapshot_keep.max(keep_bytes));
     }
 }
 

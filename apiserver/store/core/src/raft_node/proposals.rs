@@ -1,9 +1,9 @@
-//! Tracks this member's transactions on their way through the log, from any member to the leader, also across leader
-//! changes.
+//! Tracks this member's transactions on their way through the log, from any member to the leader,
+//! also across leader changes.
 //!
-//! Waiting transactions become one command with a unique id. The member proposes it again until it has applied it
-//! itself. The state machine applies it at most once, as long as [`ClientSession`] can remember all commands in
-//! flight; this limits their number.
+//! Waiting transactions become one command with a unique id. The member proposes it again until it
+//! has applied it itself. The state machine applies it at most once, as long as [`ClientSession`]
+//! can remember all commands in flight; this limits their number.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,17 +14,21 @@ use crate::command::{self, Command, ProposalId, RaftRequest};
 use crate::state::ClientSession;
 use crate::txn::Txn;
 
-/// A command gets no more transactions when it has this size.
+/// No more transactions are added to a command once it has this size.
 const BATCH_BYTES: usize = 4 << 20;
 /// Ticks until a command is proposed again to the same leader. Doubles with each retry.
 const RETRY_TICKS: u64 = 20;
+/// Number of attempts after which the retry delay stops growing.
+const MAX_BACKOFF_ATTEMPTS: u32 = 6;
 
 /// Waiting transactions and commands in flight of this member.
 #[derive(Debug)]
 pub(super) struct ProposalTracker {
     member: u64,
     incarnation: u64,
+    /// Sequence number of the next command.
     next: u64,
+    /// Maximum number of commands in flight.
     limit: usize,
     waiting: VecDeque<QueuedTxn>,
     /// Maximum log size of the waiting transactions.
@@ -36,6 +40,7 @@ pub(super) struct ProposalTracker {
 struct QueuedTxn {
     request_id: u64,
     txn: Txn,
+    /// Tick at which the transaction was requested.
     since: u64,
 }
 
@@ -43,9 +48,16 @@ struct QueuedTxn {
 struct InflightProposal {
     data: Bytes,
     request_ids: Vec<u64>,
+    /// Tick at which the oldest transaction of the command was requested.
     since: u64,
-    /// Tick of the last proposal, and number of proposals; `None` if no other member can have received it.
-    proposed: Option<(u64, u32)>,
+    /// Attempts to propose the command; `None` if no other member can have received it.
+    proposed: Option<Attempts>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Attempts {
+    count: u32,
+    last_tick: u64,
 }
 
 // === impl ProposalTracker ===
@@ -79,16 +91,14 @@ impl ProposalTracker {
         self.waiting_bytes
     }
 
-    /// Combines waiting transactions into a command, and returns its sequence number and data. Returns `None` if
-    /// nothing waits or too many commands are in flight.
+    /// Combines waiting transactions into a command, and returns its sequence number and data.
+    /// Returns `None` if nothing waits or too many commands are in flight.
     pub(super) fn next_proposal(&mut self, tick: u64) -> Option<(u64, Bytes)> {
-        let oldest = self
-            .inflight
-            .first_key_value()
-            .map_or(self.next, |(sequence, _)| *sequence);
+        let oldest = self.inflight.keys().next().copied().unwrap_or(self.next);
         if self.inflight.len() >= self.limit || self.next - oldest >= ClientSession::WINDOW {
             return None;
         }
+
         let since = self.waiting.front()?.since;
         let mut requests = Vec::new();
         let mut request_ids = Vec::new();
@@ -101,6 +111,7 @@ impl ProposalTracker {
             request_ids.push(waiting.request_id);
             requests.push(RaftRequest::Txn(waiting.txn));
         }
+
         let (origin, data) = self.encode_untracked(requests);
         self.inflight.insert(
             origin.sequence,
@@ -108,7 +119,10 @@ impl ProposalTracker {
                 data: data.clone(),
                 request_ids,
                 since,
-                proposed: Some((tick, 1)),
+                proposed: Some(Attempts {
+                    count: 1,
+                    last_tick: tick,
+                }),
             },
         );
         Some((origin.sequence, data))
@@ -122,17 +136,17 @@ impl ProposalTracker {
             sequence: self.next,
         };
         self.next += 1;
-        (
-            origin,
-            command::encode(&Command { origin, requests }).into(),
-        )
+        let data = command::encode(&Command { origin, requests });
+        (origin, data.into())
     }
 
-    /// Records that Raft rejected a proposal immediately. If it was the first attempt, no other member has received
-    /// the command.
+    /// Records that Raft rejected a proposal immediately. If it was the first attempt, no other
+    /// member has received the command.
     pub(super) fn dropped(&mut self, sequence: u64) {
         if let Some(proposal) = self.inflight.get_mut(&sequence)
-            && proposal.proposed.is_some_and(|(_, times)| times <= 1)
+            && proposal
+                .proposed
+                .is_some_and(|attempts| attempts.count <= 1)
         {
             proposal.proposed = None;
         }
@@ -146,18 +160,16 @@ impl ProposalTracker {
             .collect()
     }
 
-    /// Returns the commands that should have been applied by now, because their proposals may be lost.
+    /// Returns the commands that should have been applied by now, because their proposals may be
+    /// lost.
     pub(super) fn take_retries(&mut self, tick: u64, is_leader: bool) -> Vec<(u64, Bytes)> {
-        let due = self
-            .inflight
-            .iter_mut()
-            .filter(|(_, proposal)| match proposal.proposed {
-                None => true,
-                Some(_) if is_leader => false,
-                Some((last, times)) => tick >= last + (RETRY_TICKS << times.min(6)) / 2,
-            });
-        due.map(|(sequence, proposal)| (*sequence, proposal.propose(tick)))
-            .collect()
+        let mut retries = Vec::new();
+        for (sequence, proposal) in &mut self.inflight {
+            if proposal.needs_retry(tick, is_leader) {
+                retries.push((*sequence, proposal.propose(tick)));
+            }
+        }
+        retries
     }
 
     /// Removes an applied command. Returns the requests that waited for it.
@@ -165,13 +177,14 @@ impl ProposalTracker {
         if origin.member != self.member || origin.incarnation != self.incarnation {
             return Vec::new();
         }
-        self.inflight
-            .remove(&origin.sequence)
-            .map_or(Vec::new(), |proposal| proposal.request_ids)
+        match self.inflight.remove(&origin.sequence) {
+            Some(proposal) => proposal.request_ids,
+            None => Vec::new(),
+        }
     }
 
-    /// Removes commands that were already applied, or never will be, and returns an error for each of their requests.
-    /// This member skipped their results because it installed a snapshot.
+    /// Removes commands that were already applied, or never will be, and returns an error for each
+    /// of their requests. This member skipped their results because it installed a snapshot.
     pub(super) fn take_resolved(
         &mut self,
         is_resolved: impl Fn(ProposalId) -> bool,
@@ -191,7 +204,8 @@ impl ProposalTracker {
             .collect()
     }
 
-    /// Continues with a new incarnation number. Commands in flight may have been applied, or never will be.
+    /// Continues with a new incarnation number. Commands in flight may have been applied, or never
+    /// will be.
     pub(super) fn restart(&mut self, incarnation: u64) -> Vec<(u64, RequestError)> {
         self.incarnation = incarnation;
         self.next = 1;
@@ -213,6 +227,7 @@ impl ProposalTracker {
             self.waiting_bytes -= waiting.txn.log_bytes();
             rejected.push((waiting.request_id, RequestError::NotLeader { leader }));
         }
+
         for (_, proposal) in self
             .inflight
             .extract_if(.., |_, proposal| proposal.since < tick)
@@ -221,12 +236,9 @@ impl ProposalTracker {
                 Some(_) => RequestError::Unknown,
                 None => RequestError::NotLeader { leader },
             };
-            rejected.extend(
-                proposal
-                    .request_ids
-                    .into_iter()
-                    .map(|request_id| (request_id, error)),
-            );
+            for request_id in proposal.request_ids {
+                rejected.push((request_id, error));
+            }
         }
         rejected
     }
@@ -239,9 +251,26 @@ impl ProposalTracker {
 // === impl InflightProposal ===
 
 impl InflightProposal {
+    fn needs_retry(&self, tick: u64, is_leader: bool) -> bool {
+        let Some(attempts) = self.proposed else {
+            return true;
+        };
+        // The proposals of the leader do not cross the network, so they cannot get lost there.
+        if is_leader {
+            return false;
+        }
+
+        let delay = (RETRY_TICKS << attempts.count.min(MAX_BACKOFF_ATTEMPTS)) / 2;
+        tick >= attempts.last_tick + delay
+    }
+
+    /// Records another attempt, and returns the data to propose.
     fn propose(&mut self, tick: u64) -> Bytes {
-        let times = self.proposed.map_or(0, |(_, times)| times);
-        self.proposed = Some((tick, times + 1));
+        let earlier_count = self.proposed.map_or(0, |attempts| attempts.count);
+        self.proposed = Some(Attempts {
+            count: earlier_count + 1,
+            last_tick: tick,
+        });
         self.data.clone()
     }
 }

@@ -1,11 +1,12 @@
-//! Quorum-first replication. The leader sends new entries immediately to just enough followers for a quorum. The
-//! other followers get them slightly later, merged into larger messages, which saves them wake-ups and syncs that
-//! nobody waits for.
+//! Quorum-first replication. The leader sends new entries immediately to just enough followers for
+//! a quorum. The other followers get them slightly later, merged into larger messages, which saves
+//! them wake-ups and syncs that nobody waits for.
 //!
-//! The delay ends after [`RaftSettings::commit_notify_delay_ms`](super::RaftSettings::commit_notify_delay_ms), or
-//! with the next urgent message. If the preferred followers are slow, the others overtake them and become the
-//! preferred ones. (Known from Paxos as "thrifty": Moraru, Andersen, Kaminsky: There Is More Consensus in Egalitarian
-//! Parliaments, 2013.)
+//! The delay ends after
+//! [`RaftSettings::commit_notify_delay_ms`](super::RaftSettings::commit_notify_delay_ms), or with
+//! the next urgent message. If the preferred followers are slow, the others overtake them and
+//! become the preferred followers. (Known from Paxos as "thrifty": Moraru, Andersen, Kaminsky:
+//! There Is More Consensus in Egalitarian Parliaments, 2013.)
 
 use std::cmp::Reverse;
 
@@ -24,11 +25,11 @@ pub(super) struct DeferredAppends {
     held: Vec<Message>,
     /// When to send them.
     pub(super) flush_at_ms: Option<i64>,
-    /// Preferred followers: those that get entries immediately.
+    /// Followers that receive new entries immediately.
     preferred: Vec<u64>,
 }
 
-/// Adds a message to the deferred ones, merged with the previous message to the same member if possible.
+/// Defers a message, and merges it with the previous message to the same member if possible.
 fn merge_or_push(held: &mut Vec<Message>, message: Message) {
     let previous = held.iter_mut().rfind(|previous| previous.to == message.to);
     match previous {
@@ -40,34 +41,33 @@ fn merge_or_push(held: &mut Vec<Message>, message: Message) {
     }
 }
 
-/// Returns whether a message continues another one, and both together are within the limits.
+/// Returns the size of the data of all entries in a message.
+pub(super) fn entry_bytes(message: &Message) -> usize {
+    message.entries.iter().map(|entry| entry.data.len()).sum()
+}
+
+/// Returns whether `message` starts where `previous` ends, and both together are within the limits.
 fn continues(previous: &Message, message: &Message) -> bool {
-    let bytes = |message: &Message| {
-        message
-            .entries
-            .iter()
-            .map(|entry| entry.data.len())
-            .sum::<usize>()
-    };
-    let ends = previous.entries.last().map(|last| (last.index, last.term));
+    let previous_end = previous.entries.last().map(|last| (last.index, last.term));
     previous.term == message.term
-        && ends == Some((message.index, message.log_term))
+        && previous_end == Some((message.index, message.log_term))
         && previous.entries.len() < MAX_MERGED_ENTRIES
-        && bytes(previous) + bytes(message) <= MAX_MERGED_BYTES
+        && entry_bytes(previous) + entry_bytes(message) <= MAX_MERGED_BYTES
 }
 
 // === impl RaftNode ===
 
 impl RaftNode {
-    /// Defers appends that are not urgent and not for preferred followers. Returns the other messages.
+    /// Defers appends that are not urgent and not for preferred followers. Returns the other
+    /// messages.
     pub(super) fn defer_appends(&mut self, mut messages: Vec<Message>) -> Vec<Message> {
-        let urgent = self.batcher.urgent_index;
+        let urgent_index = self.batcher.urgent_index;
         let may_wait = |message: &Message| {
             message.get_msg_type() == MessageType::MsgAppend
                 && message
                     .entries
                     .first()
-                    .is_some_and(|first| first.index > urgent)
+                    .is_some_and(|first| first.index > urgent_index)
         };
         if !self.is_leader()
             || !self.batcher.is_busy
@@ -102,37 +102,36 @@ impl RaftNode {
 
         let has_receiver =
             |held: &mut Message| messages.iter().any(|message| message.to == held.to);
-        let mut all: Vec<_> = self
+        let mut outgoing: Vec<_> = self
             .leader_state
             .deferred
             .held
             .extract_if(.., has_receiver)
             .collect();
-        all.extend(messages);
-        self.queue_messages(all);
+        outgoing.extend(messages);
+        self.queue_messages(outgoing);
     }
 
     /// Sends the deferred messages when their delay has ended.
     pub(super) fn flush_deferred(&mut self) {
-        let now_ms = self.now_ms;
-        let longest = self.settings.commit_notify_delay_ms;
-        // If the clock was set back, do not wait longer.
-        let is_due = |until: &mut i64| *until <= now_ms || *until > now_ms + longest;
-        if self
-            .leader_state
-            .deferred
-            .flush_at_ms
-            .take_if(is_due)
-            .is_some()
-            && !self.leader_state.deferred.held.is_empty()
-        {
-            let held = std::mem::take(&mut self.leader_state.deferred.held);
+        let deferred = &mut self.leader_state.deferred;
+        let Some(flush_at_ms) = deferred.flush_at_ms else {
+            return;
+        };
+        let clock_was_set_back = flush_at_ms > self.now_ms + self.settings.commit_notify_delay_ms;
+        if self.now_ms < flush_at_ms && !clock_was_set_back {
+            return;
+        }
+
+        deferred.flush_at_ms = None;
+        if !deferred.held.is_empty() {
+            let held = std::mem::take(&mut deferred.held);
             self.queue_messages(held);
         }
     }
 
-    /// Chooses the preferred followers: the most up-to-date voters, and among equal ones those that were preferred
-    /// before. Returns `false` if there are not enough active ones.
+    /// Chooses the most up-to-date voters as the preferred followers. In a tie, a follower that is
+    /// already preferred wins. Returns `false` if too few voters are active for a quorum.
     fn choose_quorum(&mut self) -> bool {
         let members = self.conf_state();
         let needed = members.voters.len() / 2;

@@ -1,8 +1,9 @@
 //! Linearizable reads on any member with Raft's ReadIndex. Many reads share one confirmation.
 //!
-//! A member requests the current commit index (the read index) from the leader. The leader may only answer if no
-//! newer leader existed when the request was made. Usually it confirms this with a round of heartbeats. But the
-//! request contains the term of the requester: if the two together form a quorum, that is enough.
+//! A member requests the current commit index (the read index) from the leader. The leader may only
+//! answer if no newer leader existed when the request was made. Usually it confirms this with a
+//! round of heartbeats. But the request contains the term of the requester: if the two together
+//! form a quorum, that is enough.
 
 use std::collections::BTreeMap;
 
@@ -41,6 +42,7 @@ struct ReadIndexContext {
 #[derive(Clone, Copy, Debug)]
 struct PendingRead {
     request_id: u64,
+    /// Tick at which the read was requested.
     since: u64,
 }
 
@@ -76,8 +78,8 @@ impl ReadIndexQueue {
         context
     }
 
-    /// Drops the request in flight if it was sent before `tick`. Its reads get a new request with another number, so
-    /// a late response cannot be mistaken for the new one.
+    /// Drops the request in flight if it was sent before `tick`. Its reads get a new request with
+    /// another number, so a late response cannot be mistaken for the response to the new request.
     pub(super) fn retry(&mut self, tick: u64) {
         if let Some(inflight) = self.inflight.take_if(|inflight| inflight.sent_at < tick) {
             self.waiting.extend(inflight.readers);
@@ -88,7 +90,8 @@ impl ReadIndexQueue {
     /// Records a heartbeat response.
     fn record_responder(&mut self, member: u64) {
         if self.recent_responders.first() != Some(&member) {
-            self.recent_responders.retain(|other| *other != member);
+            self.recent_responders
+                .retain(|responder| *responder != member);
             self.recent_responders.insert(0, member);
         }
     }
@@ -97,6 +100,8 @@ impl ReadIndexQueue {
         self.retry(tick.saturating_sub(RETRY_TICKS));
     }
 
+    /// Records the read index for the reads in flight, if one of the responses belongs to their
+    /// request.
     pub(super) fn confirmed(&mut self, states: Vec<ReadState>) {
         for state in states {
             // Compare the complete context: an earlier incarnation used the same numbers.
@@ -115,23 +120,36 @@ impl ReadIndexQueue {
 
     /// Removes reads older than `tick` and returns their errors.
     pub(super) fn take_timed_out(&mut self, tick: u64) -> Vec<(u64, RequestError)> {
-        let waiting = std::iter::once(&mut self.waiting);
-        let inflight = self
-            .inflight
-            .iter_mut()
-            .map(|inflight| &mut inflight.readers);
-        let lists = waiting.chain(inflight).chain(self.confirmed.values_mut());
-        let late = lists.flat_map(|readers| readers.extract_if(.., |reader| reader.since < tick));
-        late.map(|reader| (reader.request_id, RequestError::Unknown))
-            .collect()
+        let mut rejected = Vec::new();
+        reject_older_reads(&mut self.waiting, tick, &mut rejected);
+        if let Some(inflight) = &mut self.inflight {
+            reject_older_reads(&mut inflight.readers, tick, &mut rejected);
+        }
+        for reads in self.confirmed.values_mut() {
+            reject_older_reads(reads, tick, &mut rejected);
+        }
+        rejected
     }
 
+    /// Removes the confirmed reads whose read index is at most `index`, and returns their request
+    /// ids.
     fn applied(&mut self, index: u64) -> Vec<u64> {
         let later = self.confirmed.split_off(&(index + 1));
         let readers = std::mem::replace(&mut self.confirmed, later)
             .into_values()
             .flatten();
         readers.map(|reader| reader.request_id).collect()
+    }
+}
+
+/// Moves the reads that were requested before `tick` to `rejected`.
+fn reject_older_reads(
+    reads: &mut Vec<PendingRead>,
+    tick: u64,
+    rejected: &mut Vec<(u64, RequestError)>,
+) {
+    for read in reads.extract_if(.., |read| read.since < tick) {
+        rejected.push((read.request_id, RequestError::Unknown));
     }
 }
 
@@ -179,12 +197,11 @@ impl RaftNode {
             return;
         }
 
-        let can_request = match self.leader() {
-            // Raft ignores read requests of a leader that has not committed an entry in its term.
-            Some(_) => !self.is_leader() || self.raft.raft.commit_to_current_term(),
-            None => false,
-        };
-        if !can_request {
+        if self.leader().is_none() {
+            return;
+        }
+        // Raft ignores read requests of a leader that has not committed an entry in its term.
+        if self.is_leader() && !self.raft.raft.commit_to_current_term() {
             return;
         }
 
@@ -207,9 +224,10 @@ impl RaftNode {
         }
     }
 
-    /// Sends the heartbeats of a ReadIndex request only to a quorum: the followers that responded most recently.
-    /// Removes the others from the message queue, except the first `other_messages` messages, which do not belong to
-    /// the request. If a follower does not respond, the heartbeats of the next tick go to all.
+    /// Sends the heartbeats of a ReadIndex request only to a quorum: the followers that responded
+    /// most recently. Removes the others from the message queue, except the first `other_messages`
+    /// messages, which do not belong to the request. If a follower does not respond, the heartbeats
+    /// of the next tick go to all.
     fn limit_heartbeats(&mut self, other_messages: usize) {
         let voters = &self.conf_state().voters;
         let needed = voters.len() / 2;
@@ -239,11 +257,12 @@ impl RaftNode {
         }
     }
 
-    /// Answers a ReadIndex request immediately if this leader and the requesting voter together form a quorum.
-    /// Returns any other message unchanged.
+    /// Answers a ReadIndex request immediately if this leader and the requesting voter together
+    /// form a quorum. Returns any other message unchanged.
     ///
-    /// This is safe: a newer leader can have acknowledged a write only through a quorum that includes one of the two.
-    /// But the requester was in this term when it asked, the leader is in it now, and terms only grow.
+    /// This is safe: a newer leader can have acknowledged a write only through a quorum that
+    /// includes one of the two. But the requester was in this term when it asked, the leader is in
+    /// it now, and terms only grow.
     pub(super) fn answer_two_member_quorum(&mut self, message: Message) -> Option<Message> {
         let is_read_index = message.get_msg_type() == MessageType::MsgReadIndex;
         if !is_read_index || !self.is_leader() || !self.raft.raft.commit_to_current_term() {
@@ -280,12 +299,12 @@ impl RaftNode {
     /// Returns whether this member and `other` form a quorum.
     fn is_quorum_with(&self, other: u64) -> bool {
         let members = self.conf_state();
-        let votes = |member: u64| members.voters.contains(&member);
+        let is_voter = |member: u64| members.voters.contains(&member);
         members.voters_outgoing.is_empty()
             && members.voters.len() <= 3
             && other != self.settings.member
-            && votes(other)
-            && votes(self.settings.member)
+            && is_voter(other)
+            && is_voter(self.settings.member)
     }
 
     pub(super) fn complete_reads(&mut self) {

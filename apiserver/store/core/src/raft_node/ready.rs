@@ -3,16 +3,18 @@
 use raft::SnapshotStatus;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
+use super::entry_cache::ENTRY_OVERHEAD;
 use super::leader::SnapshotProgress;
-use super::{RaftAction, RaftEvent, RaftNode};
+use super::quorum_first::entry_bytes;
+use super::{RaftAction, RaftEvent, RaftNode, SentAck};
 use crate::checkpoint::ReceivedSnapshot;
 use crate::state::LogPosition;
 use crate::wal_segment::WalRecord;
 
 /// Ticks until the same log entries are acknowledged again.
 const ACK_REPEAT_TICKS: u64 = 2;
-/// Maximum size of a message with several entries. Raft combines all entries that wait for a member, and receivers
-/// reject much larger messages.
+/// Maximum size of a message with several entries. Raft combines all entries that wait for a
+/// member, and receivers reject much larger messages.
 const MESSAGE_BYTES: usize = 16 << 20;
 
 // === impl RaftNode ===
@@ -23,15 +25,18 @@ impl RaftNode {
         while !self.halted && self.raft.has_ready() {
             let mut ready = self.raft.ready();
             self.send(ready.take_messages());
+
+            // A snapshot from the leader replaces the state before any entries are appended.
             let snapshot = ready.snapshot().get_metadata();
             let restored = LogPosition {
                 index: snapshot.index,
                 term: snapshot.term,
             };
-            let replaced = restored.index > 0;
-            if replaced && !self.restore_snapshot(restored, ready.number()) {
+            let has_snapshot = restored.index > 0;
+            if has_snapshot && !self.restore_snapshot(restored, ready.number()) {
                 return;
             }
+
             let record = WalRecord {
                 hard_state: ready.hs().cloned(),
                 entries: ready.take_entries(),
@@ -41,15 +46,15 @@ impl RaftNode {
                 storage.hard_state = hard_state.clone();
             }
             storage.append(&record.entries);
-            // A changed commit index alone is not written to disk; the next record carries it. The exception is a
-            // committed ConfChange: a member that restarts without knowing about it would count its quorum with the
-            // old configuration. After growing from 2 to 3 members it would still need both old members.
+
+            // A changed commit index alone is not written to disk; the next record carries it. The
+            // exception is a committed ConfChange: a member that restarts without knowing about it
+            // would count its quorum with the old configuration. After growing from 2 to 3 members
+            // it would still need both old members.
             if ready.must_sync() || ready.committed_entries().iter().any(is_conf_change) {
-                self.log_bytes += record
-                    .entries
-                    .iter()
-                    .map(|entry| entry.data.len() as u64)
-                    .sum::<u64>();
+                for entry in &record.entries {
+                    self.log_bytes += entry.data.len() as u64;
+                }
                 let hard_state = Some(self.raft.store().hard_state.clone());
                 self.actions.push_back(RaftAction::Append(WalRecord {
                     hard_state,
@@ -60,13 +65,15 @@ impl RaftNode {
                 });
                 self.pending_sync = Some(ready.number());
             }
-            if replaced {
+            if has_snapshot {
                 self.actions
                     .push_back(RaftAction::ResetState(self.state.snapshot().clone()));
                 self.actions.push_back(RaftAction::PurgeLog {
                     index: restored.index,
                 });
             }
+
+            // Votes and acknowledgements promise durability, so they wait for the pending sync.
             let mut messages = ready.take_persisted_messages();
             messages.retain(|message| self.is_new_ack(message));
             if let Some(number) = self.pending_sync {
@@ -78,6 +85,7 @@ impl RaftNode {
                 }
             }
             self.send(messages);
+
             let committed = ready.take_committed_entries();
             let confirmed = ready.take_read_states();
             self.raft.advance_append_async(ready);
@@ -88,6 +96,7 @@ impl RaftNode {
         }
     }
 
+    /// Handles the end of the sync with this number, and releases the messages that waited for it.
     pub(super) fn persisted(&mut self, number: u64) {
         self.raft.on_persist_ready(number);
         if let Some((_, index)) = self.installed_snapshot.take_if(|(sync, _)| *sync <= number) {
@@ -96,6 +105,7 @@ impl RaftNode {
         if self.pending_sync.is_some_and(|newest| newest <= number) {
             self.pending_sync = None;
         }
+
         while let Some((_, messages)) = self
             .messages_after_sync
             .pop_front_if(|(sync, _)| *sync <= number)
@@ -114,13 +124,15 @@ impl RaftNode {
         let file = received.file.clone();
         let is_valid = message.get_msg_type() == MessageType::MsgSnapshot
             && received.checkpoint.applied == applied;
+
         if is_valid && !self.state.members().was_removed(message.from) && !self.halted {
             self.process_ready();
             self.received_snapshot = Some(received);
             // Raft returns an error for messages that it ignores.
-            drop(self.raft.step(message));
+            let _ = self.raft.step(message);
             self.randomize_election();
             self.process_ready();
+            // If Raft accepted the snapshot, `restore_snapshot` has taken it.
             if self.received_snapshot.take().is_none() {
                 return;
             }
@@ -128,12 +140,13 @@ impl RaftNode {
         self.actions.push_back(RaftAction::Discard { file });
     }
 
-    /// Replaces the state of this member with the received snapshot.
+    /// Replaces the state of this member with the received snapshot. `number` identifies the sync
+    /// that makes it durable. Halts the member and returns `false` if the snapshot is missing.
     fn restore_snapshot(&mut self, restored: LogPosition, number: u64) -> bool {
         let Some(ReceivedSnapshot { file, checkpoint }) = self
             .received_snapshot
             .take()
-            .filter(|it| it.checkpoint.applied == restored)
+            .filter(|received| received.checkpoint.applied == restored)
         else {
             self.fail(format!(
                 "snapshot data for log index {} is missing",
@@ -141,6 +154,7 @@ impl RaftNode {
             ));
             return false;
         };
+
         self.raft
             .mut_store()
             .restore(restored, checkpoint.conf_state.clone());
@@ -153,6 +167,7 @@ impl RaftNode {
             file,
             index: restored.index,
         });
+
         // The snapshot may contain commands of this member whose outcomes are now unknown.
         let state = &self.state;
         let rejected = self
@@ -163,17 +178,24 @@ impl RaftNode {
         true
     }
 
-    /// Returns whether an acknowledgement must be sent. A message that only carries a new commit index needs no
-    /// second acknowledgement of the same entries. After some ticks it is repeated, in case the first one was lost.
+    /// Returns whether an acknowledgement must be sent. A message that only carries a new commit
+    /// index needs no second acknowledgement of the same entries. After some ticks it is repeated,
+    /// in case the first acknowledgement was lost.
     fn is_new_ack(&mut self, message: &Message) -> bool {
         if message.get_msg_type() != MessageType::MsgAppendResponse || message.reject {
             return true;
         }
-        let (term, index, at) = self.last_ack;
-        if (term, index) == (message.term, message.index) && self.tick < at + ACK_REPEAT_TICKS {
+
+        let is_repeated =
+            self.last_ack.term == message.term && self.last_ack.index == message.index;
+        if is_repeated && self.tick < self.last_ack.tick + ACK_REPEAT_TICKS {
             return false;
         }
-        self.last_ack = (message.term, message.index, self.tick);
+        self.last_ack = SentAck {
+            term: message.term,
+            index: message.index,
+            tick: self.tick,
+        };
         true
     }
 
@@ -181,6 +203,7 @@ impl RaftNode {
         if messages.is_empty() {
             return;
         }
+
         let is_snapshot = |message: &Message| message.get_msg_type() == MessageType::MsgSnapshot;
         let (snapshots, messages): (Vec<_>, Vec<_>) = messages.into_iter().partition(is_snapshot);
         let appends = messages
@@ -191,6 +214,8 @@ impl RaftNode {
             .extend(appends.map(|message| (message.to, message.commit)));
         let messages = self.defer_appends(messages);
         self.send_with_deferred(messages);
+
+        // Only the current state can be sent. A snapshot for another index counts as failed.
         for message in snapshots {
             let index = message.get_snapshot().get_metadata().index;
             if index == self.state.applied().index {
@@ -210,27 +235,28 @@ impl RaftNode {
     }
 
     /// Queues messages for sending, in this order.
-    pub(super) fn queue_messages(&mut self, messages: Vec<Message>) {
-        let messages = match messages.iter().any(is_too_large) {
-            true => messages.into_iter().flat_map(split_message).collect(),
-            false => messages,
-        };
+    pub(super) fn queue_messages(&mut self, mut messages: Vec<Message>) {
+        if messages.iter().any(is_too_large) {
+            messages = messages.into_iter().flat_map(split_message).collect();
+        }
         self.actions.push_back(RaftAction::Send(messages));
     }
 
-    /// Handles leader changes. The new leader gets all proposals in flight, because the previous one may not have
-    /// replicated them.
+    /// Handles leader changes. All proposals in flight are sent to the new leader, because the
+    /// previous leader may not have replicated them.
     fn on_leader_change(&mut self) {
         let leader_and_term = (self.leader().unwrap_or(raft::INVALID_ID), self.term());
         if leader_and_term == self.leader_and_term {
             return;
         }
+
         self.leader_and_term = leader_and_term;
         self.on_transferee_elected();
         self.leader_state = super::LeaderState::default();
         self.clear_batch();
         self.read_queue.retry(u64::MAX);
         self.conf_changes.retry_current();
+
         if self.leader().is_some() {
             for (sequence, data) in self.proposals.all_inflight(self.tick) {
                 self.propose(sequence, data);
@@ -245,16 +271,11 @@ fn is_conf_change(entry: &Entry) -> bool {
 }
 
 fn is_too_large(message: &Message) -> bool {
-    message.entries.len() > 1
-        && message
-            .entries
-            .iter()
-            .map(|entry| entry.data.len())
-            .sum::<usize>()
-            > MESSAGE_BYTES
+    message.entries.len() > 1 && entry_bytes(message) > MESSAGE_BYTES
 }
 
-/// Splits an append into several consecutive ones.
+/// Splits an append message into consecutive messages, each with one entry or at most
+/// [`MESSAGE_BYTES`].
 fn split_message(mut message: Message) -> Vec<Message> {
     let entries = message.take_entries();
     let mut parts = Vec::new();
@@ -266,7 +287,8 @@ fn split_message(mut message: Message) -> Vec<Message> {
             && let Some(last) = part.entries.last()
         {
             let mut next = message.clone();
-            (next.index, next.log_term) = (last.index, last.term);
+            next.index = last.index;
+            next.log_term = last.term;
             parts.push(std::mem::replace(&mut part, next));
             bytes = entry.data.len();
         }
@@ -293,7 +315,7 @@ impl RaftEvent {
             Self::Message(message) if message.get_msg_type() == MessageType::MsgPropose => message
                 .entries
                 .iter()
-                .map(|entry| entry.data.len() + 64)
+                .map(|entry| entry.data.len() + ENTRY_OVERHEAD)
                 .sum(),
             _ => 0,
         }

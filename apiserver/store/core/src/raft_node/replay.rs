@@ -1,26 +1,30 @@
-//! Limits of the work at a restart: how long the log gets, and which of its events are published again.
+//! Limits of the work at a restart: how long the log gets, and which of its events are published
+//! again.
 
 use raft::eraftpb::Entry;
 
 /// Size of the data up to which the log may get as large as the data.
 const SMALL_STORE_BYTES: u64 = 256 << 20;
 
-/// Returns the size of the log at which the data justifies a checkpoint. Replaying a byte of log takes more than twice
-/// as long as loading a byte of a checkpoint, so large stores accept more writes for a shorter restart.
+/// Returns the size of the log at which the data justifies a checkpoint. Replaying a byte of log
+/// takes more than twice as long as loading a byte of a checkpoint, so large stores accept more
+/// writes for a shorter restart.
 pub(super) fn max_log_bytes(data_bytes: u64) -> u64 {
     data_bytes.min(SMALL_STORE_BYTES).max(data_bytes / 2)
 }
 
-/// Returns the index of the last entry that is replayed without publishing its events, or 0. The committed entries
-/// after it have at most `max_bytes`. Entries after `commit` are applied while there are watchers, and never skipped.
+/// Returns the index of the last entry that is replayed without publishing its events, or 0. The
+/// committed entries after it have at most `max_bytes`. Entries after `commit` are applied while
+/// there are watchers, and never skipped.
 pub(super) fn last_unpublished_index(entries: &[Entry], commit: u64, max_bytes: usize) -> u64 {
     let mut bytes = 0;
-    let mut committed = entries.iter().rev().filter(|entry| entry.index <= commit);
-    let last = committed.find(|entry| {
+    for entry in entries.iter().rev().filter(|entry| entry.index <= commit) {
         bytes += entry.data.len();
-        bytes > max_bytes
-    });
-    last.map_or(0, |entry| entry.index)
+        if bytes > max_bytes {
+            return entry.index;
+        }
+    }
+    0
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Tests with members in memory, without disks: elections, replication, reads and corruption checks. The same seeds
-//! give the same run.
+//! Tests with members in memory, without disks: elections, replication, reads and corruption
+//! checks. The same seeds give the same run.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ fn node(members: u64, member: u64, seed: u64) -> RaftNode {
         voters: (1..=members).collect(),
         ..ConfState::default()
     };
-    let members = Membership::of(&conf_state.voters);
+    let members = Membership::from_ids(&conf_state.voters);
     let checkpoint = CheckpointData {
         applied: INITIAL_POSITION,
         conf_state,
@@ -452,7 +452,8 @@ fn inflight_write_is_applied_once_after_leader_change() {
     assert_eq!(group.nodes[&second].state().snapshot().revision(), 3);
 }
 
-/// Creates a group, corrupts the state of the members in `is_corrupt`, and waits for the corruption check.
+/// Creates a group, corrupts the state of the members in `is_corrupt`, and waits for the corruption
+/// check.
 fn corrupted(members: u64, is_corrupt: impl Fn(u64) -> bool) -> Group {
     let mut group = Group::new(members);
     group.advance_time(2000);
@@ -567,7 +568,8 @@ fn outdated_incarnation_is_replaced() {
 fn proposals_of_earlier_incarnation_are_distinct() {
     let mut group = Group::new(1);
     let own = group.nodes.get_mut(&1).unwrap();
-    // The earlier incarnation started at the same clock value, and none of its proposals had been applied.
+    // The earlier incarnation started at the same clock value, and none of its proposals had been
+    // applied.
     let earlier_incarnation = (2..)
         .map(|seed| node(1, 1, seed).incarnation)
         .find(|incarnation| *incarnation < own.incarnation)
@@ -768,7 +770,8 @@ fn no_leadership_transfer_to_lagging_member() {
     );
 }
 
-/// raft-rs sets `next` to `match` or less after a delayed rejection, and later asserts that it is larger.
+/// raft-rs sets `next` to `match` or less after a delayed rejection, and later asserts that it is
+/// larger.
 #[test]
 fn delayed_rejection_keeps_next_index_after_match_index() {
     let mut group = Group::new(3);

@@ -9,33 +9,47 @@ use crate::command::RaftRequest;
 const PING_TICKS: usize = 20;
 
 /// Fatal error of a joining member that no other member contacts.
-const NO_LEADER_CONTACT_MESSAGE: &str = "no cluster member has contacted this server, and it has no data yet. \
-    Either the others cannot reach its address, or it was removed. Restart it to keep waiting, or delete its data \
-    directory and join again";
+const NO_LEADER_CONTACT_MESSAGE: &str = "no cluster member has contacted this server, and it has \
+     no data yet. Either the others cannot reach its address, or it was removed. Restart it to \
+     keep waiting, or delete its data directory and join again";
 
 // === impl RaftNode ===
 
 impl RaftNode {
-    /// Returns when the node needs the next [`RaftEvent::Tick`](super::RaftEvent::Tick). `None` for a single-member
-    /// cluster without expiring keys.
+    /// Returns when the node needs the next [`RaftEvent::Tick`](super::RaftEvent::Tick). `None` for
+    /// a single-member cluster without expiring keys.
     pub fn poll_timeout(&self) -> Option<i64> {
-        let tick = self.needs_ticks().then_some(self.next_tick_ms);
-        let commit_notify = self.commit_notify_at_ms();
-        let deferred = self.leader_state.deferred.flush_at_ms;
-        let expiry = self.state.next_expiry_ms().filter(|_| self.is_leader());
-        let earliest = self
-            .next_expiry_ms
-            .min(self.now_ms + self.settings.expiry_batch_ms);
-        let expiry = expiry.map(|at| at.max(earliest));
-        tick.into_iter()
-            .chain(expiry)
-            .chain(commit_notify)
-            .chain(deferred)
-            .min()
+        let tick = if self.needs_ticks() {
+            Some(self.next_tick_ms)
+        } else {
+            None
+        };
+        let deadlines = [
+            tick,
+            self.expiry_deadline_ms(),
+            self.commit_notify_at_ms(),
+            self.leader_state.deferred.flush_at_ms,
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
-    /// Returns whether the node needs ticks: there are other members, there is no leader yet, or a request may need a
-    /// retry.
+    /// Returns when the leader next deletes expired keys. `None` on other members, or if no key
+    /// expires.
+    fn expiry_deadline_ms(&self) -> Option<i64> {
+        if !self.is_leader() {
+            return None;
+        }
+        let first_expiry_ms = self.state.next_expiry_ms()?;
+
+        // If the clock was set back, wait no longer than one interval.
+        let next_batch_ms = self
+            .next_expiry_ms
+            .min(self.now_ms + self.settings.expiry_batch_ms);
+        Some(first_expiry_ms.max(next_batch_ms))
+    }
+
+    /// Returns whether the node needs ticks: there are other members, there is no leader yet, or a
+    /// request may need a retry.
     fn needs_ticks(&self) -> bool {
         let is_settled = self.is_only_member()
             && self.is_leader()
@@ -44,11 +58,12 @@ impl RaftNode {
         !self.halted && !is_settled
     }
 
-    /// Makes ticks long enough that the election timeout is about three round trips. They stay below half of the election
-    /// timeout of any other member, which may not have measured the same time.
+    /// Makes ticks long enough that the election timeout is about three round trips. They stay
+    /// below half of the election timeout of any other member, which may not have measured the same
+    /// time.
     pub(super) fn set_round_trip_time(&mut self, millis: i64) {
-        let longest = self.settings.tick_ms * self.settings.election_ticks as i64 / 2;
-        self.tick_ms = (millis / 2).min(longest).max(self.settings.tick_ms);
+        let max_tick_ms = self.settings.tick_ms * self.settings.election_ticks as i64 / 2;
+        self.tick_ms = (millis / 2).min(max_tick_ms).max(self.settings.tick_ms);
     }
 
     pub(super) fn advance_clock(&mut self, now_ms: i64) {
@@ -58,7 +73,8 @@ impl RaftNode {
             self.next_tick_ms = now_ms + self.tick_ms;
             self.tick();
         }
-        if self.is_leader() && self.poll_expiry(now_ms) {
+
+        if self.is_leader() && self.is_expiry_due(now_ms) {
             self.next_expiry_ms = now_ms + self.settings.expiry_batch_ms;
             let keys = self.state.expired(now_ms, EXPIRE_BYTES);
             self.propose_once(vec![RaftRequest::ExpireKeys(keys)]);
@@ -69,7 +85,11 @@ impl RaftNode {
         self.tick += 1;
         self.raft.tick();
         self.randomize_election();
-        if self.removed_at_tick.is_some_and(|at| self.tick >= at) {
+
+        if self
+            .removed_at_tick
+            .is_some_and(|stop_tick| self.tick >= stop_tick)
+        {
             self.halt_removed();
             return;
         }
@@ -79,6 +99,8 @@ impl RaftNode {
             self.fail(NO_LEADER_CONTACT_MESSAGE.into());
             return;
         }
+
+        // Repeat the requests that may have been lost.
         if self.leader().is_some() {
             for (sequence, data) in self.proposals.take_retries(self.tick, self.is_leader()) {
                 self.propose(sequence, data);
@@ -86,6 +108,8 @@ impl RaftNode {
         }
         self.ping_voters();
         self.read_queue.expire_inflight(self.tick);
+
+        // Reject the requests that have timed out.
         let oldest_tick = self
             .tick
             .saturating_sub(self.settings.request_timeout_ticks);
@@ -94,13 +118,16 @@ impl RaftNode {
         self.reject(rejected);
         self.conf_changes
             .pass_tick(self.tick, oldest_tick, &mut self.actions);
+
         self.maybe_publish_member_info();
         self.tick_leader();
     }
 
-    /// Learners do not campaign, so a learner that was removed while it was offline would never learn of it. It sends
-    /// heartbeat responses to the voters, and they report the removal. For a leader they only mean that the learner
-    /// is alive.
+    /// Contacts the voters if this member is a learner that does not hear from a leader.
+    ///
+    /// Learners do not campaign, so a learner that was removed while it was offline would never
+    /// learn of it. It sends heartbeat responses to the voters, and they report the removal. For a
+    /// leader they only mean that the learner is alive.
     fn ping_voters(&mut self) {
         let raft = &self.raft.raft;
         let ticks_without_leader = raft.election_elapsed;
@@ -110,7 +137,9 @@ impl RaftNode {
         {
             return;
         }
-        let ping = |to: &u64| {
+
+        let mut pings = Vec::new();
+        for to in &self.conf_state().voters {
             let mut ping = Message {
                 from: raft.id,
                 to: *to,
@@ -118,16 +147,18 @@ impl RaftNode {
                 ..Message::default()
             };
             ping.set_msg_type(MessageType::MsgHeartbeatResponse);
-            ping
-        };
-        let pings = self.conf_state().voters.iter().map(ping).collect();
+            pings.push(ping);
+        }
         self.actions.push_back(RaftAction::Send(pings));
     }
 
-    fn poll_expiry(&self, now_ms: i64) -> bool {
+    fn is_expiry_due(&self, now_ms: i64) -> bool {
         // If the clock was set back, do not wait longer.
         let due = now_ms >= self.next_expiry_ms
             || self.next_expiry_ms > now_ms + self.settings.expiry_batch_ms;
-        due && self.state.next_expiry_ms().is_some_and(|at| at <= now_ms)
+        due && self
+            .state
+            .next_expiry_ms()
+            .is_some_and(|expiry_ms| expiry_ms <= now_ms)
     }
 }

@@ -1,4 +1,5 @@
-//! Reads, verifies and decrypts one log segment. This changes nothing, and does not depend on other segments.
+//! Reads, verifies and decrypts one log segment. This changes nothing, and does not depend on other
+//! segments.
 
 use super::RecoveryError;
 use crate::crypt::{CryptError, EncryptionKeys, FileHeader, HEADER_LEN};
@@ -13,7 +14,8 @@ pub(super) struct SegmentFile {
     pub(super) contents: SegmentContents,
 }
 
-/// Reads a segment. Returns `None` if it `may_be_unused`, and its creation was interrupted.
+/// Reads a segment. Returns `None` if `may_be_unused` is set and the creation of the segment was
+/// interrupted.
 pub(super) fn read(
     disk: &dyn Disk,
     keys: &EncryptionKeys,
@@ -23,10 +25,11 @@ pub(super) fn read(
     let file = crate::wal::segment_name(number);
     let data = read_to_end(&mut *disk.open(&file)?)?;
     let len = data.len() as u64;
+
     let header = match FileHeader::decode(&data, &wal_segment::MAGIC, wal_segment::VERSION) {
         Ok(header) => header,
-        // The header is synced before the first record is written. A segment without a valid header and without data
-        // was never used.
+        // The header is synced before the first record is written. A segment without a valid header
+        // and without data was never used.
         Err(CryptError::Header)
             if may_be_unused && data.iter().skip(HEADER_LEN).all(|byte| *byte == 0) =>
         {
@@ -34,6 +37,7 @@ pub(super) fn read(
         }
         Err(source) => return Err(RecoveryError::Crypt { file, source }),
     };
+
     let cipher = keys.open(&header).map_err(|source| RecoveryError::Crypt {
         file: file.clone(),
         source,

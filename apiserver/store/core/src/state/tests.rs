@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Runs a script of transactions, separated by blank lines, and returns their outcomes and events as text.
+/// Runs a script of transactions, separated by blank lines, and returns their outcomes and events
+/// as text.
 fn run(script: &str) -> String {
     let mut state = StateMachine::new();
     let mut out = String::new();

@@ -25,7 +25,8 @@ fn record(index: u64, size: usize) -> WalRecord {
     }
 }
 
-/// Creates a segment with records of these sizes, each synced before the next. Also returns their offsets.
+/// Creates a segment with records of these sizes, each synced before the next. Also returns their
+/// offsets.
 fn segment(sizes: &[usize]) -> (Vec<u8>, Vec<usize>, FileCipher) {
     let keys = EncryptionKeys::new(EncryptionKey::new(1, [7; 32]), vec![]);
     let (header, cipher) = keys

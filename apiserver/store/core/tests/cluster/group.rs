@@ -114,7 +114,7 @@ impl Group {
     }
 
     /// Creates a cluster with `count` voters.
-    pub fn of(count: u64, seed: u64) -> Self {
+    pub fn with_members(count: u64, seed: u64) -> Self {
         let mut group = Self::new(seed);
         for id in 2..=count {
             let request_id = group.change(1, ConfChangeRequest::Add(member(id)));
@@ -122,7 +122,8 @@ impl Group {
             group.add_machine(id, Bootstrap::Join(member(id)));
             group.wait_until(10_000, |group| group.voters(1).contains(&id));
         }
-        // Wait until all members know all voters; otherwise they cannot elect a leader on their own.
+        // Wait until all members know all voters; otherwise they cannot elect a leader on their
+        // own.
         let all = |group: &Self| {
             group
                 .ids()
