@@ -1,9 +1,11 @@
-//! Background jobs of the store, each on its own thread: writing checkpoints and deleting files that they cover.
+//! Background jobs of the store, each on its own thread: writing checkpoints and deleting files
+//! that they cover.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread::JoinHandle;
 
 use rustix::process::setpriority_process;
+use store_core::raft_node::RaftEvent;
 use store_core::replica::BackgroundJob;
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -12,36 +14,23 @@ use crate::store_request::StoreRequest;
 /// Nice value of the job threads: no client waits for them.
 const NICE: i32 = 5;
 
-/// Starts a job that reports its result to the store. Returns `None` if the thread could not be started; this is
-/// reported, too.
+/// Starts a job that reports its result to the store. Returns `None` if the thread could not be
+/// started; this is reported, too.
 pub(crate) fn start(
     job: Box<BackgroundJob>,
     requests: UnboundedSender<StoreRequest>,
 ) -> Option<JoinHandle<()>> {
-    let on_panic = job.on_abort();
     let on_spawn_error = job.on_abort();
     let requests_on_error = requests.clone();
     let run = move || {
-        // Lowering the priority is always allowed.
-        let _ = setpriority_process(None, NICE);
-        let event = match catch_unwind(AssertUnwindSafe(|| job.run())) {
-            Ok(result) => {
-                if let Some(error) = result.error {
-                    tracing::warn!(%error, "store background job failed, will retry");
-                }
-                result.event
-            }
-            Err(_) => on_panic,
-        };
-        if let Some(event) = event {
+        if let Some(event) = run_job(*job) {
             // An error means that the store has been closed.
             let _ = requests.send(StoreRequest::RaftEvent(event));
         }
     };
-    match std::thread::Builder::new()
-        .name("store-job".into())
-        .spawn(run)
-    {
+
+    let builder = std::thread::Builder::new().name("store-job".into());
+    match builder.spawn(run) {
         Ok(handle) => Some(handle),
         Err(error) => {
             tracing::warn!(%error, "cannot start store background job, will retry");
@@ -52,4 +41,21 @@ pub(crate) fn start(
             None
         }
     }
+}
+
+/// Runs a job at a low priority on the current thread, and returns the event to report.
+fn run_job(job: BackgroundJob) -> Option<RaftEvent> {
+    if let Err(error) = setpriority_process(None, NICE) {
+        tracing::debug!(%error, "cannot change the priority of a background job; keeping it");
+    }
+
+    let on_panic = job.on_abort();
+    let Ok(result) = catch_unwind(AssertUnwindSafe(|| job.run())) else {
+        tracing::warn!("store background job panicked; treating it as failed");
+        return on_panic;
+    };
+    if let Some(error) = result.error {
+        tracing::warn!(%error, "store background job failed, will retry");
+    }
+    result.event
 }

@@ -19,20 +19,27 @@ impl ClusterLog {
     pub(crate) fn update(&mut self, status: LeaderStatus, members: &Membership, learners: &[u64]) {
         if self.members != *members || self.learners != learners {
             self.log_members(members, learners);
-            (self.members, self.learners) = (members.clone(), learners.to_vec());
+            self.members = members.clone();
+            self.learners = learners.to_vec();
         }
+
         let leader = status.leader.map(|id| (id, status.term));
         let term = status.term;
-        if std::mem::replace(&mut self.leader, leader) == leader {
+        if self.leader == leader {
             return;
         }
+        self.leader = leader;
+
         match status.leader {
             Some(_) if status.leads() => {
                 info!(target: "orlop::leadership", term, "this server is the Raft leader");
             }
             Some(leader) => {
                 let name = members.get(leader).map(|member| member.name.as_str());
-                info!(target: "orlop::leadership", leader, name, term, "another server is the Raft leader");
+                info!(
+                    target: "orlop::leadership",
+                    leader, name, term, "another server is the Raft leader"
+                );
             }
             None => info!(target: "orlop::leadership", term, "there is no Raft leader"),
         }
@@ -43,6 +50,7 @@ impl ClusterLog {
             let learner = learners.contains(&member);
             info!(target: "orlop::membership", member, name, address, learner, "{message}");
         };
+
         let is_start = self.members.iter().next().is_none();
         for (id, member) in members.iter() {
             match self.members.get(id) {
@@ -55,12 +63,11 @@ impl ClusterLog {
                 log(id, member, "member promoted to voter");
             }
         }
-        for (id, member) in self
-            .members
-            .iter()
-            .filter(|(id, _)| members.get(*id).is_none())
-        {
-            log(id, member, "member removed");
+
+        for (id, member) in self.members.iter() {
+            if members.get(id).is_none() {
+                log(id, member, "member removed");
+            }
         }
     }
 }

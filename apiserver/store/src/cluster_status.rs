@@ -1,4 +1,5 @@
-//! Members and leader of the cluster for users of the store. Quorum check and errors of membership changes.
+//! Members and leader of the cluster for users of the store. Quorum check and errors of membership
+//! changes.
 
 use store_core::membership::Member;
 pub use store_core::membership::Role;
@@ -21,7 +22,8 @@ pub struct MemberStatus {
     pub applied: Option<u64>,
     /// Raft match index of the member; `None` if the leader is unreachable.
     pub match_index: Option<u64>,
-    /// Available space on the disk of its store, in bytes; `None` if it is unreachable or does not report it.
+    /// Available space on the disk of its store, in bytes; `None` if it is unreachable or does not
+    /// report it.
     pub available_bytes: Option<u64>,
 }
 
@@ -34,7 +36,8 @@ pub struct LeaderStatus {
     pub leader: Option<u64>,
     /// Raft term. Grows with each election.
     pub term: u64,
-    /// Number of leadership transfers by this member because its disk was slow or full, since the store was opened.
+    /// Number of leadership transfers by this member because its disk was slow or full, since the
+    /// store was opened.
     pub leader_transfers: u64,
     /// Number of members, including learners.
     pub members: usize,
@@ -63,8 +66,8 @@ pub enum MembershipError {
     },
     /// Without this member, the reachable voters would have no quorum.
     #[error(
-        "cannot remove member {id}: only {reachable} of the other {others} voters are reachable, so the cluster would \
-         lose its quorum. Start them again, or remove them first"
+        "cannot remove member {id}: only {reachable} of the other {others} voters are reachable, \
+         so the cluster would lose its quorum. Start them again, or remove them first"
     )]
     QuorumLoss {
         /// Member id.
@@ -88,8 +91,8 @@ pub enum MembershipError {
     },
     /// The learner has not caught up.
     #[error(
-        "cannot promote member {id} yet: its log is at index {has}, {needs} is required. It is promoted automatically \
-         when it has caught up"
+        "cannot promote member {id} yet: its log is at index {has}, {needs} is required. It is \
+         promoted automatically when it has caught up"
     )]
     LearnerNotReady {
         /// Member id.
@@ -108,21 +111,21 @@ pub enum MembershipError {
 }
 
 /// Member id of a caller of the peer service. The server that serves
-/// [`Store::peer_service`](crate::Store::peer_service) takes it from the verified client certificate and adds it to
-/// the request extensions. Requests without it are rejected.
+/// [`Store::peer_service`](crate::Store::peer_service) takes it from the verified client
+/// certificate and adds it to the request extensions. Requests without it are rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CallerId(pub u64);
 
-/// Returns the log index that a learner needs before its promotion: the applied index of the leader. `None` if the
-/// member is not a learner, or the leader is unreachable.
+/// Returns the log index that a learner needs before its promotion: the applied index of the
+/// leader. `None` if the member is not a learner, or the leader is unreachable.
 pub(crate) fn promotion_index(members: &[MemberStatus], id: u64) -> Option<u64> {
     let is_learner = members
         .iter()
         .any(|member| member.id == id && member.role == Role::Learner);
-    members
-        .iter()
-        .find(|member| member.is_leader && is_learner)?
-        .applied
+    if !is_learner {
+        return None;
+    }
+    members.iter().find(|member| member.is_leader)?.applied
 }
 
 /// Returns an error if a learner is unreachable or has not reached the required index.
@@ -137,6 +140,7 @@ pub(crate) fn check_learner_ready(
     else {
         return Ok(());
     };
+
     if learner.applied.is_none() {
         return Err(MembershipError::LearnerUnreachable { id });
     }
@@ -146,8 +150,8 @@ pub(crate) fn check_learner_ready(
     }
 }
 
-/// Returns an error if the cluster would lose its quorum without this voter. An unreachable voter can always be
-/// removed.
+/// Returns an error if the cluster would lose its quorum without this voter. An unreachable voter
+/// can always be removed.
 pub(crate) fn check_quorum_without(
     members: &[MemberStatus],
     id: u64,
@@ -160,6 +164,7 @@ pub(crate) fn check_quorum_without(
         .iter()
         .filter(|member| member.applied.is_some())
         .count();
+
     let is_reachable = removed.iter().any(|member| member.applied.is_some());
     if is_reachable && !others.is_empty() && reachable * 2 <= others.len() {
         return Err(MembershipError::QuorumLoss {
@@ -179,14 +184,23 @@ pub(crate) struct MemberView {
     pub(crate) applied: u64,
     pub(crate) revision: u64,
     pub(crate) available_bytes: Option<u64>,
-    /// Id, name and address, role, match index.
-    pub(crate) members: Vec<(u64, Member, Role, Option<u64>)>,
+    pub(crate) members: Vec<KnownMember>,
+}
+
+/// Member of the cluster as known to the store thread.
+#[derive(Clone, Debug)]
+pub(crate) struct KnownMember {
+    pub(crate) id: u64,
+    pub(crate) info: Member,
+    pub(crate) role: Role,
+    /// Raft match index, which only the leader knows.
+    pub(crate) match_index: Option<u64>,
 }
 
 // === impl MemberView ===
 
 impl MemberView {
-    pub(crate) fn of(member: u64, node: &RaftNode, available_bytes: Option<u64>) -> Self {
+    pub(crate) fn new(member: u64, node: &RaftNode, available_bytes: Option<u64>) -> Self {
         let matched = node.match_indexes();
         let learners = &node.conf_state().learners;
         let members = node.state().members().iter().map(|(id, member)| {
@@ -195,7 +209,12 @@ impl MemberView {
             } else {
                 Role::Voter
             };
-            (id, member.clone(), role, matched.get(&id).copied())
+            KnownMember {
+                id,
+                info: member.clone(),
+                role,
+                match_index: matched.get(&id).copied(),
+            }
         });
         Self {
             member,
@@ -206,12 +225,18 @@ impl MemberView {
             members: members.collect(),
         }
     }
+
+    /// Returns the ids of all members except this member.
+    pub(crate) fn peer_ids(&self) -> Vec<u64> {
+        let ids = self.members.iter().map(|member| member.id);
+        ids.filter(|id| *id != self.member).collect()
+    }
 }
 
 // === impl MembershipError ===
 
 impl MembershipError {
-    pub(crate) fn of(error: ConfChangeError, change: &ConfChangeRequest) -> Self {
+    pub(crate) fn for_change(error: ConfChangeError, change: &ConfChangeRequest) -> Self {
         let id = match change {
             ConfChangeRequest::Promote(id)
             | ConfChangeRequest::Remove(id)

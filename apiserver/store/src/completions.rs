@@ -1,8 +1,8 @@
 //! Delivers results from the store thread to waiting callers.
 //!
-//! Waking a task of a multi-threaded runtime from outside wakes two worker threads: the first one notifies another to
-//! keep searching for work. So the store thread only signals an eventfd, which the runtime polls like a socket. One
-//! task there completes all finished requests.
+//! Waking a task of a multi-threaded runtime from outside wakes two worker threads: the first one
+//! notifies another to keep searching for work. So the store thread only signals an eventfd, which
+//! the runtime polls like a socket. One task there completes all finished requests.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -16,6 +16,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
+use crate::store_request::respond;
 use crate::{CommitError, ReadError};
 
 /// Finished request: the channel of its caller, and the result.
@@ -57,10 +58,9 @@ struct QueuedCompletions {
 
 impl Completion {
     fn complete(self) {
-        // An error means that the caller has stopped waiting.
         match self {
-            Self::Write(to, result) => drop(to.send(result)),
-            Self::Read(to, result) => drop(to.send(result)),
+            Self::Write(reply, result) => respond(reply, result),
+            Self::Read(reply, result) => respond(reply, result),
         }
     }
 }
@@ -70,9 +70,18 @@ impl Completion {
 impl CompletionSender {
     /// Creates a sender that delivers results on this runtime, if there is one.
     pub(crate) fn new(runtime: Option<&Handle>) -> Self {
+        let mut queue = None;
+        if let Some(runtime) = runtime {
+            match CompletionQueue::open(runtime) {
+                Ok(opened) => queue = Some(opened),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot set up an eventfd; waking callers directly");
+                }
+            }
+        }
         Self {
             pending: Vec::new(),
-            queue: runtime.and_then(|runtime| CompletionQueue::open(runtime).ok()),
+            queue,
         }
     }
 
@@ -111,6 +120,7 @@ impl CompletionQueue {
         // SAFETY: an `OwnedFd` keeps its descriptor open, and always names the same one.
         let readiness =
             unsafe { AsyncFd::register_with_interest(eventfd.try_clone()?, Interest::READABLE)? };
+
         let queue = Arc::new(Self {
             state: Mutex::default(),
             eventfd,
@@ -126,6 +136,7 @@ impl CompletionQueue {
             pending.drain(..).for_each(Completion::complete);
             return;
         }
+
         let was_signalled = !state.completions.is_empty();
         state.completions.append(pending);
         drop(state);
@@ -135,7 +146,7 @@ impl CompletionQueue {
     }
 
     fn signal(&self) {
-        // Fails only if the counter overflows.
+        // The write fails only if the 64-bit counter overflows.
         let _ = rustix::io::write(&self.eventfd, &1_u64.to_ne_bytes());
     }
 }
@@ -156,12 +167,15 @@ impl Drop for CompletionTask {
 
 /// Delivers results whenever the eventfd is signalled.
 async fn run_completions(task: CompletionTask, readiness: AsyncFd<OwnedFd>) {
+    let CompletionTask(queue) = &task;
     let mut completions = Vec::new();
+    // An error means that the runtime is shutting down. Dropping `task` then delivers the remaining
+    // results.
     while let Ok(mut ready) = readiness.readable().await {
         // The counter need not be read: every write triggers a new event.
         ready.clear_ready();
         let closed = {
-            let mut state = task.0.state.lock();
+            let mut state = queue.state.lock();
             std::mem::swap(&mut state.completions, &mut completions);
             state.closed
         };

@@ -1,4 +1,5 @@
-//! Connections to other members: TCP with fast detection of dead peers, TLS of the caller, and the protocol by ALPN.
+//! Connections to other members: TCP with fast detection of dead peers, TLS of the caller, and the
+//! protocol by ALPN.
 
 use std::io;
 use std::os::fd::AsFd as _;
@@ -18,8 +19,8 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::peer_addresses::PeerAddresses;
 
-/// ALPN protocol of Raft message streams ([`Store::accept_peer`](crate::Store::accept_peer)). The server for peer
-/// connections must offer it in addition to `h2`.
+/// ALPN protocol of Raft message streams ([`Store::accept_peer`](crate::Store::accept_peer)). The
+/// server for peer connections must offer it in addition to `h2`.
 pub const PEER_PROTOCOL: &[u8] = b"orlop-peer/1";
 
 const GRPC_PROTOCOL: &[u8] = b"h2";
@@ -29,21 +30,27 @@ const TCP_USER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for the answer to a ping of HTTP/2, in addition to its round trip.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time after which the other addresses of a member are tried too.
-const FIRST_ADDRESS_LEAD: Duration = Duration::from_millis(100);
+const FALLBACK_DELAY: Duration = Duration::from_millis(100);
+/// Flow-control windows of HTTP/2, in bytes.
+const STREAM_WINDOW_BYTES: u32 = 8 << 20;
+const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// URL of all gRPC requests. The connector selects the address, and adds TLS.
 const PEER_URL: &str = "http://member";
 
-/// TLS configuration for connections to other members. The caller owns the certificates; the store knows the
-/// addresses.
+/// TLS configuration for connections to other members. The caller owns the certificates; the store
+/// knows the addresses.
 pub trait Connector: Send + Sync + 'static {
     /// Returns the TLS configuration with this member's client certificate and the trusted CAs.
     ///
-    /// Called for each connection, so that renewed certificates are used. Must not block. The store sets the ALPN
-    /// protocols itself.
+    /// Called for each connection, so that renewed certificates are used. Must not block. The store
+    /// sets the ALPN protocols itself.
+    ///
+    /// # Errors
+    /// Returns an error if the certificates are not available.
     fn tls(&self) -> io::Result<PeerTls>;
 
-    /// Returns further addresses (`HOST:PORT`) at which a member may be reachable, such as that in an overlay network.
-    /// Must not block.
+    /// Returns further addresses (`HOST:PORT`) at which a member may be reachable, such as its
+    /// address in an overlay network. Must not block.
     fn other_addresses(&self, _member: u64) -> Vec<String> {
         Vec::new()
     }
@@ -101,8 +108,9 @@ pub(crate) fn channel(
     let endpoint = Endpoint::from_static(PEER_URL)
         .http2_keep_alive_interval(Duration::from_secs(1))
         .keep_alive_timeout(PING_TIMEOUT + 2 * addresses.longest_rtt())
-        .initial_stream_window_size(8 << 20)
-        .initial_connection_window_size(16 << 20);
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+
     endpoint.connect_with_connector_lazy(tower::service_fn(move |_: http::Uri| {
         let connector = connector.clone();
         let addresses = addresses.clone();
@@ -126,20 +134,23 @@ async fn connect(
     config.alpn_protocols = vec![protocol.to_vec()];
     let tls = &TlsConnector::from(Arc::new(config));
     let name = &name;
+
     let member = match target {
         Target::Member(member) => *member,
-        Target::Address(address) => return Ok(connect_to(address, tls, name).await?.0),
+        Target::Address(address) => {
+            let (stream, _rtt) = connect_to(address, tls, name).await?;
+            return Ok(stream);
+        }
     };
+
+    // Try all addresses concurrently, with a head start for the first address.
     let attempt = |(index, address): (usize, String)| async move {
         if index > 0 {
-            tokio::time::sleep(FIRST_ADDRESS_LEAD).await;
+            tokio::time::sleep(FALLBACK_DELAY).await;
         }
         let (stream, rtt) = connect_to(&address, tls, name).await?;
-        let certificate = stream
-            .get_ref()
-            .1
-            .peer_certificates()
-            .and_then(<[_]>::first);
+        let (_socket, session) = stream.get_ref();
+        let certificate = session.peer_certificates().and_then(|chain| chain.first());
         // Members in different networks can have the same private address.
         if certificate.is_some_and(|certificate| connector.is_other_member(certificate, member)) {
             return Err(io::Error::other(format!(
@@ -148,23 +159,28 @@ async fn connect(
         }
         Ok((stream, address, rtt))
     };
+
     let candidates = addresses.candidates(member, connector.other_addresses(member));
     let mut attempts: FuturesUnordered<_> =
         candidates.into_iter().enumerate().map(attempt).collect();
-    let mut error = io::ErrorKind::AddrNotAvailable.into();
+    let mut last_error = io::ErrorKind::AddrNotAvailable.into();
     while let Some(outcome) = attempts.next().await {
         match outcome {
             Ok((stream, address, rtt)) => {
                 addresses.set_reached(member, &address, rtt);
                 return Ok(stream);
             }
-            Err(failure) => error = failure,
+            Err(error) => {
+                tracing::debug!(member, %error, "skipping an address of the member");
+                last_error = error;
+            }
         }
     }
-    Err(error)
+    Err(last_error)
 }
 
-/// Connects to one address. Also returns the round-trip time: each of the two handshakes takes at least one.
+/// Connects to one address. Also estimates the round-trip time as the duration of the faster
+/// handshake, because the TCP and TLS handshakes each take at least one round trip.
 async fn connect_to(
     address: &str,
     tls: &TlsConnector,
@@ -177,15 +193,18 @@ async fn connect_to(
         .map_err(timed_out)??;
     let tcp_time = start.elapsed();
     configure_socket(&stream)?;
+
     let handshake = timeout(
         CONNECT_TIMEOUT + tcp_time,
         tls.connect(name.clone(), stream),
     );
     let stream = handshake.await.map_err(timed_out)??;
-    Ok((stream.into(), tcp_time.min(start.elapsed() - tcp_time)))
+    let tls_time = start.elapsed() - tcp_time;
+    Ok((stream.into(), tcp_time.min(tls_time)))
 }
 
-/// Configures a socket: no delay for small messages, and keep-alives and timeouts to detect dead peers.
+/// Configures a socket: no delay for small messages, and keep-alives and timeouts to detect dead
+/// peers.
 fn configure_socket(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = stream.as_fd();
@@ -193,10 +212,8 @@ fn configure_socket(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_tcp_keepidle(socket, TCP_USER_TIMEOUT / 2)?;
     sockopt::set_tcp_keepintvl(socket, TCP_USER_TIMEOUT / 2)?;
     sockopt::set_tcp_keepcnt(socket, 2)?;
-    Ok(sockopt::set_tcp_user_timeout(
-        socket,
-        TCP_USER_TIMEOUT.as_millis() as u32,
-    )?)
+    sockopt::set_tcp_user_timeout(socket, TCP_USER_TIMEOUT.as_millis() as u32)?;
+    Ok(())
 }
 
 /// Moves a connection to the runtime of the calling task, by registering its socket there.

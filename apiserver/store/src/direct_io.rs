@@ -1,9 +1,10 @@
-//! Append-only file with direct I/O, for the write-ahead log: many small appends into reserved space, each followed
-//! by a sync.
+//! Append-only file with direct I/O, for the write-ahead log: many small appends into reserved
+//! space, each followed by a sync.
 //!
-//! A synchronous direct write into blocks that already have data changes no metadata. So it needs no journal write,
-//! and no kernel thread. Therefore the reserved space is filled with zeros in advance, one piece at a time. If a sync
-//! ends in the middle of a block, the next one writes this block again, as the page cache would.
+//! A synchronous direct write into blocks that already have data changes no metadata. So it needs
+//! no journal write, and no kernel thread. Therefore the reserved space is filled with zeros in
+//! advance, one piece at a time. If a sync ends in the middle of a block, the next sync writes this
+//! block again, as the page cache would.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice};
@@ -43,6 +44,7 @@ pub(crate) struct DirectFile {
 #[derive(Default)]
 struct AlignedBuffer {
     memory: Vec<u8>,
+    /// Offset of the first aligned byte in `memory`, where the data starts.
     start: usize,
     len: usize,
 }
@@ -50,8 +52,9 @@ struct AlignedBuffer {
 // === impl DirectFile ===
 
 impl DirectFile {
-    /// Opens a file of `capacity` bytes, a multiple of the block size. The space is reserved, and filled with zeros
-    /// up to `filled`. Returns `None` if the file system does not support direct I/O.
+    /// Opens a file of `capacity` bytes, a multiple of the block size. The space is reserved, and
+    /// filled with zeros up to `filled`. Returns `None` if the file system does not support direct
+    /// I/O.
     pub(crate) fn open(path: &Path, capacity: u64, filled: u64) -> io::Result<Option<Self>> {
         let opened = OpenOptions::new()
             .write(true)
@@ -61,11 +64,13 @@ impl DirectFile {
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => return Ok(None),
             file => file?,
         };
+
         // Some file systems only reject the first write.
         match write_zeros(&direct, BLOCK, 0) {
             Err(Errno::INVAL) => return Ok(None),
             written => written?,
         }
+
         let filled = filled.max(BLOCK as u64);
         Ok(Some(Self {
             file: direct,
@@ -80,7 +85,9 @@ impl DirectFile {
     /// Appends data to the buffer. [`Self::sync`] writes it.
     pub(crate) fn append(&mut self, data: &[u8]) {
         self.buffer.extend(data);
-        self.durable &= data.is_empty();
+        if !data.is_empty() {
+            self.durable = false;
+        }
     }
 
     /// Writes the buffered data durably.
@@ -88,10 +95,12 @@ impl DirectFile {
         if self.durable {
             return Ok(());
         }
+
         let end = self.base + self.buffer.padded_blocks().len() as u64;
         if end > self.filled {
             self.zero_fill_after(end)?;
         }
+
         let blocks = IoSlice::new(self.buffer.padded_blocks());
         write_all(&self.file, &mut [blocks], self.base, ReadWriteFlags::DSYNC)?;
         self.base += self.buffer.remove_full_blocks() as u64;
@@ -99,38 +108,38 @@ impl DirectFile {
         Ok(())
     }
 
-    /// Fills the next piece of reserved space after `from` with zeros. The caller writes everything before `from`.
+    /// Fills the next piece of reserved space after `from` with zeros. The caller writes everything
+    /// before `from`.
     fn zero_fill_after(&mut self, from: u64) -> Result<(), Errno> {
         let end = (from + ZERO_FILL_BYTES).min(self.capacity);
-        if let Some(missing) = end
-            .checked_sub(from.max(self.filled))
-            .filter(|missing| *missing > 0)
-        {
-            write_zeros(&self.file, missing as usize, end - missing)?;
+        let start = from.max(self.filled);
+        if start < end {
+            write_zeros(&self.file, (end - start) as usize, start)?;
         }
         self.filled = self.filled.max(end).max(from);
         Ok(())
     }
 }
 
-/// Writes `len` zeros, rounded up to whole blocks. All come from one block, so that no memory has to be cleared.
-fn write_zeros(file: &File, len: usize, at: u64) -> Result<(), Errno> {
+/// Writes `len` zeros, rounded up to whole blocks. All come from one block, so that no memory has
+/// to be cleared.
+fn write_zeros(file: &File, len: usize, offset: u64) -> Result<(), Errno> {
     let mut blocks = vec![IoSlice::new(&ZERO_BLOCK.0); len.div_ceil(BLOCK)];
-    write_all(file, &mut blocks, at, ReadWriteFlags::empty())
+    write_all(file, &mut blocks, offset, ReadWriteFlags::empty())
 }
 
 fn write_all(
     file: &File,
     mut data: &mut [IoSlice<'_>],
-    mut at: u64,
+    mut offset: u64,
     flags: ReadWriteFlags,
 ) -> Result<(), Errno> {
     while !data.is_empty() {
-        match pwritev2(file, data, at, flags) {
+        match pwritev2(file, data, offset, flags) {
             Ok(0) => return Err(Errno::IO),
             Ok(written) => {
                 IoSlice::advance_slices(&mut data, written);
-                at += written as u64;
+                offset += written as u64;
             }
             Err(Errno::INTR) => {}
             Err(error) => return Err(error),
@@ -155,37 +164,39 @@ impl AlignedBuffer {
         if self.start + needed <= self.memory.len() {
             return;
         }
+
         // Grow by half, so that small appends do not move the data each time.
         let memory = vec![0; needed + needed / 2 + BLOCK];
         let start = memory.as_ptr().align_offset(BLOCK);
-        let old = std::mem::replace(&mut self.memory, memory);
-        let at = self.start;
-        self.memory[start..start + self.len].copy_from_slice(&old[at..at + self.len]);
+        let old_memory = std::mem::replace(&mut self.memory, memory);
+        let old_start = self.start;
+        self.memory[start..start + self.len]
+            .copy_from_slice(&old_memory[old_start..old_start + self.len]);
         self.start = start;
     }
 
     /// Returns all blocks, the last one padded with zeros.
     fn padded_blocks(&mut self) -> &[u8] {
         let end = self.start + self.len;
-        let padded_blocks = self.len.next_multiple_of(BLOCK);
-        self.memory[end..self.start + padded_blocks].fill(0);
-        &self.memory[self.start..self.start + padded_blocks]
+        let padded_len = self.len.next_multiple_of(BLOCK);
+        self.memory[end..self.start + padded_len].fill(0);
+        &self.memory[self.start..self.start + padded_len]
     }
 
     /// Removes the full blocks. Returns their size in bytes.
     fn remove_full_blocks(&mut self) -> usize {
-        let full = self.len / BLOCK * BLOCK;
-        let from = self.start + full;
-        let rest = self.len - full;
+        let full_len = self.len / BLOCK * BLOCK;
+        let from = self.start + full_len;
+        let tail_len = self.len - full_len;
         if self.memory.len() > MAX_IDLE_BUFFER_BYTES {
-            let tail = self.memory[from..from + rest].to_vec();
+            let tail = self.memory[from..from + tail_len].to_vec();
             *self = Self::default();
             self.extend(&tail);
         } else {
-            self.memory.copy_within(from..from + rest, self.start);
-            self.len = rest;
+            self.memory.copy_within(from..from + tail_len, self.start);
+            self.len = tail_len;
         }
-        full
+        full_len
     }
 }
 

@@ -1,5 +1,11 @@
-//! The store thread: takes all waiting requests, has the core commit them in one batch, publishes the result and
-//! responds.
+//! The store thread, which owns the [`Replica`].
+//!
+//! Each iteration of its loop collects the waiting requests into one batch, passes the batch to the
+//! replica, sends the resulting messages, syncs the log, publishes the new state, and responds.
+//! Requests that arrive during a sync form the next batch, and share the next sync.
+//!
+//! The message streams to other members run as tasks on the same thread, so they make progress only
+//! while this loop waits or yields.
 
 mod open;
 
@@ -30,7 +36,7 @@ use crate::peer_addresses::PeerAddresses;
 use crate::peer_client::PeerClients;
 use crate::peer_service::PeerService;
 use crate::shared_state::SharedState;
-use crate::store_request::StoreRequest;
+use crate::store_request::{StoreRequest, respond};
 use crate::wakeup_timer::WakeupTimer;
 use crate::{CommitError, ReadError, background_jobs, real_disk};
 
@@ -41,8 +47,8 @@ const BATCH_BYTES: usize = 4 << 20;
 const BATCH_COUNT: usize = 4096;
 /// Maximum wait of the thread in a multi-member cluster, in milliseconds.
 const TICK_MS: u64 = 50;
-/// A batch that takes this long counts as slow. It is half of the minimum election timeout: a leader that is blocked
-/// for longer is replaced before it can transfer leadership.
+/// A batch that takes this long counts as slow. It is half of the minimum election timeout: a
+/// leader that is blocked for longer is replaced before it can transfer leadership.
 const SLOW_DISK_THRESHOLD: Duration = Duration::from_millis(150);
 /// Maximum time that a closing store waits for the leadership transfer and for writes in flight.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -110,12 +116,12 @@ impl StoreThread {
     /// Runs until the store is closed. Returns the callers that wait for this.
     async fn run(
         &mut self,
-        waiting: &mut UnboundedReceiver<StoreRequest>,
+        inbox: &mut UnboundedReceiver<StoreRequest>,
     ) -> Result<Vec<oneshot::Sender<()>>, ReplicaFailure> {
         let mut timer = WakeupTimer::new();
         loop {
-            let first = self.wait(waiting, &mut timer).await;
-            let mut batch = self.drain_requests(first, waiting);
+            let first = self.wait(inbox, &mut timer).await;
+            let mut batch = self.drain_requests(first, inbox);
             let now = now_ms();
             let began = Instant::now();
             let rekey = std::mem::take(&mut batch.rekey);
@@ -126,8 +132,8 @@ impl StoreThread {
                 // Also deliver the outputs of a replica that has failed: they are valid.
                 let outputs = self.replica.take_outputs();
                 if self.run_outputs(outputs, now) {
-                    // Send messages before this thread blocks on the disk, so that the other members write at the
-                    // same time.
+                    // Send messages before this thread blocks on the disk, so that the other
+                    // members write at the same time.
                     yield_now().await;
                 }
                 let may_have_more = progress?;
@@ -141,17 +147,12 @@ impl StoreThread {
             self.jobs.retain(|job| !job.is_finished());
 
             // When closing, wait for the leadership transfer, but not beyond the deadline.
-            if let Some(closing) = self
+            let should_close = self
                 .closing
-                .take_if(|closing| Instant::now() >= closing.deadline)
-            {
+                .as_ref()
+                .is_some_and(|closing| Instant::now() >= closing.deadline || self.may_close());
+            if should_close && let Some(closing) = self.closing.take() {
                 return Ok(closing.done);
-            }
-            if self.closing.is_some() && self.may_close() {
-                return Ok(self
-                    .closing
-                    .take()
-                    .map_or(Vec::new(), |closing| closing.done));
             }
         }
     }
@@ -167,30 +168,30 @@ impl StoreThread {
                     deadline: Instant::now() + SHUTDOWN_TIMEOUT,
                     done,
                 });
-                let transferee = self
-                    .replica
-                    .node()
-                    .transferee_candidate()
-                    .filter(|_| self.replica.node().is_leader());
-                // The response is not needed: `may_close` checks the leader.
-                let change = transferee.map(ConfChangeRequest::TransferLeader);
-                batch.events.extend(change.map(|change| RaftEvent::Change {
-                    request_id: 0,
-                    change,
-                }));
+
+                let node = self.replica.node();
+                if node.is_leader()
+                    && let Some(transferee) = node.transferee_candidate()
+                {
+                    // The response is not needed: `may_close` checks the leader.
+                    batch.events.push(RaftEvent::Change {
+                        request_id: 0,
+                        change: ConfChangeRequest::TransferLeader(transferee),
+                    });
+                }
             }
         }
         self.replica.begin(batch.txns, batch.events, now)
     }
 
-    /// Work after the sync: reports a slow disk, and rotates the key.
+    /// Reports a slow disk and rotates the key, after the batch was synced.
     fn finish_batch(
         &mut self,
-        took: Duration,
+        duration: Duration,
         rekey: Vec<Rekey>,
         now: i64,
     ) -> Result<(), ReplicaFailure> {
-        let is_slow = took >= SLOW_DISK_THRESHOLD && self.peers.is_some();
+        let is_slow = duration >= SLOW_DISK_THRESHOLD && self.peers.is_some();
         if !is_slow && rekey.is_empty() {
             return Ok(());
         }
@@ -200,8 +201,7 @@ impl StoreThread {
         }
         for (key, reply) in rekey {
             self.replica.rotate_key(key, now)?;
-            // An error means that the caller has stopped waiting.
-            let _ = reply.send(());
+            respond(reply, ());
         }
 
         let outputs = self.replica.take_outputs();
@@ -209,7 +209,8 @@ impl StoreThread {
         Ok(())
     }
 
-    /// Returns whether the store can close: another member is leader, if there is one, and no writes are in flight.
+    /// Returns whether the store can close: another member is leader, if there is one, and no
+    /// writes are in flight.
     fn may_close(&self) -> bool {
         let node = self.replica.node();
         (!node.is_leader() || node.transferee_candidate().is_none()) && self.writers.is_empty()
@@ -218,14 +219,14 @@ impl StoreThread {
     /// Waits for the next request. Returns `None` when the node needs a tick.
     async fn wait(
         &mut self,
-        waiting: &mut UnboundedReceiver<StoreRequest>,
+        inbox: &mut UnboundedReceiver<StoreRequest>,
         timer: &mut WakeupTimer,
     ) -> Option<StoreRequest> {
         self.pack_values();
-        if let Ok(request) = waiting.try_recv() {
+        if let Ok(request) = inbox.try_recv() {
             if self.peers.is_some() {
-                // This thread did not block, so messages of other members may still be in their sockets. Let the
-                // tasks read them first.
+                // This thread did not block, so messages of other members may still be in their
+                // sockets. Let the tasks read them first.
                 yield_now().await;
             }
             return Some(request);
@@ -235,19 +236,16 @@ impl StoreThread {
         loop {
             let until_packing = self
                 .pack_at
-                .map(|at| at.saturating_duration_since(Instant::now()));
-            let Some(left) = self
-                .time_until_tick()
-                .into_iter()
-                .chain(until_packing)
-                .min()
-            else {
-                return Some(waiting.recv().await.unwrap_or_else(close_request));
+                .map(|pack_at| pack_at.saturating_duration_since(Instant::now()));
+            let timeout = match (self.time_until_tick(), until_packing) {
+                (Some(tick), Some(packing)) => tick.min(packing),
+                (Some(timeout), None) | (None, Some(timeout)) => timeout,
+                (None, None) => return Some(inbox.recv().await.unwrap_or_else(close_request)),
             };
-            timer.set(left);
+            timer.set(timeout);
             tokio::select! {
                 biased;
-                request = waiting.recv() => return Some(request.unwrap_or_else(close_request)),
+                request = inbox.recv() => return Some(request.unwrap_or_else(close_request)),
                 () = timer.fired() => if self.is_due() {
                     return None;
                 },
@@ -256,9 +254,10 @@ impl StoreThread {
         }
     }
 
-    /// Packs the next values if it is time, and publishes them, so that their plain copies are freed.
+    /// Packs the next values if it is time, and publishes them, so that their plain copies are
+    /// freed.
     fn pack_values(&mut self) {
-        if self.pack_at.is_some_and(|at| Instant::now() < at) {
+        if self.pack_at.is_some_and(|pack_at| Instant::now() < pack_at) {
             return;
         }
 
@@ -272,29 +271,28 @@ impl StoreThread {
 
     /// Returns the time until the node needs a tick.
     fn time_until_tick(&self) -> Option<Duration> {
-        let at = self.replica.node().poll_timeout()?;
-        let left = u64::try_from(at.saturating_sub(now_ms())).unwrap_or(0);
-        // At most one tick, in case the clock is set back.
-        Some(Duration::from_millis(if self.peers.is_some() {
-            left.min(TICK_MS)
-        } else {
-            left
-        }))
+        let due_ms = self.replica.node().poll_timeout()?;
+        let mut remaining_ms = u64::try_from(due_ms.saturating_sub(now_ms())).unwrap_or(0);
+        if self.peers.is_some() {
+            // Wait at most one tick, in case the clock is set back.
+            remaining_ms = remaining_ms.min(TICK_MS);
+        }
+        Some(Duration::from_millis(remaining_ms))
     }
 
-    /// Collects the first request and all waiting ones into a batch.
+    /// Collects `first` and the waiting requests into a batch, up to the limits of a batch.
     fn drain_requests(
         &mut self,
         first: Option<StoreRequest>,
-        waiting: &mut UnboundedReceiver<StoreRequest>,
+        inbox: &mut UnboundedReceiver<StoreRequest>,
     ) -> RequestBatch {
         let mut batch = RequestBatch::default();
-        let waited = first.is_none();
+        let timer_fired = first.is_none();
         if let Some(request) = first {
             self.add_request(request, &mut batch);
         }
 
-        if waited || self.is_due() {
+        if timer_fired || self.is_due() {
             batch.events.push(RaftEvent::Tick);
         }
 
@@ -302,7 +300,7 @@ impl StoreThread {
             && batch.txns.len() < BATCH_COUNT
             && batch.closing.is_empty()
         {
-            let Ok(request) = waiting.try_recv() else {
+            let Ok(request) = inbox.try_recv() else {
                 break;
             };
             self.add_request(request, &mut batch);
@@ -313,11 +311,12 @@ impl StoreThread {
     /// Returns whether the node needs a tick now. Also true after the clock was set back.
     fn is_due(&self) -> bool {
         let now = now_ms();
-        let is_too_late = |at: i64| self.peers.is_some() && at > now + TICK_MS.cast_signed();
+        let is_too_late =
+            |due_ms: i64| self.peers.is_some() && due_ms > now + TICK_MS.cast_signed();
         self.replica
             .node()
             .poll_timeout()
-            .is_some_and(|at| at <= now || is_too_late(at))
+            .is_some_and(|due_ms| due_ms <= now || is_too_late(due_ms))
     }
 
     fn add_request(&mut self, request: StoreRequest, batch: &mut RequestBatch) {
@@ -327,10 +326,10 @@ impl StoreThread {
         match request {
             // The store is closing: reject new requests.
             StoreRequest::Commit { reply, .. } if self.closing.is_some() => {
-                drop(reply.send(Err(CommitError::Closed)));
+                respond(reply, Err(CommitError::Closed));
             }
             StoreRequest::Read { reply } if self.closing.is_some() => {
-                drop(reply.send(Err(ReadError::Closed)));
+                respond(reply, Err(ReadError::Closed));
             }
             StoreRequest::Commit { txn, reply } => {
                 batch.bytes += txn.size();
@@ -345,24 +344,20 @@ impl StoreThread {
                 batch.events.push(RaftEvent::Change { request_id, change });
                 self.conf_changes.insert(request_id, reply);
             }
-            // An error means that the caller has stopped waiting.
             StoreRequest::Status { reply } => {
                 let available_bytes = real_disk::available_bytes(&self.dir);
-                drop(reply.send(MemberView::of(
-                    self.member,
-                    self.replica.node(),
-                    available_bytes,
-                )));
+                let view = MemberView::new(self.member, self.replica.node(), available_bytes);
+                respond(reply, view);
             }
             StoreRequest::CheckpointData { reply } => {
-                drop(reply.send(Box::new(self.replica.node().checkpoint_data())))
+                respond(reply, Box::new(self.replica.node().checkpoint_data()));
             }
             StoreRequest::ReceiveSnapshot { version, reply } => {
-                drop(reply.send(self.replica.receiver(version)))
+                respond(reply, self.replica.receiver(version));
             }
             StoreRequest::Rekey { key, reply } => batch.rekey.push((key, reply)),
             StoreRequest::KeyIds { reply } => {
-                drop(reply.send(key_ids(self.replica.disk().as_ref())))
+                respond(reply, key_ids(self.replica.disk().as_ref()));
             }
             StoreRequest::RaftEvent(event) => batch.events.push(event),
             StoreRequest::Close { done } => batch.closing.push(done),
@@ -371,30 +366,33 @@ impl StoreThread {
 
     /// Executes the outputs of the replica. Returns whether there are messages to send.
     fn run_outputs(&mut self, outputs: Vec<ReplicaOutput>, now_ms: i64) -> bool {
-        let mut sends = false;
+        let mut has_messages = false;
         for output in outputs {
             match output {
                 ReplicaOutput::Publish(batch) => self.publish(batch, now_ms),
-                ReplicaOutput::Confirm(request_ids) => request_ids
-                    .iter()
-                    .for_each(|request_id| self.answer_read(*request_id, Ok(()))),
-                ReplicaOutput::Refuse(rejected) => rejected
-                    .into_iter()
-                    .for_each(|(request_id, error)| self.reject(request_id, error)),
+                ReplicaOutput::Confirm(request_ids) => {
+                    for request_id in request_ids {
+                        self.answer_read(request_id, Ok(()));
+                    }
+                }
+                ReplicaOutput::Refuse(rejected) => {
+                    for (request_id, error) in rejected {
+                        self.reject(request_id, error);
+                    }
+                }
                 ReplicaOutput::DiskFull(request_ids) => {
-                    request_ids
-                        .iter()
-                        .for_each(|request_id| self.reply(*request_id, Err(CommitError::DiskFull)));
+                    for request_id in request_ids {
+                        self.answer_write(request_id, Err(CommitError::DiskFull));
+                    }
                 }
                 ReplicaOutput::ResetState(snapshot) => self.shared_state.replace(snapshot),
                 ReplicaOutput::ConfChangeDone { request_id, result } => {
                     if let Some(reply) = self.conf_changes.remove(&request_id) {
-                        // An error means that the caller has stopped waiting.
-                        let _ = reply.send(result);
+                        respond(reply, result);
                     }
                 }
                 ReplicaOutput::Send(messages) => {
-                    sends = true;
+                    has_messages = true;
                     if let Some(peers) = &mut self.peers {
                         peers.send(messages);
                     }
@@ -403,9 +401,11 @@ impl StoreThread {
                     message,
                     checkpoint,
                 } => self.send_snapshot(&message, *checkpoint),
-                ReplicaOutput::Job(job) => self
-                    .jobs
-                    .extend(background_jobs::start(job, self.requests.clone())),
+                ReplicaOutput::Job(job) => {
+                    if let Some(thread) = background_jobs::start(job, self.requests.clone()) {
+                        self.jobs.push(thread);
+                    }
+                }
             }
         }
 
@@ -413,7 +413,7 @@ impl StoreThread {
         self.publish_membership();
         self.shared_state
             .set_up_to_date(self.replica.node().is_up_to_date());
-        sends
+        has_messages
     }
 
     fn send_snapshot(&self, message: &Message, checkpoint: CheckpointData) {
@@ -464,20 +464,22 @@ impl StoreThread {
                 .publish(batch.snapshot, &batch.events, now_ms);
         }
         for (request_id, outcome) in batch.outcomes {
-            self.reply(request_id, Ok(outcome));
+            self.answer_write(request_id, Ok(outcome));
         }
     }
 
+    /// Rejects a read or a write. The id belongs to only one of them, so the other answer does
+    /// nothing.
     fn reject(&mut self, request_id: u64, error: RequestError) {
         self.answer_read(request_id, Err(ReadError::Unconfirmed));
         let error = match error {
             RequestError::NotLeader { leader } => CommitError::NotLeader { leader },
             RequestError::Unknown => CommitError::Unknown,
         };
-        self.reply(request_id, Err(error));
+        self.answer_write(request_id, Err(error));
     }
 
-    fn reply(&mut self, request_id: u64, result: Result<TxnOutcome, CommitError>) {
+    fn answer_write(&mut self, request_id: u64, result: Result<TxnOutcome, CommitError>) {
         if let Some(reply) = self.writers.remove(&request_id) {
             self.completions.push(Completion::Write(reply, result));
         }
@@ -490,16 +492,17 @@ impl StoreThread {
     }
 
     /// Waits for the background jobs and rejects the remaining requests.
-    fn finish(&mut self, waiting: &mut UnboundedReceiver<StoreRequest>) {
+    fn finish(&mut self, inbox: &mut UnboundedReceiver<StoreRequest>) {
         for job in self.jobs.drain(..) {
-            // A job that panicked leaves at most a partial file, which the next start deletes.
-            let _ = job.join();
+            if job.join().is_err() {
+                tracing::warn!("store background job panicked; the next start deletes its files");
+            }
         }
 
-        while let Ok(request) = waiting.try_recv() {
+        while let Ok(request) = inbox.try_recv() {
             match request {
-                StoreRequest::Commit { reply, .. } => drop(reply.send(Err(CommitError::Closed))),
-                StoreRequest::Read { reply } => drop(reply.send(Err(ReadError::Closed))),
+                StoreRequest::Commit { reply, .. } => respond(reply, Err(CommitError::Closed)),
+                StoreRequest::Read { reply } => respond(reply, Err(ReadError::Closed)),
                 // The callers see the dropped channels as a closed store.
                 StoreRequest::RaftEvent(_)
                 | StoreRequest::Change { .. }
@@ -508,7 +511,7 @@ impl StoreThread {
                 | StoreRequest::ReceiveSnapshot { .. }
                 | StoreRequest::Rekey { .. }
                 | StoreRequest::KeyIds { .. } => {}
-                StoreRequest::Close { done } => drop(done.send(())),
+                StoreRequest::Close { done } => respond(done, ()),
             }
         }
     }

@@ -8,7 +8,10 @@ use store_core::disk::DiskError;
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// Another process uses the directory.
-    #[error("data directory {} is locked by another process; stop it or use another directory", dir.display())]
+    #[error(
+        "data directory {} is locked by another process; stop it or use another directory",
+        dir.display()
+    )]
     Locked {
         /// Data directory.
         dir: PathBuf,
@@ -66,7 +69,8 @@ pub enum CommitError {
     /// The store is closed. The transaction was not applied.
     #[error("the store is closed")]
     Closed,
-    /// Timed out, or the store stopped, while the transaction was in flight. It may or may not be applied.
+    /// Timed out, or the store stopped, while the transaction was in flight. It may or may not be
+    /// applied.
     #[error("unknown result: the write may or may not have been applied")]
     Unknown,
 }

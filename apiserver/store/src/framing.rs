@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! client to server:   StreamHeader, message*   (orlop.peer.v1.StreamHeader, eraftpb.Message)
-//! server to client:   StreamRejected           (orlop.peer.v1.StreamRejected), then the stream ends
+//! server to client:   StreamRejected           (orlop.peer.v1.StreamRejected), then the end
 //! frame:              length u32 little-endian | body
 //! ```
 
@@ -14,16 +14,17 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 /// Maximum size of a message between members in bytes.
 pub(crate) const MESSAGE_LIMIT: usize = 128 << 20;
 
-const HEAD: usize = 4;
-/// Read buffer size. Messages are slices of the buffer; a new one is allocated when less than `MIN_READ_BYTES` are
-/// left.
+const HEADER_LEN: usize = 4;
+/// Read buffer size. Messages are slices of the buffer; a new buffer is allocated when less than
+/// `MIN_READ_BYTES` are left.
 const READ_BYTES: usize = 64 << 10;
 const MIN_READ_BYTES: usize = 4 << 10;
 
 /// Reader of frames.
 pub(crate) struct FrameReader<R> {
-    from: R,
-    read: BytesMut,
+    stream: R,
+    /// Bytes that were read, but not yet returned as a frame.
+    buffer: BytesMut,
 }
 
 /// Appends a frame to `out`. `write` appends the body. If it fails, `out` stays unchanged.
@@ -32,23 +33,24 @@ pub(crate) fn put<E>(
     write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
 ) -> Result<(), E> {
     let start = out.len();
-    out.extend_from_slice(&[0; HEAD]);
+    out.extend_from_slice(&[0; HEADER_LEN]);
     if let Err(error) = write(out) {
         out.truncate(start);
         return Err(error);
     }
-    let len = (out.len() - start - HEAD) as u32;
-    out[start..start + HEAD].copy_from_slice(&len.to_le_bytes());
+
+    let len = (out.len() - start - HEADER_LEN) as u32;
+    out[start..start + HEADER_LEN].copy_from_slice(&len.to_le_bytes());
     Ok(())
 }
 
 // === impl FrameReader ===
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    pub(crate) fn new(from: R) -> Self {
+    pub(crate) fn new(stream: R) -> Self {
         Self {
-            from,
-            read: BytesMut::new(),
+            stream,
+            buffer: BytesMut::new(),
         }
     }
 
@@ -58,25 +60,27 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             if let Some(body) = self.take()? {
                 return Ok(Some(body));
             }
-            if self.read.capacity() - self.read.len() < MIN_READ_BYTES {
-                self.read.reserve(READ_BYTES);
+
+            if self.buffer.capacity() - self.buffer.len() < MIN_READ_BYTES {
+                self.buffer.reserve(READ_BYTES);
             }
-            if self.from.read_buf(&mut self.read).await? == 0 {
-                return match self.read.is_empty() {
-                    true => Ok(None),
-                    false => Err(io::ErrorKind::UnexpectedEof.into()),
-                };
+            if self.stream.read_buf(&mut self.buffer).await? == 0 {
+                if self.buffer.is_empty() {
+                    return Ok(None);
+                }
+                return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
     }
 
     /// Returns the underlying stream.
     pub(crate) fn get_mut(&mut self) -> &mut R {
-        &mut self.from
+        &mut self.stream
     }
 
+    /// Removes the first frame from the buffer. Returns `None` if the frame is still incomplete.
     fn take(&mut self) -> io::Result<Option<Bytes>> {
-        let Some(head) = self.read.first_chunk::<HEAD>() else {
+        let Some(head) = self.buffer.first_chunk::<HEADER_LEN>() else {
             return Ok(None);
         };
         let len = u32::from_le_bytes(*head) as usize;
@@ -86,12 +90,13 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 format!("message too large: {len} bytes"),
             ));
         }
-        if self.read.len() < HEAD + len {
-            self.read.reserve(HEAD + len - self.read.len());
+
+        if self.buffer.len() < HEADER_LEN + len {
+            self.buffer.reserve(HEADER_LEN + len - self.buffer.len());
             return Ok(None);
         }
-        self.read.advance(HEAD);
-        Ok(Some(self.read.split_to(len).freeze()))
+        self.buffer.advance(HEADER_LEN);
+        Ok(Some(self.buffer.split_to(len).freeze()))
     }
 }
 

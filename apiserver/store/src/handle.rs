@@ -19,7 +19,9 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{oneshot, watch};
 use tokio_rustls::TlsStream;
 
-use crate::cluster_status::{self, CallerId, LeaderStatus, MemberStatus, MembershipError};
+use crate::cluster_status::{
+    self, CallerId, LeaderStatus, MemberStatus, MemberView, MembershipError,
+};
 use crate::connector::{SharedConnector, Target};
 use crate::driver::{self, StoreHandles};
 use crate::peer_addresses::PeerAddresses;
@@ -29,10 +31,12 @@ use crate::shared_state::{Observer, SharedState};
 use crate::store_request::StoreRequest;
 use crate::{CommitError, OpenError, Options, ReadError, RekeyError, Role};
 
-/// Delay before a member's status is checked again: a learner must then have what was applied before.
+/// Delay before a member's status is checked again: a learner must then have what was applied
+/// before.
 const STATUS_RECHECK_DELAY: Duration = Duration::from_millis(500);
 
-/// Handle of the store. Clones refer to the same store; it closes when the last one is dropped.
+/// Handle of the store. Clones refer to the same store, which closes when the last clone is
+/// dropped.
 #[derive(Clone)]
 pub struct Store {
     inner: Arc<Inner>,
@@ -51,8 +55,13 @@ struct Inner {
 // === impl Store ===
 
 impl Store {
-    /// Opens or creates the store. Blocks until the state is recovered from disk. In a single-member cluster the
-    /// state is then complete; otherwise wait for [`Self::linearizable_snapshot`].
+    /// Opens or creates the store. Blocks until the state is recovered from disk. In a
+    /// single-member cluster the state is then complete; otherwise wait for
+    /// [`Self::linearizable_snapshot`].
+    ///
+    /// # Errors
+    /// Returns an error if the directory is locked or unusable, its data cannot be recovered, or
+    /// the store thread cannot start. A store with peers also fails outside a tokio runtime.
     pub fn open(options: Options) -> Result<Self, OpenError> {
         let max_txn_bytes = options.max_txn_bytes;
         let connector = options.peers.clone();
@@ -82,11 +91,15 @@ impl Store {
         self.inner.shared_state.snapshot()
     }
 
-    /// Returns a state with all writes that any member acknowledged before the call (a linearizable read). Works on
-    /// any member. Concurrent reads share one ReadIndex request.
+    /// Returns a state with all writes that any member acknowledged before the call (a linearizable
+    /// read). Works on any member. Concurrent reads share one ReadIndex request.
+    ///
+    /// # Errors
+    /// Returns an error if no leader with a quorum confirms the read in time, or the store is
+    /// closed.
     pub async fn linearizable_snapshot(&self) -> Result<Arc<Snapshot>, ReadError> {
         // In a single-member cluster, writes are published before they are acknowledged.
-        if !self.inner.shared_state.confirmed() {
+        if !self.inner.shared_state.is_up_to_date() {
             self.request(|reply| StoreRequest::Read { reply })
                 .await
                 .map_err(|_| ReadError::Closed)??;
@@ -95,6 +108,9 @@ impl Store {
     }
 
     /// Returns the newest state when it has reached `revision`. Waits at most `timeout`.
+    ///
+    /// # Errors
+    /// Returns an error if the timeout expires first.
     pub async fn wait_for_revision(
         &self,
         revision: u64,
@@ -104,6 +120,7 @@ impl Store {
         if snapshot.revision() >= revision {
             return Ok(snapshot);
         }
+
         let mut revisions = self.inner.shared_state.revisions();
         let reached = revisions.wait_for(|reached| *reached >= revision);
         match tokio::time::timeout(timeout, reached).await {
@@ -113,23 +130,32 @@ impl Store {
         }
     }
 
-    /// Returns the state at an older `revision`, if it has not been compacted. Returns the newest state if `revision`
-    /// is not older.
+    /// Returns the state at an older `revision`, if it has not been compacted. Returns the newest
+    /// state if `revision` is not older.
+    ///
+    /// # Errors
+    /// Returns an error if `revision` was compacted.
     pub fn snapshot_at(&self, revision: u64) -> Result<Arc<Snapshot>, CompactedError> {
         self.inner.shared_state.snapshot_at(revision)
     }
 
-    /// Commits a transaction durably, at most once. Works on any member. Concurrent transactions share one log record
-    /// and one sync. When the future completes, this member has applied the transaction, so its next read includes
-    /// it.
+    /// Commits a transaction durably, at most once. Works on any member. Concurrent transactions
+    /// share one log record and one sync. When the future completes, this member has applied the
+    /// transaction, so its next read includes it.
     ///
     /// If the future is dropped, the transaction may still be applied.
+    ///
+    /// # Errors
+    /// Returns an error if the transaction is too large, the disk is full, there is no leader, or
+    /// the store is closed. After [`CommitError::Unknown`], and only then, the transaction may have
+    /// been applied.
     pub async fn commit(&self, txn: Txn) -> Result<TxnOutcome, CommitError> {
         let size = txn.size();
         let limit = self.inner.max_txn_bytes;
         if size > limit {
             return Err(CommitError::TooLarge { size, limit });
         }
+
         let (reply, response) = oneshot::channel();
         self.inner
             .requests
@@ -139,12 +165,17 @@ impl Store {
         response.await.unwrap_or(Err(CommitError::Unknown))
     }
 
-    /// Calls `observer` for each batch that is applied from now on. Returns the state before the first batch.
+    /// Calls `observer` for each batch that is applied from now on. Returns the state before the
+    /// first batch.
     pub fn observe(&self, observer: Box<dyn Observer>) -> Arc<Snapshot> {
         self.inner.shared_state.subscribe(observer)
     }
 
     /// Returns the events after `after_revision`, oldest first.
+    ///
+    /// # Errors
+    /// Returns an error if the revision was compacted, or rebuilding the events would need too much
+    /// memory.
     pub fn events_since(
         &self,
         after_revision: u64,
@@ -153,8 +184,12 @@ impl Store {
             .map(|recent| recent.events)
     }
 
-    /// Returns the events after `after_revision` whose keys match. `matches` must be fast, because it can delay
-    /// writes.
+    /// Returns the events after `after_revision` whose keys match. `matches` must be fast, because
+    /// it can delay writes.
+    ///
+    /// # Errors
+    /// Returns an error if the revision was compacted, or rebuilding the events would need too much
+    /// memory.
     pub fn matching_events_since(
         &self,
         after_revision: u64,
@@ -165,8 +200,11 @@ impl Store {
             .events_since(after_revision, matches)
     }
 
-    /// Returns the complete state for a backup, with all writes acknowledged before the call. Cheap: it shares its
-    /// memory with the current state.
+    /// Returns the complete state for a backup, with all writes acknowledged before the call.
+    /// Cheap: it shares its memory with the current state.
+    ///
+    /// # Errors
+    /// Returns an error if [`Self::linearizable_snapshot`] fails, or the store is closed.
     pub async fn checkpoint_data(&self) -> Result<Box<CheckpointData>, ReadError> {
         self.linearizable_snapshot().await?;
         self.request(|reply| StoreRequest::CheckpointData { reply })
@@ -174,8 +212,8 @@ impl Store {
             .map_err(|_| ReadError::Closed)
     }
 
-    /// Uses this key for new files and starts a checkpoint. The caller must have stored the key durably before.
-    /// Previous keys are needed as long as [`Self::key_ids`] returns them.
+    /// Uses this key for new files and starts a checkpoint. The caller must have stored the key
+    /// durably before. Previous keys are needed as long as [`Self::key_ids`] returns them.
     ///
     /// # Errors
     /// Returns an error if the store is closed.
@@ -190,21 +228,21 @@ impl Store {
     /// # Errors
     /// Returns an error if a file cannot be read, or the store is closed.
     pub async fn key_ids(&self) -> Result<BTreeSet<u64>, RekeyError> {
-        Ok(self
-            .request(|reply| StoreRequest::KeyIds { reply })
-            .await
-            .map_err(|_| RekeyError::Closed)??)
+        let response = self.request(|reply| StoreRequest::KeyIds { reply });
+        let ids = response.await.map_err(|_| RekeyError::Closed)?;
+        ids.map_err(RekeyError::Disk)
     }
 
-    /// Returns the gRPC service for other members. The server must only accept members, and add the caller's
-    /// [`CallerId`](crate::CallerId) to the request extensions.
+    /// Returns the gRPC service for other members. The server must only accept members, and add the
+    /// caller's [`CallerId`](crate::CallerId) to the request extensions.
     pub fn peer_service(&self) -> RaftPeerServer<PeerService> {
         self.inner.service.clone().server()
     }
 
     /// Accepts a Raft message stream from another member: a connection with the ALPN protocol
-    /// [`PEER_PROTOCOL`](crate::PEER_PROTOCOL). The caller must have identified the member by its client certificate,
-    /// and must not have read from the stream. The stream is closed when `revoked` completes.
+    /// [`PEER_PROTOCOL`](crate::PEER_PROTOCOL). The caller must have identified the member by its
+    /// client certificate, and must not have read from the stream. The stream is closed when
+    /// `revoked` completes.
     pub fn accept_peer(
         &self,
         peer: CallerId,
@@ -221,83 +259,89 @@ impl Store {
 
     /// Returns the names of the voters, as this member knows them. Queries no other member.
     pub async fn voter_names(&self) -> Vec<String> {
-        let Ok(view) = self.request(|reply| StoreRequest::Status { reply }).await else {
+        let Some(view) = self.member_view().await else {
             return Vec::new();
         };
         let voters = view
             .members
             .into_iter()
-            .filter(|(_, _, role, _)| *role == Role::Voter);
-        voters.map(|(_, member, ..)| member.name).collect()
+            .filter(|member| member.role == Role::Voter);
+        voters.map(|member| member.info.name).collect()
     }
 
-    /// Returns the status of all members, ordered by id. Queries the other members, for about one second at most.
+    /// Returns what the store thread knows about the cluster, or `None` if the store is closed.
+    async fn member_view(&self) -> Option<MemberView> {
+        let Ok(view) = self.request(|reply| StoreRequest::Status { reply }).await else {
+            tracing::debug!("the store is closed; its members are unknown");
+            return None;
+        };
+        Some(view)
+    }
+
+    /// Returns the status of all members, ordered by id. Queries the other members, for about one
+    /// second at most.
     pub fn members(&self) -> BoxFuture<'_, Vec<MemberStatus>> {
         Box::pin(self.member_statuses())
     }
 
     async fn member_statuses(&self) -> Vec<MemberStatus> {
-        let Ok(view) = self.request(|reply| StoreRequest::Status { reply }).await else {
+        let Some(view) = self.member_view().await else {
             return Vec::new();
         };
-        let others = view
-            .members
-            .iter()
-            .map(|(id, ..)| *id)
-            .filter(|id| *id != view.member);
-        let replies = futures::future::join_all(others.map(|id| self.fetch_status(id))).await;
-        let replies: Vec<_> = replies.into_iter().flatten().collect();
-        let matched = |id: u64, local: Option<u64>| {
-            let leader = replies
-                .iter()
-                .find(|reply| Some(reply.member) == view.leader);
-            let reported =
-                leader.and_then(|reply| reply.members.iter().find(|member| member.id == id));
-            local.or(reported.and_then(|member| member.match_index))
-        };
-        let applied = |id: u64| match id == view.member {
-            true => Some(view.applied),
-            false => replies
-                .iter()
-                .find(|reply| reply.member == id)
-                .map(|reply| reply.applied_index),
-        };
-        let available_bytes = |id: u64| {
+
+        let requests = view.peer_ids().into_iter().map(|id| self.fetch_status(id));
+        let replies = futures::future::join_all(requests).await;
+        let reply_from = |id: u64| replies.iter().flatten().find(|reply| reply.member == id);
+        let leader_reply = view.leader.and_then(reply_from);
+
+        let mut statuses = Vec::new();
+        for member in view.members {
+            let id = member.id;
+            let mut status = MemberStatus {
+                id,
+                name: member.info.name,
+                address: member.info.address,
+                role: member.role,
+                is_leader: view.leader == Some(id),
+                applied: None,
+                match_index: member.match_index,
+                available_bytes: None,
+            };
+
+            // Each member reports its own applied index and disk space.
             if id == view.member {
-                view.available_bytes
-            } else {
-                replies
-                    .iter()
-                    .find(|reply| reply.member == id)
-                    .and_then(|reply| reply.available_bytes)
+                status.applied = Some(view.applied);
+                status.available_bytes = view.available_bytes;
+            } else if let Some(reply) = reply_from(id) {
+                status.applied = Some(reply.applied_index);
+                status.available_bytes = reply.available_bytes;
             }
-        };
-        let status = |(id, member, role, local): &(u64, Member, _, Option<u64>)| MemberStatus {
-            id: *id,
-            name: member.name.clone(),
-            address: member.address.clone(),
-            role: *role,
-            is_leader: view.leader == Some(*id),
-            applied: applied(*id),
-            match_index: matched(*id, *local),
-            available_bytes: available_bytes(*id),
-        };
-        view.members.iter().map(status).collect()
+
+            // Only the leader knows the match indexes.
+            if status.match_index.is_none()
+                && let Some(reply) = leader_reply
+                && let Some(reported) = reply.members.iter().find(|member| member.id == id)
+            {
+                status.match_index = reported.match_index;
+            }
+            statuses.push(status);
+        }
+        statuses
     }
 
-    /// Returns the addresses (`HOST:PORT`) at which Raft tries to reach a member. The one that has last worked comes
-    /// first. Use these to connect to another server: the address that it advertises is private behind NAT.
+    /// Returns the addresses (`HOST:PORT`) at which Raft tries to reach a member. The address that
+    /// worked last comes first. Use these to connect to another server: the address that it
+    /// advertises is private behind NAT.
     pub fn addresses_of(&self, member: u64) -> Vec<String> {
-        let others = self
-            .inner
-            .connector
-            .iter()
-            .flat_map(|connector| connector.other_addresses(member));
-        self.inner.addresses.candidates(member, others.collect())
+        let other_addresses = match &self.inner.connector {
+            Some(connector) => connector.other_addresses(member),
+            None => Vec::new(),
+        };
+        self.inner.addresses.candidates(member, other_addresses)
     }
 
-    /// Uses `address` for the member that answers there, unless that member also answers at its known address. Does
-    /// nothing if no member of this cluster answers.
+    /// Uses `address` for the member that answers there, unless that member also answers at its
+    /// known address. Does nothing if no member of this cluster answers.
     pub async fn suggest_peer_address(&self, address: String) {
         let Some(connector) = &self.inner.connector else {
             return;
@@ -309,41 +353,39 @@ impl Store {
             StatusRequest::default(),
         );
         let Some(reply) = status.await else { return };
-        let is_own = reply.member == self.inner.leadership.borrow().member;
-        if !is_own
-            && self
-                .fetch_status(reply.member)
-                .await
-                .is_none_or(|known| known.member != reply.member)
-        {
-            tracing::info!(target: "orlop::membership", member = reply.member, address, "member found at another address");
+        let is_this_member = reply.member == self.inner.leadership.borrow().member;
+        if is_this_member {
+            return;
+        }
+
+        let reply_at_known_address = self.fetch_status(reply.member).await;
+        if reply_at_known_address.is_none_or(|known| known.member != reply.member) {
+            tracing::info!(
+                target: "orlop::membership",
+                member = reply.member, address, "member found at another address"
+            );
             self.inner.addresses.set_reported(reply.member, address);
         }
     }
 
-    /// Sets the function that answers [`Self::reports`] of other members. It must not keep this store alive.
+    /// Sets the function that answers [`Self::reports`] of other members. It must not keep this
+    /// store alive.
     pub fn set_reporter(&self, reporter: Reporter) {
         self.inner.service.set_reporter(reporter);
     }
 
-    /// Returns the report of each other member; `None` for one that has none, or does not answer in about a second.
+    /// Returns the report of each other member. An item is `None` if the member has no report, or
+    /// does not answer in about a second.
     pub fn reports(&self) -> BoxFuture<'_, Vec<Option<Bytes>>> {
         Box::pin(async {
-            let Ok(view) = self.request(|reply| StoreRequest::Status { reply }).await else {
+            let Some(view) = self.member_view().await else {
                 return vec![None];
             };
 
-            let others = view
-                .members
-                .iter()
-                .map(|(id, ..)| *id)
-                .filter(|id| *id != view.member);
-            let requests = others.map(|id| self.ask(id, StatusRequest { with_report: true }));
-            futures::future::join_all(requests)
-                .await
-                .into_iter()
-                .map(|reply| reply?.report)
-                .collect()
+            let peers = view.peer_ids().into_iter();
+            let requests = peers.map(|id| self.ask(id, StatusRequest { with_report: true }));
+            let replies = futures::future::join_all(requests).await;
+            replies.into_iter().map(|reply| reply?.report).collect()
         })
     }
 
@@ -363,8 +405,11 @@ impl Store {
     }
 
     /// Adds a member as a learner and returns its new id. The member itself must start with
-    /// [`InitialCluster::Join`](crate::InitialCluster::Join). The leader promotes it to a voter when it has caught
-    /// up.
+    /// [`InitialCluster::Join`](crate::InitialCluster::Join). The leader promotes it to a voter
+    /// when it has caught up.
+    ///
+    /// # Errors
+    /// Returns an error if the change times out, or the store is closed.
     pub async fn add_member(
         &self,
         name: impl Into<String>,
@@ -377,35 +422,47 @@ impl Store {
         .await
     }
 
-    /// Removes a member permanently. It stops when it learns of this. If it is the leader, it transfers leadership
-    /// first. Returns an error if the cluster would lose its quorum.
+    /// Removes a member permanently. It stops when it learns of this. If it is the leader, it
+    /// transfers leadership first.
+    ///
+    /// # Errors
+    /// Returns an error if the member is unknown or the last voter, the cluster would lose its
+    /// quorum, the change times out, or the store is closed.
     pub async fn remove_member(&self, id: u64) -> Result<(), MembershipError> {
         // A member that does not respond once may only be busy. Check again.
-        if cluster_status::check_quorum_without(&self.members().await, id).is_err() {
+        if let Err(error) = cluster_status::check_quorum_without(&self.members().await, id) {
+            tracing::debug!(member = id, %error, "the quorum check failed; checking once more");
             tokio::time::sleep(STATUS_RECHECK_DELAY).await;
             cluster_status::check_quorum_without(&self.members().await, id)?;
         }
-        self.change(ConfChangeRequest::Remove(id)).await.map(|_| ())
+        self.change(ConfChangeRequest::Remove(id)).await?;
+        Ok(())
     }
 
-    /// Promotes a learner to a voter immediately. Returns an error if it is unreachable or has not caught up, because
-    /// as a voter it could cost the cluster its quorum.
+    /// Promotes a learner to a voter immediately.
+    ///
+    /// # Errors
+    /// Returns an error if the learner is unreachable or has not caught up, because as a voter it
+    /// could cost the cluster its quorum. Also fails if the member is unknown, the change times
+    /// out, or the store is closed.
     pub async fn promote_member(&self, id: u64) -> Result<(), MembershipError> {
         let members = self.members().await;
         if let Some(target) = cluster_status::promotion_index(&members, id) {
             tokio::time::sleep(STATUS_RECHECK_DELAY).await;
             cluster_status::check_learner_ready(&self.members().await, id, target)?;
         }
-        self.change(ConfChangeRequest::Promote(id))
-            .await
-            .map(|_| ())
+        self.change(ConfChangeRequest::Promote(id)).await?;
+        Ok(())
     }
 
     /// Transfers leadership to a voter. Returns when this member knows the new leader.
+    ///
+    /// # Errors
+    /// Returns an error if the member is not a voter, the transfer times out, or the store is
+    /// closed.
     pub async fn transfer_leader(&self, id: u64) -> Result<(), MembershipError> {
-        self.change(ConfChangeRequest::TransferLeader(id))
-            .await
-            .map(|_| ())
+        self.change(ConfChangeRequest::TransferLeader(id)).await?;
+        Ok(())
     }
 
     async fn change(&self, change: ConfChangeRequest) -> Result<u64, MembershipError> {
@@ -414,7 +471,7 @@ impl Store {
             reply,
         });
         let result = response.await.map_err(|_| MembershipError::Closed)?;
-        result.map_err(|error| MembershipError::of(error, &change))
+        result.map_err(|error| MembershipError::for_change(error, &change))
     }
 
     /// Returns a channel with the current leader and all changes. It closes when the store closes.
@@ -422,9 +479,9 @@ impl Store {
         self.inner.leadership.clone()
     }
 
-    /// Closes the store: transfers leadership to another voter if possible, finishes the writes in flight, stops the
-    /// thread, and unlocks the data directory. Later writes return [`CommitError::Closed`]; the last snapshot can
-    /// still be read.
+    /// Closes the store: transfers leadership to another voter if possible, finishes the writes in
+    /// flight, stops the thread, and unlocks the data directory. Later writes return
+    /// [`CommitError::Closed`]; the last snapshot can still be read.
     pub async fn close(&self) {
         // An error means that the thread has already stopped.
         let _ = self.request(|done| StoreRequest::Close { done }).await;

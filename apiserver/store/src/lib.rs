@@ -1,8 +1,9 @@
 //! Replicated multi-version key-value store, like etcd, on real disks and networks.
 //!
-//! [`Store`] is the handle. A dedicated thread runs the core in `store-core`. Reads of the newest state never wait
-//! for it; concurrent writes share one log record and one sync. Members connect to each other with a [`Connector`];
-//! pass incoming connections to [`Store::accept_peer`] and to the gRPC service from [`Store::peer_service`].
+//! [`Store`] is the handle. A dedicated thread runs the core in `store-core`. Reads of the newest
+//! state never wait for it; concurrent writes share one log record and one sync. Members connect to
+//! each other with a [`Connector`]; pass incoming connections to [`Store::accept_peer`] and to the
+//! gRPC service from [`Store::peer_service`].
 
 mod background_jobs;
 mod cluster_log;

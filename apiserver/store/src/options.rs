@@ -17,8 +17,8 @@ pub(crate) type FatalHandler = Arc<dyn Fn(&FatalError) + Send + Sync>;
 /// How to initialize an empty data directory. Ignored if the directory has data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InitialCluster {
-    /// Creates a new cluster with this member as its only voter. If the directory has data, only a changed name or
-    /// address is used.
+    /// Creates a new cluster with this member as its only voter. If the directory has data, only a
+    /// changed name or address is used.
     New {
         /// Name for display.
         name: String,
@@ -27,7 +27,8 @@ pub enum InitialCluster {
     },
     /// Joins an existing cluster. [`Options::member`] is the id returned by
     /// [`Store::add_member`](crate::Store::add_member). The store opens immediately and is empty;
-    /// [`Store::linearizable_snapshot`](crate::Store::linearizable_snapshot) succeeds when it has joined.
+    /// [`Store::linearizable_snapshot`](crate::Store::linearizable_snapshot) succeeds when it has
+    /// joined.
     Join {
         /// Name for display.
         name: String,
@@ -53,17 +54,17 @@ pub struct Options {
     pub member: u64,
     /// How to initialize an empty data directory.
     pub start: InitialCluster,
-    /// Connector to other members; `None` in a single-member cluster. With a connector, the store must be opened
-    /// inside a tokio runtime.
+    /// Connector to other members; `None` in a single-member cluster. With a connector, the store
+    /// must be opened inside a tokio runtime.
     pub peers: Option<SharedConnector>,
     /// Limits of the event history for watches and paged lists.
     pub history: HistoryLimits,
     /// Size of a log segment in bytes.
     pub segment_bytes: u64,
-    /// Minimum log size for a checkpoint, in bytes. The log also grows at least to the size of the data, or to half
-    /// of it in a large store.
+    /// Minimum log size for a checkpoint, in bytes. The log also grows at least to the size of the
+    /// data, or to half of it in a large store.
     pub checkpoint_log_bytes: u64,
-    /// Disk space that the store holds for the time when another program has filled the disk, in bytes.
+    /// Disk space that the store reserves in case another program fills the disk, in bytes.
     pub spare_bytes: u64,
     /// Maximum size of a transaction in bytes.
     pub max_txn_bytes: usize,
@@ -109,9 +110,10 @@ impl Options {
         }
     }
 
-    /// Sets the handler of fatal errors, such as a failed sync. The default logs the error and aborts the process:
-    /// the state in memory may be ahead of the disk, so it must not be served. When the handler returns, the store is
-    /// closed, and waiting writers get [`CommitError::Unknown`](crate::CommitError::Unknown).
+    /// Sets the handler of fatal errors, such as a failed sync. The default logs the error and
+    /// aborts the process: the state in memory may be ahead of the disk, so it must not be served.
+    /// When the handler returns, the store is closed, and waiting writers get
+    /// [`CommitError::Unknown`](crate::CommitError::Unknown).
     pub fn on_fatal(mut self, handler: impl Fn(&FatalError) + Send + Sync + 'static) -> Self {
         self.on_fatal = Arc::new(handler);
         self

@@ -1,4 +1,4 @@
-//! Addresses of the other members, and what the connections to them have shown.
+//! Addresses of the other members, and the round-trip times to them.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -6,12 +6,15 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use store_core::membership::Membership;
 
-/// Peer addresses: from the replicated membership, or, newer, as reported by the members themselves.
+/// Addresses of the other members, by member id.
 #[derive(Debug, Default)]
 pub(crate) struct PeerAddresses {
+    /// Addresses in the replicated membership.
     from_log: Mutex<HashMap<u64, String>>,
+    /// Addresses learned from the members themselves. They can be newer, so they take precedence.
     reported: Mutex<HashMap<u64, String>>,
-    /// Address of the last connection to each member, with the lowest round-trip time to that address.
+    /// Address of the last connection to each member, with the lowest round-trip time to that
+    /// address.
     reached: Mutex<HashMap<u64, (String, Duration)>>,
 }
 
@@ -36,12 +39,15 @@ impl PeerAddresses {
         }
     }
 
-    pub(crate) fn set_reached(&self, member: u64, address: &str, rtt: Duration) {
+    /// Records a successful connection. The lowest round-trip time is kept while the address stays
+    /// the same.
+    pub(crate) fn set_reached(&self, member: u64, address: &str, mut rtt: Duration) {
         let mut reached = self.reached.lock();
-        let earlier = reached
-            .get(&member)
-            .filter(|(earlier, _)| earlier == address);
-        let rtt = earlier.map_or(rtt, |(_, earlier)| rtt.min(*earlier));
+        if let Some((last_address, lowest_rtt)) = reached.get(&member)
+            && last_address == address
+        {
+            rtt = rtt.min(*lowest_rtt);
+        }
         reached.insert(member, (address.to_owned(), rtt));
     }
 
@@ -51,18 +57,23 @@ impl PeerAddresses {
         reported.or_else(|| self.from_log.lock().get(&member).cloned())
     }
 
-    /// Returns the announced address and `others`. The one at which the member was last reached comes first.
+    /// Returns the announced address and `others`. The address at which the member was last reached
+    /// comes first.
     pub(crate) fn candidates(&self, member: u64, others: Vec<String>) -> Vec<String> {
-        let mut all = Vec::from_iter(self.get(member));
+        let mut candidates = Vec::new();
+        if let Some(announced) = self.get(member) {
+            candidates.push(announced);
+        }
         for address in others {
-            if !all.contains(&address) {
-                all.push(address);
+            if !candidates.contains(&address) {
+                candidates.push(address);
             }
         }
+
         if let Some((last, _)) = self.reached.lock().get(&member) {
-            all.sort_by_key(|address| address != last);
+            candidates.sort_by_key(|address| address != last);
         }
-        all
+        candidates
     }
 
     /// Returns the round-trip time to the most distant member.

@@ -1,8 +1,8 @@
-//! Client side of the connections to other members: a Raft message stream to each, and snapshots for members that lag
-//! too far behind.
+//! Client side of the connections to other members: a Raft message stream to each, and snapshots
+//! for members that lag too far behind.
 //!
-//! The store thread never waits for a slow member: messages that do not fit into its queue are dropped and reported
-//! as lost, and Raft sends them again.
+//! The store thread never waits for a slow member: messages that do not fit into its queue are
+//! dropped and reported as lost, and Raft sends them again.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -75,7 +75,7 @@ struct PeerContext {
 #[derive(Clone)]
 pub(crate) struct StoreRuntimes {
     /// Runtime of the store thread, for message streams.
-    pub(crate) own: Handle,
+    pub(crate) store_thread: Handle,
     /// Runtime of the process, for longer work (TLS handshakes, snapshots).
     pub(crate) shared: Handle,
 }
@@ -137,15 +137,16 @@ impl PeerClients {
 
     /// Queues messages for sending. They are sent when the store thread runs its other tasks.
     pub(crate) fn send(&mut self, messages: Vec<Message>) {
-        let mut lost = None;
+        let mut last_unreachable = None;
         for message in messages {
             let context = &self.context;
             let connection = self
                 .connections
                 .entry(message.to)
                 .or_insert_with(|| PeerConnection::start(context.clone(), message.to));
-            if !connection.queue.put(&message) && lost != Some(message.to) {
-                lost = Some(message.to);
+            if !connection.queue.put(&message) && last_unreachable != Some(message.to) {
+                tracing::debug!(member = message.to, "cannot queue a message; dropping it");
+                last_unreachable = Some(message.to);
                 self.context
                     .send_event(RaftEvent::Unreachable { member: message.to });
             }
@@ -160,15 +161,15 @@ impl PeerClients {
         self.context.runtimes.shared.spawn(async move {
             let sent = match message {
                 Ok(message) => {
-                    tokio::time::timeout(
-                        SNAPSHOT_TIMEOUT,
-                        context.send_snapshot(member, message, checkpoint),
-                    )
-                    .await
+                    let transfer = context.send_snapshot(member, message, checkpoint);
+                    match tokio::time::timeout(SNAPSHOT_TIMEOUT, transfer).await {
+                        Ok(result) => result,
+                        Err(_) => Err(Status::deadline_exceeded("timed out")),
+                    }
                 }
-                Err(_) => Ok(Err(Status::internal("cannot encode the message"))),
+                Err(_) => Err(Status::internal("cannot encode the message")),
             };
-            let sent = sent.unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out")));
+
             match &sent {
                 Ok(()) => tracing::info!(member, "sent snapshot to lagging member"),
                 Err(status) => {
@@ -189,18 +190,23 @@ impl PeerClients {
     }
 }
 
-/// Requests the cluster status from another member.
+/// Requests the cluster status from another member. Returns `None` if the request fails or times
+/// out.
 pub(crate) async fn fetch_status(
     connector: &SharedConnector,
     addresses: &Arc<PeerAddresses>,
     target: Target,
     request: StatusRequest,
 ) -> Option<StatusResponse> {
-    let mut client = RaftPeerClient::new(connector::channel(connector, addresses, target));
+    let mut client = RaftPeerClient::new(connector::channel(connector, addresses, target.clone()));
     let timeout = STATUS_TIMEOUT + STATUS_ROUND_TRIPS * addresses.longest_rtt();
-    let response = tokio::time::timeout(timeout, client.status(request)).await;
-    // Error ignored: the member is shown as unreachable.
-    response.ok()?.ok().map(tonic::Response::into_inner)
+    let error = match tokio::time::timeout(timeout, client.status(request)).await {
+        Ok(Ok(response)) => return Some(response.into_inner()),
+        Ok(Err(error)) => error,
+        Err(_) => Status::deadline_exceeded("timed out"),
+    };
+    tracing::debug!(peer = ?target, %error, "no status; treating the member as unreachable");
+    None
 }
 
 // === impl PeerConnection ===
@@ -208,11 +214,8 @@ pub(crate) async fn fetch_status(
 impl PeerConnection {
     fn start(context: PeerContext, member: u64) -> Self {
         let queue = Arc::new(SendQueue::default());
-        context
-            .runtimes
-            .own
-            .clone()
-            .spawn(run_peer(context, member, queue.clone()));
+        let runtime = context.runtimes.store_thread.clone();
+        runtime.spawn(run_peer(context, member, queue.clone()));
         Self { queue }
     }
 }
@@ -276,6 +279,7 @@ async fn run_peer(context: PeerContext, member: u64, queue: Arc<SendQueue>) {
             }
             StreamEnd::Removed => context.send_event(RaftEvent::Removed),
         }
+
         if started.elapsed() > STABLE_AFTER {
             backoff = MIN_BACKOFF;
         }
@@ -290,7 +294,8 @@ async fn run_peer(context: PeerContext, member: u64, queue: Arc<SendQueue>) {
 // === impl PeerOutage ===
 
 impl PeerOutage {
-    /// Records the end of a connection. Returns `true` once per outage, when it has lasted for [`UNREACHABLE_AFTER`].
+    /// Records the end of a connection. Returns `true` once per outage, when it has lasted for
+    /// [`UNREACHABLE_AFTER`].
     fn should_warn(&mut self, started: Instant, ended: Instant) -> bool {
         if ended.duration_since(started) > STABLE_AFTER {
             *self = Self {
@@ -319,6 +324,8 @@ impl PeerContext {
             Ok(stream) => stream,
             Err(error) => return StreamEnd::Broken(error.to_string()),
         };
+
+        // The header precedes the first messages.
         let protocol = version::own().protocol;
         let header = StreamHeader {
             member: self.member,
@@ -330,6 +337,8 @@ impl PeerContext {
         let _ = framing::put(&mut first, |out| header.encode(out));
         first.append(&mut frames);
         frames = first;
+
+        // The other member responds only to reject the stream, so any response ends the loop.
         let (read, mut write) = tokio::io::split(stream);
         let mut responses = FrameReader::new(read);
         loop {
@@ -375,28 +384,33 @@ impl PeerContext {
     ) -> Result<(), Status> {
         let channel = connector::channel(&self.connector, &self.addresses, Target::Member(member));
         let mut client = RaftPeerClient::new(channel);
+
+        // Encode the chunks on a blocking thread. Only the first chunk carries the header.
         let (chunks, stream) = mpsc::channel(MAX_QUEUED_CHUNKS);
-        let head = SnapshotHeader {
+        let header = SnapshotHeader {
             member: self.member,
             message,
             version: checkpoint::VERSION,
         };
         tokio::task::spawn_blocking(move || {
-            let mut head = Some(head);
+            let mut header = Some(header);
             let mut encoder = ChunkEncoder::new(checkpoint);
             while let Some(data) = encoder.next_chunk(Vec::new()) {
                 let checksum = crc32fast::hash(&data);
                 let chunk = SnapshotChunk {
-                    header: head.take(),
+                    header: header.take(),
                     data: data.into(),
                     checksum,
                 };
+                // An error means that the request has ended. Its result has the reason.
                 if chunks.blocking_send(chunk).is_err() {
                     return;
                 }
             }
         });
-        client.install_snapshot(receiver(stream)).await.map(|_| ())
+
+        client.install_snapshot(into_stream(stream)).await?;
+        Ok(())
     }
 }
 
@@ -405,18 +419,21 @@ impl PeerContext {
 impl StreamEnd {
     /// Converts the response that the other member sent before it closed the stream.
     fn from_response(response: io::Result<Option<Bytes>>) -> Self {
-        match response.map(|response| response.map(StreamRejected::decode)) {
-            Ok(Some(Ok(rejection))) if rejection.removed => Self::Removed,
-            Ok(Some(Ok(rejection))) => Self::Broken(rejection.reason),
-            Ok(Some(Err(error))) => Self::Broken(error.to_string()),
-            Ok(None) => Self::Broken("the peer closed the stream".to_owned()),
+        let frame = match response {
+            Ok(Some(frame)) => frame,
+            Ok(None) => return Self::Broken("the peer closed the stream".to_owned()),
+            Err(error) => return Self::Broken(error.to_string()),
+        };
+        match StreamRejected::decode(frame) {
+            Ok(rejection) if rejection.removed => Self::Removed,
+            Ok(rejection) => Self::Broken(rejection.reason),
             Err(error) => Self::Broken(error.to_string()),
         }
     }
 }
 
 /// Converts a channel receiver to a stream.
-fn receiver<T: Send + 'static>(receiver: mpsc::Receiver<T>) -> impl Stream<Item = T> + Send {
+fn into_stream<T: Send + 'static>(receiver: mpsc::Receiver<T>) -> impl Stream<Item = T> + Send {
     futures::stream::unfold(receiver, |mut receiver| async {
         receiver.recv().await.map(|item| (item, receiver))
     })

@@ -1,5 +1,5 @@
-//! gRPC service for other members: receives snapshots and returns the cluster status. Checks the identity of the
-//! callers.
+//! gRPC service for other members: receives snapshots and returns the cluster status. Checks the
+//! identity of the callers.
 
 use std::sync::Arc;
 
@@ -95,12 +95,12 @@ impl PeerService {
             .extensions()
             .get::<CallerId>()
             .ok_or_else(|| Status::unauthenticated("caller is not a cluster member"))?;
-        self.check(*caller)?;
+        self.require_not_removed(*caller)?;
         Ok(*caller)
     }
 
     /// Returns an error if the caller was removed from the cluster.
-    pub(crate) fn check(&self, caller: u64) -> Result<(), Status> {
+    pub(crate) fn require_not_removed(&self, caller: u64) -> Result<(), Status> {
         if !self.inner.members.load().was_removed(caller) {
             return Ok(());
         }
@@ -113,8 +113,8 @@ impl PeerService {
         self.inner.requests.send(request).map_err(|_| closed())
     }
 
-    /// Decodes a message. Checks that it is addressed to this member, and that the caller sent it. Forwarded requests
-    /// may come from a third member.
+    /// Decodes a message. Checks that it is addressed to this member, and that the caller sent it.
+    /// Forwarded requests may come from a third member.
     pub(crate) fn decode_message(
         &self,
         caller: u64,
@@ -122,15 +122,16 @@ impl PeerService {
     ) -> Result<Box<Message>, Status> {
         let message = Message::parse_from_carllerche_bytes(bytes)
             .map_err(|error| Status::invalid_argument(format!("invalid message: {error}")))?;
+
         let is_forwarded = matches!(
             message.get_msg_type(),
             MessageType::MsgPropose | MessageType::MsgReadIndex | MessageType::MsgTransferLeader
         );
         if message.to != self.inner.member {
             let to = message.to;
-            let own = self.inner.member;
+            let this_member = self.inner.member;
             return Err(Status::invalid_argument(format!(
-                "message is addressed to member {to}, but this is member {own}"
+                "message is addressed to member {to}, but this is member {this_member}"
             )));
         }
         if message.from != caller && !is_forwarded {
@@ -155,9 +156,10 @@ impl PeerService {
         revoked: BoxFuture<'static, ()>,
     ) {
         let receive = Box::pin(self.clone().receive(caller, stream));
-        self.inner
-            .runtime
-            .spawn(async move { drop(select(receive, revoked).await) });
+        self.inner.runtime.spawn(async move {
+            // The stream is closed when it ends, or when the caller's access is revoked.
+            select(receive, revoked).await;
+        });
     }
 
     async fn receiver(&self, version: u32) -> Result<SnapshotReceiver, Status> {
@@ -184,11 +186,13 @@ impl RaftPeer for PeerService {
         call: Call<Streaming<SnapshotChunk>>,
     ) -> Result<Response<InstallSnapshotResponse>, Status> {
         let caller = self.authenticate(&call)?;
-        let Ok(_one) = self.inner.snapshot_permit.try_acquire() else {
+        let Ok(_permit) = self.inner.snapshot_permit.try_acquire() else {
             return Err(Status::unavailable(
                 "another snapshot is already being received",
             ));
         };
+
+        // The first chunk carries the header with the Raft message.
         let mut stream = call.into_inner();
         let first = stream.message().await?.unwrap_or_default();
         let Some(header) = first
@@ -201,11 +205,11 @@ impl RaftPeer for PeerService {
             ));
         };
         let message = self.decode_message(caller, &header.message)?;
+
+        // A blocking thread writes the chunks while this task receives them.
         let (chunks, chunk_receiver) = mpsc::channel(MAX_QUEUED_CHUNKS);
-        let writing = tokio::task::spawn_blocking({
-            let receiver = self.receiver(header.version).await?;
-            move || write_chunks(receiver, chunk_receiver)
-        });
+        let receiver = self.receiver(header.version).await?;
+        let writing = tokio::task::spawn_blocking(move || write_chunks(receiver, chunk_receiver));
         let mut next = Some(first);
         while let Some(chunk) = next {
             if crc32fast::hash(&chunk.data) != chunk.checksum {
@@ -217,6 +221,7 @@ impl RaftPeer for PeerService {
             }
             next = stream.message().await?;
         }
+
         // Mark the end. Without it, the writer treats the snapshot as incomplete.
         let _ = chunks.send(None).await;
         let result = writing
@@ -241,19 +246,18 @@ impl RaftPeer for PeerService {
         self.send_request(StoreRequest::Status { reply })?;
         let view = response.await.map_err(|_| closed())?;
 
-        let reporter = self
-            .inner
-            .reporter
-            .load_full()
-            .filter(|_| call.get_ref().with_report);
-        Ok(Response::new(status_response(
-            view,
-            reporter.map(|reporter| reporter()),
-        )))
+        let mut report = None;
+        if call.get_ref().with_report
+            && let Some(reporter) = self.inner.reporter.load_full()
+        {
+            report = Some(reporter());
+        }
+        Ok(Response::new(status_response(view, report)))
     }
 }
 
-/// Writes the chunks to disk until the end marker. Returns `None` if the channel closes before.
+/// Writes the chunks to disk until it receives `None`, the end marker. Returns `None` if the
+/// channel closes without that marker.
 fn write_chunks(
     mut receiver: SnapshotReceiver,
     mut chunks: mpsc::Receiver<Option<Bytes>>,
@@ -268,17 +272,13 @@ fn write_chunks(
 }
 
 fn status_response(view: MemberView, report: Option<Bytes>) -> StatusResponse {
-    let member =
-        |(id, member, role, matched): (u64, store_core::membership::Member, Role, Option<u64>)| {
-            let voter = role == Role::Voter;
-            WireMember {
-                id,
-                name: member.name,
-                address: member.address,
-                voter,
-                match_index: matched,
-            }
-        };
+    let members = view.members.into_iter().map(|member| WireMember {
+        id: member.id,
+        name: member.info.name,
+        address: member.info.address,
+        voter: member.role == Role::Voter,
+        match_index: member.match_index,
+    });
     StatusResponse {
         report,
         available_bytes: view.available_bytes,
@@ -286,6 +286,6 @@ fn status_response(view: MemberView, report: Option<Bytes>) -> StatusResponse {
         leader: view.leader.unwrap_or(0),
         applied_index: view.applied,
         revision: view.revision,
-        members: view.members.into_iter().map(member).collect(),
+        members: members.collect(),
     }
 }

@@ -40,22 +40,30 @@ impl PeerService {
             tracing::warn!(member = caller, %error, "cannot accept peer stream");
             return;
         }
+
         let mut frames = FrameReader::new(stream);
         let Err(error) = self.handle_frames(caller, &mut frames).await else {
             return;
         };
         tracing::debug!(member = caller, %error, "peer stream closed");
+
         if let StreamError::Rejected(status) = error {
             let rejection = StreamRejected {
                 removed: is_removal(&status),
                 reason: status.message().to_owned(),
             };
             // If this fails, the member learns the reason when it connects again.
-            let _ =
-                tokio::time::timeout(REJECT_TIMEOUT, send_rejection(&mut frames, &rejection)).await;
+            let sending = send_rejection(&mut frames, &rejection);
+            let error = match tokio::time::timeout(REJECT_TIMEOUT, sending).await {
+                Ok(Ok(())) => return,
+                Ok(Err(error)) => error,
+                Err(elapsed) => elapsed.into(),
+            };
+            tracing::debug!(member = caller, %error, "the rejection may not have arrived");
         }
     }
 
+    /// Checks the header of a stream, and then passes its messages to the store.
     async fn handle_frames(
         &self,
         caller: u64,
@@ -64,7 +72,7 @@ impl PeerService {
         let Some(header) = frames.next().await? else {
             return Ok(());
         };
-        self.check(caller)?;
+        self.require_not_removed(caller)?;
         let header = StreamHeader::decode(header)?;
         if header.member != caller {
             return Err(Status::permission_denied(
@@ -74,6 +82,7 @@ impl PeerService {
         }
         version::check_peer(header.protocol).map_err(|error| Status::aborted(error.to_string()))?;
         self.set_peer_address(caller, header.address);
+
         while let Some(message) = frames.next().await? {
             self.handle_message(caller, &message)?;
         }
@@ -81,15 +90,14 @@ impl PeerService {
     }
 
     fn handle_message(&self, caller: u64, message: &Bytes) -> Result<(), Status> {
-        self.check(caller)?;
-        self.send_request(StoreRequest::RaftEvent(RaftEvent::Message(
-            self.decode_message(caller, message)?,
-        )))
+        self.require_not_removed(caller)?;
+        let message = self.decode_message(caller, message)?;
+        self.send_request(StoreRequest::RaftEvent(RaftEvent::Message(message)))
     }
 }
 
-/// Sends the reason, then reads until the other side closes. Closing a socket with unread data could discard the
-/// message.
+/// Sends the reason, then reads until the other side closes. Closing a socket with unread data
+/// could discard the message.
 async fn send_rejection(
     frames: &mut FrameReader<TlsStream<TcpStream>>,
     rejection: &StreamRejected,
@@ -99,6 +107,7 @@ async fn send_rejection(
     let stream = frames.get_mut();
     stream.write_all(&out).await?;
     stream.shutdown().await?;
+
     while frames.next().await?.is_some() {}
     Ok(())
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock};
 use rustix::io::Errno;
 use store_core::disk::{Disk, DiskError, DiskFile, DiskReader};
+use tracing::{debug, warn};
 
 use crate::OpenError;
 use crate::direct_io::{BLOCK, DirectFile};
@@ -19,6 +20,7 @@ const LOCK: &str = "LOCK";
 /// Disk in a directory of the host.
 pub(crate) struct RealDisk {
     dir: PathBuf,
+    /// The open directory, for syncing its entries.
     handle: File,
     spare: Arc<SpareSpace>,
 }
@@ -65,6 +67,7 @@ impl RealDisk {
             .mode(0o700)
             .create(dir)
             .map_err(failed)?;
+
         let mut options = OpenOptions::new();
         options.create(true).truncate(false).write(true).mode(0o600);
         let file = options.open(dir.join(LOCK)).map_err(failed)?;
@@ -77,18 +80,17 @@ impl RealDisk {
             }
             Err(error) => return Err(failed(error.into())),
         }
+
         let handle = File::open(dir).map_err(failed)?;
-        Ok((
-            Self {
-                dir: dir.to_owned(),
-                handle,
-                spare: Arc::default(),
-            },
-            DirLock { _file: file },
-        ))
+        let disk = Self {
+            dir: dir.to_owned(),
+            handle,
+            spare: Arc::default(),
+        };
+        Ok((disk, DirLock { _file: file }))
     }
 
-    /// Holds up to `bytes` of the disk for the time when it is full.
+    /// Reserves up to `bytes` of the disk, for use when the disk is full.
     pub(crate) fn keep_spare_space(&mut self, bytes: u64) -> Result<(), OpenError> {
         let failed = |source| OpenError::Directory {
             dir: self.dir.clone(),
@@ -117,13 +119,11 @@ impl Disk for RealDisk {
         let mut names = Vec::new();
         for entry in entries {
             let entry = entry.map_err(disk_error("list", ""))?;
-            names.extend(
-                entry
-                    .file_name()
-                    .into_string()
-                    .ok()
-                    .filter(|name| name != LOCK && name != spare_space::NAME),
-            );
+            match entry.file_name().into_string() {
+                Ok(name) if name == LOCK || name == spare_space::NAME => {}
+                Ok(name) => names.push(name),
+                Err(name) => debug!(?name, "ignoring a file whose name is not UTF-8"),
+            }
         }
         names.sort_unstable();
         Ok(names)
@@ -141,18 +141,22 @@ impl Disk for RealDisk {
         if reserve == 0 {
             return Ok(self.file(WriteMode::Cached(file), name));
         }
+
         let capacity = reserve.next_multiple_of(BLOCK as u64);
         let reserved = self
             .spare
             .retry(Purpose::Log, || preallocate(&mut file, capacity));
         match reserved.and_then(|filled| DirectFile::open(&path, capacity, filled)) {
-            Ok(direct) => Ok(self.file(
-                direct.map_or(WriteMode::Cached(file), WriteMode::Direct),
-                name,
-            )),
+            Ok(Some(direct)) => Ok(self.file(WriteMode::Direct(direct), name)),
+            Ok(None) => {
+                debug!(name, "direct I/O is not supported; using the page cache");
+                Ok(self.file(WriteMode::Cached(file), name))
+            }
             Err(error) => {
                 // Delete the file, so that the next attempt can create it.
-                let _ = std::fs::remove_file(&path);
+                if let Err(error) = std::fs::remove_file(&path) {
+                    warn!(%error, name, "cannot delete an unused log segment; it stays for now");
+                }
                 self.spare.refill();
                 Err(disk_error("reserve", name)(error))
             }
@@ -203,30 +207,35 @@ impl Disk for RealDisk {
     }
 }
 
-/// Returns the available space of the file system with `dir` in bytes, as `df` shows it. Returns `None` if the file system
-/// reports no size.
+/// Returns the available space of the file system with `dir` in bytes, as `df` shows it. Returns
+/// `None` if the file system reports no size.
 pub(crate) fn available_bytes(dir: &Path) -> Option<u64> {
     let stat = rustix::fs::statvfs(dir)
-        .ok()
-        .filter(|stat| stat.f_blocks > 0)?;
+        .inspect_err(|error| warn!(%error, ?dir, "cannot read the free space; reporting none"))
+        .ok()?;
+    if stat.f_blocks == 0 {
+        return None;
+    }
     Some(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
-/// Allocates disk space for a file, so that later writes cannot fail with a full disk and do not change the file
-/// size. Returns up to which offset the space has been written.
+/// Allocates disk space for a file, so that later writes cannot fail with a full disk and do not
+/// change the file size. Returns up to which offset the space has been written.
 fn preallocate(file: &mut File, bytes: u64) -> io::Result<u64> {
     match fallocate(&*file, FallocateFlags::empty(), 0, bytes) {
         Ok(()) => return Ok(0),
-        Err(Errno::OPNOTSUPP) => {}
+        Err(Errno::OPNOTSUPP) => debug!(bytes, "fallocate is not supported; writing zeros"),
         Err(error) => return Err(error.into()),
     }
+
     let zeros = vec![0; 1 << 20];
-    let mut left = bytes;
-    while left > 0 {
-        let part = left.min(zeros.len() as u64);
+    let mut remaining = bytes;
+    while remaining > 0 {
+        let part = remaining.min(zeros.len() as u64);
         file.write_all(&zeros[..part as usize])?;
-        left -= part;
+        remaining -= part;
     }
+
     // Flush the page cache before direct writes.
     file.sync_data()?;
     io::Seek::rewind(file)?;

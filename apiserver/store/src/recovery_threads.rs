@@ -5,7 +5,7 @@ use std::thread;
 
 use store_core::executor::Executor;
 
-/// Maximum number of threads. With more, they only wait for the disk.
+/// Maximum number of threads. Additional threads would only wait for the disk.
 const MAX_THREADS: usize = 8;
 
 /// Executor whose threads exist only while it has work.
@@ -16,10 +16,11 @@ pub(crate) struct RecoveryThreads {
 impl RecoveryThreads {
     /// Returns an executor with a thread for each core that the process may use.
     pub(crate) fn for_host() -> Self {
+        let cores = thread::available_parallelism()
+            .inspect_err(|error| tracing::debug!(%error, "cannot count the cores; using one"))
+            .map_or(1, NonZero::get);
         Self {
-            count: thread::available_parallelism()
-                .map_or(1, NonZero::get)
-                .min(MAX_THREADS),
+            count: cores.min(MAX_THREADS),
         }
     }
 }
@@ -27,11 +28,12 @@ impl RecoveryThreads {
 impl Executor for RecoveryThreads {
     fn run(&self, max_threads: usize, work: &(dyn Fn() + Sync)) {
         thread::scope(|scope| {
+            // The calling thread works too, so one thread fewer is started.
             for _ in 1..self.count.min(max_threads) {
-                // If a thread cannot be started, the others do its work.
-                let _ = thread::Builder::new()
-                    .name("store-recovery".into())
-                    .spawn_scoped(scope, work);
+                let builder = thread::Builder::new().name("store-recovery".into());
+                if let Err(error) = builder.spawn_scoped(scope, work) {
+                    tracing::warn!(%error, "cannot start a recovery thread; using fewer threads");
+                }
             }
             work();
         });

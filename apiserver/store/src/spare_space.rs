@@ -1,7 +1,8 @@
-//! Disk space that the store holds in a file of its own, and uses when another program has filled the disk.
+//! Disk space that the store holds in a file of its own, and uses when another program has filled
+//! the disk.
 //!
-//! Space that the store frees goes back to this file first. So the store can go on writing log segments and
-//! checkpoints for as long as its data is much smaller than the file.
+//! Space that the store frees goes back to this file first. So the store can go on writing log
+//! segments and checkpoints for as long as its data is much smaller than the file.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};
@@ -10,6 +11,7 @@ use std::path::Path;
 
 use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
+use tracing::{debug, warn};
 
 /// Name of the file.
 pub(crate) const NAME: &str = "spare";
@@ -23,7 +25,8 @@ const STEP_BYTES: u64 = 2 << 20;
 pub(crate) enum Purpose {
     /// The log, which may use all of the space.
     Log,
-    /// Other files, which leave half of it: writes are accepted without a checkpoint, but not without the log.
+    /// Other files, which may use only half of the space: the store can accept writes without a
+    /// checkpoint, but not without the log.
     Other,
 }
 
@@ -35,19 +38,18 @@ pub(crate) struct SpareSpace {
 }
 
 impl SpareSpace {
-    /// Holds up to `bytes` in a directory, as far as the disk has them.
+    /// Reserves up to `bytes` in a directory, or less if the disk lacks the space.
     pub(crate) fn open(dir: &Path, bytes: u64) -> io::Result<Self> {
         let mut options = OpenOptions::new();
-        let file = match options
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .mode(0o600)
-            .open(dir.join(NAME))
-        {
-            Err(error) if is_full(&error) => return Ok(Self::default()),
+        options.create(true).truncate(false).write(true).mode(0o600);
+        let file = match options.open(dir.join(NAME)) {
+            Err(error) if is_full(&error) => {
+                warn!(%error, ?dir, "cannot create the store's spare file; running without it");
+                return Ok(Self::default());
+            }
             file => file?,
         };
+
         let disk = fstatvfs(&file)?;
         let wanted_bytes = bytes.min(disk.f_blocks.saturating_mul(disk.f_frsize) / DISK_FRACTION);
         let spare = Self {
@@ -58,25 +60,31 @@ impl SpareSpace {
         Ok(spare)
     }
 
-    /// Takes free space of the disk until the file has its size again.
+    /// Grows the file to its wanted size, as far as the disk has free space.
     pub(crate) fn refill(&self) {
         let guard = self.file.lock();
-        let Some((file, metadata)) = guard
-            .as_ref()
-            .and_then(|file| Some((file, file.metadata().ok()?)))
-        else {
+        let Some(file) = guard.as_ref() else {
             return;
         };
-        let mut size = metadata.len();
-        // After an error, the store has less spare space until the next call.
-        while size + STEP_BYTES <= self.wanted_bytes
-            && fallocate(file, FallocateFlags::empty(), size, STEP_BYTES).is_ok()
-        {
+        let mut size = match file.metadata() {
+            Ok(metadata) => metadata.len(),
+            Err(error) => {
+                warn!(%error, "cannot read the size of the store's spare file; not refilling it");
+                return;
+            }
+        };
+
+        while size + STEP_BYTES <= self.wanted_bytes {
+            if let Err(error) = fallocate(file, FallocateFlags::empty(), size, STEP_BYTES) {
+                debug!(%error, size, "cannot grow the store's spare file; trying again later");
+                return;
+            }
             size += STEP_BYTES;
         }
     }
 
-    /// Runs an operation. While it fails because the disk is full, frees some of the space and repeats it.
+    /// Runs an operation. While it fails because the disk is full, frees some of the space and
+    /// repeats it.
     pub(crate) fn retry<T>(
         &self,
         purpose: Purpose,
@@ -88,7 +96,12 @@ impl SpareSpace {
         };
         loop {
             match operation() {
-                Err(error) if is_full(&error) && self.shrink(kept_bytes)? => {}
+                Err(error) if is_full(&error) => {
+                    if !self.shrink(kept_bytes)? {
+                        return Err(error);
+                    }
+                    warn!(%error, "the store's disk is full; using its spare space");
+                }
                 result => return result,
             }
         }
@@ -101,10 +114,12 @@ impl SpareSpace {
             return Ok(false);
         };
         let size = file.metadata()?.len();
-        if size > kept_bytes {
-            file.set_len(size.saturating_sub(STEP_BYTES))?;
+        if size <= kept_bytes {
+            return Ok(false);
         }
-        Ok(size > kept_bytes)
+
+        file.set_len(size.saturating_sub(STEP_BYTES))?;
+        Ok(true)
     }
 }
 

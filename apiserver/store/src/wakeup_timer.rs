@@ -1,7 +1,8 @@
 //! Wake-up timer of the store thread.
 //!
-//! Creating a timer, or setting one to an earlier time than all others, costs a system call. So one timer is reused
-//! and never moved to a later time: an occasional early wake-up is cheaper than a new timer per batch.
+//! Creating a timer, or setting one to an earlier time than all others, costs a system call. So one
+//! timer is reused and never moved to a later time: an occasional early wake-up is cheaper than a
+//! new timer per batch.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -20,12 +21,12 @@ impl WakeupTimer {
         Self(Box::pin(sleep(NEVER)))
     }
 
-    /// Sets the timer to fire after this duration at the latest. It may fire earlier, because it is never moved to a
-    /// later time.
+    /// Sets the timer to fire after this duration at the latest. It may fire earlier, because it is
+    /// never moved to a later time.
     pub(crate) fn set(&mut self, within: Duration) {
-        let at = Instant::now() + within;
-        if self.0.is_elapsed() || at < self.0.deadline() {
-            self.0.as_mut().reset(at);
+        let deadline = Instant::now() + within;
+        if self.0.is_elapsed() || deadline < self.0.deadline() {
+            self.0.as_mut().reset(deadline);
         }
     }
 

@@ -1,5 +1,5 @@
-//! Tests with three stores in real directories, connected with mutual TLS on loopback: joining, followers, restarts,
-//! catching up.
+//! Tests with three stores in real directories, connected with mutual TLS on loopback: joining,
+//! followers, restarts, catching up.
 
 mod network;
 mod slow_disk;
@@ -66,8 +66,8 @@ async fn all_members_accept_writes_and_reads() {
     .await;
 }
 
-/// Returns whether all members report the same leader and the progress of all members. On a busy machine a response
-/// can be late, or an election can happen between the requests.
+/// Returns whether all members report the same leader and the progress of all members. On a busy
+/// machine a response can be late, or an election can happen between the requests.
 async fn have_consistent_status(cluster: &TestCluster) -> bool {
     let mut leaders = BTreeSet::new();
     for member in cluster.members.values() {
@@ -268,8 +268,8 @@ async fn changed_member_name_is_published() {
     until("the member has its new name", is_renamed).await;
 }
 
-/// Slows down the disk of the leader until it transfers leadership, and returns its id. On a busy machine, the
-/// followers may elect a new leader first; then this is tried with the new one.
+/// Slows down the disk of the leader until it transfers leadership, and returns its id. On a busy
+/// machine, the followers may elect a new leader first; then this is tried with the new one.
 async fn force_leader_transfer(cluster: &TestCluster) -> u64 {
     for _ in 0..5 {
         let leader = cluster.leader().await;

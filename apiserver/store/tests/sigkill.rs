@@ -1,4 +1,5 @@
-//! Repeatedly kills a writing process with `kill -9` and checks that each acknowledged write survives.
+//! Repeatedly kills a writing process with `kill -9` and checks that each acknowledged write
+//! survives.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};

@@ -272,7 +272,8 @@ async fn events_that_need_much_memory_count_as_compacted() {
             .unwrap();
     }
     let newest = store.snapshot().revision();
-    // The last 600 changes take little memory, but with the values that they wrote they would take 35 MiB.
+    // The last 600 changes take little memory, but with the values that they wrote they would take
+    // 35 MiB.
     assert!(store.events_since(newest - 600).is_err());
     assert_eq!(store.events_since(newest - 5).unwrap().len(), 5);
     assert_eq!(
@@ -291,8 +292,8 @@ async fn store_without_further_writes_publishes_packed_values() {
     let store = Store::open(options(&dir)).unwrap();
     let value = |number: u32| format!("{number}{}", "x".repeat(8192));
     for part in 0..6 {
-        let puts =
-            (part * 100..(part + 1) * 100).map(|it| Txn::put(format!("k{it:03}"), value(it)));
+        let puts = (part * 100..(part + 1) * 100)
+            .map(|number| Txn::put(format!("k{number:03}"), value(number)));
         let ops = puts.flat_map(|txn| txn.ops).collect();
         store
             .commit(Txn {

@@ -30,32 +30,27 @@ use crate::peer_service::PeerService;
 use crate::real_disk::{DirLock, RealDisk};
 use crate::recovery_threads::RecoveryThreads;
 use crate::shared_state::SharedState;
-use crate::store_request::StoreRequest;
+use crate::store_request::{StoreRequest, respond};
 use crate::{FatalError, OpenError, Options};
 
-/// Nice value of the store thread in a multi-member cluster. The thread does little work, but all clients wait for
-/// it, and heartbeats must be sent in time even if workloads use the whole CPU. In a single-member cluster it has
-/// normal priority: if it runs later, more writes share a sync.
+/// Nice value of the store thread in a multi-member cluster. The thread does little work, but all
+/// clients wait for it, and heartbeats must be sent in time even if workloads use the whole CPU. In
+/// a single-member cluster it has normal priority: if it runs later, more writes share a sync.
 const NICE: i32 = -10;
 
-/// Opens the data directory, recovers the state, and starts the store thread.
-pub(crate) fn start(options: Options) -> Result<StoreHandles, OpenError> {
-    let client_runtime = Handle::try_current().ok();
-    let shared = match &options.peers {
-        Some(_) => Some(client_runtime.clone().ok_or(OpenError::NoRuntime)?),
-        None => None,
-    };
+/// Locks the data directory, and recovers the replica from it.
+fn open_replica(options: &Options) -> Result<(Replica, DirLock), OpenError> {
     let (mut disk, lock) = RealDisk::open(&options.dir)?;
     if options.spare_bytes > 0 {
         disk.keep_spare_space(options.spare_bytes)?;
     }
-    let disk: Arc<dyn Disk> = Arc::new(disk);
-    let disk = options
-        .disk_layer
-        .as_ref()
-        .map_or(disk.clone(), |layer| layer(disk));
+    let mut disk: Arc<dyn Disk> = Arc::new(disk);
+    if let Some(wrap) = &options.disk_layer {
+        disk = wrap(disk);
+    }
+
     let now = now_ms();
-    let settings = replica_settings(&options, now);
+    let settings = replica_settings(options, now);
     let opened = Replica::open_with(
         disk,
         options.keys(),
@@ -63,10 +58,23 @@ pub(crate) fn start(options: Options) -> Result<StoreHandles, OpenError> {
         now,
         &RecoveryThreads::for_host(),
     );
-    let (mut replica, notes) = opened.map_err(|error| open_error(&options, error))?;
+    let (replica, notes) = opened.map_err(|error| open_error(options, error))?;
     for note in notes {
         tracing::warn!(dir = %options.dir.display(), "{note}");
     }
+    Ok((replica, lock))
+}
+
+/// Opens the data directory, recovers the state, and starts the store thread.
+pub(crate) fn start(options: Options) -> Result<StoreHandles, OpenError> {
+    // Only a store with peers needs the runtime of its caller.
+    let client_runtime = Handle::try_current().ok();
+    if options.peers.is_some() && client_runtime.is_none() {
+        return Err(OpenError::NoRuntime);
+    }
+    let (mut replica, lock) = open_replica(&options)?;
+
+    // The history starts before the first replayed event, so that watches can resume.
     let outputs = replica.take_outputs();
     let first_revision = outputs.iter().find_map(|output| match output {
         ReplicaOutput::Publish(batch) => Some(batch.events.first()?.revision - 1),
@@ -75,7 +83,8 @@ pub(crate) fn start(options: Options) -> Result<StoreHandles, OpenError> {
     let start_revision = first_revision.unwrap_or(replica.snapshot().revision());
     let history = EventHistory::new(start_revision, options.history);
     let shared_state = Arc::new(SharedState::new(replica.snapshot().clone(), history));
-    let (requests, waiting) = unbounded_channel();
+
+    let (requests, inbox) = unbounded_channel();
     let member = options.member;
     let address = options.start.member().address;
     let addresses = Arc::new(PeerAddresses::default());
@@ -84,26 +93,31 @@ pub(crate) fn start(options: Options) -> Result<StoreHandles, OpenError> {
     let runtime = runtime.map_err(|error| OpenError::Thread {
         reason: error.to_string(),
     })?;
-    let own = runtime.handle().clone();
+
     let service = PeerService::new(
         member,
         requests.clone(),
         members.clone(),
         addresses.clone(),
-        own.clone(),
+        runtime.handle().clone(),
     );
-    let peers = options.peers.zip(shared).map(|(connector, shared)| {
-        let runtimes = StoreRuntimes { own, shared };
-        PeerClients::new(
+    let mut peers = None;
+    if let (Some(connector), Some(shared)) = (options.peers, &client_runtime) {
+        let runtimes = StoreRuntimes {
+            store_thread: runtime.handle().clone(),
+            shared: shared.clone(),
+        };
+        peers = Some(PeerClients::new(
             member,
             address,
             connector,
             addresses.clone(),
             requests.clone(),
             runtimes,
-        )
-    });
-    let (leadership, leaderships) = watch::channel(LeaderStatus {
+        ));
+    }
+
+    let (leadership, leadership_receiver) = watch::channel(LeaderStatus {
         member,
         ..LeaderStatus::default()
     });
@@ -127,11 +141,11 @@ pub(crate) fn start(options: Options) -> Result<StoreHandles, OpenError> {
         jobs: Vec::new(),
         pack_at: None,
     };
-    spawn(driver, outputs, waiting, lock, runtime, options.on_fatal)?;
+    spawn(driver, outputs, inbox, lock, runtime, options.on_fatal)?;
     Ok(StoreHandles {
         shared_state,
         requests,
-        leadership: leaderships,
+        leadership: leadership_receiver,
         service,
         addresses,
     })
@@ -156,59 +170,26 @@ fn replica_settings(options: &Options, now_ms: i64) -> ReplicaSettings {
 fn spawn(
     mut driver: StoreThread,
     outputs: Vec<ReplicaOutput>,
-    mut waiting: UnboundedReceiver<StoreRequest>,
+    inbox: UnboundedReceiver<StoreRequest>,
     lock: DirLock,
     runtime: Runtime,
     on_fatal: FatalHandler,
 ) -> Result<(), OpenError> {
     driver.run_outputs(outputs, now_ms());
-    // Send the runtime through a channel instead of moving it into the closure. If the thread cannot be spawned, the
-    // closure is dropped, and with it the runtime: that would block on its tasks and panic.
+
+    // Send the runtime through a channel instead of moving it into the closure. If the thread
+    // cannot be spawned, the closure is dropped, and with it the runtime: that would block on its
+    // tasks and panic.
     let (runtime_sender, runtime_receiver) = std::sync::mpsc::channel::<Runtime>();
     let body = move || {
-        let Ok(runtime) = runtime_receiver.recv() else {
-            return;
-        };
-        if driver.peers.is_some() {
-            // Fails without CAP_SYS_NICE. Then the thread has normal priority.
-            let _ = setpriority_process(None, NICE);
-        }
-        let shared_state = driver.shared_state.clone();
-        // Spawn a task instead of blocking on the future directly: waking the `block_on` future from this thread
-        // costs a system call each time.
-        let work = runtime.spawn(async move {
-            let ended = driver.run(&mut waiting).await;
-            (driver, waiting, ended)
-        });
-        let ended = runtime.block_on(work);
-        // The published state may be outdated from now on.
-        shared_state.set_up_to_date(false);
-        let (mut driver, mut waiting, closing) = match ended {
-            Ok((driver, waiting, Ok(closing))) => (driver, waiting, closing),
-            Ok((_, _, Err(stopped))) => {
-                on_fatal(&FatalError {
-                    reason: stopped.to_string(),
-                });
-                return;
-            }
-            // Treat a panic as a fatal error, so that no store is left that looks alive.
-            Err(panicked) => {
-                on_fatal(&FatalError {
-                    reason: panicked.to_string(),
-                });
-                return;
-            }
-        };
-        driver.finish(&mut waiting);
-        drop((driver, waiting, runtime, lock));
-        for done in closing {
-            // An error means that the caller has stopped waiting.
-            let _ = done.send(());
+        if let Ok(runtime) = runtime_receiver.recv() {
+            run_thread(driver, inbox, lock, runtime, &on_fatal);
         }
     };
+
     match std::thread::Builder::new().name("store".into()).spawn(body) {
         Ok(_) => {
-            // Cannot fail: the thread waits for it.
+            // The send cannot fail, because the thread waits for the runtime.
             let _ = runtime_sender.send(runtime);
             Ok(())
         }
@@ -218,6 +199,57 @@ fn spawn(
                 reason: error.to_string(),
             })
         }
+    }
+}
+
+/// Runs the store on the current thread until it is closed or fails.
+fn run_thread(
+    mut driver: StoreThread,
+    mut inbox: UnboundedReceiver<StoreRequest>,
+    lock: DirLock,
+    runtime: Runtime,
+    on_fatal: &FatalHandler,
+) {
+    // Raising the priority needs CAP_SYS_NICE.
+    if driver.peers.is_some()
+        && let Err(error) = setpriority_process(None, NICE)
+    {
+        tracing::debug!(%error, "cannot raise the priority of the store thread; keeping it");
+    }
+
+    let shared_state = driver.shared_state.clone();
+    // Spawn a task instead of blocking on the future directly: waking the `block_on` future from
+    // this thread costs a system call each time.
+    let work = runtime.spawn(async move {
+        let ended = driver.run(&mut inbox).await;
+        (driver, inbox, ended)
+    });
+    let ended = runtime.block_on(work);
+
+    // The published state may be outdated from now on.
+    shared_state.set_up_to_date(false);
+    let (mut driver, mut inbox, closing) = match ended {
+        Ok((driver, inbox, Ok(closing))) => (driver, inbox, closing),
+        Ok((_, _, Err(stopped))) => {
+            on_fatal(&FatalError {
+                reason: stopped.to_string(),
+            });
+            return;
+        }
+        // Treat a panic as a fatal error, so that no store is left that looks alive.
+        Err(panicked) => {
+            on_fatal(&FatalError {
+                reason: panicked.to_string(),
+            });
+            return;
+        }
+    };
+
+    // Unlock the directory before responding, so that the callers can open it again.
+    driver.finish(&mut inbox);
+    drop((driver, inbox, runtime, lock));
+    for done in closing {
+        respond(done, ());
     }
 }
 

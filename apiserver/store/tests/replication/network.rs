@@ -198,7 +198,8 @@ async fn serve(listener: TcpListener, acceptor: TlsAcceptor, store: Store) {
 
 /// Returns loopback addresses that stay free while their members are stopped.
 ///
-/// The IP address belongs to this process, and the ports are below those that the kernel gives to other sockets.
+/// The IP address belongs to this process, and the ports are below those that the kernel gives to
+/// other sockets.
 pub fn addresses(count: usize) -> Vec<String> {
     static NEXT_PORT: AtomicU16 = AtomicU16::new(20_000);
 
@@ -218,7 +219,8 @@ pub struct TestCluster {
     /// Sync delays of the members' disks.
     pub delays: BTreeMap<u64, Delay>,
     dir: tempfile::TempDir,
-    /// Runs one cluster at a time: several clusters on a small machine would cause repeated elections.
+    /// Runs one cluster at a time: several clusters on a small machine would cause repeated
+    /// elections.
     _serial: tokio::sync::MutexGuard<'static, ()>,
 }
 
