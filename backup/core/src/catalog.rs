@@ -1,4 +1,7 @@
-//! Orders the backups of a repository, and selects the one that a command uses by default.
+//! Orders the backups of a repository, and selects the backup that a command uses by default.
+//!
+//! Several clusters can share a repository. Two clusters are *related* if they have the same
+//! origin, for example because one was restored from a backup of the other.
 
 use std::collections::BTreeMap;
 
@@ -21,13 +24,33 @@ pub enum NewestError {
     /// There is no backup.
     #[error("the repository contains no backup")]
     Empty,
-    /// Backups of several clusters fit. Has the index of the newest backup of each.
+    /// Backups of several clusters fit. The field lists the index of each cluster's newest backup.
     #[error("the repository has backups of several clusters")]
     SeveralClusters(Vec<usize>),
 }
 
-/// Returns the position of a snapshot in the order of creation, after that of the `previous` one. It is a Lamport clock:
-/// the `time` of the snapshot, unless that is not later.
+/// Relation of a backup to the running cluster, from the most distant to the closest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Relation {
+    Unrelated,
+    SameOrigin,
+    SameCluster,
+}
+
+impl Relation {
+    fn between(backup: &Manifest, cluster: Option<&ClusterId>) -> Self {
+        match cluster {
+            Some(cluster) if backup.is_of(cluster) => Self::SameCluster,
+            Some(cluster) if backup.is_related_to(cluster) => Self::SameOrigin,
+            _ => Self::Unrelated,
+        }
+    }
+}
+
+/// Returns the position of a new snapshot in the order of creation.
+///
+/// The position is a Lamport clock. It is normally the `time` of the snapshot. If that time is not
+/// later than the `previous` position, the result is one second after `previous`.
 pub fn next_position(previous: Option<Timestamp>, time: Timestamp) -> Timestamp {
     match previous {
         Some(previous) if previous >= time => previous
@@ -39,38 +62,35 @@ pub fn next_position(previous: Option<Timestamp>, time: Timestamp) -> Timestamp 
 
 /// Returns the index of the default backup, among `backups` in the order of their creation.
 ///
-/// A running cluster prefers its own backups, then those of its origin. Backups of an unrelated cluster compete with them
-/// if they have volumes or images of the wanted namespace: after a reinstallation, the own backups lack their data.
-/// Without a running cluster, the backups of a restored cluster follow those of its original, unless both have run at once.
+/// A running cluster prefers its own backups, and then the backups of related clusters. A backup of
+/// an unrelated cluster is also a candidate if it contains volumes or images of the wanted
+/// namespace, because a reinstalled cluster lacks that data in its own backups.
+///
+/// Without a running cluster, the backups of a restored cluster supersede the backups of its
+/// original, unless both clusters ran at the same time.
 ///
 /// # Errors
 /// When there is no backup, or the user has to choose between clusters.
 pub fn newest(backups: &[&Manifest], wanted: Wanted) -> Result<usize, NewestError> {
-    let closeness = |backup: &Manifest| {
-        wanted
-            .cluster
-            .map(|it| (backup.is_related_to(it), backup.is_of(it)))
-    };
-    let closest = backups.iter().map(|backup| closeness(backup)).max();
-    let competes = |backup: &Manifest| {
-        let names = backup
-            .volumes
-            .values()
-            .map(|data| &data.claim)
-            .chain(backup.images.keys());
-        let mut namespaces = names.filter_map(|name| name.split_once('/'));
-        wanted.cluster.is_none_or(|it| !backup.is_related_to(it))
-            && namespaces.any(|(namespace, _)| Some(namespace) == wanted.namespace)
-    };
-    let candidates = backups
+    let closest = backups
         .iter()
-        .enumerate()
-        .filter(|(_, it)| Some(closeness(it)) == closest || competes(it));
-    let by_cluster: BTreeMap<_, _> = candidates
-        .map(|(index, backup)| (&backup.cluster, index))
-        .collect();
-    let mut newest: Vec<_> = by_cluster.into_values().collect();
+        .map(|backup| Relation::between(backup, wanted.cluster))
+        .max();
+
+    let mut newest_by_cluster = BTreeMap::new();
+    for (index, backup) in backups.iter().enumerate() {
+        let relation = Relation::between(backup, wanted.cluster);
+        let has_foreign_data = relation == Relation::Unrelated
+            && wanted
+                .namespace
+                .is_some_and(|namespace| contains_data_of(backup, namespace));
+        if Some(relation) == closest || has_foreign_data {
+            newest_by_cluster.insert(&backup.cluster, index);
+        }
+    }
+    let mut newest: Vec<_> = newest_by_cluster.into_values().collect();
     newest.sort_unstable();
+
     match newest[..] {
         [] => Err(NewestError::Empty),
         [index] => Ok(index),
@@ -83,10 +103,21 @@ pub fn newest(backups: &[&Manifest], wanted: Wanted) -> Result<usize, NewestErro
     }
 }
 
-/// Returns whether all backups have the origin of `cluster`, and no other cluster has made one since its first.
+/// Returns whether a backup contains a volume or an image of a namespace.
+fn contains_data_of(backup: &Manifest, namespace: &str) -> bool {
+    let claims = backup.volumes.values().map(|data| &data.claim);
+    claims
+        .chain(backup.images.keys())
+        .filter_map(|key| key.split_once('/'))
+        .any(|(key_namespace, _)| key_namespace == namespace)
+}
+
+/// Returns whether all backups have the origin of `cluster`, and no other cluster made a backup
+/// after the first backup of `cluster`.
 fn succeeds_all(cluster: &ClusterId, backups: &[&Manifest]) -> bool {
-    let mut since_first = backups.iter().skip_while(|it| !it.is_of(cluster));
-    backups.iter().all(|it| it.is_related_to(cluster)) && since_first.all(|it| it.is_of(cluster))
+    let mut since_first = backups.iter().skip_while(|backup| !backup.is_of(cluster));
+    backups.iter().all(|backup| backup.is_related_to(cluster))
+        && since_first.all(|backup| backup.is_of(cluster))
 }
 
 #[cfg(test)]

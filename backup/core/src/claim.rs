@@ -1,4 +1,5 @@
-//! Decides how a claim of a backup gets its data, given the claim and the volumes that the cluster has.
+//! Decides how a claim of a backup gets its data, given the claim and the volumes that the cluster
+//! has.
 
 pub use api_typed::local_volume::RESTORED_FROM;
 use api_typed::local_volume::{is_local_claim, node_of};
@@ -18,20 +19,21 @@ pub struct ClaimState<'a> {
     pub present: Option<&'a PersistentVolumeClaim>,
     /// All PersistentVolumes of the cluster.
     pub volumes: &'a [PersistentVolume],
-    /// Whether the user has given up its data.
+    /// Whether `--skip-data` names the claim.
     pub skips_data: bool,
-    /// Whether the data of a volume is replaced.
+    /// Flags that decide whether the data of an existing volume is replaced.
     pub choice: Choice,
 }
 
 /// Way in which a claim gets its data.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ClaimAction<'a> {
-    /// It gets no data, for this reason. It is created without a volume unless it exists.
+    /// The claim receives no data, for this reason. A missing claim is created without a volume.
     WithoutData(&'static str),
-    /// It is bound to this volume. `None` if its PersistentVolume must be created from the backup.
+    /// The claim is bound to this volume. `None` means that its PersistentVolume must be created
+    /// from the backup.
     Bind(Option<&'a PersistentVolume>),
-    /// It keeps this volume, whose data is replaced.
+    /// The claim keeps this volume, whose data is replaced.
     Replace(&'a PersistentVolume),
 }
 
@@ -40,30 +42,33 @@ pub enum ClaimAction<'a> {
 pub enum ClaimRefusal {
     /// The claim in the cluster is being deleted.
     #[error(
-        "the claim is being deleted, and with it its data; delete its pods, and wait until it is gone"
+        "the claim is being deleted, and with it its data; delete its pods, and wait until it is \
+         gone"
     )]
     Terminating,
     /// The claim in the cluster has this other volume.
     #[error(
-        "the claim is not the one in the backup: it has another volume, {0}. Replace the data of that volume with \
-         --overwrite, which deletes its pods, or keep it with --skip-data"
+        "the claim is not the one in the backup: it has another volume, {0}. Replace the data of \
+         that volume with --overwrite, which deletes its pods, or keep it with --skip-data"
     )]
     OtherVolume(String),
     /// The claim in the cluster cannot take the data.
     #[error(
-        "the claim is not the one in the backup, and has another volumeMode or no local volume; delete it and its \
-         workload, or keep it with --skip-data"
+        "the claim is not the one in the backup, and has another volumeMode or no local volume; \
+         delete it and its workload, or keep it with --skip-data"
     )]
     Incompatible,
-    /// The claim in the cluster names this local volume, which only a restore of its data would create.
+    /// The claim in the cluster names this local volume, which only a restore of its data would
+    /// create.
     #[error(
-        "the claim waits for its volume {0}, and cannot get another one; to go on without its data, delete the claim and \
-         its pods first"
+        "the claim waits for its volume {0}, and cannot get another one; to go on without its \
+         data, delete the claim and its pods first"
     )]
     WaitsForData(String),
     /// The data of the claim is to be replaced, but the backup cannot have it.
     #[error(
-        "it had no local volume, so its data is not in the backup; keep its present data with --skip-data"
+        "it had no local volume, so its data is not in the backup; keep its present data with \
+         --skip-data"
     )]
     NotLocal,
     /// This volume is being deleted.
@@ -74,7 +79,8 @@ pub enum ClaimRefusal {
     VolumeTaken(String),
 }
 
-/// Decides how a claim gets its data. A claim with the same name is the same claim only if it has the same volume.
+/// Decides how a claim gets its data. A claim with the same name is the same claim only if it has
+/// the same volume.
 ///
 /// # Errors
 /// When the claim would not be bound to its data.
@@ -85,31 +91,40 @@ pub fn decide<'a>(state: &ClaimState<'a>) -> Result<ClaimAction<'a>, ClaimRefusa
         volumes,
         ..
     } = *state;
-    let find = |name: &str| volumes.iter().find(|volume| volume.name() == name);
-    let named = present.and_then(storage::volume_name);
+    let find_volume = |name: &str| volumes.iter().find(|volume| volume.name() == name);
+    let present_volume_name = present.and_then(storage::volume_name);
     let is_replaced =
         state.choice.wants_backup() && !state.skips_data && !selection::is_excluded(stored);
+
     let Some(name) = storage::volume_name(stored) else {
-        let has_newer_data = is_replaced && named.is_some();
+        let has_newer_data = is_replaced && present_volume_name.is_some();
         return if has_newer_data {
             Err(ClaimRefusal::NotLocal)
         } else {
             Ok(ClaimAction::WithoutData("it had no volume"))
         };
     };
+
     if state.skips_data {
         // A restore whose upload has failed leaves such a claim, and `volumeName` is immutable.
-        if named == Some(name) && find(name).is_none() && is_local_claim(stored) {
+        if present_volume_name == Some(name)
+            && find_volume(name).is_none()
+            && is_local_claim(stored)
+        {
             return Err(ClaimRefusal::WaitsForData(name.to_owned()));
         }
         return Ok(ClaimAction::WithoutData("--skip-data names it"));
     }
+
     if present.is_some_and(|claim| claim.is_terminating()) {
         return Err(ClaimRefusal::Terminating);
     }
-    let other = named.filter(|named| *named != name);
-    let is_gone = find(name).is_none() && named.is_none();
-    if selection::is_excluded(stored) && (other.is_some() || is_gone) {
+
+    // A claim that was recreated after the backup has another volume.
+    let other_volume_name =
+        present_volume_name.filter(|present_volume_name| *present_volume_name != name);
+    let is_gone = find_volume(name).is_none() && present_volume_name.is_none();
+    if selection::is_excluded(stored) && (other_volume_name.is_some() || is_gone) {
         return Ok(ClaimAction::WithoutData("it is excluded from backups"));
     }
     if present
@@ -117,7 +132,8 @@ pub fn decide<'a>(state: &ClaimState<'a>) -> Result<ClaimAction<'a>, ClaimRefusa
     {
         return Err(ClaimRefusal::Incompatible);
     }
-    let volume = find(other.unwrap_or(name));
+
+    let volume = find_volume(other_volume_name.unwrap_or(name));
     if let Some(volume) = volume {
         if is_being_deleted(volume) || volume.is_terminating() {
             return Err(ClaimRefusal::VolumeDeleted(volume.name().to_owned()));
@@ -126,11 +142,14 @@ pub fn decide<'a>(state: &ClaimState<'a>) -> Result<ClaimAction<'a>, ClaimRefusa
             return Err(ClaimRefusal::VolumeTaken(volume.name().to_owned()));
         }
     }
-    match (other, volume.filter(|volume| node_of(volume).is_some())) {
+
+    let local_volume = volume.filter(|volume| node_of(volume).is_some());
+    match (other_volume_name, local_volume) {
         (_, Some(local)) if is_replaced => Ok(ClaimAction::Replace(local)),
         (None, None) if is_replaced && volume.is_some() => Err(ClaimRefusal::NotLocal),
         (None, _) => Ok(ClaimAction::Bind(volume)),
         (Some(_), None) => Err(ClaimRefusal::Incompatible),
+        // An earlier restore already wrote the data to the other volume.
         (Some(_), Some(local)) if local.annotation(RESTORED_FROM) == Some(name) => {
             Ok(ClaimAction::Bind(volume))
         }

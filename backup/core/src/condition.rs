@@ -1,4 +1,5 @@
-//! Condition `BackedUp` of claims: the result of the last backup, and the time of the newest data in a backup.
+//! Condition `BackedUp` of claims: the result of the last backup, and the time of the newest data
+//! in a backup.
 
 pub use api_typed::backup::{BACKED_UP, ClaimState, EXCLUDED, FAILED, NOT_LOCAL, state_of};
 use api_typed::condition::{Condition as _, HasConditions as _};
@@ -19,8 +20,9 @@ pub enum Outcome<'a> {
     Failed(&'a str),
 }
 
-/// Returns the condition of a claim after a backup; `None` if it needs no change. `is_local` returns whether the
-/// PersistentVolume with a name is a local volume.
+/// Returns the condition of a claim after a backup, or `None` if the condition needs no change.
+///
+/// `is_local` receives the name of a PersistentVolume, and returns whether it is a local volume.
 pub fn after_backup(
     claim: &PersistentVolumeClaim,
     is_local: impl Fn(&str) -> bool,
@@ -29,40 +31,46 @@ pub fn after_backup(
 ) -> Option<PersistentVolumeClaimCondition> {
     let volume = bound_volume_name(claim)?;
     let stored = claim.condition(BACKED_UP);
-    let (reason, why, last_good) = match outcome {
+
+    let (reason, message, last_good) = match outcome {
         _ if is_excluded(claim) => (EXCLUDED, format!("it is annotated with {EXCLUDE}"), None),
         _ if !is_local(volume) => (
             NOT_LOCAL,
             "backups contain only the data of local volumes".to_owned(),
             None,
         ),
-        Outcome::Failed(why) => (
+        Outcome::Failed(message) => (
             FAILED,
-            why.to_owned(),
-            state_of(claim).and_then(|it| it.last_good),
+            message.to_owned(),
+            state_of(claim).and_then(|state| state.last_good),
         ),
         Outcome::Created(id, manifest) => {
             match (manifest.failed.get(volume), manifest.volumes.get(volume)) {
-                (Some(why), data) => (FAILED, why.clone(), data.map(|it| it.time)),
+                (Some(message), data) => (FAILED, message.clone(), data.map(|data| data.time)),
                 (None, Some(data)) => (
                     BACKED_UP,
                     format!("backup {id} has its data"),
                     Some(data.time),
                 ),
-                // It was bound during the backup.
+                // The claim was bound while the backup was running.
                 (None, None) => return None,
             }
         }
     };
+
     let condition = PersistentVolumeClaimCondition {
         type_: BACKED_UP.to_owned(),
         status: if reason == BACKED_UP { "True" } else { "False" }.to_owned(),
         reason: Some(reason.to_owned()),
-        message: Some(why),
+        message: Some(message),
         last_probe_time: last_good.map(to_api_time),
         ..PersistentVolumeClaimCondition::default()
     };
-    Some(condition.replacing(stored, now)).filter(|condition| Some(condition) != stored)
+    let condition = condition.replacing(stored, now);
+    if Some(&condition) == stored {
+        return None;
+    }
+    Some(condition)
 }
 
 #[cfg(test)]

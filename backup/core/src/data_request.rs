@@ -1,4 +1,5 @@
-//! Selects the objects of a backup that `orlop backup restore-data` restores, under the names that they get.
+//! Selects the objects of a backup that `orlop backup restore-data` restores, under the names that
+//! they get.
 
 mod copy;
 #[cfg(test)]
@@ -27,24 +28,25 @@ pub struct DataRequest {
     pub claims: BTreeSet<String>,
     /// Name of the App.
     pub app: Option<String>,
-    /// Namespace that gets the data. It can be the same one.
+    /// Namespace that receives the data. It can equal `namespace`.
     pub to_namespace: String,
-    /// Name of the claim that gets the data of the only one.
+    /// Name of another claim that receives the data. It requires that `claims` names one claim.
     pub to_claim: Option<String>,
 }
 
 /// Objects that a restore brings into one namespace.
 #[derive(Clone, Debug, Default)]
 pub struct Selection {
-    /// Namespace that gets them.
+    /// Namespace in which the objects are created.
     pub namespace: String,
-    /// Namespace that they have in the backup.
+    /// Namespace of the objects in the backup.
     pub source_namespace: String,
-    /// Whether they are all objects of the namespace.
+    /// Whether the whole namespace is restored.
     pub is_whole: bool,
     /// The objects, their Namespace and their PersistentVolumes.
     pub objects: Vec<StoredObject>,
-    /// For the PersistentVolumes of copied claims: the volume of the backup that has their data.
+    /// Maps the PersistentVolume of each copied claim to the volume in the backup that holds its
+    /// data.
     pub sources: BTreeMap<String, String>,
     /// Name of the App that is copied.
     pub copied_app: Option<String>,
@@ -74,7 +76,8 @@ pub enum SelectError {
     Decode(#[from] serde_json::Error),
 }
 
-/// Returns the objects for a request. `present` is the App with the requested name in the namespace that gets the data.
+/// Returns the objects for a request. `present` is the App with the requested name in the namespace
+/// that gets the data.
 ///
 /// # Errors
 /// When the backup lacks what is requested.
@@ -84,9 +87,9 @@ pub fn select(
     present: Option<&App>,
 ) -> Result<Selection, SelectError> {
     let namespace = request.namespace.as_str();
-    let own: Vec<&StoredObject> = objects
+    let namespaced_objects: Vec<&StoredObject> = objects
         .iter()
-        .filter(|it| it.namespace() == namespace)
+        .filter(|object| object.namespace() == namespace)
         .collect();
     let missing =
         |kind: &str, name: &str| SelectError::Missing(format!("{kind} {namespace}/{name}"));
@@ -98,10 +101,10 @@ pub fn select(
 
     let mut claims = Vec::new();
     for name in &request.claims {
-        let claim = own
+        let claim = namespaced_objects
             .iter()
             .copied()
-            .find(|it| it.is_claim() && it.name() == name);
+            .find(|object| object.is_claim() && object.name() == name);
         let claim = claim.ok_or_else(|| missing("claim", name))?;
         if claim.why_left_out().is_some()
             || !manifest
@@ -114,39 +117,47 @@ pub fn select(
     }
 
     if let Some(name) = &request.app {
-        let stored = own.iter().find(|it| it.is_app() && it.name() == name);
+        let stored = namespaced_objects
+            .iter()
+            .find(|object| object.is_app() && object.name() == name);
         let app = App::deserialize(&stored.ok_or_else(|| missing("App", name))?.object)?;
-        let spec = running_spec(&app, &own)?;
-        let is_own = |claim: &str| {
-            has_claim(&spec, claim) || present.is_some_and(|it| has_claim(&it.spec, claim))
+        let spec = running_spec(&app, &namespaced_objects)?;
+        let belongs_to_app = |claim: &str| {
+            has_claim(&spec, claim)
+                || present.is_some_and(|present| has_claim(&present.spec, claim))
         };
         claims.extend(
-            own.iter()
+            namespaced_objects
+                .iter()
                 .copied()
-                .filter(|it| it.is_claim() && is_own(it.name())),
+                .filter(|object| object.is_claim() && belongs_to_app(object.name())),
         );
 
         if request.to_namespace != namespace {
             selection.copied_app = Some(name.clone());
             if present.is_none() {
-                copy::add_app(&mut selection, name, spec, &own)?;
+                copy::add_app(&mut selection, name, spec, &namespaced_objects)?;
             }
         } else if claims.is_empty() {
             return Err(SelectError::NoClaims(name.clone()));
         } else {
-            selection.warnings = what_stays(&app, spec, present);
+            selection.warnings = warnings_for_app(&app, spec, present);
         }
     }
 
+    // The claims need their Namespace and their PersistentVolumes.
     let stored_namespace = objects
         .iter()
-        .filter(|it| it.is_core(Namespace::KIND) && it.name() == namespace);
-    stored_namespace.for_each(|stored| copy::add_namespace(&mut selection, stored));
+        .filter(|object| object.is_core(Namespace::KIND) && object.name() == namespace);
+    for stored in stored_namespace {
+        copy::add_namespace(&mut selection, stored);
+    }
+
     for claim in claims {
         let mut volumes = objects
             .iter()
-            .filter(|it| it.is_core(PersistentVolume::KIND));
-        let volume = volumes.find(|it| it.name() == claim.text("/spec/volumeName"));
+            .filter(|object| object.is_core(PersistentVolume::KIND));
+        let volume = volumes.find(|object| object.name() == claim.text("/spec/volumeName"));
         copy::add_claim(
             &mut selection,
             claim,
@@ -166,7 +177,8 @@ pub fn has_claim(spec: &AppSpec, claim: &str) -> bool {
 
 /// Returns whether a pod of a workload uses a claim, or would with more replicas.
 pub fn uses_claim(workload: &Value, claim: &str) -> bool {
-    let is_of_replica = |template: &Value| {
+    // A StatefulSet names its claims `TEMPLATE-STATEFULSET-ORDINAL`.
+    let creates_claim = |template: &Value| {
         let prefix = format!(
             "{}-{}-",
             text(&template["metadata"]["name"]),
@@ -176,6 +188,7 @@ pub fn uses_claim(workload: &Value, claim: &str) -> bool {
             .strip_prefix(&prefix)
             .is_some_and(|ordinal| ordinal.parse::<u32>().is_ok())
     };
+
     let pod = workload
         .pointer(pod_spec_pointer(workload))
         .unwrap_or(&Value::Null);
@@ -184,10 +197,10 @@ pub fn uses_claim(workload: &Value, claim: &str) -> bool {
         .any(|volume| volume["persistentVolumeClaim"]["claimName"] == claim)
         || items(&workload["spec"]["volumeClaimTemplates"])
             .iter()
-            .any(is_of_replica)
+            .any(creates_claim)
 }
 
-/// Returns where a CronJob, another workload or a pod has the spec of its pods.
+/// Returns the JSON pointer to the pod spec of a CronJob, another workload or a pod.
 fn pod_spec_pointer(workload: &Value) -> &'static str {
     let templates = [
         "/spec/jobTemplate/spec/template/spec",
@@ -199,26 +212,32 @@ fn pod_spec_pointer(workload: &Value) -> &'static str {
         .unwrap_or("/spec")
 }
 
-/// Returns the content that an App of a backup was running. After a rollback, that is not its `spec`.
+/// Returns the content that an App of a backup was running. After a rollback, that is not its
+/// `spec`.
 fn running_spec(app: &App, objects: &[&StoredObject]) -> Result<AppSpec, SelectError> {
-    let Some(status) = app.status.as_ref().filter(|it| !it.revisions.is_empty()) else {
+    let Some(status) = app
+        .status
+        .as_ref()
+        .filter(|status| !status.revisions.is_empty())
+    else {
         return Ok(app.spec.clone());
     };
 
     let mut revisions = Vec::new();
     for stored in objects
         .iter()
-        .filter(|it| it.resource == ControllerRevision::URL_PATH_SEGMENT)
+        .filter(|object| object.resource == ControllerRevision::URL_PATH_SEGMENT)
     {
         revisions.push(ControllerRevision::deserialize(&stored.object)?);
     }
     Ok(app.target_spec(status, &|name| {
-        revisions.iter().find(|it| it.name() == name)
+        revisions.iter().find(|revision| revision.name() == name)
     })?)
 }
 
-/// Returns warnings about what does not go back with the claims of an App. `spec` is what the `stored` one was running.
-fn what_stays(stored: &App, mut spec: AppSpec, present: Option<&App>) -> Vec<String> {
+/// Returns warnings about the parts of an App that are not restored with its claims. `spec` is the
+/// content that the `stored` App was running.
+fn warnings_for_app(stored: &App, mut spec: AppSpec, present: Option<&App>) -> Vec<String> {
     let name = stored.name();
     let namespace = stored.namespace();
     let Some(present) = present else {
@@ -228,33 +247,38 @@ fn what_stays(stored: &App, mut spec: AppSpec, present: Option<&App>) -> Vec<Str
     };
 
     let locations = present.spec.objects.iter().flat_map(written_locations);
-    let others: BTreeSet<Location> = locations
-        .filter(|it| !matches!(it, Location::Claim(_)))
+    let unsaved_locations: BTreeSet<Location> = locations
+        .filter(|location| !matches!(location, Location::Claim(_)))
         .collect();
-    let mut warnings: Vec<String> = others
+    let mut warnings: Vec<String> = unsaved_locations
         .iter()
-        .map(|it| format!("app/{name} keeps its files in {it}, which no backup contains"))
+        .map(|location| {
+            format!("app/{name} keeps its files in {location}, which no backup contains")
+        })
         .collect();
 
     spec.keep_stops_and_restarts(&present.spec);
     if stored.spec != present.spec && spec.objects != present.spec.objects {
-        let then = stored
+        let stored_revision = stored
             .status
             .as_ref()
             .and_then(|status| status.revision(status.target_revision));
         let mut revisions = present.status.iter().flat_map(|status| &status.revisions);
-        let advice = match revisions.find(|it| then.is_some_and(|then| then.digest == it.digest)) {
-            Some(it) => {
+        let matching_revision = stored_revision
+            .and_then(|stored| revisions.find(|revision| revision.digest == stored.digest));
+        let advice = match matching_revision {
+            Some(revision) => {
                 format!(
                     "run `orlop rollout undo app/{name} -n {namespace} --to-revision {}`",
-                    it.number
+                    revision.number
                 )
             }
             None => "deploy that one again".to_owned(),
         };
         warnings.push(format!(
-            "app/{name} has changed since the backup: its data goes back, but its release does not. For the release of \
-             the backup, {advice} afterwards. Any other revision runs the one-shot services again on the restored data"
+            "app/{name} has changed since the backup: its data goes back, but its release does \
+             not. For the release of the backup, {advice} afterwards. Any other revision runs the \
+             one-shot services again on the restored data"
         ));
     }
     warnings
@@ -265,18 +289,19 @@ fn what_stays(stored: &App, mut spec: AppSpec, present: Option<&App>) -> Vec<Str
 impl DataRequest {
     /// Returns the arguments of `orlop` that make this request.
     pub fn command(&self) -> Vec<String> {
-        let mut words = Vec::from(["backup", "restore-data"].map(str::to_owned));
-        words.extend(self.app.iter().map(|name| format!("app/{name}")));
+        let mut words = vec!["backup".to_owned(), "restore-data".to_owned()];
+        if let Some(name) = &self.app {
+            words.push(format!("app/{name}"));
+        }
         words.extend(self.claims.iter().map(|name| format!("pvc/{name}")));
         words.extend(["-n".to_owned(), self.namespace.clone()]);
+
         if self.to_namespace != self.namespace {
             words.push(format!("--to-namespace={}", self.to_namespace));
         }
-        words.extend(
-            self.to_claim
-                .iter()
-                .map(|name| format!("--to-claim={name}")),
-        );
+        if let Some(name) = &self.to_claim {
+            words.push(format!("--to-claim={name}"));
+        }
         words
     }
 }

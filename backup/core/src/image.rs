@@ -1,6 +1,7 @@
 //! Selects the images of a backup, and decides what a restore pushes to the cluster's registry.
 //!
-//! An image is a whole repository here, like the object of the kind `Image`. Its name is `NAMESPACE/REPOSITORY`.
+//! An image is a whole repository here, like the object of the kind `Image`. Its name is
+//! `NAMESPACE/REPOSITORY`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,17 +34,19 @@ pub enum Scope {
 /// Steps that restore an image, in this order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// Blobs to upload unless a node has them. That the Image links a blob does not mean that one does.
+    /// Blobs to upload unless a node stores them. A blob that the Image links can still be missing
+    /// on all nodes.
     pub blobs: BTreeSet<Digest>,
     /// Manifests to push, each after its children.
     pub manifests: Vec<Digest>,
     /// Tags to create.
     pub tags: BTreeMap<String, Digest>,
-    /// Tags that were moved since the backup, with the manifests that they had. They stay as they are.
+    /// Tags that were moved since the backup, with the manifests that they had. They stay as they
+    /// are.
     pub moved: BTreeMap<String, Digest>,
 }
 
-/// Returns the content of a stored object, if it is an Image that has any.
+/// Returns the content of a stored object, or `None` unless the object is an Image with blobs.
 ///
 /// # Errors
 /// When it is an Image that cannot be decoded.
@@ -52,20 +55,24 @@ pub fn select(stored: &StoredObject) -> Result<Option<Selected>, serde_json::Err
         return Ok(None);
     }
     let image = Image::deserialize(&stored.object)?;
-    let Some(name) = image.name().filter(|_| !image.status.blobs.is_empty()) else {
+    if image.status.blobs.is_empty() {
+        return Ok(None);
+    }
+    let Some(name) = image.name() else {
         return Ok(None);
     };
+
     let ImageStatus {
         tags,
         manifests,
         blobs,
         ..
     } = image.status;
-    let blobs = blobs.into_iter().map(|(digest, it)| {
+    let blobs = blobs.into_iter().map(|(digest, blob)| {
         (
             digest,
             BlobEntry {
-                size: it.size,
+                size: blob.size,
                 ..BlobEntry::default()
             },
         )
@@ -79,7 +86,8 @@ pub fn select(stored: &StoredObject) -> Result<Option<Selected>, serde_json::Err
     Ok(Some(Selected { name, content }))
 }
 
-/// Returns the steps that restore the `stored` content into a repository with the `present` one.
+/// Returns the steps that restore the `stored` content into a repository that has the `present`
+/// content.
 pub fn plan(stored: &ImageStatus, present: &ImageStatus, scope: Scope) -> Plan {
     let linked = stored
         .blobs
@@ -89,13 +97,19 @@ pub fn plan(stored: &ImageStatus, present: &ImageStatus, scope: Scope) -> Plan {
         blobs: linked.cloned().collect(),
         ..Plan::default()
     };
+
     for (tag, digest) in &stored.tags {
         match present.tags.get(tag) {
-            None if scope == Scope::All => _ = plan.tags.insert(tag.clone(), digest.clone()),
-            Some(other) if other != digest => _ = plan.moved.insert(tag.clone(), digest.clone()),
+            None if scope == Scope::All => {
+                plan.tags.insert(tag.clone(), digest.clone());
+            }
+            Some(present_digest) if present_digest != digest => {
+                plan.moved.insert(tag.clone(), digest.clone());
+            }
             _ => {}
         }
     }
+
     if scope == Scope::All {
         plan.blobs.extend(
             stored
@@ -108,40 +122,45 @@ pub fn plan(stored: &ImageStatus, present: &ImageStatus, scope: Scope) -> Plan {
             .keys()
             .filter(|digest| !present.manifests.contains_key(digest));
         plan.manifests = missing.cloned().collect();
-        // An index has more content than each of its children.
+        // An index has more content than each of its children, so this sorts the children first.
         plan.manifests
             .sort_by_cached_key(|digest| stored.content(digest).len());
     }
     plan
 }
 
-/// Returns the backup with the newest intact data of each image that the newest backup of a cluster has.
+/// Maps each image in the newest backup of a cluster to the index of the newest backup in which its
+/// data is intact.
 ///
-/// Unlike a volume, an image that was deleted keeps no backup: repositories come and go with their applications.
+/// Unlike a volume, an image that was deleted keeps no backup: repositories come and go with their
+/// applications.
 pub fn newest_intact<'a>(
     backups: &[&'a Manifest],
     cluster: &ClusterId,
     mut is_intact: impl FnMut(&str, &ImageBackup) -> bool,
 ) -> BTreeMap<&'a str, usize> {
-    let own = || {
-        backups
-            .iter()
-            .copied()
-            .enumerate()
-            .rev()
-            .filter(|(_, backup)| backup.is_of(cluster))
+    let mut indexes = BTreeMap::new();
+    let Some(newest) = backups
+        .iter()
+        .copied()
+        .rfind(|backup| backup.is_of(cluster))
+    else {
+        return indexes;
     };
-    let names = own().take(1).flat_map(|(_, newest)| newest.images.keys());
-    let find = |name: &'a String| {
-        let found = own().find(|(_, backup)| {
-            backup
-                .images
-                .get(name)
-                .is_some_and(|data| is_intact(name, data))
+
+    for name in newest.images.keys() {
+        let index = backups.iter().rposition(|backup| {
+            backup.is_of(cluster)
+                && backup
+                    .images
+                    .get(name)
+                    .is_some_and(|data| is_intact(name, data))
         });
-        Some((name.as_str(), found?.0))
-    };
-    names.filter_map(find).collect()
+        if let Some(index) = index {
+            indexes.insert(name.as_str(), index);
+        }
+    }
+    indexes
 }
 
 #[cfg(test)]
@@ -155,7 +174,8 @@ mod tests {
         Digest::of(name.as_bytes())
     }
 
-    /// Parses `TAG=MANIFEST ...`. Each manifest has a layer, except `index`, whose children are `a` and `b`.
+    /// Parses `TAG=MANIFEST ...`. Each manifest has a layer, except `index`, whose children are `a`
+    /// and `b`.
     fn status(text: &str) -> ImageStatus {
         let mut status = ImageStatus::default();
         for (tag, name) in text
@@ -171,7 +191,7 @@ mod tests {
             let blobs = entry.blobs.iter().cloned().chain([digest(name)]);
             status
                 .blobs
-                .extend(blobs.map(|it| (it, BlobEntry::default())));
+                .extend(blobs.map(|digest| (digest, BlobEntry::default())));
             status.manifests.insert(digest(name), entry);
             status
                 .tags

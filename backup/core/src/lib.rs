@@ -1,5 +1,5 @@
-//! Decides which volumes and images a backup contains, which backups are kept, and how the objects of a namespace are restored.
-//! See `docs/adr/026-volume-backups.md`.
+//! Decides which volumes and images a backup contains, which backups are kept, and how the objects
+//! of a namespace are restored. See `docs/adr/026-volume-backups.md`.
 
 pub mod catalog;
 pub mod claim;

@@ -1,8 +1,12 @@
-//! Decides whether the locks of other processes on a repository are held or stale, without comparing clocks.
+//! Decides whether the locks of other processes on a repository are held or stale, without
+//! comparing clocks.
 //!
-//! A lock is an empty file, so that it can be created on a full disk. Its holder also replaces a second empty file
-//! periodically, by one with another name. A process first creates its lock and then lists the others, so of two that
-//! conflict, at least one sees the other.
+//! A lock is an empty file, so that it can be created on a full disk. The holder *renews* the lock
+//! periodically: it creates a second empty file with a new name, and deletes the file of the
+//! previous renewal. A lock is *stale* when an observer has seen no renewal for [`STALE_AFTER`].
+//!
+//! A process first creates its lock and then lists the other locks. If two processes conflict, at
+//! least one of them therefore sees the lock of the other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,14 +27,14 @@ pub enum Access {
     Prune,
 }
 
-/// State of the locks that conflict with that of this process.
+/// State of the locks that conflict with the lock of this process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Conflicts {
-    /// None is held. These files of stale locks must be deleted.
+    /// No conflicting lock is held. These files of stale locks must be deleted.
     Stale(Vec<String>),
-    /// One has not been watched for long enough.
+    /// A lock has not been watched for long enough to tell whether it is stale.
     Undecided,
-    /// One has been renewed.
+    /// A lock was renewed, so its holder is running.
     Held,
 }
 
@@ -50,7 +54,7 @@ struct Watched {
 // === impl Access ===
 
 impl Access {
-    /// Returns the name of the file of a lock. The names of its other files continue with a dot.
+    /// Returns the file name of a lock. The files of its renewals append a dot and a suffix.
     pub fn file_name(self, holder: u64) -> String {
         format!("{}{holder:016x}", self.prefix())
     }
@@ -75,32 +79,35 @@ impl Access {
 // === impl Observer ===
 
 impl Observer {
-    /// Handles a listing of the directory of the locks. `own` is the name of the lock of this process, and `elapsed` is
-    /// the time since any fixed moment on the monotonic clock.
+    /// Handles a listing of the directory of the locks. `own_lock` is the name of the lock of this
+    /// process, and `elapsed` is the time since any fixed moment on the monotonic clock.
     pub fn observe(
         &mut self,
         access: Access,
-        own: &str,
+        own_lock: &str,
         files: &[String],
         elapsed: Duration,
     ) -> Conflicts {
+        // Group the files by the conflicting lock that they belong to.
         let mut listed: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
         for file in files {
             let lock = file.split('.').next().unwrap_or_default();
-            if lock != own
+            if lock != own_lock
                 && access
                     .waits_for()
                     .iter()
-                    .any(|it| lock.starts_with(it.prefix()))
+                    .any(|conflicting| lock.starts_with(conflicting.prefix()))
             {
                 listed.entry(lock).or_default().insert(file.clone());
             }
         }
+
+        // Forget the locks that were released. A known lock whose files changed was renewed.
         self.locks
             .retain(|lock, _| listed.contains_key(lock.as_str()));
         for (lock, files) in listed {
             let previous = self.locks.get(lock);
-            if previous.is_none_or(|it| it.files != files) {
+            if previous.is_none_or(|watched| watched.files != files) {
                 let watched = Watched {
                     files,
                     unchanged_since: elapsed,
@@ -109,20 +116,23 @@ impl Observer {
                 self.locks.insert(lock.to_owned(), watched);
             }
         }
-        let live = self
-            .locks
-            .values()
-            .filter(|it| elapsed.saturating_sub(it.unchanged_since) < STALE_AFTER);
-        match live.map(|it| it.was_renewed).max() {
-            Some(true) => Conflicts::Held,
-            Some(false) => Conflicts::Undecided,
-            None => Conflicts::Stale(
-                self.locks
-                    .values()
-                    .flat_map(|it| it.files.iter().cloned())
-                    .collect(),
-            ),
+
+        let mut has_live_lock = false;
+        for watched in self.locks.values() {
+            if elapsed.saturating_sub(watched.unchanged_since) >= STALE_AFTER {
+                continue;
+            }
+            if watched.was_renewed {
+                return Conflicts::Held;
+            }
+            has_live_lock = true;
         }
+        if has_live_lock {
+            return Conflicts::Undecided;
+        }
+
+        let stale_files = self.locks.values().flat_map(|watched| &watched.files);
+        Conflicts::Stale(stale_files.cloned().collect())
     }
 }
 

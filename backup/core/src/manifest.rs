@@ -26,7 +26,8 @@ pub struct Manifest {
     pub failed_images: BTreeMap<String, String>,
 }
 
-/// Identity of a cluster. A cluster that is restored from a backup gets another one, because the original may still run.
+/// Identity of a cluster. A cluster that is restored from a backup receives a new identity, because
+/// the original may still run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClusterId {
     /// Unique ID. It equals `origin` unless the cluster was restored.
@@ -38,7 +39,8 @@ pub struct ClusterId {
 /// Data of one volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeBackup {
-    /// ID of the root tree of its restic snapshot. Unlike the ID of the snapshot, it survives `restic copy`.
+    /// ID of the root tree of its restic snapshot. Unlike the ID of the snapshot, it survives
+    /// `restic copy`.
     pub tree: String,
     /// Time at which the volume had this data.
     pub time: Timestamp,
@@ -85,28 +87,32 @@ impl Manifest {
         self.cluster == *cluster
     }
 
-    /// Returns whether the backup is one of this cluster, or of another one with the same origin.
+    /// Returns whether the backup was created by a cluster with the same origin as `cluster`.
     pub fn is_related_to(&self, cluster: &ClusterId) -> bool {
         self.cluster.origin == cluster.origin
     }
 
-    /// Records that a volume could not be read. It keeps its newest data in the `earlier` backups, which are sorted from
-    /// the oldest. A restored cluster that has none uses that of the cluster that it was restored from.
-    pub fn add_failure(&mut self, volume: &str, why: &str, earlier: &[&Manifest]) {
-        self.failed.insert(volume.to_owned(), why.to_owned());
-        if let Some(data) = self.previous(earlier, |it| it.volumes.get(volume)) {
+    /// Records that a volume could not be read, and refers to its newest data in the `earlier`
+    /// backups instead. `earlier` is sorted with the oldest backup first.
+    pub fn add_failure(&mut self, volume: &str, reason: &str, earlier: &[&Manifest]) {
+        self.failed.insert(volume.to_owned(), reason.to_owned());
+        if let Some(data) = self.previous(earlier, |backup| backup.volumes.get(volume)) {
             self.volumes.insert(volume.to_owned(), data.clone());
         }
     }
 
-    /// Records that an image could not be read. It keeps its earlier data [like a volume](Self::add_failure).
-    pub fn add_image_failure(&mut self, image: &str, why: &str, earlier: &[&Manifest]) {
-        self.failed_images.insert(image.to_owned(), why.to_owned());
-        if let Some(data) = self.previous(earlier, |it| it.images.get(image)) {
+    /// Records that an image could not be read. It keeps its earlier data [like a
+    /// volume](Self::add_failure).
+    pub fn add_image_failure(&mut self, image: &str, reason: &str, earlier: &[&Manifest]) {
+        self.failed_images
+            .insert(image.to_owned(), reason.to_owned());
+        if let Some(data) = self.previous(earlier, |backup| backup.images.get(image)) {
             self.images.insert(image.to_owned(), data.clone());
         }
     }
 
+    /// Returns the newest `data` in the `earlier` backups of this cluster. If they lack it, falls
+    /// back to the backups of related clusters, such as the original of a restored cluster.
     fn previous<'a, T>(
         &self,
         earlier: &[&'a Self],
@@ -116,9 +122,9 @@ impl Manifest {
         let related = earlier
             .iter()
             .copied()
-            .filter(|it| it.is_related_to(cluster) && data(it).is_some());
+            .filter(|backup| backup.is_related_to(cluster) && data(backup).is_some());
         // `max_by_key` returns the last of equal elements.
-        data(related.max_by_key(|it| it.is_of(cluster))?)
+        data(related.max_by_key(|backup| backup.is_of(cluster))?)
     }
 }
 
@@ -134,8 +140,8 @@ pub(crate) mod tests {
         }
     }
 
-    /// Parses `CLUSTER VOLUME=TREE ..., ...`. The volume `scratch` is ephemeral, and a name with a slash
-    /// is an image.
+    /// Parses `CLUSTER VOLUME=TREE ..., ...`. The volume `scratch` is ephemeral, and a name with a
+    /// slash is an image.
     pub fn manifests(text: &str) -> Vec<Manifest> {
         let volume = |word: &str| {
             let (name, tree) = word.split_once('=').unwrap();

@@ -1,7 +1,9 @@
-//! Model-based test: random sequences of commands and failures, in which a command may crash before any of its effects.
+//! Model-based test: random sequences of commands and failures, in which a command may crash before
+//! any of its effects.
 //!
-//! The model has the effects of the commands, and this crate makes their decisions. Unlike the decisions, the checks know
-//! the true order of writes and backups. `bugs/` has patches that they must catch.
+//! The model has the effects of the commands, and this crate makes their decisions. Unlike the
+//! decisions, the checks know the true order of writes and backups. `bugs/` has patches that they
+//! must catch.
 
 mod backups;
 mod restores;

@@ -1,7 +1,7 @@
 //! Decides whether the move of a volume may begin, and the order of its steps.
 //!
-//! Each step follows from the PersistentVolume and the files of the two nodes, so an interrupted move continues where it
-//! has stopped.
+//! Each step follows from the PersistentVolume and the files of the two nodes, so an interrupted
+//! move continues where it has stopped.
 
 use command_plan::{Action, Impact, Object, Plan};
 
@@ -10,15 +10,15 @@ use crate::volume_file::{Age, Choice, FoundFile, Summary, compare};
 /// File of a volume on the node that it comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SourceFile {
-    /// It has the name of the volume, so pods can use it.
+    /// The file has the name of the volume, so pods can use it.
     Usable,
-    /// It has another name.
+    /// The move has renamed the file, so pods cannot use it.
     Renamed,
-    /// There is none, or the node is lost.
+    /// There is no file, or the node is lost.
     Missing,
 }
 
-/// Facts about a volume that is assigned to its new node, and records the previous one.
+/// Facts about a volume that is assigned to its new node, and still records its previous node.
 #[derive(Clone, Copy, Debug)]
 pub struct MoveState {
     /// File on the previous node.
@@ -47,11 +47,11 @@ pub enum Step {
 /// First action of a move on the new node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// None: it has no file.
+    /// The node has no file of the volume, so the copy needs no preparation.
     Copy,
-    /// Its file becomes a replaced file.
+    /// The node's file is set aside to make room for the copy.
     Replace,
-    /// Its file is used instead of a copy.
+    /// The node's file is used instead of a copy.
     Adopt,
 }
 
@@ -60,13 +60,14 @@ pub enum Start {
 pub enum MoveRefusal {
     /// Both nodes have different data. The field describes the file of the new node.
     #[error(
-        "{0}. Use that file with --adopt, or replace it with --overwrite; the other file stays for a day if space \
-         allows"
+        "{0}. Use that file with --adopt, or replace it with --overwrite; the other file stays for \
+         a day if space allows"
     )]
     Differs(String),
     /// Only this new node has a file.
     #[error(
-        "its node is lost or does not have its data, but node {0} has a file of the volume; use it with --adopt"
+        "its node is lost or does not have its data, but node {0} has a file of the volume; use it \
+         with --adopt"
     )]
     OnlyAtDestination(String),
     /// Neither node has a file.
@@ -74,7 +75,7 @@ pub enum MoveRefusal {
     NoData,
 }
 
-/// Decides how a move begins, given the files on the present node and on the new one.
+/// Decides how a move begins, given the files on the present node and on the new node.
 ///
 /// # Errors
 /// When there is nothing to copy, or the user must choose between two files.
@@ -114,15 +115,15 @@ pub fn next_step(state: MoveState) -> Result<Step, MoveRefusal> {
     }
 }
 
-/// Adds the volume of a claim to the plan of a move to the node `to`. `claim` is `NAMESPACE/NAME`, and `start` is `None`
-/// if the volume is on that node already.
+/// Adds the volume of a claim to the plan of a move to the node `to`. `claim` is `NAMESPACE/NAME`,
+/// and `start` is `None` if the volume is on that node already.
 pub fn add_to_plan(plan: &mut Plan, claim: &str, to: &str, start: Option<Start>) {
     let object = Object::with_key("PersistentVolumeClaim", claim);
     let Some(start) = start else {
         let summary = format!("keep {claim} on node {to}");
-        return plan
-            .steps
+        plan.steps
             .push(command_plan::Step::new(Action::Keep, object, summary));
+        return;
     };
 
     plan.interruptions.push(Impact::new(
@@ -158,7 +159,7 @@ mod tests {
         let names = |impacts: &[Impact]| {
             impacts
                 .iter()
-                .map(|it| it.object.name.clone())
+                .map(|impact| impact.object.name.clone())
                 .collect::<Vec<_>>()
         };
         assert_eq!(names(&plan.interruptions), ["copied", "adopted"]);

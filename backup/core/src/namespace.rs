@@ -20,7 +20,8 @@ use serde_json::{Value, json};
 
 use crate::report::{Outcome, Subject};
 
-/// Annotation of a restored object whose owner references are not set yet, because its owners are created later.
+/// Annotation of a restored object whose owner references are not set yet, because its owners are
+/// created later.
 pub const OWNERS_PENDING: &str = "backup.orlop.dev/owners-pending";
 
 /// Metadata that refers to the previous object, or that the server generates.
@@ -36,7 +37,7 @@ const GENERATED_METADATA: [&str; 7] = [
 /// Labels by which a Job selects its pods. They contain its UID.
 const JOB_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
 /// Resources that are created first, because pods and operators need them.
-const FIRST: [&str; 8] = [
+const CREATED_FIRST: [&str; 8] = [
     "serviceaccounts",
     "secrets",
     "configmaps",
@@ -46,6 +47,8 @@ const FIRST: [&str; 8] = [
     "networkpolicies",
     "services",
 ];
+/// Maximum length of a chain of owners that is followed. Owners can form a cycle.
+const MAX_OWNER_DEPTH: usize = 16;
 
 /// Object of a backup.
 #[derive(Clone, Debug, PartialEq)]
@@ -56,36 +59,44 @@ pub struct StoredObject {
     pub object: Value,
 }
 
-/// Returns the objects to create in a namespace, in that order. Claims are not among them: they need their volumes.
+/// Returns the objects to create in a namespace, in that order. Claims are not among them: they
+/// need their volumes.
 ///
-/// Objects are created before their owners, so that an operator finds the Secret with its password instead of creating
-/// another one.
+/// Objects are created before their owners, so that an operator finds the Secret with its password
+/// instead of generating a new password.
 pub fn creation_order<'a>(objects: &'a [StoredObject], namespace: &str) -> Vec<&'a StoredObject> {
-    let all: Vec<_> = objects
+    let namespaced_objects: Vec<_> = objects
         .iter()
-        .filter(|it| it.namespace() == namespace)
+        .filter(|object| object.namespace() == namespace)
         .collect();
-    let by_uid: BTreeMap<_, _> = all.iter().map(|it| (it.uid(), *it)).collect();
-    let mut restored: Vec<_> = all
+    let by_uid: BTreeMap<_, _> = namespaced_objects
+        .iter()
+        .map(|object| (object.uid(), *object))
+        .collect();
+    let mut restored: Vec<_> = namespaced_objects
         .iter()
         .copied()
-        .filter(|it| it.why_left_out().is_none() && !it.is_claim())
+        .filter(|object| object.why_left_out().is_none() && !object.is_claim())
         .collect();
-    restored.sort_by_cached_key(|it| {
+
+    restored.sort_by_cached_key(|object| {
         // A quota refuses new objects until its usage is calculated.
-        let is_last = it.resource == ResourceQuota::URL_PATH_SEGMENT;
-        let first = FIRST.iter().position(|resource| *resource == it.resource);
+        let is_last = object.resource == ResourceQuota::URL_PATH_SEGMENT;
+        let priority = CREATED_FIRST
+            .iter()
+            .position(|resource| *resource == object.resource);
         (
             is_last,
-            it.is_app(),
-            first.unwrap_or(FIRST.len()),
-            std::cmp::Reverse(it.ancestors(&by_uid).count()),
+            object.is_app(),
+            priority.unwrap_or(CREATED_FIRST.len()),
+            std::cmp::Reverse(object.ancestors(&by_uid).count()),
         )
     });
     restored
 }
 
-/// Removes fields from the part of an object at a JSON pointer, if it has that.
+/// Removes fields from the part of an object at a JSON pointer. Does nothing if that part is
+/// missing.
 pub(crate) fn remove(object: &mut Value, pointer: &str, keys: &[&str]) {
     if let Some(Value::Object(map)) = object.pointer_mut(pointer) {
         map.retain(|key, _| !keys.contains(&key.as_str()));
@@ -95,7 +106,7 @@ pub(crate) fn remove(object: &mut Value, pointer: &str, keys: &[&str]) {
 // === impl StoredObject ===
 
 impl StoredObject {
-    /// Returns its name.
+    /// Returns the name of the object.
     pub fn name(&self) -> &str {
         self.text("/metadata/name")
     }
@@ -105,7 +116,7 @@ impl StoredObject {
         self.text("/metadata/namespace")
     }
 
-    /// Returns the UID that it had.
+    /// Returns the UID that the object had at the time of the backup.
     pub fn uid(&self) -> &str {
         self.text("/metadata/uid")
     }
@@ -118,7 +129,7 @@ impl StoredObject {
             .unwrap_or_default()
     }
 
-    /// Returns where the API has the object.
+    /// Returns the reference by which API requests address the object.
     pub fn reference(&self) -> ObjectRef {
         let api_version = self.text("/apiVersion");
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
@@ -178,13 +189,14 @@ impl StoredObject {
         Subject::object(self.display_name(), object)
     }
 
-    /// Returns why it is not restored; `None` if it is.
+    /// Returns why the object is left out of a restore, or `None` if it is restored.
     pub fn why_left_out(&self) -> Option<&'static str> {
         const DERIVED: Option<&str> = Some("a controller creates it again");
         let is_controlled = self
             .owners()
             .iter()
             .any(|owner| owner["controller"] == true);
+
         match self.kind() {
             (Event::API_VERSION | "events.k8s.io/v1", Event::KIND) => {
                 Some("events describe previous objects")
@@ -207,7 +219,8 @@ impl StoredObject {
             {
                 Some("it is an ephemeral volume of a pod")
             }
-            // A claim that was deleted by mistake stays for as long as its pod runs, and has the data of that pod.
+            // A claim that was deleted by mistake stays for as long as its pod runs, and has the
+            // data of that pod.
             (Pod::API_VERSION, PersistentVolumeClaim::KIND | Namespace::KIND) => None,
             (Endpoints::API_VERSION, Endpoints::KIND)
                 if !self
@@ -229,18 +242,14 @@ impl StoredObject {
             ("snapshot.storage.k8s.io/v1", _) => {
                 Some("backups do not contain the data of snapshots")
             }
-            _ => self.is_terminating().then_some("it was being deleted"),
+            _ if self.is_terminating() => Some("it was being deleted"),
+            _ => None,
         }
     }
 
-    /// Returns the outcome for this object and its reason, given the object with its name in the cluster.
+    /// Returns the outcome for this object and its reason, given the object with its name in the
+    /// cluster.
     pub fn compare(&self, present: Option<&Value>) -> (Outcome, &'static str) {
-        let content = |object: &StoredObject| {
-            let mut content = object.for_creation();
-            content["metadata"] = content["metadata"]["labels"].take();
-            remove(&mut content, "", &["apiVersion", "kind", "status"]);
-            (content, self.dns_settings(&object.object))
-        };
         match present {
             None if self.is_terminating() => {
                 (Outcome::Restored, "it was being deleted, but still existed")
@@ -250,12 +259,7 @@ impl StoredObject {
                 Outcome::Restored,
                 "a controller had created it without its settings",
             ),
-            Some(present)
-                if content(&Self {
-                    resource: String::new(),
-                    object: present.clone(),
-                }) == content(self) =>
-            {
+            Some(present) if self.has_same_content(present) => {
                 (Outcome::Kept, "it exists, with the same content")
             }
             Some(_) => (
@@ -265,21 +269,46 @@ impl StoredObject {
         }
     }
 
-    /// Returns the annotations that configure the cluster DNS in a state of this object, if it is the Service for that.
+    /// Returns whether `present` equals this object, apart from its status and what the cluster
+    /// assigns. Of the metadata, only labels and DNS settings count.
+    fn has_same_content(&self, present: &Value) -> bool {
+        let present = Self {
+            resource: String::new(),
+            object: present.clone(),
+        };
+        present.comparable_content() == self.comparable_content()
+            && self.dns_settings(&present.object) == self.dns_settings(&self.object)
+    }
+
+    fn comparable_content(&self) -> Value {
+        let mut content = self.for_creation();
+        content["metadata"] = content["metadata"]["labels"].take();
+        remove(&mut content, "", &["apiVersion", "kind", "status"]);
+        content
+    }
+
+    /// Returns the annotations of `state`, a version of this object, that configure the cluster
+    /// DNS. The result is empty unless this object is the Service `kube-dns`.
     fn dns_settings(&self, state: &Value) -> BTreeMap<&'static str, Value> {
         let is_dns = self.is_core(Service::KIND)
             && (self.namespace(), self.name()) == ("kube-system", "kube-dns");
-        let setting =
-            |key: &'static str| Some((key, state["metadata"]["annotations"].get(key)?.clone()));
-        ["orlop.dev/hosts", "orlop.dev/stub-domains"]
-            .into_iter()
-            .filter(|_| is_dns)
-            .filter_map(setting)
-            .collect()
+        let mut settings = BTreeMap::new();
+        if !is_dns {
+            return settings;
+        }
+
+        for key in ["orlop.dev/hosts", "orlop.dev/stub-domains"] {
+            if let Some(value) = state["metadata"]["annotations"].get(key) {
+                settings.insert(key, value.clone());
+            }
+        }
+        settings
     }
 
-    /// Returns the merge patch that gives the ServiceAccount `default` or the Service `kube-dns` its settings, if it is as
-    /// a controller creates it.
+    /// Returns the merge patch that restores the settings of the ServiceAccount `default` or the
+    /// Service `kube-dns`, which controllers create on their own.
+    ///
+    /// Returns `None` for other objects, and if the `present` object already has settings.
     pub fn completion_of(&self, present: &Value) -> Option<Value> {
         let annotations = self.dns_settings(&self.object);
         if !annotations.is_empty() && self.dns_settings(present).is_empty() {
@@ -288,6 +317,7 @@ impl StoredObject {
                 json!({"metadata": {"resourceVersion": version, "annotations": annotations}}),
             );
         }
+
         const SETTINGS: [&str; 5] = [
             "/imagePullSecrets",
             "/secrets",
@@ -301,33 +331,40 @@ impl StoredObject {
                 .any(|pointer| account.pointer(pointer).is_some())
         };
         let is_default = self.is_core(ServiceAccount::KIND) && self.name() == "default";
-        (is_default && has_settings(&self.object) && !has_settings(present)).then(|| {
-            let mut patch = self.object.clone();
-            let metadata = &self.object["metadata"];
-            patch["metadata"] = json!({
-                "resourceVersion": present["metadata"]["resourceVersion"],
-                "labels": metadata["labels"],
-                "annotations": metadata["annotations"],
-            });
-            patch
-        })
+        if !is_default || !has_settings(&self.object) || has_settings(present) {
+            return None;
+        }
+
+        let mut patch = self.object.clone();
+        let metadata = &self.object["metadata"];
+        patch["metadata"] = json!({
+            "resourceVersion": present["metadata"]["resourceVersion"],
+            "labels": metadata["labels"],
+            "annotations": metadata["annotations"],
+        });
+        Some(patch)
     }
 
-    /// Returns the object without what the cluster has assigned to it, and with the state in its status.
+    /// Returns the object as a restore creates it: without the fields that the cluster assigns, and
+    /// with the parts of its status that no controller can calculate again.
     pub fn for_creation(&self) -> Value {
         let mut object = self.object.clone();
         remove(&mut object, "/metadata", &GENERATED_METADATA);
         remove(&mut object, "", &["status"]);
         // The status of an Image says which nodes have its blobs, so only a push may write it.
-        if let Some(status) = status::restored(&self.object).filter(|_| !self.is_image()) {
+        if !self.is_image()
+            && let Some(status) = status::restored(&self.object)
+        {
             object["status"] = status;
             if self.is_app() {
                 app::reset_rollout(&mut object["status"]);
             }
         }
+
         if !self.owners().is_empty() {
             object["metadata"]["annotations"][OWNERS_PENDING] = json!("true");
         }
+
         match self.kind() {
             (Service::API_VERSION, Service::KIND) if object["spec"]["clusterIP"] != "None" => {
                 remove(&mut object, "/spec", &["clusterIP", "clusterIPs"]);
@@ -372,21 +409,28 @@ impl StoredObject {
         object
     }
 
-    /// Returns its owner references with the present UIDs, given those by the previous UIDs. Owners that do not exist
-    /// are left out: the garbage collector would delete the object.
+    /// Returns the owner references of the object with the present UIDs. `uids` maps UIDs in the
+    /// backup to present UIDs.
+    ///
+    /// Owners that do not exist are left out, because the garbage collector would delete the
+    /// object.
     pub fn owner_references(&self, uids: &BTreeMap<String, String>) -> Vec<Value> {
-        let update = |owner: &Value| {
-            let mut owner = owner.clone();
-            owner["uid"] = json!(uids.get(owner["uid"].as_str()?)?);
-            Some(owner)
-        };
-        self.owners().iter().filter_map(update).collect()
+        let mut references = Vec::new();
+        for owner in self.owners() {
+            let Some(uid) = owner["uid"].as_str().and_then(|uid| uids.get(uid)) else {
+                continue;
+            };
+            let mut reference = owner.clone();
+            reference["uid"] = json!(uid);
+            references.push(reference);
+        }
+        references
     }
 
     /// Returns whether it is the claim of a generic ephemeral volume.
     fn is_ephemeral(&self) -> bool {
-        // A StatefulSet that is scaled down makes a pod the owner of its claim, but a claim is named after its pod only
-        // if it is ephemeral.
+        // A StatefulSet that is scaled down makes a pod the owner of its claim, but a claim is
+        // named after its pod only if it is ephemeral.
         let is_named_after = |owner: &Value| {
             owner["name"]
                 .as_str()
@@ -399,9 +443,12 @@ impl StoredObject {
 
     /// Returns its first owner, the first owner of that, and so on.
     fn ancestors<'a>(&self, by_uid: &BTreeMap<&str, &'a Self>) -> impl Iterator<Item = &'a Self> {
-        let owner = |it: &Self| by_uid.get(it.owners().first()?["uid"].as_str()?).copied();
-        // Owners can form a cycle.
-        std::iter::successors(owner(self), move |it| owner(it)).take(16)
+        let owner = |object: &Self| {
+            by_uid
+                .get(object.owners().first()?["uid"].as_str()?)
+                .copied()
+        };
+        std::iter::successors(owner(self), move |object| owner(object)).take(MAX_OWNER_DEPTH)
     }
 
     fn kind(&self) -> (&str, &str) {

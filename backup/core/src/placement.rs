@@ -9,71 +9,78 @@ use api_typed::object::Object as _;
 use api_typed::storage;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 
-/// Annotation of a PersistentVolume while it is restored: the node that was chosen. All volumes get it before the first is
-/// assigned, so that a repeated command keeps them together.
+/// Annotation of a PersistentVolume while it is restored: the node that was chosen. All volumes get
+/// it before the first is assigned, so that a repeated command keeps them together.
 pub const RESTORING_TO: &str = "backup.orlop.dev/restoring-to";
 
 /// Returns a ready node for each volume of a lost node, by the names of the volumes.
 ///
-/// The volumes that a namespace has had on one node stay together: pods may need them at once, also pods that do not exist
-/// now. Those that were apart stay apart if there is room, because they may be replicas.
+/// The volumes of a namespace that shared a node stay together, because a present or future pod may
+/// need all of them. Volumes that were on different nodes stay apart if there is room, because they
+/// may be replicas of each other.
 pub fn choose(
     volumes: &[PersistentVolume],
     nodes: &[Node],
     is_lost: &dyn Fn(&str) -> bool,
 ) -> BTreeMap<String, String> {
     let mut groups = BTreeMap::<_, Vec<&PersistentVolume>>::new();
-    for (volume, node) in volumes.iter().filter_map(|it| Some((it, node_of(it)?))) {
+    for volume in volumes {
+        let Some(node) = node_of(volume) else {
+            continue;
+        };
         let namespace = storage::claim_key(volume).map(|key| key.namespace);
         groups
             .entry((node.to_owned(), namespace))
             .or_default()
             .push(volume);
     }
-    let mut occupied = BTreeSet::from_iter(groups.keys().cloned());
-    let mut lost = Vec::from_iter(groups.into_iter().filter(|((node, _), _)| is_lost(node)));
-    lost.sort_by_key(|(_, group)| Reverse(size(group)));
+    let mut occupied: BTreeSet<_> = groups.keys().cloned().collect();
 
-    let room_of = |node: &Node| i128::from(Space::of(node).map_or(0, |it| it.available_bytes));
-    let mut ready = Vec::from_iter(
-        nodes
-            .iter()
-            .filter(|it| is_node_ready(it))
-            .map(|it| (it, room_of(it))),
-    );
+    // Place the largest groups first, while the nodes have the most room.
+    let mut lost: Vec<_> = groups
+        .into_iter()
+        .filter(|((node, _), _)| is_lost(node))
+        .collect();
+    lost.sort_by_key(|(_, group)| Reverse(total_capacity(group)));
+
+    let mut ready_nodes = Vec::new();
+    for node in nodes.iter().filter(|node| is_node_ready(node)) {
+        let available_bytes = Space::of(node).map_or(0, |space| space.available_bytes);
+        ready_nodes.push((node, i128::from(available_bytes)));
+    }
+
     let mut chosen = BTreeMap::new();
     for ((_, namespace), group) in lost {
-        let best = ready.iter_mut().max_by_key(|(node, room)| {
+        let best = ready_nodes.iter_mut().max_by_key(|(node, room)| {
             let was_chosen = group
                 .iter()
-                .any(|it| it.annotation(RESTORING_TO) == Some(node.name()));
+                .any(|volume| volume.annotation(RESTORING_TO) == Some(node.name()));
             let is_apart = !occupied.contains(&(node.name().to_owned(), namespace.clone()));
+            // The criteria are in the order of their importance.
             (
                 was_chosen,
                 taints(node).is_empty(),
-                *room >= size(&group),
+                *room >= total_capacity(&group),
                 is_apart,
                 *room,
             )
         });
         let Some((node, room)) = best else { break };
 
-        *room -= size(&group);
+        *room -= total_capacity(&group);
         occupied.insert((node.name().to_owned(), namespace));
-        chosen.extend(
-            group
-                .iter()
-                .map(|it| (it.name().to_owned(), node.name().to_owned())),
-        );
+        for volume in group {
+            chosen.insert(volume.name().to_owned(), node.name().to_owned());
+        }
     }
     chosen
 }
 
 /// Returns the space that volumes take when they are full.
-fn size(volumes: &[&PersistentVolume]) -> i128 {
+fn total_capacity(volumes: &[&PersistentVolume]) -> i128 {
     volumes
         .iter()
-        .map(|it| i128::from(storage::capacity_bytes(it)))
+        .map(|volume| i128::from(storage::capacity_bytes(volume)))
         .sum()
 }
 
@@ -84,7 +91,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the new nodes of volumes `NAME NAMESPACE NODE BYTES CHOSEN`. The node x has 100 bytes, and y 90.
+    /// Returns the new nodes of volumes `NAME NAMESPACE NODE BYTES CHOSEN`. The node x has 100
+    /// bytes, and y 90.
     fn check(volumes: &[&str]) -> String {
         let volume = |text: &&str| -> PersistentVolume {
             let words = Vec::from_iter(text.split(' '));

@@ -9,13 +9,13 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 /// Result for an object or a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
-    /// It is not restored, on purpose.
+    /// The subject is deliberately not restored.
     LeftOut,
-    /// The cluster has it.
+    /// The subject exists in the cluster, and stays as it is.
     Kept,
-    /// It comes from the backup.
+    /// The subject is restored from the backup.
     Restored,
-    /// It must be restored, but is not.
+    /// The subject should be restored, but cannot be.
     Failed,
 }
 
@@ -81,14 +81,18 @@ impl Subject {
         }
     }
 
-    /// Returns the subject for the data of a volume. `claim` is `NAMESPACE/NAME`, or the volume's name if it has none.
+    /// Returns the subject for the data of a volume. `claim` is `NAMESPACE/NAME`, or the volume's
+    /// name if it has none.
     pub fn data(volume: &str, claim: &str) -> Self {
+        let claim_object = if claim.contains('/') {
+            Some(Object::with_key(PersistentVolumeClaim::KIND, claim))
+        } else {
+            None
+        };
         Self {
             name: format!("volume {volume} of {claim}"),
             object: Object::new(PersistentVolume::KIND, "", volume),
-            claim: claim
-                .contains('/')
-                .then(|| Object::with_key(PersistentVolumeClaim::KIND, claim)),
+            claim: claim_object,
         }
     }
 
@@ -111,7 +115,7 @@ impl Subject {
 // === impl Report ===
 
 impl Report {
-    /// Records an outcome, instead of an earlier one for the same subject.
+    /// Records the outcome for a subject, and replaces any earlier outcome.
     pub fn set(&mut self, subject: Subject, outcome: Outcome, reason: impl Into<String>) {
         self.entries.insert(
             subject.name.clone(),
@@ -169,12 +173,12 @@ impl Report {
             warnings: self.warnings.clone(),
             ..Plan::default()
         };
-        for Entry {
-            subject,
-            outcome,
-            reason,
-        } in self.by_outcome()
-        {
+        for entry in self.by_outcome() {
+            let Entry {
+                subject,
+                outcome,
+                reason,
+            } = entry;
             let mut message = format!("{} {}", outcome.text(true), subject.name);
             if !reason.is_empty() {
                 message.push_str(&format!(": {reason}"));
@@ -182,6 +186,7 @@ impl Report {
             plan.steps
                 .push(Step::new(outcome.action(), subject.object.clone(), message));
 
+            // Restoring a volume stops its pods, and replaces its present data.
             if let (Outcome::Restored, Some(claim)) = (outcome, &subject.claim) {
                 let impact = Impact::new(claim, &format!("it is restored {reason}"));
                 plan.interruptions.push(impact.clone());
@@ -191,7 +196,7 @@ impl Report {
         plan
     }
 
-    /// Returns the number of entries with each outcome, as text.
+    /// Returns the number of entries with each outcome: `restored 3, kept 1, left out 0, failed 0`.
     pub fn totals(&self, is_plan: bool) -> String {
         let total = |outcome: Outcome| {
             let count = self

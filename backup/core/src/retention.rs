@@ -1,7 +1,11 @@
-//! Decides which backups can be deleted. Times can only keep more of them: see [`keep_periods`].
+//! Decides which backups can be deleted.
 //!
-//! All lists of backups are in the order of their creation (see [`crate::catalog::next_position`]), and results refer to
-//! them by their index.
+//! [`decide`] makes a first [`Verdict`] for each backup without looking at times. [`keep_periods`]
+//! and [`keep_images`] can then only keep more backups. A wrong clock therefore never expires the
+//! newest backups, or the last intact data of a volume.
+//!
+//! All lists of backups are in the order of their creation (see [`crate::catalog::next_position`]),
+//! and results refer to them by their index.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
@@ -13,7 +17,8 @@ use serde::{Deserialize, Serialize};
 use crate::image::newest_intact;
 use crate::manifest::{ClusterId, ImageBackup, Manifest, VolumeBackup};
 
-/// Backups of a cluster that stay. One stays if any field says so. Periods are in UTC, and count only if they have a backup.
+/// Policy that selects the backups to keep. A backup stays if any field selects it. Periods are in
+/// UTC, and count only if they contain a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retention {
     /// Number of the newest backups.
@@ -31,18 +36,18 @@ pub struct Retention {
 /// Decision about one backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It stays, because it is not known to belong to the cluster.
+    /// The backup stays, because it is not known to belong to the cluster.
     OtherCluster,
-    /// It stays, because the [`Retention`] asks for it.
+    /// The backup stays, because the [`Retention`] selects it.
     Recent,
-    /// It stays, because no newer backup has intact data of these claims or images.
+    /// The backup stays, because no newer backup has intact data of these claims or images.
     LastData(Vec<String>),
-    /// It is deleted.
+    /// The backup is deleted.
     Expired,
 }
 
-/// Decides about each backup, if a cluster keeps its newest `keep` ones. `is_intact` returns whether the repository has all
-/// data of a volume.
+/// Returns a verdict for each backup, given that `cluster` keeps its newest `keep` backups.
+/// `is_intact` returns whether the repository contains all data of a volume.
 pub fn decide(
     backups: &[&Manifest],
     cluster: &ClusterId,
@@ -50,48 +55,53 @@ pub fn decide(
     mut is_intact: impl FnMut(&str, &VolumeBackup) -> bool,
 ) -> Vec<Verdict> {
     let mut verdicts = vec![Verdict::OtherCluster; backups.len()];
+    // Names of the volumes whose data is intact in a newer backup.
     let mut covered = BTreeSet::new();
-    let own = backups
+    let cluster_backups = backups
         .iter()
         .enumerate()
         .rev()
         .filter(|(_, backup)| backup.is_of(cluster));
-    for (newer, (index, backup)) in own.enumerate() {
-        let mut last = Vec::new();
+    for (newer_count, (index, backup)) in cluster_backups.enumerate() {
+        let mut last_data_claims = Vec::new();
         for (name, data) in &backup.volumes {
             if covered.contains(name) || backup.ephemeral.contains(name) {
                 continue;
             }
             // Data that fails the check stays too: the storage may have failed only for a moment.
-            last.push(data.claim.clone());
+            last_data_claims.push(data.claim.clone());
             if is_intact(name, data) {
                 covered.insert(name);
             }
         }
-        verdicts[index] = if newer < keep.get() {
+
+        verdicts[index] = if newer_count < keep.get() {
             Verdict::Recent
-        } else if last.is_empty() {
+        } else if last_data_claims.is_empty() {
             Verdict::Expired
         } else {
-            Verdict::LastData(last)
+            Verdict::LastData(last_data_claims)
         };
     }
     verdicts
 }
 
-/// Changes the `verdicts` of [`decide`], so that the backups of the hours, days, weeks and months of `retention` stay.
+/// Changes the `verdicts` of [`decide`], so that the backups of the hours, days, weeks and months
+/// of `retention` stay.
 ///
-/// Periods are counted in the order of creation, and never compared with the present. So a clock that was wrong for a
-/// while takes the place of one period of each kind, and a pause of the backups expires nothing.
+/// Periods are counted in the order of creation, and never compared with the present. So a clock
+/// that was wrong for a while takes the place of one period of each kind, and a pause of the
+/// backups expires nothing.
 pub fn keep_periods(times: &[Timestamp], retention: Retention, verdicts: &mut [Verdict]) {
-    let own = times
+    let cluster_backups = times
         .iter()
         .zip(verdicts)
         .rev()
         .filter(|(_, verdict)| **verdict != Verdict::OtherCluster);
     let mut newest = None;
-    let mut kept: [BTreeSet<(i16, i16)>; 3] = Default::default();
-    for (time, verdict) in own {
+    // The days, weeks and months whose last backup was found, each as its year and its number.
+    let mut kept_periods: [BTreeSet<(i16, i16)>; 3] = Default::default();
+    for (time, verdict) in cluster_backups {
         let hours = newest
             .get_or_insert(*time)
             .duration_since(*time)
@@ -106,8 +116,10 @@ pub fn keep_periods(times: &[Timestamp], retention: Retention, verdicts: &mut [V
             (retention.weekly, (week.year(), i16::from(week.week()))),
             (retention.monthly, (date.year(), i16::from(date.month()))),
         ];
-        for (kept, (count, period)) in kept.iter_mut().zip(periods) {
-            stays |= kept.len() < count && kept.insert(period);
+        for (covered, (limit, period)) in kept_periods.iter_mut().zip(periods) {
+            if covered.len() < limit && covered.insert(period) {
+                stays = true;
+            }
         }
 
         if stays {
@@ -116,36 +128,32 @@ pub fn keep_periods(times: &[Timestamp], retention: Retention, verdicts: &mut [V
     }
 }
 
-/// Returns descriptions of what the deletion of the `selected` backups loses: the last backup of a cluster, and the newest
-/// intact data of each volume of a cluster.
+/// Returns descriptions of what the deletion of the `selected` backups loses: the last backup of a
+/// cluster, and the newest intact data of each volume of a cluster.
 pub fn losses(
     backups: &[&Manifest],
     selected: &BTreeSet<usize>,
     mut is_intact: impl FnMut(&str, &VolumeBackup) -> bool,
 ) -> Vec<String> {
-    let clusters: BTreeSet<_> = selected
-        .iter()
-        .filter_map(|it| backups.get(*it))
-        .map(|it| &it.cluster)
-        .collect();
     let mut losses = Vec::new();
-    for cluster in clusters {
-        let own = || {
+    for cluster in affected_clusters(backups, selected) {
+        let cluster_backups = || {
             backups
                 .iter()
                 .enumerate()
                 .rev()
                 .filter(|(_, backup)| backup.cluster == *cluster)
         };
-        let remaining: Vec<_> = own()
+        let remaining: Vec<_> = cluster_backups()
             .filter(|(index, _)| !selected.contains(index))
-            .map(|(_, it)| it)
+            .map(|(_, backup)| backup)
             .collect();
         if remaining.is_empty() {
             losses.push(format!("the last backup of cluster {}", cluster.short()));
         }
+
         let mut seen = BTreeSet::new();
-        for (_, backup) in own() {
+        for (_, backup) in cluster_backups() {
             for (name, data) in &backup.volumes {
                 if seen.contains(name) || backup.ephemeral.contains(name) || !is_intact(name, data)
                 {
@@ -153,8 +161,8 @@ pub fn losses(
                 }
                 seen.insert(name);
                 // The newest remaining backup of the volume is the one that a restore uses.
-                let next = remaining.iter().find_map(|it| it.volumes.get(name));
-                if next.is_none_or(|it| it.tree != data.tree) {
+                let next = remaining.iter().find_map(|backup| backup.volumes.get(name));
+                if next.is_none_or(|next| next.tree != data.tree) {
                     losses.push(format!("the newest data of {}", data.claim));
                 }
             }
@@ -163,7 +171,20 @@ pub fn losses(
     losses
 }
 
-/// Changes the `verdicts` of [`decide`], so that the last intact data of each image of the cluster stays.
+/// Returns the clusters that created the `selected` backups.
+fn affected_clusters<'a>(
+    backups: &[&'a Manifest],
+    selected: &BTreeSet<usize>,
+) -> BTreeSet<&'a ClusterId> {
+    selected
+        .iter()
+        .filter_map(|index| backups.get(*index))
+        .map(|backup| &backup.cluster)
+        .collect()
+}
+
+/// Changes the `verdicts` of [`decide`], so that the last intact data of each image of the cluster
+/// stays.
 pub fn keep_images(
     backups: &[&Manifest],
     cluster: &ClusterId,
@@ -187,17 +208,12 @@ pub fn image_losses(
     selected: &BTreeSet<usize>,
     mut is_intact: impl FnMut(&str, &ImageBackup) -> bool,
 ) -> Vec<String> {
-    let clusters: BTreeSet<_> = selected
-        .iter()
-        .filter_map(|it| backups.get(*it))
-        .map(|it| &it.cluster)
-        .collect();
     let mut losses = Vec::new();
-    for cluster in clusters {
+    for cluster in affected_clusters(backups, selected) {
         for (name, newest) in newest_intact(backups, cluster, &mut is_intact) {
             let tree = |index: usize| Some(&backups.get(index)?.images.get(name)?.tree);
             let mut remaining = (0..backups.len())
-                .filter(|it| !selected.contains(it) && backups[*it].is_of(cluster));
+                .filter(|index| !selected.contains(index) && backups[*index].is_of(cluster));
             if !remaining.any(|index| tree(index) == tree(newest)) {
                 losses.push(format!("the newest data of image {name}"));
             }
@@ -206,21 +222,15 @@ pub fn image_losses(
     losses
 }
 
-/// Returns the trees of the snapshots of volumes and images that these backups need. They must be all backups of all
-/// clusters, and no backup may be running.
+/// Returns the trees of the snapshots of volumes and images that these backups need. They must be
+/// all backups of all clusters, and no backup may be running.
 pub fn needed_trees<'a>(backups: &[&'a Manifest]) -> BTreeSet<&'a str> {
-    let volumes = backups
-        .iter()
-        .flat_map(|backup| backup.volumes.values())
-        .map(|data| data.tree.as_str());
-    volumes
-        .chain(
-            backups
-                .iter()
-                .flat_map(|backup| backup.images.values())
-                .map(|data| data.tree.as_str()),
-        )
-        .collect()
+    let mut trees = BTreeSet::new();
+    for backup in backups {
+        trees.extend(backup.volumes.values().map(|data| data.tree.as_str()));
+        trees.extend(backup.images.values().map(|data| data.tree.as_str()));
+    }
+    trees
 }
 
 // === impl Retention ===
@@ -305,7 +315,8 @@ mod tests {
         );
     }
 
-    /// Checks which backups stay. Each is a word with its UTC time, after `+` if it stays and `-` if it expires.
+    /// Checks which backups stay. Each is a word with its UTC time, after `+` if it stays and `-`
+    /// if it expires.
     fn check_periods([hours, daily, weekly, monthly]: [usize; 4], backups: &str) {
         let time = |word: &str| {
             format!("{}:00:00Z", &word[1..])

@@ -1,4 +1,4 @@
-//! Selects the volumes of a backup, and those that must be read at the same time.
+//! Selects the volumes of a backup, and groups the volumes that must be read at the same time.
 
 use std::collections::BTreeSet;
 
@@ -37,8 +37,8 @@ pub fn ephemeral(claims: &[PersistentVolumeClaim]) -> BTreeSet<String> {
         .collect()
 }
 
-/// Returns the local volumes to back up. File systems that a pod uses together are in one group, so that for example a
-/// database and its log match.
+/// Returns the local volumes to back up. File systems that a pod uses together are in one group, so
+/// that for example a database and its log match.
 pub fn groups<'a>(
     volumes: &'a [PersistentVolume],
     claims: &[PersistentVolumeClaim],
@@ -46,20 +46,25 @@ pub fn groups<'a>(
 ) -> Vec<Group<'a>> {
     let excluded: BTreeSet<_> = claims
         .iter()
-        .filter(|it| is_excluded(it))
+        .filter(|claim| is_excluded(claim))
         .filter_map(storage::volume_name)
         .collect();
-    let selected = volumes
-        .iter()
-        .filter(|it| !excluded.contains(it.name()) && !is_being_deleted(it));
-    let mut groups: Vec<_> = selected
-        .filter_map(|volume| {
-            Some(Group {
-                node: node_of(volume)?,
+
+    // Start with one group for each volume.
+    let mut groups = Vec::new();
+    for volume in volumes {
+        if excluded.contains(volume.name()) || is_being_deleted(volume) {
+            continue;
+        }
+        if let Some(node) = node_of(volume) {
+            groups.push(Group {
+                node,
                 volumes: vec![volume],
-            })
-        })
-        .collect();
+            });
+        }
+    }
+
+    // Merge the groups whose file systems the same pod uses.
     for pod in pods {
         let keys: BTreeSet<ObjectKey> = storage::pod_claim_keys(pod).collect();
         let node = node_name(pod);
@@ -71,11 +76,13 @@ pub fn groups<'a>(
             let used = groups.extract_if(.., |group| {
                 Some(group.node) == node && group.volumes.iter().any(is_used)
             });
-            let merged = used.reduce(|a, b| Group {
-                node: a.node,
-                volumes: [a.volumes, b.volumes].concat(),
+            let merged = used.reduce(|mut merged, group| {
+                merged.volumes.extend(group.volumes);
+                merged
             });
-            groups.extend(merged);
+            if let Some(merged) = merged {
+                groups.push(merged);
+            }
         }
     }
     groups
@@ -111,7 +118,7 @@ mod tests {
         let groups = groups(&volumes, &[from_value(claim).unwrap()], &pods);
         let names: Vec<BTreeSet<_>> = groups
             .iter()
-            .map(|it| it.volumes.iter().map(|it| it.name()).collect())
+            .map(|group| group.volumes.iter().map(|volume| volume.name()).collect())
             .collect();
         assert_eq!(names, [["alone"].into(), ["a", "b", "c"].into()]);
     }

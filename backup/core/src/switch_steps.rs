@@ -1,7 +1,12 @@
-//! Decides the order of the steps by which a volume gets another file, and keeps its previous one.
+//! Decides the order of the steps that switch a volume to another file.
 //!
-//! The name of the kept file is chosen before the first step, and a node never renames a file to a name that exists. So each
-//! step follows from the files, and no repetition takes the restored data for the previous one.
+//! A switch involves three files. Pods use the *present* file, which has the name of the volume.
+//! The *incoming* file holds the data that replaces it. The *kept* file is the present file after
+//! it was set aside, so that the user can undo the switch.
+//!
+//! The name of the kept file is chosen before the first step, and a node never renames a file to a
+//! name that exists. The next step therefore follows from which files exist, and a repeated command
+//! never mistakes the restored data for the previous data.
 
 /// Files that a node has of one volume.
 #[derive(Clone, Copy, Debug)]
@@ -19,16 +24,16 @@ pub struct SwitchState {
 pub enum Step {
     /// Writes the incoming file. Pods still run.
     Write,
-    /// Makes the present file the kept one.
+    /// Renames the present file to the kept file.
     SetAside,
     /// Gives the incoming file the name of the volume.
     Use,
-    /// None is left.
+    /// The switch is complete.
     Done,
 }
 
-/// Steps that need stopped pods. All volumes finish one before the next begins, so that old and new data are never
-/// usable at the same time.
+/// Steps that need stopped pods. All volumes finish a step before the next step begins, so that old
+/// and new data are never usable at the same time.
 pub const WITHOUT_PODS: [Step; 2] = [Step::SetAside, Step::Use];
 
 /// Returns the next step of a switch.

@@ -1,4 +1,10 @@
-//! Compares the files that nodes have of a volume with its backup, and decides which data a restore uses.
+//! Compares the files that nodes have of a volume with its backup, and decides which data a restore
+//! uses.
+//!
+//! A local volume is one *file* on a node. After a node was lost or a move was interrupted, several
+//! nodes can have a file of the same volume. The *target* is the node on which the volume is
+//! restored. Files and backups are compared by their [`Summary`]. If a file may hold data that a
+//! restore would lose, the user has to make a [`Choice`].
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
@@ -9,14 +15,15 @@ use jiff::Timestamp;
 pub struct Summary {
     /// Hash of their paths, sizes and modification times.
     pub digest: u64,
-    /// Latest modification time. It is from the clock of the pods, not of the host that has made the backup.
+    /// Latest modification time. It is from the clock of the pods, not of the host that has made
+    /// the backup.
     pub modified: Timestamp,
     /// Sum of their sizes.
     pub bytes: u64,
 }
 
-/// Age of some data, compared with other data of the same volume. Wrong clocks can reverse `Newer` and `Older`, so
-/// neither is a reason to delete anything.
+/// Age of some data, compared with other data of the same volume. Wrong clocks can reverse `Newer`
+/// and `Older`, so neither is a reason to delete anything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Age {
     /// All files have the same sizes and modification times.
@@ -38,7 +45,8 @@ pub struct FoundFile {
     pub summary: Option<Summary>,
 }
 
-/// Flags by which the user decides about files that differ from the backup. With both, the newer data is used.
+/// Flags by which the user decides about files that differ from the backup. With both, the newer
+/// data is used.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Choice {
     /// Whether to use the file.
@@ -101,14 +109,15 @@ pub enum FileAction {
 pub enum FileRefusal {
     /// A node has other data than the backup. The field describes its file.
     #[error(
-        "{0}. Use that file with --adopt, or the backup with --overwrite, after which `orlop volume recover` has \
-         the replaced file"
+        "{0}. Use that file with --adopt, or the backup with --overwrite, after which \
+         `orlop volume recover` has the replaced file"
     )]
     Differs(String),
     /// Another node has data that the file in use may lack.
     #[error(
-        "{description}. A restore does not replace a file that is in use; switch to the other file with `orlop volume \
-         move CLAIM --to-node {node} --adopt`, or leave the claim as it is with --skip-data"
+        "{description}. A restore does not replace a file that is in use; switch to the other file \
+         with `orlop volume move CLAIM --to-node {node} --adopt`, or leave the claim as it is with \
+         --skip-data"
     )]
     InUse {
         /// Node of the other file.
@@ -116,7 +125,8 @@ pub enum FileRefusal {
         /// Age of that file.
         description: String,
     },
-    /// The backup has no data, and another node has a different file than the expected one. The field describes it.
+    /// The backup has no data, and another node has a different file than the expected one. The
+    /// field describes it.
     #[error("{0}. Use the newest file with --adopt, or the present one with --overwrite")]
     DiffersWithoutBackup(String),
     /// Only another node than the expected one has data.
@@ -126,18 +136,25 @@ pub enum FileRefusal {
     OnlyOnNode(String),
     /// Nothing has data.
     #[error(
-        "its data is not in the backup; choose another one with --backup, or go on without it with --skip-data"
+        "its data is not in the backup; choose another one with --backup, or go on without it with \
+         --skip-data"
     )]
     NoData,
 }
 
 /// Returns the age of `data`, compared with `other`.
 pub fn compare(data: Option<Summary>, other: Option<Summary>) -> Age {
-    match data.zip(other) {
-        Some((data, other)) if data == other => Age::Same,
-        Some((data, other)) if data.modified > other.modified => Age::Newer,
-        Some((data, other)) if data.modified < other.modified => Age::Older,
-        _ => Age::Unknown,
+    let (Some(data), Some(other)) = (data, other) else {
+        return Age::Unknown;
+    };
+    if data == other {
+        Age::Same
+    } else if data.modified > other.modified {
+        Age::Newer
+    } else if data.modified < other.modified {
+        Age::Older
+    } else {
+        Age::Unknown
     }
 }
 
@@ -146,37 +163,51 @@ pub fn compare(data: Option<Summary>, other: Option<Summary>) -> Age {
 /// # Errors
 /// When there is no data, or when the user must choose between a file and the backup.
 pub fn decide(state: &VolumeState, choice: Choice) -> Result<FileAction, FileRefusal> {
-    let own = state.files.iter().find(|file| file.node == state.target);
-    // The last of several equal files wins, which is that of the target.
+    let target_file = state.files.iter().find(|file| file.node == state.target);
+    // `max_by_key` returns the last of equal elements, so appending the target's file lets it win a
+    // tie.
     let newest = state
         .files
         .iter()
-        .chain(own)
-        .max_by_key(|file| file.summary.map(|it| it.modified));
-    let backup = match (state.backup, own) {
-        (_, Some(own)) if state.assignment == Assignment::Bound => {
-            return decide_in_use(state, own, choice);
+        .chain(target_file)
+        .max_by_key(|file| file.summary.map(|summary| summary.modified));
+
+    let backup = match (state.backup, target_file) {
+        (_, Some(target_file)) if state.assignment == Assignment::Bound => {
+            return decide_in_use(state, target_file, choice);
         }
         (BackedUp::Data(summary), _) => Some(summary),
-        (BackedUp::Excluded, Some(own)) => return decide_among_files(own, newest, choice),
-        (BackedUp::Missing, Some(own)) if state.assignment == Assignment::Unbound => {
-            return decide_among_files(own, newest, choice);
+        (BackedUp::Excluded, Some(target_file)) => {
+            return decide_among_files(target_file, newest, choice);
+        }
+        (BackedUp::Missing, Some(target_file)) if state.assignment == Assignment::Unbound => {
+            return decide_among_files(target_file, newest, choice);
         }
         _ => return decide_without_backup(state.backup, newest, choice),
     };
+
+    // `--adopt` selects the newest file. Together with `--overwrite`, a newer backup wins.
     let age = |file: &FoundFile| compare(file.summary, backup);
-    if let Some(file) =
-        newest.filter(|file| choice.adopt && !(choice.overwrite && age(file) == Age::Older))
+    if choice.adopt
+        && let Some(file) = newest
     {
-        return Ok(FileAction::Use(file.clone()));
+        let prefers_backup = choice.overwrite && age(file) == Age::Older;
+        if !prefers_backup {
+            return Ok(FileAction::Use(file.clone()));
+        }
     }
+
+    // The target's file can make the upload unnecessary.
     let is_usable = |file: &&FoundFile| match age(file) {
         Age::Same => true,
         Age::Newer => state.assignment == Assignment::Unbound && !choice.overwrite,
         Age::Older | Age::Unknown => false,
     };
-    let usable = own.filter(is_usable);
+    let usable = target_file.filter(is_usable);
     let used = usable.map_or(backup, |file| file.summary);
+
+    // Without `--overwrite`, refuse to replace the target's file, or to ignore a file that may be
+    // newer. The newest file is checked first, so that the error describes it.
     let is_in_doubt = |file: &&FoundFile| {
         if file.node == state.target {
             usable.is_none()
@@ -184,16 +215,16 @@ pub fn decide(state: &VolumeState, choice: Choice) -> Result<FileAction, FileRef
             matches!(compare(file.summary, used), Age::Newer | Age::Unknown)
         }
     };
-    match (
-        newest.into_iter().chain(state.files).find(is_in_doubt),
-        usable,
-    ) {
-        (Some(file), _) if !choice.overwrite => {
-            Err(FileRefusal::Differs(file.describe(backup, "the backup")))
-        }
-        (_, Some(file)) => Ok(FileAction::Use(file.clone())),
-        (_, None) => Ok(FileAction::Upload {
-            replace: own.is_some(),
+    if !choice.overwrite
+        && let Some(file) = newest.into_iter().chain(state.files).find(is_in_doubt)
+    {
+        return Err(FileRefusal::Differs(file.describe(backup, "the backup")));
+    }
+
+    match usable {
+        Some(file) => Ok(FileAction::Use(file.clone())),
+        None => Ok(FileAction::Upload {
+            replace: target_file.is_some(),
         }),
     }
 }
@@ -201,28 +232,31 @@ pub fn decide(state: &VolumeState, choice: Choice) -> Result<FileAction, FileRef
 /// Keeps the file of a bound volume, unless another node may have writes that it lacks.
 fn decide_in_use(
     state: &VolumeState,
-    own: &FoundFile,
+    target_file: &FoundFile,
     choice: Choice,
 ) -> Result<FileAction, FileRefusal> {
+    // With `--overwrite` alone, the user has given up the files on other nodes.
+    if choice.wants_backup() {
+        return Ok(FileAction::Use(target_file.clone()));
+    }
+
     let backup = if let BackedUp::Data(summary) = state.backup {
         Some(summary)
     } else {
         None
     };
-    let are_others_given_up = choice.wants_backup();
-    for file in state
-        .files
-        .iter()
-        .filter(|file| file.node != own.node && !are_others_given_up)
-    {
+    for file in state.files {
+        if file.node == target_file.node {
+            continue;
+        }
         let description = match (
-            compare(file.summary, own.summary),
+            compare(file.summary, target_file.summary),
             compare(file.summary, backup),
         ) {
             (Age::Newer, _) | (Age::Unknown, Age::Newer | Age::Unknown) => {
-                file.describe(own.summary, "the one in use")
+                file.describe(target_file.summary, "the one in use")
             }
-            // A pod that starts on an outdated file makes it the newest one.
+            // A pod that starts on an outdated file makes that file the newest.
             (Age::Older, Age::Newer) if !choice.adopt => file.describe(backup, "the backup"),
             _ => continue,
         };
@@ -231,21 +265,22 @@ fn decide_in_use(
             description,
         });
     }
-    Ok(FileAction::Use(own.clone()))
+    Ok(FileAction::Use(target_file.clone()))
 }
 
-/// Chooses between the file of the target and the newest one, for a volume whose data is not in the backup.
+/// Chooses between the file of the target and the newest file, for a volume whose data is not in
+/// the backup.
 fn decide_among_files(
-    own: &FoundFile,
+    target_file: &FoundFile,
     newest: Option<&FoundFile>,
     choice: Choice,
 ) -> Result<FileAction, FileRefusal> {
-    match newest.filter(|file| file.node != own.node) {
+    match newest.filter(|file| file.node != target_file.node) {
         Some(file) if choice.adopt => Ok(FileAction::Use(file.clone())),
         Some(file) if !choice.overwrite => Err(FileRefusal::DiffersWithoutBackup(
-            file.describe(own.summary, "the present one"),
+            file.describe(target_file.summary, "the present one"),
         )),
-        _ => Ok(FileAction::Use(own.clone())),
+        _ => Ok(FileAction::Use(target_file.clone())),
     }
 }
 
@@ -287,7 +322,8 @@ impl Summary {
 // === impl FoundFile ===
 
 impl FoundFile {
-    /// Returns a sentence that says whether this file or `other`, which has this name, is newer.
+    /// Returns a sentence that compares the age of this file with `other`. The sentence calls the
+    /// other data `name`, for example "the backup".
     pub fn describe(&self, other: Option<Summary>, name: &str) -> String {
         let relation = match compare(self.summary, other) {
             Age::Same => format!("has the same files as {name}"),
@@ -296,10 +332,10 @@ impl FoundFile {
             Age::Unknown => format!("may be newer or older than {name}"),
         };
         let times = match (self.summary, other) {
-            (Some(own), Some(other)) if own != other => {
+            (Some(summary), Some(other)) if summary != other => {
                 format!(
                     " (last modified {:.0}, and {name} {:.0})",
-                    own.modified, other.modified
+                    summary.modified, other.modified
                 )
             }
             _ => String::new(),
@@ -322,7 +358,8 @@ mod tests {
         summary
     }
 
-    /// Decides for the target `a`. The backup is from second 5, and a file from second 0 cannot be listed.
+    /// Decides for the target `a`. The backup is from second 5, and a file from second 0 cannot be
+    /// listed.
     fn decision(
         backup: BackedUp,
         assignment: Assignment,

@@ -1,4 +1,5 @@
-//! Turns claims and Apps of a backup into copies that share no volume, hostname, port or permission with the originals.
+//! Turns claims and Apps of a backup into copies that share no volume, hostname, port or permission
+//! with the originals.
 
 use api::json::fields::entries;
 use api_typed::app::{App, AppSpec, Location, ObjectId, digest, refers_to, written_locations};
@@ -14,8 +15,8 @@ use super::{Selection, pod_spec_pointer};
 use crate::claim::RESTORED_FROM;
 use crate::namespace::{StoredObject, remove};
 
-/// API groups whose objects are copied. Those of others, such as routes and custom resources, can name hosts or storage
-/// of the original.
+/// API groups whose objects are copied. Objects of other groups, such as routes and custom
+/// resources, are left out because they can name hosts or storage of the original.
 const COPIED_GROUPS: [&str; 7] = [
     "",
     "apps",
@@ -36,21 +37,23 @@ const PUBLISHING_FIELDS: [&str; 7] = [
     "loadBalancerSourceRanges",
 ];
 
-/// Adds the Namespace. Another one gets only the labels of Pod Security: the others can open NetworkPolicies to it.
+/// Adds the Namespace. A Namespace with a new name keeps only the Pod Security labels, because
+/// other labels can match NetworkPolicies that were meant for the original.
 pub(super) fn add_namespace(selection: &mut Selection, stored: &StoredObject) {
     let mut namespace = stored.clone();
     if selection.namespace != selection.source_namespace {
         let labels = entries(&stored.object["metadata"]["labels"]);
         let labels: Value = labels
             .filter(|(key, _)| key.starts_with("pod-security."))
-            .map(|(key, it)| (key, it.clone()))
+            .map(|(key, value)| (key, value.clone()))
             .collect();
         namespace.object["metadata"] = json!({"name": selection.namespace, "labels": labels});
     }
     selection.objects.push(namespace);
 }
 
-/// Adds a claim with its volume. Under another `name` or in another namespace, it gets a volume of its own.
+/// Adds a claim with its volume. Under another `name` or in another namespace, it gets a volume of
+/// its own.
 pub(super) fn add_claim(
     selection: &mut Selection,
     claim: &StoredObject,
@@ -58,20 +61,21 @@ pub(super) fn add_claim(
     name: &str,
 ) {
     if selection.namespace == selection.source_namespace && name == claim.name() {
-        selection
-            .objects
-            .extend(volume.into_iter().chain([claim]).cloned());
+        if let Some(volume) = volume {
+            selection.objects.push(volume.clone());
+        }
+        selection.objects.push(claim.clone());
         return;
     }
 
     let mut copy = selection.copy_of(claim);
     if name != claim.name() {
-        // It belongs to no App or StatefulSet, which would delete it with their own claims.
+        // Without labels, no App or StatefulSet deletes the copy together with its own claims.
         copy.object["metadata"]["name"] = json!(name);
         remove(&mut copy.object, "/metadata", &["labels"]);
     }
 
-    // A repeated command finds the file of an interrupted one by this name.
+    // The name is deterministic, so that a repeated command finds the file of an interrupted run.
     let source = claim.text("/spec/volumeName");
     let volume_name = format!(
         "pvc-{}",
@@ -86,7 +90,7 @@ pub(super) fn add_claim(
     selection.objects.push(copy);
 
     // The copy of any other PersistentVolume would be the same storage.
-    if let Some(volume) = volume.filter(|it| it.text("/spec/csi/driver") == DRIVER) {
+    if let Some(volume) = volume.filter(|volume| volume.text("/spec/csi/driver") == DRIVER) {
         let mut copy = selection.copy_of(volume);
         copy.object["metadata"]["name"] = json!(volume_name);
         copy.object["spec"]["csi"]["volumeHandle"] = json!(volume_name);
@@ -96,28 +100,30 @@ pub(super) fn add_claim(
     }
 }
 
-/// Adds a new App with the content `spec`, and those of the `stored` objects that it needs and does not create.
+/// Adds a new App with the content `spec`, and the `stored` objects that the App needs but does not
+/// create.
 pub(super) fn add_app(
     selection: &mut Selection,
     name: &str,
     mut spec: AppSpec,
     stored: &[&StoredObject],
 ) -> Result<(), serde_json::Error> {
-    let services = stored.iter().filter(|it| it.is_core(Service::KIND));
-    selection.services = services.map(|it| it.name().to_owned()).collect();
+    let services = stored.iter().filter(|object| object.is_core(Service::KIND));
+    selection.services = services.map(|service| service.name().to_owned()).collect();
 
-    let mut users = spec.objects.clone();
+    let mut referrers = spec.objects.clone();
     // ServiceAccounts are first, because they name pull secrets.
     for kind in [ServiceAccount::KIND, Secret::KIND, ConfigMap::KIND] {
-        for object in stored.iter().filter(|it| it.is_core(kind)) {
+        for object in stored.iter().filter(|object| object.is_core(kind)) {
             let name = object.name();
             let is_needed = (kind == ServiceAccount::KIND && name == "default")
-                || (kind == Secret::KIND && spec.secrets.iter().any(|it| it == name))
-                || users.iter().any(|it| {
-                    refers_to(&it["spec"], name) || refers_to(&it["imagePullSecrets"], name)
+                || (kind == Secret::KIND && spec.secrets.iter().any(|secret| secret == name))
+                || referrers.iter().any(|referrer| {
+                    refers_to(&referrer["spec"], name)
+                        || refers_to(&referrer["imagePullSecrets"], name)
                 });
             if is_needed && spec.entry(&ObjectId::of(&object.object)).is_none() {
-                users.push(object.object.clone());
+                referrers.push(object.object.clone());
                 let mut copy = selection.copy_of(object);
                 selection.rename_in_secret(&mut copy)?;
                 selection.objects.push(copy);
@@ -125,8 +131,9 @@ pub(super) fn add_app(
         }
     }
 
+    // Copy the images that the App mentions anywhere.
     let content = json!(spec.objects).to_string();
-    for image in stored.iter().filter(|it| it.is_image()) {
+    for image in stored.iter().filter(|object| object.is_image()) {
         let repository = format!(
             "{HOST}/{}/{}",
             image.namespace(),
@@ -137,6 +144,7 @@ pub(super) fn add_app(
         }
     }
 
+    // Remove what the copy must not share with the original, and tell the user about each change.
     spec.objects.retain_mut(|entry| {
         let id = ObjectId::of(entry);
         let is_copied =
@@ -155,12 +163,13 @@ pub(super) fn add_app(
         is_copied
     });
     selection.warnings.push(
-        "the copy has the Secrets of the original, and can reach whatever they name, such as a mail server or a database \
-         elsewhere. Its one-shot services run again"
+        "the copy has the Secrets of the original, and can reach whatever they name, such as a \
+         mail server or a database elsewhere. Its one-shot services run again"
             .to_owned(),
     );
 
-    // The annotations of the original are left out: with them, the next deployment would take its hostnames.
+    // The annotations of the original are left out: with them, the next deployment would take its
+    // hostnames.
     let mut object = json!(App::new(
         name,
         AppSpec {
@@ -179,13 +188,15 @@ pub(super) fn add_app(
     Ok(())
 }
 
-/// Removes from an entry of an App what only the original may have. Returns what that means if the entry has changed.
+/// Removes the settings that only the original may have from an entry of an App. Returns the end of
+/// the warning to show if this changed the entry.
 fn isolate(entry: &mut Value) -> &'static str {
     let id = ObjectId::of(entry);
     if id.is_claim() {
         remove(entry, "/spec", &["volumeName", "selector"]);
         return "has a volume of its own";
     }
+
     if id.is("", Service::KIND) {
         if entry["spec"]["type"] == "LoadBalancer" || entry["spec"]["type"] == "NodePort" {
             remove(entry, "/spec", &["type"]);
@@ -199,7 +210,9 @@ fn isolate(entry: &mut Value) -> &'static str {
             "/metadata/annotations",
             &["external-dns.alpha.kubernetes.io/hostname"],
         );
-        items_mut(entry, "/spec/ports").for_each(|port| remove(port, "", &["nodePort"]));
+        for port in items_mut(entry, "/spec/ports") {
+            remove(port, "", &["nodePort"]);
+        }
         return "is not published; reach it with `orlop port-forward`";
     }
 
@@ -211,21 +224,26 @@ fn isolate(entry: &mut Value) -> &'static str {
         entry["spec"]["suspend"] = json!(true);
         return "is suspended";
     }
-    "has no ports on its node, and empty directories in place of the node's paths and NFS exports that it writes to"
+    "has no ports on its node, and empty directories in place of the node's paths and NFS exports \
+     that it writes to"
 }
 
+/// Removes the host ports from a pod spec, and replaces the locations that the pod writes to, other
+/// than claims, with empty directories.
 fn isolate_pod(pod: &mut Value) {
     remove(pod, "", &["hostNetwork"]);
     for list in ["/containers", "/initContainers"] {
         let ports = items_mut(pod, list).flat_map(|container| items_mut(container, "/ports"));
-        ports.for_each(|port| remove(port, "", &["hostPort", "hostIP"]));
+        for port in ports {
+            remove(port, "", &["hostPort", "hostIP"]);
+        }
     }
 
     let written = written_locations(&json!({"spec": pod}));
     for volume in items_mut(pod, "/volumes") {
-        if Location::of(volume)
-            .is_some_and(|it| written.contains(&it) && !matches!(it, Location::Claim(_)))
-        {
+        if Location::of(volume).is_some_and(|location| {
+            written.contains(&location) && !matches!(location, Location::Claim(_))
+        }) {
             *volume = json!({"name": volume["name"], "emptyDir": {}});
         }
     }
@@ -258,7 +276,8 @@ impl Selection {
         copy
     }
 
-    /// Makes all references to the namespace of the original refer to that of the copy.
+    /// Rewrites all references to the original's namespace, so that they refer to the copy's
+    /// namespace.
     fn rename(&self, value: &mut Value) {
         match value {
             Value::String(text) => *text = self.renamed(text),
@@ -277,7 +296,8 @@ impl Selection {
         }
     }
 
-    /// Renames in the data of an object, if it is a Secret: the address of a database is often there.
+    /// Rewrites the references in the data of a Secret, which often contains the address of a
+    /// database. Other objects stay unchanged.
     fn rename_in_secret(&self, copy: &mut StoredObject) -> Result<(), serde_json::Error> {
         if !copy.is_core(Secret::KIND) {
             return Ok(());
@@ -291,6 +311,20 @@ impl Selection {
         }
         copy.object["data"] = json!(data);
         Ok(())
+    }
+
+    /// Returns `host` without the source namespace, if it is the short DNS name of a Service or of
+    /// one of its pods. For example, `db-0.db.shop` yields `db-0.db`.
+    fn strip_source_namespace<'a>(&self, host: &'a str) -> Option<&'a str> {
+        let prefix = host
+            .strip_suffix(self.source_namespace.as_str())?
+            .strip_suffix('.')?;
+        let service = prefix.rsplit('.').next()?;
+        if self.services.iter().any(|name| name == service) {
+            Some(prefix)
+        } else {
+            None
+        }
     }
 
     /// Returns a text with the names of the copy's images, Services and ServiceAccounts.
@@ -307,16 +341,15 @@ impl Selection {
             return format!("system:serviceaccounts:{to}");
         }
 
-        // `db.shop` reaches the original too. Only the name of a Service tells it from a public name.
-        let is_separator = |it: char| !it.is_ascii_alphanumeric() && it != '-' && it != '.';
+        // A short name such as `db.shop` reaches the original too. It could also be a public
+        // domain, so it is rewritten only if `db` is a known Service.
+        let is_separator = |character: char| {
+            !character.is_ascii_alphanumeric() && character != '-' && character != '.'
+        };
         let mut renamed = String::new();
         for part in text.split_inclusive(is_separator) {
             let host = part.trim_end_matches(is_separator);
-            let prefix = host
-                .strip_suffix(from.as_str())
-                .and_then(|it| it.strip_suffix('.'));
-            let service = prefix.and_then(|it| it.rsplit('.').next());
-            match prefix.filter(|_| self.services.iter().any(|it| Some(it.as_str()) == service)) {
+            match self.strip_source_namespace(host) {
                 Some(prefix) => renamed.push_str(&format!("{prefix}.{to}{}", &part[host.len()..])),
                 None => renamed.push_str(part),
             }

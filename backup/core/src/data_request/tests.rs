@@ -111,7 +111,7 @@ fn selected(
     stored: Value,
     present: Option<Value>,
 ) -> Result<Selection, SelectError> {
-    let present: Option<App> = present.map(|it| from_value(it).unwrap());
+    let present: Option<App> = present.map(|app| from_value(app).unwrap());
     select(
         request,
         (&backup(stored), &manifests("a db=1")[0]),
@@ -188,7 +188,8 @@ fn copy_of_an_app_has_nothing_of_the_original() {
         ["settings", "db", "web", "test", "data-db-0"]
     );
 
-    let text = Value::from_iter(selection.objects.iter().map(|it| it.object.clone())).to_string();
+    let text =
+        Value::from_iter(selection.objects.iter().map(|stored| stored.object.clone())).to_string();
     for word in [
         "shop",
         "production",

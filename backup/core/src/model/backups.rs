@@ -19,8 +19,8 @@ impl World {
         }
         let index = catalog::newest(&self.manifests(), wanted).map_err(|_| Stop::Refused)?;
         let chosen = &self.backups[index];
-        let is_later = |it: &Backup| {
-            it.manifest.cluster == chosen.manifest.cluster && it.number > chosen.number
+        let is_later = |backup: &Backup| {
+            backup.manifest.cluster == chosen.manifest.cluster && backup.number > chosen.number
         };
         require(
             !self.backups.iter().any(is_later),
@@ -35,10 +35,12 @@ impl World {
             ..Manifest::default()
         };
         for (claim, volume) in self.objects.clone() {
-            let Some(data) = self
-                .live_data(claim)
-                .filter(|_| volume.moving_from.is_none())
-            else {
+            let readable_data = if volume.moving_from.is_some() {
+                None
+            } else {
+                self.live_data(claim)
+            };
+            let Some(data) = readable_data else {
                 manifest.add_failure(
                     &volume.id.to_string(),
                     "it cannot be read",
@@ -71,8 +73,10 @@ impl World {
             self.last_good
                 .insert((self.cluster.clone(), name.clone()), data.tree.clone());
         }
-        let position =
-            catalog::next_position(self.backups.last().map(|it| it.position), self.clock);
+        let position = catalog::next_position(
+            self.backups.last().map(|backup| backup.position),
+            self.clock,
+        );
         let number = self.next_number();
         self.backups.push(Backup {
             number,
@@ -82,9 +86,9 @@ impl World {
         });
         // The order of equal positions is undefined.
         self.backups
-            .sort_by_key(|it| (it.position, u64::MAX - it.number));
+            .sort_by_key(|backup| (backup.position, u64::MAX - backup.number));
         let pruned = self.prune(keep);
-        let is_kept = self.backups.iter().any(|it| it.number == number);
+        let is_kept = self.backups.iter().any(|backup| backup.number == number);
         require(
             is_kept,
             Stop::Violation("retention has deleted the backup that was just made"),
@@ -138,13 +142,14 @@ impl World {
         Ok(())
     }
 
-    /// Checks that each backup has its data, and that the newest backup of each volume has its last good data.
+    /// Checks that each backup has its data, and that the newest backup of each volume has its last
+    /// good data.
     pub fn check_backups(&self) -> Outcome {
         let mut trees = self
             .backups
             .iter()
-            .flat_map(|it| it.manifest.volumes.values())
-            .map(|it| &it.tree);
+            .flat_map(|backup| backup.manifest.volumes.values())
+            .map(|data| &data.tree);
         require(
             trees.all(|tree| self.snapshots.contains_key(tree)),
             Stop::Violation("a backup lacks its data"),
@@ -153,9 +158,11 @@ impl World {
             let own = self
                 .backups
                 .iter()
-                .filter(|it| it.manifest.cluster == *cluster);
+                .filter(|backup| backup.manifest.cluster == *cluster);
             let newest = own
-                .filter_map(|it| Some((it.number, &it.manifest.volumes.get(volume)?.tree)))
+                .filter_map(|backup| {
+                    Some((backup.number, &backup.manifest.volumes.get(volume)?.tree))
+                })
                 .max();
             let is_kept = newest.is_some_and(|(_, found)| found == tree);
             require(

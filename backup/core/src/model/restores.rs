@@ -119,7 +119,7 @@ impl World {
         for (&claim, &stored) in &self.backups[index].objects {
             let present = self.objects.get(claim).copied();
             let object = claim_object(claim, &stored);
-            let present_object = present.map(|it| claim_object(claim, &it));
+            let present_object = present.map(|volume| claim_object(claim, &volume));
             let state = ClaimState {
                 stored: &object,
                 present: present_object.as_ref(),
@@ -180,7 +180,7 @@ impl World {
         let before = Vec::from_iter(plans.iter().map(|plan| self.live_data(plan.claim)));
         let number = self.next_number();
         if let Err(stop) = self.switch(plans, number) {
-            // Claims whose data is that of the backup anyway do not count.
+            // Claims that have the same data as the backup do not count.
             let differing = || {
                 plans
                     .iter()
@@ -266,7 +266,7 @@ impl World {
                 Start::Copy => {}
                 Start::Replace => [Name::Renamed, Name::Usable]
                     .into_iter()
-                    .try_for_each(|it| self.set_aside(to, id, it))?,
+                    .try_for_each(|file| self.set_aside(to, id, file))?,
                 Start::Adopt => self.make_usable(to, id)?,
             }
             self.set_aside(volume.node, id, Name::Renamed)?;
@@ -359,7 +359,7 @@ impl World {
             volume.node
         };
         require(!self.lost_nodes.contains(target), Stop::Refused)?;
-        let moving_from = present.and_then(|it| it.moving_from);
+        let moving_from = present.and_then(|volume| volume.moving_from);
         require(
             moving_from.is_none_or(|from| self.any_file(from, volume.id).is_none()),
             Stop::Refused,

@@ -128,10 +128,10 @@ impl World {
 
     /// Returns a file, if its node can be reached.
     pub fn file(&self, node: &'static str, volume: VolumeId, name: Name) -> Option<Data> {
-        self.files
-            .get(&(node, volume, name))
-            .copied()
-            .filter(|_| !self.lost_nodes.contains(node))
+        if self.lost_nodes.contains(node) {
+            return None;
+        }
+        self.files.get(&(node, volume, name)).copied()
     }
 
     /// Returns the data that the pods of a claim see.

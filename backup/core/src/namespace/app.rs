@@ -10,39 +10,43 @@ use serde_json::{Value, json};
 use super::StoredObject;
 use crate::report::Report;
 
-/// Removes from the status of an App what describes the pods at the time of the backup. The deadlines of a rollout, and
-/// its observation, start again: they would include the time since the backup.
+/// Removes from the status of an App what describes the pods at the time of the backup. The
+/// deadlines of a rollout, and its observation, start again: they would include the time since the
+/// backup.
 pub(super) fn reset_rollout(status: &mut Value) {
     let Value::Object(fields) = status else {
         return;
     };
     fields.retain(|name, _| !matches!(name.as_str(), "workloads" | "conditions"));
-    let restart = |part: &mut Value| {
-        if let Some(part) = part
-            .as_object_mut()
-            .filter(|it| it.get("phase") == Some(&json!(Phase::Observing)))
-        {
-            part.insert("phase".to_owned(), json!(Phase::Progressing));
-            part.remove("readyAt");
+
+    if let Some(Value::Array(revisions)) = fields.get_mut("revisions") {
+        for revision in revisions {
+            restart_observation(revision);
         }
-    };
-    fields
-        .get_mut("revisions")
-        .and_then(Value::as_array_mut)
-        .into_iter()
-        .flatten()
-        .for_each(restart);
-    restart(status);
+    }
+    restart_observation(status);
 }
 
-/// Makes the deadlines of an unfinished rollout or rollback count from `now`, in an App that is about to be created.
+/// Moves a status or a revision from the phase `Observing` back to `Progressing`.
+fn restart_observation(part: &mut Value) {
+    if let Value::Object(fields) = part
+        && fields.get("phase") == Some(&json!(Phase::Observing))
+    {
+        fields.insert("phase".to_owned(), json!(Phase::Progressing));
+        fields.remove("readyAt");
+    }
+}
+
+/// Makes the deadlines of an unfinished rollout or rollback count from `now`, in an App that is
+/// about to be created.
 pub fn restart_deadlines(app: &mut Value, now: Timestamp) {
     let revisions = app
         .pointer_mut("/status/revisions")
         .and_then(Value::as_array_mut);
-    let Some(last) = revisions.and_then(|all| all.last_mut()) else {
+    let Some(last) = revisions.and_then(|revisions| revisions.last_mut()) else {
         return;
     };
+
     for (phase, field) in [
         (Phase::Progressing, "startedAt"),
         (Phase::RollingBack, "failedAt"),
@@ -55,27 +59,37 @@ pub fn restart_deadlines(app: &mut Value, now: Timestamp) {
 
 /// Returns the objects that an App owns, also through other objects.
 pub fn owned_by<'a>(app: &StoredObject, objects: &'a [StoredObject]) -> Vec<&'a StoredObject> {
-    let all = || {
+    let namespaced_objects = || {
         objects
             .iter()
-            .filter(|it| it.namespace() == app.namespace())
+            .filter(|object| object.namespace() == app.namespace())
     };
-    let by_uid: BTreeMap<_, _> = all().map(|it| (it.uid(), it)).collect();
-    all()
-        .filter(|it| it.ancestors(&by_uid).any(|owner| owner.uid() == app.uid()))
+    let by_uid: BTreeMap<_, _> = namespaced_objects()
+        .map(|object| (object.uid(), object))
+        .collect();
+    namespaced_objects()
+        .filter(|object| {
+            object
+                .ancestors(&by_uid)
+                .any(|owner| owner.uid() == app.uid())
+        })
         .collect()
 }
 
-/// Returns whether the App in the cluster has another spec or other runs than that in the backup. Its objects must
-/// not come back then: it may have pruned them, and a Job that was running may have completed.
+/// Returns whether the spec or the Job runs of an App changed since the backup.
+///
+/// The objects of such an App must not be restored: the App may have pruned them, and a Job that
+/// was running may have completed.
 pub fn has_moved_on(app: &StoredObject, present: &Value) -> bool {
     ["/spec", "/status/jobs"]
         .iter()
         .any(|part| present.pointer(part) != app.object.pointer(part))
 }
 
-/// Returns an object of an App that was not restored. Its controller would take a missing Job for a failed one, and could
-/// not apply a missing revision, so the App must wait for it.
+/// Returns the name of an object that belongs to an App, and whose restore failed.
+///
+/// The App must not be created without that object. Its controller would treat a missing Job as
+/// failed, and could not apply a missing revision.
 pub fn failed_part(
     app: &StoredObject,
     objects: &[&StoredObject],
@@ -85,10 +99,12 @@ pub fn failed_part(
     if app.uid().is_empty() {
         return report.failures().next().map(|(name, _)| name.to_owned());
     }
-    let own = objects
-        .iter()
-        .filter(|it| it.object["metadata"]["labels"][APP_LABEL] == app.name() && !it.is_app());
-    own.map(|it| it.display_name())
+
+    let parts = objects.iter().filter(|object| {
+        object.object["metadata"]["labels"][APP_LABEL] == app.name() && !object.is_app()
+    });
+    parts
+        .map(|object| object.display_name())
         .find(|name| report.failures().any(|(failed, _)| failed == name))
 }
 
@@ -132,7 +148,7 @@ mod tests {
         let names = |objects: &[&StoredObject]| {
             objects
                 .iter()
-                .map(|it| it.name())
+                .map(|object| object.name())
                 .collect::<Vec<_>>()
                 .join(" ")
         };

@@ -6,25 +6,27 @@ use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use serde_json::{Value, json};
 
-/// Returns the status with which an object is restored; `None` if it gets that of a new object.
+/// Returns the status with which an object is restored, or `None` if it starts with an empty
+/// status.
 pub(super) fn restored(object: &Value) -> Option<Value> {
     let status = object["status"].as_object()?;
     let api_version = object["apiVersion"].as_str()?;
-    let only = |fields: &[&str]| {
-        let mut kept = status.clone();
-        kept.retain(|name, _| fields.contains(&name.as_str()));
-        Value::Object(kept)
+    let keep_fields = |fields: &[&str]| {
+        let mut kept_status = status.clone();
+        kept_status.retain(|name, _| fields.contains(&name.as_str()));
+        Value::Object(kept_status)
     };
+
     match (api_version, object["kind"].as_str()?) {
         (StatefulSet::API_VERSION, StatefulSet::KIND) => {
-            Some(only(&["currentRevision", "collisionCount"]))
+            Some(keep_fields(&["currentRevision", "collisionCount"]))
         }
         (Deployment::API_VERSION, Deployment::KIND | DaemonSet::KIND) => {
-            Some(only(&["collisionCount"]))
+            Some(keep_fields(&["collisionCount"]))
         }
         (Job::API_VERSION, Job::KIND) if is_finished(object) => Some(object["status"].clone()),
         // The start time is not restored: the deadline would include the time since the backup.
-        (Job::API_VERSION, Job::KIND) => Some(only(&[
+        (Job::API_VERSION, Job::KIND) => Some(keep_fields(&[
             "succeeded",
             "failed",
             "completedIndexes",
@@ -32,11 +34,11 @@ pub(super) fn restored(object: &Value) -> Option<Value> {
             "conditions",
         ])),
         (CronJob::API_VERSION, CronJob::KIND) => {
-            let mut kept = only(&["lastScheduleTime", "lastSuccessfulTime"]);
+            let mut kept_status = keep_fields(&["lastScheduleTime", "lastSuccessfulTime"]);
             if let Some(time) = time_before_active_jobs(&object["status"]) {
-                kept["lastScheduleTime"] = json!(time);
+                kept_status["lastScheduleTime"] = json!(time);
             }
-            Some(kept)
+            Some(kept_status)
         }
         _ if is_custom(api_version) => Some(with_first_generation(object)),
         _ => None,
@@ -45,25 +47,33 @@ pub(super) fn restored(object: &Value) -> Option<Value> {
 
 fn is_finished(job: &Value) -> bool {
     let mut conditions = job["status"]["conditions"].as_array().into_iter().flatten();
-    conditions
-        .any(|it| it["status"] == "True" && (it["type"] == "Complete" || it["type"] == "Failed"))
+    conditions.any(|condition| {
+        condition["status"] == "True"
+            && (condition["type"] == "Complete" || condition["type"] == "Failed")
+    })
 }
 
-/// Returns the time just before the last run, if its Job is active. The references to active Jobs have previous UIDs.
-/// The controller adds a Job to them again if it was scheduled after the last time, and does not create it twice.
+/// Returns the time just before the last run of a CronJob, if the Job of that run is active.
+///
+/// The references to active Jobs cannot be restored, because they contain outdated UIDs. The
+/// controller lists a Job as active again, without creating it twice, if it was scheduled after
+/// `lastScheduleTime`.
 fn time_before_active_jobs(status: &Value) -> Option<Timestamp> {
     let last: Timestamp = status["lastScheduleTime"].as_str()?.parse().ok()?;
+    // The name of a Job ends with its scheduled time, in minutes since 1970.
     let suffix = format!("-{}", last.as_second() / 60);
     let mut names = status["active"]
         .as_array()?
         .iter()
         .filter_map(|job| job["name"].as_str());
-    last.checked_sub(SignedDuration::from_secs(1))
-        .ok()
-        .filter(|_| names.any(|name| name.ends_with(&suffix)))
+    if !names.any(|name| name.ends_with(&suffix)) {
+        return None;
+    }
+    last.checked_sub(SignedDuration::from_secs(1)).ok()
 }
 
-/// Returns whether a group is not one of Kubernetes, whose controllers derive the status from other objects.
+/// Returns whether an API group is not part of Kubernetes. The controllers of Kubernetes derive a
+/// status from other objects, but an operator may store state in it.
 fn is_custom(api_version: &str) -> bool {
     api_version
         .split_once('/')
@@ -72,23 +82,26 @@ fn is_custom(api_version: &str) -> bool {
 
 /// Returns the status for an object whose generation begins at 1 again.
 fn with_first_generation(object: &Value) -> Value {
-    let update = |part: &mut Value| {
-        if let Some(observed) = part
-            .get_mut("observedGeneration")
-            .filter(|it| it.is_number())
-        {
-            *observed = json!(u8::from(*observed == object["metadata"]["generation"]));
-        }
-    };
+    let generation = &object["metadata"]["generation"];
     let mut status = object["status"].clone();
-    update(&mut status);
+    reset_observed_generation(&mut status, generation);
+    if let Some(Value::Array(conditions)) = status.get_mut("conditions") {
+        for condition in conditions {
+            reset_observed_generation(condition, generation);
+        }
+    }
     status
-        .get_mut("conditions")
-        .and_then(Value::as_array_mut)
-        .into_iter()
-        .flatten()
-        .for_each(update);
-    status
+}
+
+/// Sets `observedGeneration` in a status or condition to 1 if it was up to date, and otherwise to
+/// 0.
+fn reset_observed_generation(part: &mut Value, generation: &Value) {
+    if let Some(observed) = part.get_mut("observedGeneration")
+        && observed.is_number()
+    {
+        let was_up_to_date = *observed == *generation;
+        *observed = json!(u8::from(was_up_to_date));
+    }
 }
 
 #[cfg(test)]
