@@ -4,17 +4,17 @@ use std::io::{self, Read};
 
 use bytes::{Buf as _, Bytes};
 
-/// Function that returns the next chunk. An empty one marks the end.
-type Next = Box<dyn FnMut() -> io::Result<Bytes> + Send>;
+/// Function that returns the next chunk. An empty chunk marks the end of the data.
+type NextChunk = Box<dyn FnMut() -> io::Result<Bytes> + Send>;
 
 struct ChunkReader {
-    next: Next,
+    next: NextChunk,
     buffer: Bytes,
     has_ended: bool,
 }
 
 /// Returns a reader of these chunks. `next` is not called before the first read.
-pub(crate) fn read_chunks(next: Next) -> Box<dyn Read + Send> {
+pub(crate) fn read_chunks(next: NextChunk) -> Box<dyn Read + Send> {
     Box::new(ChunkReader {
         next,
         buffer: Bytes::new(),
@@ -23,7 +23,8 @@ pub(crate) fn read_chunks(next: Next) -> Box<dyn Read + Send> {
 }
 
 impl Read for ChunkReader {
-    /// Fills all of `output` unless the data ends: rustic_core shrinks its buffer after each shorter read.
+    /// Fills all of `output` unless the data ends: rustic_core shrinks its buffer after each
+    /// shorter read.
     fn read(&mut self, output: &mut [u8]) -> io::Result<usize> {
         let mut filled = 0;
         while filled < output.len() && !self.has_ended {

@@ -26,17 +26,23 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::runtime::Handle;
+use tracing::debug;
 use transfer::{Content, PATH, PROTOCOL, VolumeId};
 
-/// Time after which a node that neither sends nor receives is given up. It includes a freeze, and the flush of a volume.
+/// Time after which a node that neither sends nor receives is given up. It includes a freeze, and
+/// the flush of a volume.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Time for which the API server may be unavailable while a command waits.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Time limit for the pods of a volume to stop.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// One direction of a connection to a node.
-struct Blocking<T>(T, Handle);
+/// Blocking adapter for one direction of a connection to a node.
+struct Blocking<T> {
+    stream: T,
+    runtime: Handle,
+}
 
 /// Running cluster.
 pub struct Cluster {
@@ -46,8 +52,8 @@ pub struct Cluster {
     pub(crate) report: fn(&str),
 }
 
-/// Returns the name and content of the file of a volume.
-pub(crate) fn id_of(volume: &PersistentVolume) -> VolumeId {
+/// Returns the name and the content type that identify the file of a volume on a node.
+pub(crate) fn volume_id(volume: &PersistentVolume) -> VolumeId {
     VolumeId {
         name: volume.name().to_owned(),
         content: if is_block(volume) {
@@ -58,9 +64,13 @@ pub(crate) fn id_of(volume: &PersistentVolume) -> VolumeId {
     }
 }
 
-/// Returns the name by which users know a volume: `NAMESPACE/CLAIM`, or its own if it has no claim.
-pub(crate) fn claim_of(volume: &PersistentVolume) -> String {
-    storage::claim_key(volume).map_or_else(|| volume.name().to_owned(), |key| key.to_string())
+/// Returns the name by which users know a volume: `NAMESPACE/CLAIM`, or the name of the
+/// PersistentVolume if it has no claim.
+pub(crate) fn claim_name(volume: &PersistentVolume) -> String {
+    match storage::claim_key(volume) {
+        Some(key) => key.to_string(),
+        None => volume.name().to_owned(),
+    }
 }
 
 /// Fails while a replicated volume changes its primary: neither node may have its file then.
@@ -68,7 +78,7 @@ pub(crate) fn require_no_takeover(volume: &PersistentVolume) -> Result<()> {
     ensure!(
         Record::of(volume).is_none_or(|record| record.takeover.is_none()),
         "{} is moving to the node of its replica; try again when that has finished",
-        claim_of(volume)
+        claim_name(volume)
     );
     Ok(())
 }
@@ -82,33 +92,42 @@ fn job_name(pod: &Pod) -> Option<&str> {
 /// Returns whether a Job has a retry left, or its policy ignores disruptions.
 fn replaces_disrupted_pod(job: &Job) -> bool {
     let Some(spec) = &job.spec else { return true };
-    let failed = job.status.as_ref().and_then(|it| it.failed).unwrap_or(0);
+    let failed = job
+        .status
+        .as_ref()
+        .and_then(|status| status.failed)
+        .unwrap_or(0);
     let rules = spec
         .pod_failure_policy
         .iter()
-        .flat_map(|it| &it.rules)
-        .filter(|it| it.action == "Ignore");
-    let mut ignored = rules.flat_map(|it| it.on_pod_conditions.iter().flatten());
+        .flat_map(|policy| &policy.rules)
+        .filter(|rule| rule.action == "Ignore");
+    let mut ignored_conditions = rules.flat_map(|rule| rule.on_pod_conditions.iter().flatten());
     spec.backoff_limit.is_none_or(|limit| failed < limit)
-        || ignored.any(|it| it.type_ == DISRUPTION_TARGET)
+        || ignored_conditions.any(|condition| condition.type_ == DISRUPTION_TARGET)
 }
 
 /// Repeats requests while the API server is unavailable, for example because it restarts.
 pub(crate) fn retry<T>(requests: &dyn Fn() -> Result<T>) -> Result<T> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
-        let result = requests();
-        let error = result
-            .as_ref()
-            .err()
-            .and_then(|it| it.downcast_ref::<ClientError>());
-        if !error.is_some_and(ClientError::is_transient) || Instant::now() >= deadline {
-            return result;
+        let error = match requests() {
+            Ok(value) => return Ok(value),
+            Err(error) => error,
+        };
+        let is_transient = error
+            .downcast_ref::<ClientError>()
+            .is_some_and(ClientError::is_transient);
+        if !is_transient || Instant::now() >= deadline {
+            return Err(error);
         }
-        std::thread::sleep(Duration::from_millis(500));
+
+        debug!(%error, "the API server is unavailable; retrying");
+        std::thread::sleep(RETRY_INTERVAL);
     }
 }
 
+/// Blocks on a read or write of a node's connection, for at most [`IDLE_TIMEOUT`].
 fn wait_for<T>(runtime: &Handle, operation: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let result = runtime.block_on(async { tokio::time::timeout(IDLE_TIMEOUT, operation).await });
     result
@@ -119,24 +138,25 @@ fn wait_for<T>(runtime: &Handle, operation: impl Future<Output = io::Result<T>>)
 
 impl<T: AsyncRead + Unpin> Read for Blocking<T> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        wait_for(&self.1, self.0.read(buffer))
+        wait_for(&self.runtime, self.stream.read(buffer))
     }
 }
 
 impl<T: AsyncWrite + Unpin> Write for Blocking<T> {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        wait_for(&self.1, self.0.write(data))
+        wait_for(&self.runtime, self.stream.write(data))
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        wait_for(&self.1, self.0.flush())
+        wait_for(&self.runtime, self.stream.flush())
     }
 }
 
 // === impl Cluster ===
 
 impl Cluster {
-    /// Returns the cluster of a client. `report` shows progress to the user. Must be called within a runtime.
+    /// Returns the cluster of a client. `report` shows progress to the user. Must be called within
+    /// a runtime.
     pub fn new(client: Client, report: fn(&str)) -> Self {
         Self {
             client,
@@ -150,9 +170,8 @@ impl Cluster {
     }
 
     pub(crate) fn list<K: TypedObject>(&self, namespace: Option<&str>) -> Result<Vec<K>> {
-        Ok(self
-            .block_on(self.client.list(namespace, &ListParams::all()))?
-            .items)
+        let list = self.block_on(self.client.list(namespace, &ListParams::all()))?;
+        Ok(list.items)
     }
 
     pub(crate) fn get<K: TypedObject>(
@@ -170,18 +189,15 @@ impl Cluster {
 
     /// Returns whether a node does not exist or is not ready.
     pub(crate) fn is_lost(&self, name: &str) -> Result<bool> {
-        Ok(!self
-            .get::<Node>(None, name)?
-            .is_some_and(|node| is_node_ready(&node)))
+        let node = self.get::<Node>(None, name)?;
+        Ok(node.is_none_or(|node| !is_node_ready(&node)))
     }
 
     /// Returns whether any pod is assigned to a node.
     pub(crate) fn has_pods_on(&self, node: &str) -> Result<bool> {
         let params = ListParams::all().fields(format!("spec.nodeName={node}"));
-        Ok(!self
-            .block_on(self.client.list::<Pod>(None, &params))?
-            .items
-            .is_empty())
+        let pods = self.block_on(self.client.list::<Pod>(None, &params))?;
+        Ok(!pods.items.is_empty())
     }
 
     /// Sends a merge patch.
@@ -191,15 +207,13 @@ impl Cluster {
         name: &str,
         body: Value,
     ) -> Result<()> {
-        self.block_on(self.client.patch::<K>(
-            namespace,
-            name,
-            &Patch::new(PatchType::Merge, body),
-        ))?;
+        let patch = Patch::new(PatchType::Merge, body);
+        self.block_on(self.client.patch::<K>(namespace, name, &patch))?;
         Ok(())
     }
 
-    /// Sends a strategic merge patch for the status of an object, unless it is gone or another one has its name by now.
+    /// Sends a strategic merge patch for the status of an object. It is not an error if the object
+    /// was deleted or recreated meanwhile.
     pub(crate) fn patch_status<K: TypedObject>(
         &self,
         object: &K,
@@ -207,12 +221,16 @@ impl Cluster {
     ) -> Result<(), ClientError> {
         let key = object.key();
         let patch = Patch::new(PatchType::Strategic, body).with_subresource("status");
-        match self.block_on(
-            self.client
-                .patch::<K>(key.namespace_opt(), &key.name, &patch),
-        ) {
-            Err(error) if !error.is_not_found() && !error.is_conflict() => Err(error),
-            _ => Ok(()),
+        let request = self
+            .client
+            .patch::<K>(key.namespace_opt(), &key.name, &patch);
+        match self.block_on(request) {
+            Ok(_) => Ok(()),
+            Err(error) if error.is_not_found() || error.is_conflict() => {
+                debug!(%error, %key, "the object was deleted or recreated; skipping its status");
+                Ok(())
+            }
+            Err(error) => Err(error),
         }
     }
 
@@ -235,8 +253,10 @@ impl Cluster {
     pub(crate) fn connect(&self, node: &str) -> Result<transfer::Client> {
         ensure!(
             cfg!(unix),
-            "cannot copy volumes on Windows, which cannot represent all names of their files; run this command on Linux or macOS"
+            "cannot copy volumes on Windows, which cannot represent all names of their files; run \
+             this command on Linux or macOS"
         );
+
         let connect = async {
             let mut request =
                 Client::new_request(Method::POST, &format!("/api/v1/nodes/{node}/proxy{PATH}"))?;
@@ -246,16 +266,24 @@ impl Cluster {
             request
                 .headers_mut()
                 .insert(header::UPGRADE, HeaderValue::from_static(PROTOCOL));
+
             let response = self.client.stream(request).await?;
             ensure!(
                 response.status() == StatusCode::SWITCHING_PROTOCOLS,
                 "the connection was not upgraded"
             );
+
             let (input, output) =
                 tokio::io::split(TokioIo::new(hyper::upgrade::on(response).await?));
             Ok(transfer::Client::new(
-                Blocking(input, Handle::current()),
-                Blocking(output, Handle::current()),
+                Blocking {
+                    stream: input,
+                    runtime: Handle::current(),
+                },
+                Blocking {
+                    stream: output,
+                    runtime: Handle::current(),
+                },
             ))
         };
         self.runtime
@@ -263,7 +291,8 @@ impl Cluster {
             .with_context(|| format!("cannot reach node {node}"))
     }
 
-    /// Assigns a volume to a node, unless the volume has changed since it was read, and sets [`MOVING_FROM`].
+    /// Assigns a volume to a node, unless the volume has changed since it was read, and sets
+    /// [`MOVING_FROM`].
     pub(crate) fn assign(
         &self,
         volume: &PersistentVolume,
@@ -275,6 +304,7 @@ impl Cluster {
             json!({"resourceVersion": volume.resource_version(), "annotations": annotations});
         let mut body = json!({"metadata": metadata});
         set_node(&mut body["spec"], node);
+
         let assigned = self.block_on(self.client.patch(
             None,
             volume.name(),
@@ -301,11 +331,8 @@ impl Cluster {
 
     /// Fails if a pod that uses a volume would not be created again after its deletion.
     pub(crate) fn require_controllers(&self, volume: &PersistentVolume) -> Result<()> {
-        for pod in self
-            .pods_using(volume)?
-            .iter()
-            .filter(|pod| !is_terminal(pod))
-        {
+        let pods = self.pods_using(volume)?;
+        for pod in pods.iter().filter(|pod| !is_terminal(pod)) {
             ensure!(
                 pod.controller().is_some(),
                 "pod {} has no controller that would recreate it; delete it first",
@@ -315,27 +342,35 @@ impl Cluster {
         Ok(())
     }
 
-    /// Deletes the pods that use a volume on other nodes than its own, unless that serves it to them.
-    pub(crate) fn delete_pods_elsewhere(&self, volume: &PersistentVolume, own: &str) -> Result<()> {
-        let export = Export::of(volume).filter(|export| export.node == own);
+    /// Deletes the pods that use a volume on nodes other than `volume_node`. Skips a node if all
+    /// its running pods mount the volume through an export of `volume_node`.
+    pub(crate) fn delete_pods_elsewhere(
+        &self,
+        volume: &PersistentVolume,
+        volume_node: &str,
+    ) -> Result<()> {
+        let export = Export::of(volume).filter(|export| export.node == volume_node);
         let mut pods = self.pods_using(volume)?;
-        pods.retain(|pod| {
-            !export
-                .as_ref()
-                .is_some_and(|export| export.pods.contains(pod.uid()))
-        });
+        if let Some(export) = &export {
+            pods.retain(|pod| !export.pods.contains(pod.uid()));
+        }
 
         let nodes: BTreeSet<_> = pods
             .iter()
             .filter(|pod| !is_terminal(pod))
             .filter_map(node_name)
             .collect();
-        for other in nodes.into_iter().filter(|node| *node != own) {
-            // A lost node cannot confirm that they have stopped.
+        for other_node in nodes.into_iter().filter(|node| *node != volume_node) {
+            // A lost node cannot confirm that its pods have stopped, so they are deleted at once.
+            let grace_period_seconds = if self.is_lost(other_node)? {
+                Some(0)
+            } else {
+                None
+            };
             self.delete_pods(
                 volume,
-                |node| node == Some(other),
-                self.is_lost(other)?.then_some(0),
+                |node| node == Some(other_node),
+                grace_period_seconds,
             )?;
         }
         Ok(())
@@ -358,7 +393,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Tells the Job of a pod that its end is no failure of the program. On a lost node, nothing else ends the pod.
+    /// Marks a pod as disrupted, so that its Job can tell the deletion from a failure of the
+    /// program. A pod on a lost node is also marked as failed, because its node cannot do that.
     fn mark_disrupted(&self, pod: &Pod, is_lost: bool) -> Result<()> {
         let message = "Its volume moves to another node";
         let condition = disruption_target(
@@ -380,13 +416,12 @@ impl Cluster {
     /// Returns the Jobs whose running pods use a volume.
     pub(crate) fn jobs_using(&self, volume: &PersistentVolume) -> Result<Vec<Job>> {
         let mut jobs = Vec::new();
-        for pod in self
-            .pods_using(volume)?
-            .iter()
-            .filter(|pod| phase(pod) == "Running")
-        {
+        let pods = self.pods_using(volume)?;
+        for pod in pods.iter().filter(|pod| phase(pod) == "Running") {
             let Some(name) = job_name(pod) else { continue };
-            jobs.extend(self.get::<Job>(Some(pod.namespace()), name)?);
+            if let Some(job) = self.get::<Job>(Some(pod.namespace()), name)? {
+                jobs.push(job);
+            }
         }
         Ok(jobs)
     }
@@ -396,28 +431,31 @@ impl Cluster {
         for job in self.jobs_using(volume)? {
             ensure!(
                 replaces_disrupted_pod(&job),
-                "job {} fails when its pod is stopped, because of its backoffLimit; delete it first",
+                "job {} fails when its pod is stopped, because of its backoffLimit; delete it \
+                 first",
                 job.name()
             );
         }
         Ok(())
     }
 
-    /// Deletes a pod, unless another one has its name by now.
+    /// Deletes a pod, but not a later pod with the same name.
     pub(crate) fn delete_pod(&self, pod: &Pod, grace_period_seconds: Option<i64>) -> Result<()> {
         let options = DeleteOptions {
             precondition: Precondition::same_uid(pod),
             grace_period_seconds,
             ..DeleteOptions::default()
         };
-        match self.block_on(
-            self.client
-                .delete::<Pod>(Some(pod.namespace()), pod.name(), &options),
-        ) {
+        let request = self
+            .client
+            .delete::<Pod>(Some(pod.namespace()), pod.name(), &options);
+        match self.block_on(request) {
+            // The pod is already gone.
             Err(error) if error.is_not_found() || error.is_conflict() => {}
             Err(error) => {
                 return Err(error).with_context(|| format!("cannot delete pod {}", pod.key()));
             }
+            // The request changed nothing, so there is nothing to report.
             Ok(()) if pod.is_terminating() && grace_period_seconds.is_none() => {}
             Ok(()) => (self.report)(&format!("deleted pod {}", pod.key())),
         }

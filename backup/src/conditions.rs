@@ -18,22 +18,21 @@ use crate::cluster::Cluster;
 /// When the API fails.
 pub fn set_conditions(cluster: &Cluster, outcome: Outcome) -> Result<()> {
     let volumes = cluster.list::<PersistentVolume>(None)?;
-    let local: BTreeSet<_> = volumes
+    let local_volumes: BTreeSet<_> = volumes
         .iter()
-        .filter(|it| node_of(it).is_some())
-        .map(|it| it.name())
+        .filter(|volume| node_of(volume).is_some())
+        .map(|volume| volume.name())
         .collect();
+    let is_local = |name: &str| local_volumes.contains(name);
+
     for claim in cluster.list::<PersistentVolumeClaim>(None)? {
-        let Some(condition) = after_backup(
-            &claim,
-            |name| local.contains(name),
-            outcome,
-            Timestamp::now(),
-        ) else {
+        let Some(condition) = after_backup(&claim, is_local, outcome, Timestamp::now()) else {
             continue;
         };
+
         let mut merged = serde_json::to_value(&condition)?;
-        // Null removes the previous time.
+        // Serialization omits a missing time, but the patch needs a null to remove the previous
+        // time.
         merged["lastProbeTime"] = json!(condition.last_probe_time);
         let body = json!({"metadata": {"uid": claim.uid()}, "status": {"conditions": [merged]}});
         cluster

@@ -1,4 +1,5 @@
-//! Creates a backup: reads the images, then the volumes group by group, and then writes the manifest.
+//! Creates a backup: reads the images, then the volumes group by group, and then writes the
+//! manifest.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -17,17 +18,19 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use parking_lot::Mutex;
+use tracing::{debug, error_span, warn};
 use transfer::Size;
 
 use crate::chunk_reader::read_chunks;
-use crate::cluster::{Cluster, MOVING_FROM, claim_of, id_of, require_no_takeover};
+use crate::cluster::{Cluster, MOVING_FROM, claim_name, require_no_takeover, volume_id};
 use crate::image_data;
 use crate::namespace_lock::locked_backups;
 use crate::registry::{ClusterRegistry, Registry};
 use crate::repository::{Archived, Backup, Files, REPAIR_ADVICE, Repository, Verifier};
 
-/// Maximum number of times that a group is listed. The first attempt succeeds if no pod writes, the second one unless a
-/// pod renames a directory and changes its files at the wrong moment.
+/// Maximum number of times that a group is listed. The first attempt succeeds if no pod writes. The
+/// second attempt succeeds unless a pod renames a directory and changes its files at the wrong
+/// moment.
 const MAX_ATTEMPTS: usize = 4;
 
 /// Connection to a node, which the readers of all files share.
@@ -46,12 +49,15 @@ pub struct CreateOptions {
     pub keep: Option<Retention>,
 }
 
-/// Backs up the local volumes of a cluster, and `state`, which is a backup file of its store from `time`, with the content
-/// of its `images`. If the storage refuses a write, frees the space of expired backups and of the attempt, and tries once
-/// more.
+/// Backs up the objects, images and local volumes of a cluster.
+///
+/// `state` is a backup file of the store that was made at `time`, and `images` are the images that
+/// it lists. If the storage refuses a write, this function frees the space of expired backups and
+/// of the failed attempt, and tries once more.
 ///
 /// # Errors
-/// When the repository or the API fails. Volumes and images that cannot be read are listed in the manifest instead.
+/// When the repository or the API fails. Volumes and images that cannot be read are listed in the
+/// manifest instead.
 pub fn create(
     cluster: &Cluster,
     identity: &ClusterId,
@@ -69,13 +75,8 @@ pub fn create(
         // Images are first: they must still have the content that `state` lists.
         for image in images {
             let registry: Arc<dyn Registry> = Arc::new(ClusterRegistry::new(cluster, &image.name));
-            let report = image_data::back_up(
-                &registry,
-                repository,
-                (image, time),
-                &mut manifest,
-                &earlier,
-            )?;
+            let report =
+                image_data::back_up(&registry, repository, image, time, &mut manifest, &earlier)?;
             (cluster.report)(&report);
         }
 
@@ -89,16 +90,22 @@ pub fn create(
         require_data(repository, &manifest)?;
         repository.write_backup(state.clone(), manifest, time)
     };
+
     repository.needed_by_restores = locked_backups(cluster)?;
     let backup = repository.write_or_free_space(identity, options.keep, attempt)?;
 
-    // A restore may have begun meanwhile. An error leaves the earlier list, because the backup is complete.
-    if let Ok(ids) = locked_backups(cluster) {
-        repository.needed_by_restores = ids;
+    // A restore may have begun meanwhile. An error leaves the earlier list, because the backup is
+    // complete.
+    match locked_backups(cluster) {
+        Ok(ids) => repository.needed_by_restores = ids,
+        Err(error) => {
+            warn!(%error, "cannot list unfinished restores; using the list from before the backup")
+        }
     }
     Ok(backup)
 }
 
+/// Writes all local volumes to the repository, and records each result in `manifest`.
 fn read_volumes(
     cluster: &Cluster,
     repository: &mut Repository,
@@ -110,7 +117,9 @@ fn read_volumes(
     let claims = cluster.list(None)?;
     manifest.ephemeral = ephemeral(&claims);
 
-    for group in groups(&volumes, &claims, &cluster.list(None)?) {
+    let pods = cluster.list(None)?;
+    for group in groups(&volumes, &claims, &pods) {
+        let _span = error_span!("backup", node = group.node).entered();
         let mut attempts = Vec::new();
         let read = read_group(cluster, repository, &group, freeze_timeout, &mut attempts);
         repository.check_writes()?;
@@ -118,32 +127,37 @@ fn read_volumes(
         match read {
             Ok(read) => {
                 for (index, (volume, data)) in group.volumes.iter().zip(read).enumerate() {
-                    let own = attempts.iter().skip(index).step_by(group.volumes.len());
-                    let added = human_size(own.map(Archived::added_bytes).sum());
+                    // Each attempt added one snapshot per volume, in the order of the group.
+                    let volume_attempts = attempts.iter().skip(index).step_by(group.volumes.len());
+                    let added = human_size(volume_attempts.map(Archived::added_bytes).sum());
                     (cluster.report)(&format!("backed up {}: {added} added", data.claim));
                     manifest.volumes.insert(volume.name().to_owned(), data);
                 }
             }
             Err(error) => {
                 for volume in &group.volumes {
-                    (cluster.report)(&format!("cannot back up {}: {error:#}", claim_of(volume)));
+                    (cluster.report)(&format!("cannot back up {}: {error:#}", claim_name(volume)));
                     manifest.add_failure(volume.name(), &format!("{error:#}"), earlier);
                 }
             }
         }
 
-        repository.delete_attempts(
-            &attempts,
-            &Vec::from_iter(manifest.volumes.values().map(|it| &*it.tree)),
-        )?;
+        let used_trees: Vec<_> = manifest
+            .volumes
+            .values()
+            .map(|data| data.tree.as_str())
+            .collect();
+        repository.delete_attempts(&attempts, &used_trees)?;
     }
 
+    // Warn about the claims whose data a backup cannot contain.
     for claim in claims.iter().filter(|claim| !is_excluded(claim)) {
         let volume = volumes
             .iter()
             .find(|volume| Some(volume.name()) == bound_volume_name(claim));
-        if volume.is_some_and(|it| node_of(it).is_none() && !manifest.ephemeral.contains(it.name()))
-        {
+        if volume.is_some_and(|volume| {
+            node_of(volume).is_none() && !manifest.ephemeral.contains(volume.name())
+        }) {
             (cluster.report)(&format!(
                 "warning: the data of {} is not in the backup: it is not a local volume",
                 claim.key()
@@ -155,15 +169,15 @@ fn read_volumes(
 
 /// Fails unless the repository has the data of all volumes and images that were read.
 fn require_data(repository: &mut Repository, manifest: &Manifest) -> Result<()> {
-    // A backup does not write data again that was in the index at its start.
+    // The backup skipped data that was in the index at its start, so check that this data still
+    // exists.
     repository.reload()?;
     let mut verifier = Verifier::new(repository)?;
 
-    for (name, data) in manifest
-        .volumes
-        .iter()
-        .filter(|(name, _)| !manifest.failed.contains_key(*name))
-    {
+    for (name, data) in &manifest.volumes {
+        if manifest.failed.contains_key(name) {
+            continue;
+        }
         verifier.volume(name, data).map_err(|error| {
             anyhow!(
                 "the repository lacks data of {}: {error:#}; {REPAIR_ADVICE}",
@@ -171,11 +185,11 @@ fn require_data(repository: &mut Repository, manifest: &Manifest) -> Result<()> 
             )
         })?;
     }
-    for (name, data) in manifest
-        .images
-        .iter()
-        .filter(|(name, _)| !manifest.failed_images.contains_key(*name))
-    {
+
+    for (name, data) in &manifest.images {
+        if manifest.failed_images.contains_key(name) {
+            continue;
+        }
         verifier.image(name, data).map_err(|error| {
             anyhow!("the repository lacks data of image {name}: {error:#}; {REPAIR_ADVICE}")
         })?;
@@ -183,8 +197,8 @@ fn require_data(repository: &mut Repository, manifest: &Manifest) -> Result<()> 
     Ok(())
 }
 
-/// Reads the volumes of a group until no file changes between its listing and its read. Each attempt reads only what
-/// the previous one lacks, and adds its snapshots to `attempts`.
+/// Reads the volumes of a group until no file changes between its listing and its read. Each
+/// attempt reads only what the previous attempt lacks, and adds its snapshots to `attempts`.
 fn read_group(
     cluster: &Cluster,
     repository: &mut Repository,
@@ -199,27 +213,25 @@ fn read_group(
     {
         bail!(
             "{} is being moved; finish or cancel `orlop volume move`",
-            claim_of(volume)
+            claim_name(volume)
         );
     }
-    group
-        .volumes
-        .iter()
-        .copied()
-        .try_for_each(require_no_takeover)?;
+    for volume in &group.volumes {
+        require_no_takeover(volume)?;
+    }
 
     let connection = Arc::new(Mutex::new(Connection {
         client: cluster.connect(group.node)?,
         error: None,
     }));
-    let ids: Vec<_> = group.volumes.iter().copied().map(id_of).collect();
-    for _ in 0..MAX_ATTEMPTS {
+    let ids: Vec<_> = group.volumes.iter().copied().map(volume_id).collect();
+    for attempt in 1..=MAX_ATTEMPTS {
         let listings = connection.lock().client.list(&ids, freeze_timeout)?;
         let time = Timestamp::now();
-        let mut read = Vec::new();
+        let mut backups = Vec::new();
         let mut is_complete = true;
         for (index, (volume, listing)) in group.volumes.iter().zip(listings).enumerate() {
-            let sizes = Vec::from_iter(listing.entries.iter().map(|it| it.size));
+            let sizes: Vec<_> = listing.entries.iter().map(|entry| entry.size).collect();
             let shared = connection.clone();
             let open = move |entry: usize| read_file(shared.clone(), index, entry, sizes[entry]);
 
@@ -227,7 +239,7 @@ fn read_group(
                 entries: listing.entries,
                 open: Box::new(open),
             };
-            let claim = claim_of(volume);
+            let claim = claim_name(volume);
             let archived = repository.write_volume(volume.name(), &claim, time, files)?;
             is_complete &= archived.is_complete;
 
@@ -237,7 +249,7 @@ fn read_group(
                 blocks_per_group,
                 inodes_per_group,
             } = listing.size;
-            read.push(VolumeBackup {
+            backups.push(VolumeBackup {
                 tree: archived.tree(),
                 time,
                 bytes,
@@ -247,12 +259,18 @@ fn read_group(
                 claim,
             });
             attempts.push(archived);
-            connection.lock().error.take().map_or(Ok(()), Err)?;
+            if let Some(error) = connection.lock().error.take() {
+                return Err(error.into());
+            }
         }
 
         if is_complete {
-            return Ok(read);
+            return Ok(backups);
         }
+        debug!(
+            attempt,
+            "files changed while they were read; the snapshot is incomplete"
+        );
         repository.reload()?;
     }
     bail!("files have changed during each of {MAX_ATTEMPTS} attempts; try again")
@@ -278,6 +296,7 @@ fn read_file(
                     received += data.len() as u64;
                     return Ok(data.into());
                 }
+                // The file changed since it was listed. The next attempt reads it.
                 Ok(None) => {}
                 Err(error) => connection.error = Some(error),
             }

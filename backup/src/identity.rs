@@ -1,6 +1,7 @@
 //! Determines the identity of a running cluster.
 //!
-//! Each restore of the store adds [`REVISION_BUMP`] to its revision, so the revision tells whether a cluster was restored.
+//! Each restore of the store adds [`REVISION_BUMP`] to its revision, so the revision tells whether
+//! a cluster was restored.
 
 use admin_types::restored_cluster::id_config_map;
 use anyhow::{Context as _, Result};
@@ -14,9 +15,9 @@ use crate::cluster::Cluster;
 
 const NAMESPACE: &str = "kube-system";
 
-/// Returns the identity of a cluster at a revision, as far as it can be known without its ConfigMap. That of a restored
-/// cluster is not unique, so no backup is ever written with it.
-fn derive(namespace: &Namespace, revision: u64) -> ClusterId {
+/// Returns the identity of a cluster at a revision, as far as it is known without the ConfigMap.
+/// For a restored cluster, the result is not unique, so no backup is ever written with it.
+fn derive_identity(namespace: &Namespace, revision: u64) -> ClusterId {
     let origin = namespace.uid().to_owned();
     let id = match revision / REVISION_BUMP {
         0 => origin.clone(),
@@ -26,16 +27,17 @@ fn derive(namespace: &Namespace, revision: u64) -> ClusterId {
 }
 
 impl Cluster {
-    /// Returns the identity of the cluster, for a backup. That of a restored cluster is the UID of a ConfigMap, which is
-    /// created unless it exists.
+    /// Returns the identity of the cluster, for a backup. The ID of a restored cluster is the UID
+    /// of a ConfigMap, which is created unless it exists.
     ///
     /// # Errors
     /// When the API fails.
     pub fn identity(&self) -> Result<ClusterId> {
-        let (mut identity, missing) = self.read_identity()?;
-        if let Some(name) = missing {
+        let (mut identity, missing_config_map) = self.read_identity()?;
+        if let Some(name) = missing_config_map {
             let mut map = ConfigMap::default();
-            (map.metadata.namespace, map.metadata.name) = (Some(NAMESPACE.to_owned()), Some(name));
+            map.metadata.namespace = Some(NAMESPACE.to_owned());
+            map.metadata.name = Some(name);
             let created = self.block_on(self.client.create(&map));
             identity.id = created
                 .context("cannot record the identity of the restored cluster")?
@@ -50,34 +52,35 @@ impl Cluster {
     /// # Errors
     /// When the API fails.
     pub fn known_identity(&self) -> Result<ClusterId> {
-        Ok(self.read_identity()?.0)
+        let (identity, _missing_config_map) = self.read_identity()?;
+        Ok(identity)
     }
 
     /// Returns the identity, and the name of the ConfigMap if a restored cluster lacks it.
     fn read_identity(&self) -> Result<(ClusterId, Option<String>)> {
         let list = self.block_on(self.client.list::<Namespace>(None, &ListParams::all()))?;
-        let namespace = list.items.iter().find(|it| it.name() == NAMESPACE);
+        let namespace = list
+            .items
+            .iter()
+            .find(|namespace| namespace.name() == NAMESPACE);
         let namespace =
             namespace.with_context(|| format!("the namespace {NAMESPACE} does not exist"))?;
         let revision: u64 = list
             .resource_version
             .parse()
             .context("invalid resourceVersion")?;
-        let identity = derive(namespace, revision);
+
+        let identity = derive_identity(namespace, revision);
         if identity.id == identity.origin {
             return Ok((identity, None));
         }
-        // `backup restore` creates it with the ID of the cluster. `member recover` and earlier releases do not.
+
+        // `backup restore` creates the ConfigMap, but `member recover` and earlier releases do not.
         let name = id_config_map(revision / REVISION_BUMP);
-        Ok(match self.get::<ConfigMap>(Some(NAMESPACE), &name)? {
-            Some(map) => (
-                ClusterId {
-                    id: map.uid().to_owned(),
-                    ..identity
-                },
-                None,
-            ),
-            None => (identity, Some(name)),
-        })
+        let Some(config_map) = self.get::<ConfigMap>(Some(NAMESPACE), &name)? else {
+            return Ok((identity, Some(name)));
+        };
+        let id = config_map.uid().to_owned();
+        Ok((ClusterId { id, ..identity }, None))
     }
 }

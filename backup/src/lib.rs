@@ -1,8 +1,9 @@
-//! Backups of a cluster, its local volumes and its images in restic repositories, and moves of volumes between nodes.
-//! See `docs/adr/026-volume-backups.md`.
+//! Backups of a cluster, its local volumes and its images in restic repositories, and moves of
+//! volumes between nodes. See `docs/adr/026-volume-backups.md`.
 //!
-//! Everything runs in the process of the command, which reaches the nodes through the API server. So no node has the key
-//! or the credentials of a repository. All functions block, and need a Tokio runtime that runs on another thread.
+//! Everything runs in the process of the command, which reaches the nodes through the API server.
+//! So no node has the key or the credentials of a repository. All functions block, and need a Tokio
+//! runtime that runs on another thread.
 
 mod chunk_reader;
 mod cluster;

@@ -1,4 +1,5 @@
-//! Finds the nodes whose volumes are restored on others, and deletes the Nodes that a restored cluster has no hosts for.
+//! Finds the nodes whose volumes are restored elsewhere, and deletes the Nodes for which a restored
+//! cluster has no hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,11 +18,12 @@ use crate::cluster::Cluster;
 /// Returns whether a Node has not reported since its cluster was restored.
 pub fn is_unreported(node: &Node) -> bool {
     node.condition("Ready")
-        .is_some_and(|it| it.reason.as_deref() == Some(NOT_REPORTED))
+        .is_some_and(|condition| condition.reason.as_deref() == Some(NOT_REPORTED))
 }
 
 impl Cluster {
-    /// Returns a new node for each volume of `from_node`, or else of all Nodes that are deleted or unreported.
+    /// Chooses a new node for each volume of `from_node`. Without `from_node`, it does so for the
+    /// volumes of all deleted or unreported Nodes. The result maps volume names to node names.
     pub(crate) fn choose_nodes(
         &self,
         volumes: &[PersistentVolume],
@@ -31,17 +33,21 @@ impl Cluster {
         let is_gone = |name: &str| {
             nodes
                 .iter()
-                .find(|it| it.name() == name)
+                .find(|node| node.name() == name)
                 .is_none_or(is_unreported)
         };
-        let is_lost = |name: &str| from_node.map_or_else(|| is_gone(name), |lost| lost == name);
+        let is_lost = |name: &str| match from_node {
+            Some(lost_node) => lost_node == name,
+            None => is_gone(name),
+        };
         Ok(placement::choose(volumes, &nodes, &is_lost))
     }
 
-    /// Deletes the unreported Nodes, and the pods without a Node, which would count as ready for another 40 seconds.
+    /// Deletes the unreported Nodes, and the pods without a Node, which would count as ready for
+    /// another 40 seconds.
     pub(crate) fn delete_unreported_nodes(&self) -> Result<()> {
         let pods = self.list::<Pod>(None)?;
-        let (lost, others): (Vec<_>, Vec<_>) = self
+        let (lost, reported): (Vec<_>, Vec<_>) = self
             .list::<Node>(None)?
             .into_iter()
             .partition(is_unreported);
@@ -54,22 +60,23 @@ impl Cluster {
             (self.report)(&format!("deleted node {}", node.name()));
         }
 
-        let remaining = BTreeSet::from_iter(others.iter().map(|node| node.name()));
-        for pod in pods
-            .iter()
-            .filter(|pod| node_name(pod).is_some_and(|node| !remaining.contains(node)))
-        {
+        let remaining: BTreeSet<_> = reported.iter().map(|node| node.name()).collect();
+        for pod in &pods {
+            if node_name(pod).is_none_or(|node| remaining.contains(node)) {
+                continue;
+            }
+
             let precondition = Precondition::same_uid(pod);
             let options = DeleteOptions {
                 precondition,
                 grace_period_seconds: Some(0),
                 ..DeleteOptions::default()
             };
-            match self.block_on(self.client.delete::<Pod>(
-                Some(pod.namespace()),
-                pod.name(),
-                &options,
-            )) {
+            let request = self
+                .client
+                .delete::<Pod>(Some(pod.namespace()), pod.name(), &options);
+            match self.block_on(request) {
+                // The pod is already gone.
                 Err(error) if error.is_not_found() || error.is_conflict() => {}
                 result => result.with_context(|| format!("cannot delete pod {}", pod.key()))?,
             }

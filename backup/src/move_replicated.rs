@@ -1,5 +1,10 @@
-//! Moves replicated volumes. These commands only make the checks, write [`MoveRequest`]s and wait. The controller does
-//! the work, so a move goes on when its command is interrupted.
+//! Moves replicated volumes. These commands only make the checks, write [`MoveRequest`]s and wait.
+//! The controller does the work, so a move goes on when its command is interrupted.
+//!
+//! The *primary* is the node whose file the pods use, and a *replica* is a copy on another node. A
+//! *switchover* makes a replica the primary after it received all writes. A *failover* does not
+//! wait for those writes: it *abandons* the previous primary, and loses what was not yet
+//! replicated.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,36 +20,38 @@ use command_plan::{Impact, Object, Plan};
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{Event, Node, PersistentVolume, PersistentVolumeClaim};
 
-use crate::cluster::{Cluster, STOP_TIMEOUT, claim_of, id_of, retry};
+use crate::cluster::{Cluster, STOP_TIMEOUT, claim_name, retry, volume_id};
 use crate::switch;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time within which the controller and the nodes normally answer.
 const ANSWER_TIME: Duration = Duration::from_secs(10);
-/// Time limit for a move in which nothing goes on. The controller refuses most of these earlier.
+/// Time limit for a move that makes no progress. The controller refuses most such moves earlier.
 const STALL_TIMEOUT: Duration = Duration::from_secs(150);
 /// Time that the controller has to choose another node for a replica.
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Seconds of writes that the replicas lack, by `NAMESPACE/NAME` of their claims, as far as that is known.
+/// Seconds of writes that the replicas lack, by `NAMESPACE/NAME` of their claims, as far as that is
+/// known.
 pub type Lags = BTreeMap<String, u64>;
 
 /// Moves of replicated volumes that have passed their checks, and have changed nothing yet.
 #[derive(Default)]
 pub struct ReplicaMoves {
-    /// What they do.
+    /// Effects of the moves, for the user to confirm.
     pub plan: Plan,
     moves: Vec<(PersistentVolume, MoveRequest)>,
     /// Why the pods of a lost node will not all run afterwards.
     left_out: Option<String>,
-    /// Whether all volumes come from a lost node, also those that have moved before.
+    /// Whether all volumes come from a lost node, including volumes that an earlier command moved.
     is_failover: bool,
 }
 
-/// Checks the move of claims to the node `to`. Returns `None` if none is replicated, or a file of that node is adopted.
+/// Checks the move of claims to the node `to`. Returns `None` if [`crate::check_move`] applies
+/// instead: no claim is replicated, or a file on that node is adopted.
 ///
 /// # Errors
-/// When only some are replicated, or one cannot be moved.
+/// When only some of the claims are replicated, or a claim cannot be moved.
 pub fn check_replica_moves(
     cluster: &Cluster,
     namespace: &str,
@@ -55,41 +62,50 @@ pub fn check_replica_moves(
 ) -> Result<Option<ReplicaMoves>> {
     let volumes = cluster.list::<PersistentVolume>(None)?;
     let nodes = cluster.list::<Node>(None)?;
-    let keys = Vec::from_iter(claims.iter().map(|name| format!("{namespace}/{name}")));
-    let mut named = Replicated::all(&volumes, &nodes);
-    named.retain(|it| keys.contains(&it.claim()));
-    let Some(first) = named.first() else {
+    let keys: Vec<_> = claims
+        .iter()
+        .map(|name| format!("{namespace}/{name}"))
+        .collect();
+    let mut replicated = Replicated::all(&volumes, &nodes);
+    replicated.retain(|state| keys.contains(&state.claim()));
+    let Some(first) = replicated.first() else {
         return Ok(None);
     };
 
-    // The controller knows only the files of the nodes in the record, and follows a volume that is assigned to another.
-    let is_outside =
-        |it: &Replicated| it.record.takeover.is_none() && it.record.nodes().all(|node| node != to);
-    if adopt && named.iter().all(is_outside) && cluster.has_file(to, first.volume)? {
+    // The controller knows only the files of the nodes in the record. A file on any other node is
+    // adopted by an ordinary move, which the controller then follows.
+    let is_outside = |state: &Replicated| {
+        state.record.takeover.is_none() && state.record.nodes().all(|node| node != to)
+    };
+    if adopt && replicated.iter().all(is_outside) && cluster.has_file(to, first.volume)? {
         return Ok(None);
     }
 
-    if let Some(other) = keys
+    if let Some(unreplicated) = keys
         .iter()
-        .find(|key| named.iter().all(|it| it.claim() != **key))
+        .find(|key| replicated.iter().all(|state| state.claim() != **key))
     {
         bail!(
-            "{} is replicated, but {other} is not, or is not bound to a local volume; move them with two commands, or \
-             give both the same annotation {REPLICATE} if a pod uses both",
+            "{} is replicated, but {unreplicated} is not, or is not bound to a local volume; move \
+             them with two commands, or give both the same annotation {REPLICATE} if a pod uses \
+             both",
             first.claim()
         );
     }
 
     let node = cluster.node(to)?;
-    let mut others = volumes.clone();
-    others.retain(|it| node_of(it).is_some() && !keys.contains(&claim_of(it)));
+    let mut staying_volumes = volumes.clone();
+    staying_volumes
+        .retain(|volume| node_of(volume).is_some() && !keys.contains(&claim_name(volume)));
     let mut moves = ReplicaMoves::default();
-    for state in &named {
+    for state in &replicated {
         let mut abandon = None;
         if state.record.source() != to {
-            let checked = cluster.require_movable(state.volume, &node, &others);
-            let checked = checked.and_then(|()| abandoned_node(cluster, state, &nodes, to, adopt));
-            abandon = checked.with_context(|| format!("cannot move {}", state.claim()))?;
+            let context = || format!("cannot move {}", state.claim());
+            cluster
+                .require_movable(state.volume, &node, &staying_volumes)
+                .with_context(context)?;
+            abandon = abandoned_node(cluster, state, &nodes, to, adopt).with_context(context)?;
         }
         moves.add(
             state,
@@ -103,7 +119,8 @@ pub fn check_replica_moves(
     Ok(Some(moves))
 }
 
-/// Checks that the volumes of the node `lost` can use their replicas. Those of an earlier failover are included.
+/// Checks that the volumes of the node `lost` can fail over to their replicas. The result includes
+/// the volumes that an earlier failover moved away from that node.
 ///
 /// # Errors
 /// When the node is ready and has its files, or none of its volumes has a replica.
@@ -114,80 +131,64 @@ pub fn check_failover(cluster: &Cluster, lost: &str, lags: &Lags) -> Result<Repl
         is_failover: true,
         ..ReplicaMoves::default()
     };
+
     let mut stranded = Vec::new();
     let mut problems = Vec::new();
-    for volume in volumes
-        .iter()
-        .filter(|it| storage::volume_phase(it) == "Bound")
-    {
+    for volume in &volumes {
+        if storage::volume_phase(volume) != "Bound" {
+            continue;
+        }
         let state = Replicated::of(volume, &nodes);
-        if state
-            .as_ref()
-            .map_or(node_of(volume), |it| Some(it.record.source()))
-            != Some(lost)
+        let source = match &state {
+            Some(state) => Some(state.record.source()),
+            None => node_of(volume),
+        };
+        if source != Some(lost) {
+            if let Some(state) = &state {
+                moves.add_earlier_failover(state, lost, lags);
+            }
+            continue;
+        }
+        if cluster.has_file(lost, volume)? {
+            continue;
+        }
+
+        // The volume has lost its file, so it needs a complete replica.
+        let Some(state) = &state else {
+            stranded.push(claim_name(volume));
+            continue;
+        };
+        let Some(to) = state
+            .usable_replica()
+            .or_else(|| previous_replica(state, &nodes))
+        else {
+            stranded.push(claim_name(volume));
+            continue;
+        };
+        if let Some(other) = &state.record.unreplicated_claim
+            && let Some(claim) = storage::claim_key(volume)
         {
-            let has_left = |it: &Replicated| {
-                it.record
-                    .last_failover
-                    .as_ref()
-                    .is_some_and(|it| it.from == lost)
-            };
-            // A later move must not be cancelled.
-            if let Some(state) = state.filter(has_left)
-                && MoveRequest::of(volume).is_none_or(|request| request.to == state.record.primary)
-            {
-                moves.add(
-                    &state,
-                    MoveRequest {
-                        to: state.record.primary.clone(),
-                        abandon: None,
-                    },
-                    lags,
-                );
-            }
-        } else if !cluster.has_file(lost, volume)? {
-            let found = state.as_ref().and_then(|it| {
-                Some((
-                    it,
-                    it.usable_replica()
-                        .or_else(|| previous_replica(it, &nodes))?,
-                ))
-            });
-            let Some((state, to)) = found else {
-                stranded.push(claim_of(volume));
-                continue;
-            };
-            if let Some((other, claim)) = state
-                .record
-                .unreplicated_claim
-                .as_ref()
-                .zip(storage::claim_key(volume))
-            {
-                problems.push(format!(
-                    "{claim} stays, because its pod also needs the claim {other}, which has no replica; bring back node \
-                     {lost}, or run `orlop backup restore-volumes --from-node {lost} --to-node {to} --skip-data {claim}` and \
-                     then `orlop volume move {} -n {} --to-node {to} --adopt`",
-                    claim.name, claim.namespace
-                ));
-                continue;
-            }
-            moves.add(
-                state,
-                MoveRequest {
-                    to: to.to_owned(),
-                    abandon: Some(lost.to_owned()),
-                },
-                lags,
-            );
-            if let Err(error) = cluster
-                .require_controllers(volume)
-                .and_then(|()| cluster.require_job_retries(volume))
-            {
-                moves
-                    .plan
-                    .warnings
-                    .push(format!("{error:#}, and create it again"));
-            }
+            problems.push(format!(
+                "{claim} stays, because its pod also needs the claim {other}, which has no \
+                 replica; bring back node {lost}, or run `orlop backup restore-volumes --from-node \
+                 {lost} --to-node {to} --skip-data {claim}` and then `orlop volume move {} -n {} \
+                 --to-node {to} --adopt`",
+                claim.name, claim.namespace
+            ));
+            continue;
+        }
+
+        let request = MoveRequest {
+            to: to.to_owned(),
+            abandon: Some(lost.to_owned()),
+        };
+        moves.add(state, request, lags);
+        let pods_restart = cluster
+            .require_controllers(volume)
+            .and_then(|()| cluster.require_job_retries(volume));
+        if let Err(error) = pods_restart {
+            let warning = format!("{error:#}, and create it again");
+            moves.plan.warnings.push(warning);
         }
     }
 
@@ -199,25 +200,21 @@ pub fn check_failover(cluster: &Cluster, lost: &str, lags: &Lags) -> Result<Repl
             String::new()
         };
         problems.push(format!(
-            "no node that is ready has a complete replica of {}; bring back node {lost} and its disk, or use a backup \
-             with `orlop backup restore-volumes{flag}`",
+            "no node that is ready has a complete replica of {}; bring back node {lost} and its \
+             disk, or use a backup with `orlop backup restore-volumes{flag}`",
             stranded.join(", ")
         ));
     }
+
     if !problems.is_empty() {
         let problem = problems.join(". ");
         ensure!(!moves.moves.is_empty(), "{problem}");
         moves.plan.warnings.push(problem.clone());
         moves.left_out = Some(problem);
-    } else if !is_lost
-        && moves
-            .moves
-            .iter()
-            .all(|(_, request)| request.abandon.is_none())
-    {
+    } else if !is_lost && !moves.abandons_a_node() {
         bail!(
-            "node {lost} is ready, and has its files; `orlop drain {lost} --ignore-daemonsets` and `orlop volume move` \
-             move volumes without losing writes"
+            "node {lost} is ready, and has its files; `orlop drain {lost} --ignore-daemonsets` and \
+             `orlop volume move` move volumes without losing writes"
         );
     }
     ensure!(
@@ -227,21 +224,24 @@ pub fn check_failover(cluster: &Cluster, lost: &str, lags: &Lags) -> Result<Repl
     Ok(moves)
 }
 
-/// Switches over the volumes of a cordoned node that have a current replica, and waits until its replicas are on other
-/// nodes. Warns of each volume that is left with one copy.
+/// Switches over the volumes of a cordoned node that have a current replica, and waits until its
+/// replicas are on other nodes. Warns of each volume that is left with one copy.
 ///
 /// # Errors
 /// When a switchover fails, or the copies take longer than `timeout`. Zero is no limit.
 pub fn move_replicas_off(cluster: &Cluster, node: &str, timeout: Duration) -> Result<()> {
     let volumes = cluster.list::<PersistentVolume>(None)?;
     let nodes = cluster.list::<Node>(None)?;
-    let mut own = Replicated::all(&volumes, &nodes);
-    own.retain(|it| {
-        it.record.target() == Some(node) || (it.record.source() == node && it.is_current())
+    let mut affected = Replicated::all(&volumes, &nodes);
+    affected.retain(|state| {
+        state.record.target() == Some(node) || (state.record.source() == node && state.is_current())
     });
 
     let mut moves = ReplicaMoves::default();
-    for state in own.iter().filter(|it| it.record.source() == node) {
+    for state in affected
+        .iter()
+        .filter(|state| state.record.source() == node)
+    {
         if let Some(to) = state.switchover_target() {
             moves.add(
                 state,
@@ -257,14 +257,18 @@ pub fn move_replicas_off(cluster: &Cluster, node: &str, timeout: Duration) -> Re
 
     // With two nodes, the controller has nothing to choose from.
     let started = Instant::now();
-    let deadline = started
-        + if nodes.len() > 2 {
-            PLACEMENT_TIMEOUT
-        } else {
-            Duration::ZERO
-        };
-    let copy_deadline = started.checked_add(timeout).filter(|_| !timeout.is_zero());
-    for state in &own {
+    let deadline = if nodes.len() > 2 {
+        started + PLACEMENT_TIMEOUT
+    } else {
+        started
+    };
+    let copy_deadline = if timeout.is_zero() {
+        None
+    } else {
+        started.checked_add(timeout)
+    };
+
+    for state in &affected {
         let claim = state.claim();
         (cluster.report)(&format!(
             "waiting until {claim} has a replica on another node"
@@ -278,8 +282,10 @@ pub fn move_replicas_off(cluster: &Cluster, node: &str, timeout: Duration) -> Re
     Ok(())
 }
 
-/// Returns whether a volume has got a current replica on another node than `leaving`. A copy has `copy_deadline` instead of
-/// `deadline`, and is an error after that.
+/// Waits until a volume has a current replica on a node other than `leaving`.
+///
+/// Returns `false` if no node is copying the volume at `deadline`. A copy in progress may take
+/// until `copy_deadline`, and is an error after that.
 fn wait_for_replica(
     cluster: &Cluster,
     volume: &PersistentVolume,
@@ -298,8 +304,9 @@ fn wait_for_replica(
         match state.record.target().filter(|node| *node != leaving) {
             Some(_) if state.is_current() => return Ok(true),
             Some(node) if state.progress(node) == Progress::Copying => ensure!(
-                copy_deadline.is_none_or(|it| Instant::now() < it),
-                "the replica of {} on node {node} is not current after --timeout; its copy goes on, see `orlop status`",
+                copy_deadline.is_none_or(|limit| Instant::now() < limit),
+                "the replica of {} on node {node} is not current after --timeout; its copy goes \
+                 on, see `orlop status`",
                 state.claim()
             ),
             _ if Instant::now() >= deadline => return Ok(false),
@@ -309,19 +316,21 @@ fn wait_for_replica(
     }
 }
 
-/// Returns the one of these nodes that is ready, and still has the complete replica that another one is replacing.
+/// Returns a ready node that still has the complete replica which a new replica is replacing.
 fn previous_replica<'a>(state: &Replicated, nodes: &'a [Node]) -> Option<&'a str> {
     let name = state.volume.name();
-    let mut former = nodes
+    nodes
         .iter()
-        .filter(|node| state.record.former.contains(node.name()));
-    let found = former.find(|node| {
-        Assignment::of(node, name).is_some_and(|it| it.record.has_usable_replica(node, name))
-    });
-    found.map(|node| node.name())
+        .filter(|node| state.record.former.contains(node.name()))
+        .find(|node| {
+            Assignment::of(node, name)
+                .is_some_and(|assignment| assignment.record.has_usable_replica(node, name))
+        })
+        .map(|node| node.name())
 }
 
-/// Returns the node whose last writes a move to the node `to` loses.
+/// Returns the node whose last writes are lost by a move to the node `to`, or `None` if the move
+/// loses nothing. Fails if the user has not accepted the loss with `--adopt`.
 fn abandoned_node(
     cluster: &Cluster,
     state: &Replicated,
@@ -335,7 +344,8 @@ fn abandoned_node(
         "node {to} has another file of it; use or delete that with `orlop volume recover`"
     );
 
-    // A switchover gives the node all writes, so `--adopt` has nothing to give up, unless the copy fails.
+    // A switchover gives the node all writes, so `--adopt` has nothing to give up, unless the copy
+    // fails.
     let replica = state.usable_replica();
     let is_adopted = adopt && replica == Some(to);
     let is_failing = !state.is_current() && matches!(state.progress(to), Progress::Waiting(_));
@@ -344,39 +354,46 @@ fn abandoned_node(
     }
 
     let previous = previous_replica(state, nodes);
-    if is_adopted || adopt && previous == Some(to) {
+    if is_adopted || (adopt && previous == Some(to)) {
         return Ok(Some(from.to_owned()));
     }
-    let advice = replica
-        .or(previous)
-        .map_or("`orlop backup restore-volumes`".to_owned(), |node| {
+
+    let advice = match replica.or(previous) {
+        Some(node) => {
             format!("its replica with --to-node {node} --adopt, which loses the last writes")
-        });
+        }
+        None => "`orlop backup restore-volumes`".to_owned(),
+    };
     bail!("node {from} is lost or does not have its data; use {advice}")
 }
 
 /// Returns the events that say why moves of a volume were refused.
-fn refusals(cluster: &Cluster, volume: &PersistentVolume) -> Result<Vec<Event>> {
+fn refusal_events(cluster: &Cluster, volume: &PersistentVolume) -> Result<Vec<Event>> {
     let Some(claim) = storage::claim_key(volume) else {
         return Ok(Vec::new());
     };
     let mut events = cluster.list::<Event>(Some(&claim.namespace))?;
-    events.retain(|it| {
-        it.reason.as_deref() == Some("MoveFailed")
-            && it.involved_object.name.as_deref() == Some(&*claim.name)
+    events.retain(|event| {
+        event.reason.as_deref() == Some("MoveFailed")
+            && event.involved_object.name.as_deref() == Some(&*claim.name)
     });
     Ok(events)
 }
 
-/// Returns why the request for a volume is gone. The event of the controller follows its write.
-fn refusal(cluster: &Cluster, volume: &PersistentVolume, earlier: &[Event]) -> Result<String> {
+/// Returns why the move request of a volume was removed. This has to wait, because the controller
+/// creates its event after it removes the request.
+fn wait_for_refusal(
+    cluster: &Cluster,
+    volume: &PersistentVolume,
+    earlier_refusals: &[Event],
+) -> Result<String> {
     let deadline = Instant::now() + ANSWER_TIME;
     while Instant::now() < deadline {
-        let events = retry(&|| refusals(cluster, volume))?;
+        let events = retry(&|| refusal_events(cluster, volume))?;
         if let Some(message) = events
             .into_iter()
-            .filter(|it| !earlier.contains(it))
-            .find_map(|it| it.message)
+            .filter(|event| !earlier_refusals.contains(event))
+            .find_map(|event| event.message)
         {
             return Ok(message);
         }
@@ -388,17 +405,18 @@ fn refusal(cluster: &Cluster, volume: &PersistentVolume, earlier: &[Event]) -> R
     )
 }
 
-/// Waits until a volume is on the requested node. `earlier` has the refusals from before the request.
+/// Waits until a volume is on the requested node. `earlier_refusals` are the events from before the
+/// request.
 fn wait_for_move(
     cluster: &Cluster,
     volume: &PersistentVolume,
     request: &MoveRequest,
-    earlier: &[Event],
+    earlier_refusals: &[Event],
 ) -> Result<()> {
-    let claim = claim_of(volume);
+    let claim = claim_name(volume);
     let to = &request.to;
-    let mut shown = String::new();
-    let mut since = Instant::now();
+    let mut shown_text = String::new();
+    let mut last_progress = Instant::now();
     loop {
         let read = retry(&|| {
             Ok((
@@ -409,15 +427,16 @@ fn wait_for_move(
         let (volume, nodes) =
             read.context("the move goes on, see `orlop status`; this command cannot follow it")?;
         let volume = volume.context("it was deleted")?;
+
+        // Stop if the request was refused, cancelled or replaced.
         let is_there = node_of(&volume) == Some(to.as_str());
-        let requested = MoveRequest::of(&volume).map(|it| it.to);
+        let requested = MoveRequest::of(&volume).map(|request| request.to);
         if !is_there && requested.as_ref() != Some(to) {
-            let competing =
-                requested.map(|other| format!("another command has requested node {other} for it"));
-            bail!(
-                "{}",
-                competing.map_or_else(|| refusal(cluster, &volume, earlier), Ok)?
-            );
+            let reason = match requested {
+                Some(node) => format!("another command has requested node {node} for it"),
+                None => wait_for_refusal(cluster, &volume, earlier_refusals)?,
+            };
+            bail!("{reason}");
         }
         let Some(state) = Replicated::of(&volume, &nodes) else {
             ensure!(
@@ -439,17 +458,20 @@ fn wait_for_move(
             ),
             Progress::Waiting(reason) => (reason, STALL_TIMEOUT),
         };
-        let is_early = text == NO_ANSWER && since.elapsed() < ANSWER_TIME;
-        if text != shown && !is_early {
+
+        // Show each new state once. A missing answer is not worth a line at first.
+        let is_early = text == NO_ANSWER && last_progress.elapsed() < ANSWER_TIME;
+        if text != shown_text && !is_early {
             (cluster.report)(&format!("{claim}: {text}"));
-            shown = text;
-            since = Instant::now();
+            shown_text = text;
+            last_progress = Instant::now();
         } else if limit == Duration::MAX {
-            since = Instant::now();
+            last_progress = Instant::now();
         }
         ensure!(
-            since.elapsed() < limit,
-            "{shown}. The move goes on when it can; `orlop volume move` with --to-node {} cancels it",
+            last_progress.elapsed() < limit,
+            "{shown_text}. The move goes on when it can; `orlop volume move` with --to-node {} \
+             cancels it",
             state.record.source()
         );
         std::thread::sleep(POLL_INTERVAL);
@@ -461,14 +483,17 @@ fn wait_for_move(
 /// Says which writes the last failover of a volume has lost, and where they are.
 fn report_failover(cluster: &Cluster, volume: &PersistentVolume) -> Result<()> {
     let current = cluster.get::<PersistentVolume>(None, volume.name())?;
-    let failover = current.and_then(|it| Record::of(&it)?.last_failover);
-    if let Some((failover, claim)) = failover.zip(storage::claim_key(volume)) {
-        let since = failover
-            .lost_since
-            .map_or("its last copy".to_owned(), |time| format!("{time:.0}"));
+    let failover = current.and_then(|volume| Record::of(&volume)?.last_failover);
+    if let Some(failover) = failover
+        && let Some(claim) = storage::claim_key(volume)
+    {
+        let since = match failover.lost_since {
+            Some(time) => format!("{time:.0}"),
+            None => "its last copy".to_owned(),
+        };
         (cluster.report)(&format!(
-            "{claim} may lack the writes since {since}; node {} keeps its previous file, which `orlop volume recover {} \
-             -n {}` lists when that node is ready",
+            "{claim} may lack the writes since {since}; node {} keeps its previous file, which \
+             `orlop volume recover {} -n {}` lists when that node is ready",
             failover.from, claim.name, claim.namespace
         ));
     }
@@ -478,15 +503,41 @@ fn report_failover(cluster: &Cluster, volume: &PersistentVolume) -> Result<()> {
 // === impl ReplicaMoves ===
 
 impl ReplicaMoves {
+    fn abandons_a_node(&self) -> bool {
+        self.moves
+            .iter()
+            .any(|(_, request)| request.abandon.is_some())
+    }
+
+    /// Adds a volume if it already failed over from the node `lost`, so that a repeated command
+    /// waits for it too.
+    fn add_earlier_failover(&mut self, state: &Replicated, lost: &str, lags: &Lags) {
+        let record = &state.record;
+        if record
+            .last_failover
+            .as_ref()
+            .is_none_or(|failover| failover.from != lost)
+        {
+            return;
+        }
+        // A later move must not be cancelled.
+        if MoveRequest::of(state.volume).is_some_and(|request| request.to != record.primary) {
+            return;
+        }
+
+        let request = MoveRequest {
+            to: record.primary.clone(),
+            abandon: None,
+        };
+        self.add(state, request, lags);
+    }
+
+    /// Adds the move of a volume, and its effects to the plan.
     fn add(&mut self, state: &Replicated, request: MoveRequest, lags: &Lags) {
         let claim = state.claim();
         let is_there = state.record.primary == request.to && state.record.takeover.is_none();
-        move_steps::add_to_plan(
-            &mut self.plan,
-            &claim,
-            &request.to,
-            (!is_there).then_some(Start::Copy),
-        );
+        let start = if is_there { None } else { Some(Start::Copy) };
+        move_steps::add_to_plan(&mut self.plan, &claim, &request.to, start);
 
         if let Some(Obstacle::Immovable(why)) = &state.record.obstacle
             && request.to != state.record.source()
@@ -495,12 +546,12 @@ impl ReplicaMoves {
                 .warnings
                 .push(format!("{claim} moves although {why}"));
         }
+
         if request.abandon.is_some() {
-            let writes = lags
-                .get(&claim)
-                .map_or("the writes of an unknown time".to_owned(), |it| {
-                    format!("at most the writes of the last {it} seconds")
-                });
+            let writes = match lags.get(&claim) {
+                Some(seconds) => format!("at most the writes of the last {seconds} seconds"),
+                None => "the writes of an unknown time".to_owned(),
+            };
             let reason = format!(
                 "it gets the replica on node {}; {writes} are lost",
                 request.to
@@ -514,25 +565,25 @@ impl ReplicaMoves {
     /// Requests the moves, and waits until the volumes have moved and their pods are ready.
     ///
     /// # Errors
-    /// When a move does not finish, pods do not become ready, or volumes were left out. The command can be repeated.
+    /// When a move does not finish, pods do not become ready, or volumes were left out. The command
+    /// can be repeated.
     pub fn execute(&self, cluster: &Cluster) -> Result<()> {
-        self.plan
-            .data_loss
-            .iter()
-            .for_each(|loss| (cluster.report)(&loss.line("data loss")));
-        self.plan
-            .warnings
-            .iter()
-            .for_each(|warning| (cluster.report)(&format!("warning: {warning}")));
-
-        let mut jobs = Vec::new();
-        let mut earlier = Vec::new();
-        for (volume, _) in &self.moves {
-            jobs.extend(cluster.jobs_using(volume)?);
-            earlier.extend(refusals(cluster, volume)?);
+        for loss in &self.plan.data_loss {
+            (cluster.report)(&loss.line("data loss"));
+        }
+        for warning in &self.plan.warnings {
+            (cluster.report)(&format!("warning: {warning}"));
         }
 
-        // A request for the present primary replaces an earlier one, and so cancels that.
+        // Record the running Jobs and the existing events before the requests change them.
+        let mut jobs = Vec::new();
+        let mut earlier_refusals = Vec::new();
+        for (volume, _) in &self.moves {
+            jobs.extend(cluster.jobs_using(volume)?);
+            earlier_refusals.extend(refusal_events(cluster, volume)?);
+        }
+
+        // A request for the present primary cancels an earlier request, by replacing it.
         for (volume, request) in &self.moves {
             cluster.annotate::<PersistentVolume>(
                 None,
@@ -544,8 +595,8 @@ impl ReplicaMoves {
 
         let mut claims = BTreeMap::<String, Vec<String>>::new();
         for (volume, request) in &self.moves {
-            wait_for_move(cluster, volume, request, &earlier)
-                .with_context(|| format!("cannot move {}", claim_of(volume)))?;
+            wait_for_move(cluster, volume, request, &earlier_refusals)
+                .with_context(|| format!("cannot move {}", claim_name(volume)))?;
             if request.abandon.is_some() || self.is_failover {
                 retry(&|| report_failover(cluster, volume))?;
             }
@@ -561,11 +612,13 @@ impl ReplicaMoves {
         }
 
         for (namespace, names) in &claims {
-            let names = Vec::from_iter(names.iter().map(String::as_str));
+            let names: Vec<_> = names.iter().map(String::as_str).collect();
             switch::wait_until_ready(cluster, namespace, &names, None)?;
         }
-        jobs.iter()
-            .try_for_each(|job| switch::wait_for_job(cluster, job))
+        for job in &jobs {
+            switch::wait_for_job(cluster, job)?;
+        }
+        Ok(())
     }
 }
 
@@ -574,6 +627,6 @@ impl ReplicaMoves {
 impl Cluster {
     /// Returns whether a node is ready, and has a file of a volume that pods can mount.
     fn has_file(&self, node: &str, volume: &PersistentVolume) -> Result<bool> {
-        Ok(!self.is_lost(node)? && self.connect(node)?.exists(&id_of(volume))?)
+        Ok(!self.is_lost(node)? && self.connect(node)?.exists(&volume_id(volume))?)
     }
 }

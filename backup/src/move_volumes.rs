@@ -1,8 +1,10 @@
 //! Moves local volumes to another node.
 //!
 //! 1. All checks are made, including a listing of the files.
-//! 2. The PersistentVolume is assigned to the new node, and records the previous one. New pods wait there for the file.
-//! 3. The steps of [`backup_core::move_steps`] follow. If the first copy fails, the move is cancelled.
+//! 2. The PersistentVolume is assigned to the new node, and records the previous node. New pods
+//!    wait there for the file.
+//! 3. The steps of [`backup_core::move_steps`] follow. If the first copy fails, the move is
+//!    cancelled.
 
 use std::io::ErrorKind;
 use std::time::Instant;
@@ -18,13 +20,16 @@ use backup_core::move_steps::{self, MoveState, SourceFile, Start, Step};
 use backup_core::volume_file::{Choice, FoundFile};
 use command_plan::Plan;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use tracing::debug;
 use transfer::Client;
 
-use crate::cluster::{Cluster, MOVING_FROM, STOP_TIMEOUT, claim_of, id_of};
-use crate::node_files::{existing_name, renamed, require_replaced_files, summarize};
+use crate::cluster::{Cluster, MOVING_FROM, STOP_TIMEOUT, claim_name, volume_id};
+use crate::node_files::{
+    existing_name, renamed, require_replaced_files, summarize, summary_if_listed,
+};
 
-/// Move of some volumes to one node.
-struct Move<'a> {
+/// Moves volumes to one node, and holds the connection to that node.
+struct Mover<'a> {
     cluster: &'a Cluster,
     node: Node,
     destination: Client,
@@ -32,14 +37,14 @@ struct Move<'a> {
 
 /// Move that has passed its checks, and has changed nothing yet.
 pub struct CheckedMove<'a> {
-    this: Move<'a>,
+    mover: Mover<'a>,
     volumes: Vec<PersistentVolume>,
-    /// How the moves begin that have not begun before, by their index in `volumes`.
+    /// First action of each move that has not begun yet, with its index in `volumes`.
     starts: Vec<(usize, Start)>,
 }
 
-/// Checks the move of the volumes of claims to a node. `choice` decides about a file that the node has, for example from
-/// before it was lost.
+/// Checks the move of the volumes of claims to the node `to`. `choice` decides what happens to a
+/// file that this node already has, for example from before it was lost.
 ///
 /// # Errors
 /// When a claim cannot be moved or does not fit.
@@ -50,22 +55,23 @@ pub fn check_move<'a>(
     to: &str,
     choice: Choice,
 ) -> Result<CheckedMove<'a>> {
-    let mut this = Move {
+    let mut mover = Mover {
         cluster,
         node: cluster.node(to)?,
         destination: cluster.connect(to)?,
     };
+
     let mut local = cluster.list::<PersistentVolume>(None)?;
-    local.retain(|it| node_of(it).is_some() && storage::volume_phase(it) == "Bound");
-    let (volumes, others): (Vec<_>, Vec<_>) = local.into_iter().partition(|volume| {
+    local.retain(|volume| node_of(volume).is_some() && storage::volume_phase(volume) == "Bound");
+    let (volumes, staying_volumes): (Vec<_>, Vec<_>) = local.into_iter().partition(|volume| {
         storage::claim_key(volume).is_some_and(|key| {
-            *key.namespace == *namespace && claims.iter().any(|it| **it == *key.name)
+            *key.namespace == *namespace && claims.iter().any(|claim| **claim == *key.name)
         })
     });
 
     for claim in claims.iter().map(|name| format!("{namespace}/{name}")) {
         ensure!(
-            volumes.iter().any(|it| claim_of(it) == claim),
+            volumes.iter().any(|volume| claim_name(volume) == claim),
             "claim {claim} does not exist, or is not bound to a local volume"
         );
     }
@@ -73,12 +79,12 @@ pub fn check_move<'a>(
     let mut starts = Vec::new();
     let mut bytes = 0;
     for (index, volume) in volumes.iter().enumerate() {
-        let claim = claim_of(volume);
+        let claim = claim_name(volume);
         let assigned = node_of(volume).unwrap_or_default();
         match volume.annotation(MOVING_FROM) {
             None if assigned != to => {
-                let (start, needed) = this
-                    .check(volume, &others, choice)
+                let (start, needed) = mover
+                    .check(volume, &staying_volumes, choice)
                     .with_context(|| format!("cannot move {claim}"))?;
                 if choice.adopt && start != Start::Adopt {
                     (cluster.report)(&format!(
@@ -90,27 +96,30 @@ pub fn check_move<'a>(
             }
             Some(from) if from != to && assigned != to => {
                 bail!(
-                    "{claim} is being moved; finish that with --to-node {assigned}, or cancel it with --to-node {from}"
+                    "{claim} is being moved; finish that with --to-node {assigned}, or cancel it \
+                     with --to-node {from}"
                 )
             }
             _ => {}
         }
     }
 
-    this.destination
+    mover
+        .destination
         .check_space(bytes)
         .with_context(|| format!("cannot move to node {to}"))?;
     Ok(CheckedMove {
-        this,
+        mover,
         volumes,
         starts,
     })
 }
 
-/// Assigns a volume to its previous node again, unless the copy is complete: pods may have written to that.
+/// Assigns a volume to its previous node again. Fails if the copy is complete, because pods may
+/// have written to the copy.
 fn cancel(cluster: &Cluster, volume: &PersistentVolume, from: &str) -> Result<()> {
-    let id = id_of(volume);
-    let claim = claim_of(volume);
+    let id = volume_id(volume);
+    let claim = claim_name(volume);
     let to = node_of(volume).unwrap_or_default();
     if cluster.get::<Node>(None, to)?.is_some() {
         let mut destination = cluster
@@ -121,10 +130,12 @@ fn cancel(cluster: &Cluster, volume: &PersistentVolume, from: &str) -> Result<()
             "{claim} is already on node {to}; finish the move with --to-node {to}"
         );
     }
+
     let mut source = cluster.connect(from)?;
     if !source.exists(&id)? {
         source.rename(&renamed(&id), &id.name)?;
     }
+
     cluster.assign(&reread(cluster, volume)?, &cluster.node(from)?, None)?;
     cluster.delete_pods_elsewhere(volume, from)?;
     (cluster.report)(&format!("{claim} stays on node {from}"));
@@ -142,60 +153,64 @@ fn reread(cluster: &Cluster, volume: &PersistentVolume) -> Result<PersistentVolu
 impl CheckedMove<'_> {
     /// Returns what the move would do.
     pub fn plan(&self) -> Plan {
-        let to = self.this.node.name();
+        let to = self.mover.node.name();
         let mut plan = Plan::default();
         for (index, volume) in self.volumes.iter().enumerate() {
             let start = self
                 .starts
                 .iter()
-                .find(|(other, _)| *other == index)
+                .find(|(start_index, _)| *start_index == index)
                 .map(|(_, start)| *start);
             // The pods of an interrupted move also wait until it is finished or cancelled.
             let interrupted = volume.annotation(MOVING_FROM).map(|_| Start::Copy);
-            move_steps::add_to_plan(&mut plan, &claim_of(volume), to, start.or(interrupted));
+            move_steps::add_to_plan(&mut plan, &claim_name(volume), to, start.or(interrupted));
         }
         plan
     }
 
-    /// Moves the volumes. Their pods are deleted, and their replacements wait until the data is there.
+    /// Moves the volumes. Their pods are deleted, and their replacements wait until the data is
+    /// there.
     ///
     /// # Errors
-    /// After an error, the data is still on the previous node. Unless the message says that the move was cancelled, another
-    /// move continues it, or cancels it if it names that node.
+    /// After an error, the data is still on the previous node. Unless the message says that the
+    /// move was cancelled, another move continues it, or cancels it if it names that node.
     pub fn execute(self) -> Result<()> {
         let Self {
-            mut this,
+            mut mover,
             mut volumes,
             starts,
         } = self;
-        let cluster = this.cluster;
-        let to = this.node.name().to_owned();
+        let cluster = mover.cluster;
+        let to = mover.node.name().to_owned();
 
-        // All are assigned first: a pod that uses several of them can be scheduled only if they are on one node.
+        // Assign all volumes first: a pod that uses several of them can be scheduled only if they
+        // are on one node.
         for (index, start) in starts {
-            volumes[index] = this.begin(&volumes[index], start)?;
+            volumes[index] = mover.begin(&volumes[index], start)?;
         }
         for volume in &volumes {
             match volume.annotation(MOVING_FROM) {
                 None => {
-                    let claim = claim_of(volume);
+                    let claim = claim_name(volume);
                     ensure!(
-                        this.destination.exists(&id_of(volume))?,
-                        "{claim} is assigned to node {to}, which does not have its file; name a node that has it, or use `orlop backup restore-volumes`"
+                        mover.destination.exists(&volume_id(volume))?,
+                        "{claim} is assigned to node {to}, which does not have its file; name a \
+                         node that has it, or use `orlop backup restore-volumes`"
                     );
                     cluster.delete_pods_elsewhere(volume, &to)?;
                     (cluster.report)(&format!("{claim} is already on node {to}"));
                 }
                 Some(from) if from == to => cancel(cluster, volume, &to)?,
                 Some(from) => {
-                    if let Err(error) = this.finish(volume, from) {
-                        let advice = match this.roll_back(&volumes) {
+                    if let Err(error) = mover.finish(volume, from) {
+                        let advice = match mover.roll_back(&volumes) {
                             Ok(()) => "The move was cancelled".to_owned(),
-                            Err(_) => {
+                            Err(error) => {
+                                debug!(%error, "cannot cancel the move; leaving it unfinished");
                                 format!("Run the command again, or cancel it with --to-node {from}")
                             }
                         };
-                        bail!("cannot move {}: {error:#}. {advice}", claim_of(volume));
+                        bail!("cannot move {}: {error:#}. {advice}", claim_name(volume));
                     }
                 }
             }
@@ -207,12 +222,13 @@ impl CheckedMove<'_> {
 // === impl Cluster ===
 
 impl Cluster {
-    /// Fails unless the pods of a volume will run again on a node. `others` are the local volumes that stay.
+    /// Fails unless the pods of a volume will run again on a node. `staying_volumes` are the local
+    /// volumes that stay.
     pub(crate) fn require_movable(
         &self,
         volume: &PersistentVolume,
         node: &Node,
-        others: &[PersistentVolume],
+        staying_volumes: &[PersistentVolume],
     ) -> Result<()> {
         let to = node.name();
         let is_cordoned = node
@@ -229,13 +245,13 @@ impl Cluster {
 
         // A pod need not be on the node of a volume that it mounts through NFS.
         let is_client = |uid: &str, volume: &PersistentVolume| {
-            Export::of(volume).is_some_and(|it| it.pods.contains(uid))
+            Export::of(volume).is_some_and(|export| export.pods.contains(uid))
         };
-        for pod in self
-            .pods_using(volume)?
-            .iter()
-            .filter(|pod| !is_terminal(pod) && !is_client(pod.uid(), volume))
-        {
+        for pod in &self.pods_using(volume)? {
+            if is_terminal(pod) || is_client(pod.uid(), volume) {
+                continue;
+            }
+
             let mut selector = pod
                 .spec
                 .iter()
@@ -246,17 +262,18 @@ impl Cluster {
                 "the nodeSelector of pod {} does not select node {to}",
                 pod.name()
             );
-            for other in others
+
+            for staying in staying_volumes
                 .iter()
-                .filter(|other| node_of(other) != Some(to) && !is_client(pod.uid(), other))
+                .filter(|staying| node_of(staying) != Some(to) && !is_client(pod.uid(), staying))
             {
-                let is_used =
-                    storage::pod_claim_keys(pod).any(|key| Some(key) == storage::claim_key(other));
+                let is_used = storage::pod_claim_keys(pod)
+                    .any(|key| Some(key) == storage::claim_key(staying));
                 ensure!(
                     !is_used,
                     "pod {} also uses {}; move both in one command",
                     pod.name(),
-                    claim_of(other)
+                    claim_name(staying)
                 );
             }
         }
@@ -264,46 +281,55 @@ impl Cluster {
     }
 }
 
-// === impl Move ===
+// === impl Mover ===
 
-impl Move<'_> {
-    /// Checks that a volume can be copied, and that its pods will run again. `others` are the local volumes that stay.
-    /// Returns how the move begins, and the space that it needs.
+impl Mover<'_> {
+    /// Checks that a volume can be copied, and that its pods will run again. `staying_volumes` are
+    /// the local volumes that stay. Returns how the move begins, and the space that it needs.
     fn check(
         &mut self,
         volume: &PersistentVolume,
-        others: &[PersistentVolume],
+        staying_volumes: &[PersistentVolume],
         choice: Choice,
     ) -> Result<(Start, u64)> {
         let cluster = self.cluster;
-        let id = id_of(volume);
+        let id = volume_id(volume);
         let from = node_of(volume).unwrap_or_default();
         let to = self.node.name();
-        cluster.require_movable(volume, &self.node, others)?;
+        cluster.require_movable(volume, &self.node, staying_volumes)?;
 
         let mut source = None;
         let mut destination = None;
         let mut obstacle = None;
         if !cluster.is_lost(from)? && cluster.connect(from)?.exists(&id)? {
-            // A block volume cannot be listed while it is in use, and has no limits.
-            let listed = summarize(cluster, from, &id)?;
+            let mut summary = None;
+            match summarize(cluster, from, &id)? {
+                Ok(listed) => summary = Some(listed),
+                // A block volume cannot be listed while it is in use, but can always be copied.
+                Err(error) if storage::is_block(volume) => {
+                    debug!(%error, volume = %id.name, "cannot list files; using the capacity");
+                }
+                Err(error) => obstacle = Some(error),
+            }
             source = Some(FoundFile {
                 node: from.to_owned(),
-                summary: listed.as_ref().ok().copied(),
+                summary,
             });
-            obstacle = listed.err().filter(|_| !storage::is_block(volume));
         }
         if let Some(name) = existing_name(&mut self.destination, &id)? {
             destination = Some(FoundFile {
                 node: to.to_owned(),
-                summary: summarize(cluster, to, &name)?.ok(),
+                summary: summary_if_listed(cluster, to, &name)?,
             });
         }
+
+        // The node whose file is given up must be able to keep that file for a while.
         let start = move_steps::start(source.as_ref(), destination.as_ref(), choice)?;
         match (start, &source) {
             (Start::Adopt, None) => return Ok((start, 0)),
             (Start::Adopt, Some(_)) => {
-                return require_replaced_files(cluster, from, &id).map(|()| (start, 0));
+                require_replaced_files(cluster, from, &id)?;
+                return Ok((start, 0));
             }
             (Start::Replace, _) => require_replaced_files(cluster, to, &id)?,
             (Start::Copy, _) => {}
@@ -311,19 +337,19 @@ impl Move<'_> {
         if let Some(error) = obstacle {
             bail!("its files cannot be copied: {error}");
         }
+
         let capacity = storage::capacity_bytes(volume).unsigned_abs();
-        Ok((
-            start,
-            source
-                .and_then(|it| it.summary)
-                .map_or(capacity, |it| it.bytes.min(capacity)),
-        ))
+        let needed_bytes = match source.and_then(|file| file.summary) {
+            Some(summary) => summary.bytes.min(capacity),
+            None => capacity,
+        };
+        Ok((start, needed_bytes))
     }
 
-    /// Prepares the files of both nodes, and assigns a volume to the new one.
+    /// Prepares the files on both nodes, and assigns a volume to the new node.
     fn begin(&mut self, volume: &PersistentVolume, start: Start) -> Result<PersistentVolume> {
         let cluster = self.cluster;
-        let id = id_of(volume);
+        let id = volume_id(volume);
         let from = node_of(volume).unwrap_or_default();
         match start {
             Start::Copy => {}
@@ -334,31 +360,38 @@ impl Move<'_> {
             Start::Adopt if self.destination.exists(&id)? => {}
             Start::Adopt => self.destination.rename(&renamed(&id), &id.name)?,
         }
+
         if !cluster.is_lost(from)? {
             let mut source = cluster.connect(from)?;
-            // The file of an earlier move, whose record is gone, would keep the present one from being renamed.
+            // A file that an earlier move left behind would block the renaming of the present file.
             if source.exists(&renamed(&id))? {
                 source.set_aside(&renamed(&id), &id.name)?;
             }
         }
-        let claim = claim_of(volume);
+
+        let claim = claim_name(volume);
         let to = self.node.name();
-        (cluster.report)(&if start == Start::Adopt {
+        let message = if start == Start::Adopt {
             format!(
-                "adopting the file of {claim} on node {to}; if this is interrupted, run the command again"
+                "adopting the file of {claim} on node {to}; if this is interrupted, run the \
+                 command again"
             )
         } else {
             format!(
-                "moving {claim}; if this is interrupted, its pods wait until you run the command again, or cancel it with --to-node {from}"
+                "moving {claim}; if this is interrupted, its pods wait until you run the command \
+                 again, or cancel it with --to-node {from}"
             )
-        });
+        };
+        (cluster.report)(&message);
         cluster.assign(volume, &self.node, Some(from))
     }
 
+    /// Runs the remaining steps for a volume that is already assigned to the new node.
     fn finish(&mut self, volume: &PersistentVolume, from: &str) -> Result<()> {
         let cluster = self.cluster;
-        let id = id_of(volume);
+        let id = volume_id(volume);
         let deadline = Instant::now() + STOP_TIMEOUT;
+
         // A lost node keeps its file.
         let is_abandoned = cluster.is_lost(from)? && self.destination.exists(&id)?;
         if !is_abandoned {
@@ -370,15 +403,19 @@ impl Move<'_> {
                     Some(_) => SourceFile::Renamed,
                     None => SourceFile::Missing,
                 };
-                // Repeated, because a scheduler with a stale cache may have sent another pod to the previous node.
+                // Repeated, because a scheduler with a stale cache may have sent another pod to the
+                // previous node.
                 cluster.delete_pods(volume, |node| node == Some(from), None)?;
+
                 let is_at_destination = self.destination.exists(&id)?;
-                match move_steps::next_step(MoveState {
+                let state = MoveState {
                     source: file,
                     is_at_destination,
                     is_copied,
-                })? {
+                };
+                match move_steps::next_step(state)? {
                     Step::Stop => match source.rename(&id, &renamed(&id).name) {
+                        // The pods have not stopped yet, so the next iteration tries again.
                         Err(error)
                             if error.kind() == ErrorKind::ResourceBusy
                                 && Instant::now() < deadline => {}
@@ -394,33 +431,32 @@ impl Move<'_> {
                 }
             }
         }
+
         cluster.delete_pods_elsewhere(volume, self.node.name())?;
         cluster.assign(&reread(cluster, volume)?, &self.node, None)?;
         (cluster.report)(&format!(
             "moved {} from node {from} to node {}",
-            claim_of(volume),
+            claim_name(volume),
             self.node.name()
         ));
         Ok(())
     }
 
-    /// Cancels the move of all volumes, unless the new node has one of them: a pod may need them on one node.
+    /// Cancels the move of all volumes, unless the new node has one of them: a pod may need them on
+    /// one node.
     fn roll_back(&mut self, volumes: &[PersistentVolume]) -> Result<()> {
         for volume in volumes {
             // On the connection of the copy, the response proves that no commit is in flight.
             ensure!(
-                !self.destination.exists(&id_of(volume))?,
+                !self.destination.exists(&volume_id(volume))?,
                 "the new node has a volume"
             );
         }
         for volume in volumes {
-            cancel(
-                self.cluster,
-                volume,
-                volume
-                    .annotation(MOVING_FROM)
-                    .context("it is not being moved")?,
-            )?;
+            let from = volume
+                .annotation(MOVING_FROM)
+                .context("it is not being moved")?;
+            cancel(self.cluster, volume, from)?;
         }
         Ok(())
     }

@@ -1,4 +1,9 @@
-//! Sets and removes the annotation by which the API server locks a namespace that is being restored.
+//! Sets and removes the annotation by which the API server locks a namespace that is being
+//! restored.
+//!
+//! The annotation is a [`RestoreLock`]. It records the command, its backup and its progress, so
+//! that a repeated command continues an interrupted restore and a different command is refused. Its
+//! *number* identifies the restore in the names of the files that the restore keeps.
 
 use admin_types::restore::{RESTORING, RestoreLock};
 use anyhow::{Context as _, Result, ensure};
@@ -9,6 +14,7 @@ use k8s_openapi::api::apps::v1::{DaemonSet, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim};
 use serde_json::json;
+use tracing::debug;
 
 use crate::cluster::Cluster;
 
@@ -17,9 +23,8 @@ const WAKE: &str = "backup.orlop.dev/unlocked";
 
 /// Returns the lock of a namespace whose restore has not finished.
 pub(crate) fn restore_lock(cluster: &Cluster, namespace: &str) -> Result<Option<RestoreLock>> {
-    Ok(RestoreLock::of(&json!(
-        cluster.get::<Namespace>(None, namespace)?
-    )))
+    let object = cluster.get::<Namespace>(None, namespace)?;
+    Ok(RestoreLock::of(&json!(object)))
 }
 
 /// Returns the IDs of the backups whose restore has not finished.
@@ -27,23 +32,30 @@ pub(crate) fn locked_backups(cluster: &Cluster) -> Result<Vec<String>> {
     let namespaces = cluster.list::<Namespace>(None)?;
     Ok(namespaces
         .iter()
-        .filter_map(|it| RestoreLock::of(&json!(it)))
+        .filter_map(|namespace| RestoreLock::of(&json!(namespace)))
         .map(|lock| lock.backup)
         .collect())
 }
 
-/// Returns the lock that an interrupted run of a command has left, or else a new one. Writes nothing.
+/// Returns the lock that an interrupted run of a command left, or else a new lock. Writes nothing.
 pub(crate) fn for_command(
     cluster: &Cluster,
     namespace: &str,
     backup: &str,
     command: Vec<String>,
 ) -> Result<RestoreLock> {
-    // Whatever the clock says, the files of an earlier restore must not be taken for those of this one.
+    // The number must exceed the numbers of earlier restores even if the clock was set back.
+    // Otherwise their files would be mistaken for files of this restore.
     let mut number = Timestamp::now().as_second().unsigned_abs();
     for claim in cluster.list::<PersistentVolumeClaim>(Some(namespace))? {
-        if let Some(Ok(earlier)) = claim.annotation(DATA_REPLACED).map(str::parse::<u64>) {
-            number = number.max(earlier.saturating_add(1));
+        let Some(annotation) = claim.annotation(DATA_REPLACED) else {
+            continue;
+        };
+        match annotation.parse::<u64>() {
+            Ok(earlier) => number = number.max(earlier.saturating_add(1)),
+            Err(error) => {
+                debug!(%error, claim = claim.name(), "ignoring an invalid restore number")
+            }
         }
     }
 
@@ -56,7 +68,8 @@ pub(crate) fn for_command(
     let Some(earlier) = restore_lock(cluster, namespace)? else {
         return Ok(lock);
     };
-    // A node can be lost after the interruption.
+
+    // `--to-node` may differ, because a node can be lost after the interruption.
     let is_compared = |word: &&String| !word.starts_with("--to-node=");
     let is_same = earlier
         .command
@@ -73,6 +86,7 @@ pub(crate) fn for_command(
         });
     }
 
+    // The only other change allowed is to repeat a plain restore with `--overwrite`.
     let adds_overwrite =
         earlier.command.is_empty() && lock.command.iter().any(|word| word == "--overwrite");
     ensure!(
@@ -87,7 +101,7 @@ pub(crate) fn for_command(
     })
 }
 
-/// Lets pods use the claims of a lock, which have their data.
+/// Records that the locked claims have their data, so that pods may use them.
 pub(crate) fn release_claims(
     cluster: &Cluster,
     namespace: &str,
@@ -113,7 +127,8 @@ pub(crate) fn set(cluster: &Cluster, namespace: &str, lock: Option<&RestoreLock>
     })
 }
 
-/// Makes controllers create the pods that the lock has rejected. Their backoff can be many minutes by now.
+/// Makes controllers create the pods that the lock has rejected. Their backoff can be many minutes
+/// by now.
 fn wake_controllers(cluster: &Cluster, namespace: &str) -> Result<()> {
     wake::<StatefulSet>(cluster, namespace)?;
     wake::<ReplicaSet>(cluster, namespace)?;
@@ -124,8 +139,10 @@ fn wake_controllers(cluster: &Cluster, namespace: &str) -> Result<()> {
 fn wake<K: TypedObject>(cluster: &Cluster, namespace: &str) -> Result<()> {
     for workload in cluster.list::<K>(Some(namespace))? {
         for value in [Some(json!("true")), None] {
-            // After a failure, the controller retries by itself.
-            let _ = cluster.annotate::<K>(Some(namespace), workload.name(), WAKE, value);
+            let name = workload.name();
+            if let Err(error) = cluster.annotate::<K>(Some(namespace), name, WAKE, value) {
+                debug!(%error, name, "cannot wake the controller; it retries after its backoff");
+            }
         }
     }
     Ok(())

@@ -9,6 +9,7 @@ use api_typed::object::Object as _;
 use backup_core::volume_file::{FoundFile, Summary};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
+use tracing::debug;
 use transfer::{Client, Entry, VolumeId};
 
 use crate::cluster::Cluster;
@@ -33,15 +34,16 @@ pub(crate) fn renamed(id: &VolumeId) -> VolumeId {
 
 /// Adds a file to the summary of its volume.
 pub(crate) fn add_entry(summary: &mut Summary, entry: &Entry) {
-    // A backup stores a time that is out of range in the same way.
-    summary.add(
-        &entry.path,
-        entry.size,
-        Timestamp::new(entry.mtime.0, entry.mtime.1).unwrap_or_default(),
-    );
+    // A time that is out of range becomes the default, as it does in a backup.
+    let (seconds, nanoseconds) = entry.mtime;
+    let modified = Timestamp::new(seconds, nanoseconds).unwrap_or_default();
+    summary.add(&entry.path, entry.size, modified);
 }
 
 /// Lists a volume on a node. The volume is attached only during the call.
+///
+/// The outer error means that the node cannot be reached, and the inner error that the listing
+/// failed.
 pub(crate) fn summarize(
     cluster: &Cluster,
     node: &str,
@@ -52,15 +54,30 @@ pub(crate) fn summarize(
         .list(std::slice::from_ref(id), FREEZE_TIMEOUT);
     Ok(listed.map(|listings| {
         let mut summary = Summary::default();
-        listings
-            .iter()
-            .flat_map(|it| &it.entries)
-            .for_each(|entry| add_entry(&mut summary, entry));
+        for entry in listings.iter().flat_map(|listing| &listing.entries) {
+            add_entry(&mut summary, entry);
+        }
         summary
     }))
 }
 
-/// Returns the name under which a node has a volume: its own, or that of an interrupted move.
+/// Like [`summarize`], but returns `None` if the listing fails.
+pub(crate) fn summary_if_listed(
+    cluster: &Cluster,
+    node: &str,
+    id: &VolumeId,
+) -> Result<Option<Summary>> {
+    match summarize(cluster, node, id)? {
+        Ok(summary) => Ok(Some(summary)),
+        Err(error) => {
+            debug!(%error, node, volume = %id.name, "cannot list the file; its age is unknown");
+            Ok(None)
+        }
+    }
+}
+
+/// Returns the name under which a node stores a volume: the usual name, or the [`renamed`] name
+/// after an interrupted move.
 pub(crate) fn existing_name(client: &mut Client, id: &VolumeId) -> io::Result<Option<VolumeId>> {
     for name in [id.clone(), renamed(id)] {
         if client.exists(&name)? {
@@ -72,10 +89,22 @@ pub(crate) fn existing_name(client: &mut Client, id: &VolumeId) -> io::Result<Op
 
 /// Fails unless a node can be reached, and can list the replaced files of a volume.
 pub(crate) fn require_replaced_files(cluster: &Cluster, node: &str, id: &VolumeId) -> Result<()> {
-    let listed = cluster.connect(node)?.replaced(id);
-    listed
-        .map(drop)
-        .with_context(|| format!("node {node} cannot keep a replaced file"))
+    cluster
+        .connect(node)?
+        .replaced(id)
+        .with_context(|| format!("node {node} cannot keep a replaced file"))?;
+    Ok(())
+}
+
+/// Connects to a node. Returns `None` if the node is not ready or cannot be reached.
+fn try_connect(cluster: &Cluster, node: &Node) -> Option<Client> {
+    if !is_node_ready(node) {
+        return None;
+    }
+    cluster
+        .connect(node.name())
+        .inspect_err(|error| debug!(?error, node = node.name(), "skipping the node's files"))
+        .ok()
 }
 
 // === impl NodeFiles ===
@@ -88,16 +117,18 @@ impl<'a> NodeFiles<'a> {
         }
     }
 
-    /// Returns the connections by the name of the node. Warns once of each node that cannot be reached.
+    /// Returns the connections by the name of the node. Warns once of each node that cannot be
+    /// reached.
     pub fn clients(&mut self) -> Result<&mut Vec<(String, Client)>> {
         if self.clients.is_none() {
             let cluster = self.cluster;
             let mut clients = Vec::new();
             for node in cluster.list::<Node>(None)? {
-                match is_node_ready(&node).then(|| cluster.connect(node.name())) {
-                    Some(Ok(client)) => clients.push((node.name().to_owned(), client)),
-                    _ => (cluster.report)(&format!(
-                        "warning: node {} is not ready or cannot be reached, so its files are not considered",
+                match try_connect(cluster, &node) {
+                    Some(client) => clients.push((node.name().to_owned(), client)),
+                    None => (cluster.report)(&format!(
+                        "warning: node {} is not ready or cannot be reached, so its files are not \
+                         considered",
                         node.name()
                     )),
                 }
@@ -112,23 +143,28 @@ impl<'a> NodeFiles<'a> {
         Ok(self.clients()?.iter().any(|(name, _)| name == node))
     }
 
-    /// Returns the files of a volume. That on the node `in_use` is listed only if there is another one to compare it
-    /// with, because this freezes it.
+    /// Returns the files of a volume on all reachable nodes.
+    ///
+    /// Listing a file freezes it. The file on the node `in_use` is therefore listed only if there
+    /// is another file to compare it with.
     pub fn find(&mut self, id: &VolumeId, in_use: Option<&str>) -> Result<Vec<FoundFile>> {
         let cluster = self.cluster;
         let mut names = Vec::new();
-        let mut files = Vec::new();
         for (node, client) in self.clients()? {
             let name =
                 existing_name(client, id).with_context(|| format!("cannot ask node {node}"))?;
-            names.extend(name.map(|name| (node.clone(), name)));
+            if let Some(name) = name {
+                names.push((node.clone(), name));
+            }
         }
+
+        let mut files = Vec::new();
         for (node, name) in &names {
             let is_skipped = in_use == Some(node.as_str()) && names.len() == 1;
             let summary = if is_skipped {
                 None
             } else {
-                summarize(cluster, node, name)?.ok()
+                summary_if_listed(cluster, node, name)?
             };
             files.push(FoundFile {
                 node: node.clone(),

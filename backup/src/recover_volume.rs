@@ -1,4 +1,9 @@
-//! Lists, recovers and deletes the files of a volume that a restore, a move or a failover has replaced.
+//! Lists, recovers and deletes the files of a volume that a restore, a move or a failover has
+//! replaced.
+//!
+//! Users select a replaced file by its *number*, which is usually the time of its replacement. A
+//! *kept* file stays until the user deletes it. Other replaced files expire after a day, or when
+//! their node needs the space.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -13,12 +18,12 @@ use backup_core::switch_steps::Step;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::json;
 
-use crate::cluster::{Cluster, MOVING_FROM, id_of, require_no_takeover};
+use crate::cluster::{Cluster, MOVING_FROM, require_no_takeover, volume_id};
 use crate::namespace_lock::{self, restore_lock};
 use crate::node_files::NodeFiles;
 use crate::switch::{self, Switch};
 
-/// Limit of the numbers that stand for a node instead of a time.
+/// File numbers below this limit are hashes of a node's name. Larger numbers are times.
 const NODE_NUMBERS: u64 = 999_983;
 
 /// Replaced file of a volume.
@@ -28,9 +33,11 @@ pub struct ReplacedFile {
     pub node: String,
     /// Its number on that node: about the time of its replacement, in seconds since 1970.
     pub number: u64,
-    /// Whether it stays until the user deletes it. Otherwise the node deletes it after a day, or for its space.
+    /// Whether it stays until the user deletes it. Otherwise the node deletes it after a day, or
+    /// for its space.
     pub is_kept: bool,
-    /// Whether it still has the name of its volume, because its node was lost when another one got the volume.
+    /// Whether the file still has the name of its volume, because its node was lost when the volume
+    /// was assigned to another node.
     has_volume_name: bool,
 }
 
@@ -41,8 +48,9 @@ impl ReplacedFile {
     }
 }
 
-/// Returns the number of a file that a node has under the name of its volume. Each command must find the same one.
-fn number_of_node(node: &str) -> u64 {
+/// Returns the number for a file that a node stores under the name of its volume. It is a hash of
+/// the node's name, so that every command arrives at the same number.
+fn node_file_number(node: &str) -> u64 {
     node.bytes().fold(0, |number, byte| {
         (number * 257 + u64::from(byte)) % NODE_NUMBERS
     })
@@ -58,8 +66,9 @@ pub fn replaced_files(
     claim: &str,
 ) -> Result<Vec<ReplacedFile>> {
     let volume = volume_of(cluster, namespace, claim)?;
-    let id = id_of(&volume);
-    // During a move or a restore, the file on another node can be the only one.
+    let id = volume_id(&volume);
+    // During a move or a restore, the file on another node can be the only copy of the data, so it
+    // is not listed as replaced.
     let is_moving = [MOVING_FROM, RESTORING_TO]
         .iter()
         .any(|key| volume.annotation(key).is_some())
@@ -68,7 +77,7 @@ pub fn replaced_files(
     let mut files = Vec::new();
     for (node, client) in NodeFiles::new(cluster).clients()? {
         if !is_moving && node_of(&volume) != Some(node.as_str()) && client.exists(&id)? {
-            let number = number_of_node(node);
+            let number = node_file_number(node);
             files.push(ReplacedFile {
                 node: node.clone(),
                 number,
@@ -76,6 +85,7 @@ pub fn replaced_files(
                 has_volume_name: true,
             });
         }
+
         match client.replaced(&id) {
             Ok(numbers) => {
                 for number in numbers {
@@ -95,8 +105,8 @@ pub fn replaced_files(
     Ok(files)
 }
 
-/// Gives claims the files that the restore with a number has kept, and keeps the present ones. Their pods are stopped for
-/// that. It can be repeated after any failure.
+/// Switches claims to their kept files with this `number`, and keeps their present files instead.
+/// Their pods are stopped for the switch. The call can be repeated after any failure.
 ///
 /// # Errors
 /// When there is no such file, or the pods do not become ready again.
@@ -130,7 +140,7 @@ pub fn recover_volumes(
 
         let switch = Switch {
             claim: claim.clone(),
-            incoming: id_of(&volume).kept(number),
+            incoming: volume_id(&volume).kept(number),
             volume,
             patch: json!({}),
         };
@@ -146,11 +156,11 @@ pub fn recover_volumes(
                 return recover_expiring(cluster, namespace, &switch, &file);
             }
 
-            // The volume was moved since.
+            // The volume was moved after the file was kept, so the file has to follow it.
             let mut source = cluster.connect(&file.node)?;
             let mut destination = cluster.connect(switch.node())?;
             if file.has_volume_name {
-                let renamed = source.rename(&id_of(&switch.volume), &switch.incoming.name);
+                let renamed = source.rename(&volume_id(&switch.volume), &switch.incoming.name);
                 renamed
                     .with_context(|| format!("cannot use file {number} on node {}", file.node))?;
             }
@@ -164,13 +174,15 @@ pub fn recover_volumes(
     // While a node has a connection, `orlop status` knows that the command still runs.
     let _connection = switches
         .first()
-        .map(|it| cluster.connect(it.node()))
+        .map(|switch| cluster.connect(switch.node()))
         .transpose()?;
-    switches
-        .iter()
-        .try_for_each(|it| forget_source(cluster, &it.volume))?;
+    for switch in &switches {
+        forget_source(cluster, &switch.volume)?;
+    }
+
     namespace_lock::set(cluster, namespace, Some(&lock))?;
-    let switched = switch::execute(cluster, namespace, &mut lock, &Vec::from_iter(&switches));
+    let switches: Vec<&Switch> = switches.iter().collect();
+    let switched = switch::execute(cluster, namespace, &mut lock, &switches);
     switched.map_err(|error| anyhow!("{error:#}; {}", lock.advice(namespace)))?;
 
     namespace_lock::release_claims(cluster, namespace, &mut lock)?;
@@ -179,7 +191,7 @@ pub fn recover_volumes(
     ready
 }
 
-/// Deletes the files of claims that the restore with a number has kept.
+/// Deletes the kept files of claims that have this `number`.
 ///
 /// # Errors
 /// When a claim has no such file, or a restore in the namespace has not finished.
@@ -196,6 +208,7 @@ pub fn delete_kept_files(
         );
     }
 
+    // Find all files before deleting any of them.
     let mut files = Vec::new();
     for claim in claims {
         let file = find_file(cluster, namespace, claim, number)?;
@@ -204,17 +217,15 @@ pub fn delete_kept_files(
             "node {} deletes the file {number} by itself, after a day or for its space",
             file.node
         );
-        let id = id_of(&volume_of(cluster, namespace, claim)?);
-        files.push((
-            claim,
-            file.node,
-            if file.has_volume_name {
-                id
-            } else {
-                id.kept(number)
-            },
-        ));
+        let id = volume_id(&volume_of(cluster, namespace, claim)?);
+        let file_id = if file.has_volume_name {
+            id
+        } else {
+            id.kept(number)
+        };
+        files.push((claim, file.node, file_id));
     }
+
     for (claim, node, file) in files {
         cluster
             .connect(&node)?
@@ -230,24 +241,25 @@ pub fn delete_kept_files(
 /// Fails if a node that is to be removed keeps files for the user.
 ///
 /// # Errors
-/// Also when the node cannot be asked.
+/// When the node has a kept file, or a request to the API server or the node fails.
 pub fn check_kept_files(cluster: &Cluster, node: &str) -> Result<()> {
     let mut volumes = cluster.list::<PersistentVolume>(None)?;
-    volumes.retain(|it| node_of(it).is_some() && storage::volume_phase(it) == "Bound");
+    volumes.retain(|volume| node_of(volume).is_some() && storage::volume_phase(volume) == "Bound");
     if volumes.is_empty() || !cfg!(unix) || cluster.is_lost(node)? {
         return Ok(());
     }
 
     let mut client = cluster.connect(node)?;
-    for (id, claim) in volumes
-        .iter()
-        .filter_map(|it| Some((id_of(it), storage::claim_key(it)?)))
-    {
+    for volume in &volumes {
+        let Some(claim) = storage::claim_key(volume) else {
+            continue;
+        };
+        let id = volume_id(volume);
         for number in client.replaced(&id)? {
             ensure!(
                 !client.exists(&id.kept(number))?,
-                "only node {node} has a kept file of {claim}, which `orlop volume recover {} -n {} --file {number} \
-                 --delete` deletes",
+                "only node {node} has a kept file of {claim}, which `orlop volume recover {} -n {} \
+                 --file {number} --delete` deletes",
                 claim.name,
                 claim.namespace
             );
@@ -256,7 +268,8 @@ pub fn check_kept_files(cluster: &Cluster, node: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns the replaced file of a claim with a number. That on the node of its volume is preferred.
+/// Returns the replaced file of a claim that has this `number`. Prefers a file on the volume's
+/// node.
 fn find_file(cluster: &Cluster, namespace: &str, claim: &str, number: u64) -> Result<ReplacedFile> {
     let volume = volume_of(cluster, namespace, claim)?;
     let files = replaced_files(cluster, namespace, claim)?
@@ -264,12 +277,13 @@ fn find_file(cluster: &Cluster, namespace: &str, claim: &str, number: u64) -> Re
         .filter(|file| file.number == number);
     files.max_by_key(|file| node_of(&volume) == Some(file.node.as_str())).with_context(|| {
         format!(
-            "no node has the file {number}; `orlop volume recover {claim} -n {namespace}` lists the files"
+            "no node has the file {number}; `orlop volume recover {claim} -n {namespace}` lists \
+             the files"
         )
     })
 }
 
-/// Makes a file that is not kept the file of its volume again. The present file on its node takes its place.
+/// Swaps an expiring file with the present file of the volume on the same node.
 fn recover_expiring(
     cluster: &Cluster,
     namespace: &str,
@@ -279,27 +293,30 @@ fn recover_expiring(
     let Switch { claim, volume, .. } = switch;
     let ReplacedFile { node, number, .. } = file;
     forget_source(cluster, volume)?;
-    match cluster.connect(node)?.recover(&id_of(volume), *number) {
+    match cluster.connect(node)?.recover(&volume_id(volume), *number) {
         Err(error) if error.kind() == ErrorKind::ResourceBusy => {
             bail!(
-                "claim {claim} is in use; scale its workload to 0 replicas, and wait until its pods are gone"
+                "claim {claim} is in use; scale its workload to 0 replicas, and wait until its \
+                 pods are gone"
             )
         }
         result => result.with_context(|| format!("cannot recover file {number} on node {node}"))?,
     }
+
     (cluster.report)(&format!(
         "recovered file {number} of claim {claim} on node {node}"
     ));
     if node_of(volume) != Some(node.as_str()) {
         (cluster.report)(&format!(
-            "the volume is on another node; use the file with `orlop volume move {claim} -n {namespace} --to-node {node} --adopt`"
+            "the volume is on another node; use the file with `orlop volume move {claim} -n \
+             {namespace} --to-node {node} --adopt`"
         ));
     }
     Ok(())
 }
 
-/// Records that a volume will no longer have the data that a restore has written to it. This comes first, because
-/// the command can be interrupted.
+/// Records that a volume will no longer have the data that a restore has written to it. This comes
+/// first, because the command can be interrupted.
 fn forget_source(cluster: &Cluster, volume: &PersistentVolume) -> Result<()> {
     cluster.annotate::<PersistentVolume>(None, volume.name(), RESTORED_FROM, None)
 }
@@ -307,8 +324,12 @@ fn forget_source(cluster: &Cluster, volume: &PersistentVolume) -> Result<()> {
 fn volume_of(cluster: &Cluster, namespace: &str, name: &str) -> Result<PersistentVolume> {
     let claim = cluster.get::<PersistentVolumeClaim>(Some(namespace), name)?;
     let claim = claim.with_context(|| format!("claim {namespace}/{name} does not exist"))?;
-    let volume = storage::volume_name(&claim)
-        .map_or(Ok(None), |it| cluster.get::<PersistentVolume>(None, it))?;
-    let local = volume.filter(|it| node_of(it).is_some() && storage::is_bound_to(it, &claim));
+
+    let volume = match storage::volume_name(&claim) {
+        Some(volume_name) => cluster.get::<PersistentVolume>(None, volume_name)?,
+        None => None,
+    };
+    let local =
+        volume.filter(|volume| node_of(volume).is_some() && storage::is_bound_to(volume, &claim));
     local.with_context(|| format!("claim {} is not bound to a local volume", claim.key()))
 }

@@ -27,13 +27,15 @@ pub(crate) type Content<'a> = &'a dyn Fn(&mut dyn Write) -> Result<()>;
 
 /// One repository of a registry.
 pub(crate) trait Registry: Send + Sync {
-    /// Returns what its Image links, which is nothing if there is none.
+    /// Returns the tags, manifests and blobs of the repository. They are empty if its Image does
+    /// not exist.
     fn status(&self) -> Result<ImageStatus>;
 
     /// Returns whether a node has a copy of a blob.
     fn has_blob(&self, digest: &Digest) -> Result<bool>;
 
-    /// Starts a download. Its reader fails before the end unless the content has the size and the digest.
+    /// Starts a download. The reader fails before the end unless the content matches the size and
+    /// digest of `blob`.
     fn download(&self, blob: &Descriptor) -> Result<Box<dyn Read + Send>>;
 
     /// Uploads a blob.
@@ -58,7 +60,9 @@ pub(crate) struct ClusterRegistry {
 }
 
 /// Sends a blob to the thread that uploads it.
-struct Upload(mpsc::Sender<Bytes>);
+struct Upload {
+    sender: mpsc::Sender<Bytes>,
+}
 
 // === impl ClusterRegistry ===
 
@@ -124,14 +128,18 @@ impl Registry for ClusterRegistry {
 
     fn download(&self, blob: &Descriptor) -> Result<Box<dyn Read + Send>> {
         let (sender, mut chunks) = mpsc::channel::<Result<Bytes>>(QUEUED_CHUNKS);
-        let this = self.clone();
+        let registry = self.clone();
         let blob = blob.clone();
-        // The streams of the client cannot move between threads, but a reader must.
+
+        // The reader must be `Send`, but the client's streams are not, so a thread owns the stream.
         std::thread::Builder::new().spawn(move || {
-            let result = this.runtime.block_on(this.send_chunks(&blob, &sender));
+            let result = registry
+                .runtime
+                .block_on(registry.send_chunks(&blob, &sender));
             // Without a reader, nobody needs the result.
             let _ = sender.blocking_send(result.map(|()| Bytes::new()));
         })?;
+
         // The end is an empty chunk, which is sent only after the content was verified.
         Ok(read_chunks(Box::new(move || {
             let chunk = chunks
@@ -147,21 +155,21 @@ impl Registry for ClusterRegistry {
             // `content` may wait for the runtime itself, which is not possible within a future.
             let upload = || self.runtime.block_on(self.receive_chunks(blob, receiver));
             let thread = std::thread::Builder::new().spawn_scoped(scope, upload)?;
-            let mut output = Upload(sender);
-            // If the upload has ended first, it has the cause.
-            let written = content(&mut output).or_else(|error| {
-                if output.0.is_closed() {
-                    Ok(())
-                } else {
-                    Err(error)
-                }
-            });
+
+            let mut output = Upload { sender };
+            let written = content(&mut output);
+            let upload_ended_first = output.sender.is_closed();
             drop(output);
-            written.and(
-                thread
-                    .join()
-                    .map_err(|_| anyhow!("the upload has stopped"))?,
-            )
+
+            // If the upload ended first, a failed write is only a consequence of the upload's
+            // result.
+            let uploaded = thread
+                .join()
+                .map_err(|_| anyhow!("the upload has stopped"))?;
+            if !upload_ended_first {
+                written?;
+            }
+            uploaded
         })
     }
 
@@ -184,7 +192,7 @@ impl Registry for ClusterRegistry {
 
 impl Write for Upload {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        self.0
+        self.sender
             .blocking_send(Bytes::copy_from_slice(data))
             .map_err(|_| io::ErrorKind::BrokenPipe)?;
         Ok(data.len())

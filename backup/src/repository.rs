@@ -1,7 +1,7 @@
 //! Backups in a restic repository.
 //!
-//! A backup is one snapshot of `/cluster`, with the state of the store and a [`Manifest`], and one snapshot of
-//! `/volumes/NAME` for each volume and of `/images/NAMESPACE/NAME` for each Image.
+//! A backup is one snapshot of `/cluster`, with the state of the store and a [`Manifest`], and one
+//! snapshot of `/volumes/NAME` for each volume and of `/images/NAMESPACE/NAME` for each Image.
 
 mod archive;
 mod check;
@@ -44,7 +44,8 @@ const CLUSTER_DIR: &str = "/cluster";
 const STATE_FILE: &str = "cluster.backup";
 const MANIFEST_FILE: &str = "volumes.json";
 const VOLUMES_DIR: &str = "/volumes";
-/// Host name of all snapshots of Orlop. Other snapshots in the repository are never read or deleted.
+/// Host name of all snapshots of Orlop. Other snapshots in the repository are never read or
+/// deleted.
 const HOST: &str = "orlop";
 
 /// Function that gets each file of a volume in a backup.
@@ -55,7 +56,8 @@ type Visitor<'a> = &'a mut dyn FnMut(&Entry, &Node) -> Result<()>;
 pub enum Mode {
     /// Only reads. Any number of processes can do so.
     Read,
-    /// Like `Read`, without a lock, so that nothing is written. A read fails if another process frees its data meanwhile.
+    /// Like `Read`, without a lock, so that nothing is written. A read fails if another process
+    /// frees its data meanwhile.
     ReadUnlocked,
     /// Creates or deletes backups. Other writers wait.
     Write,
@@ -82,7 +84,7 @@ pub struct Backup {
     pub id: String,
     /// Time at which it was started.
     pub time: Timestamp,
-    /// Its volumes and images.
+    /// Volumes and images of the backup.
     pub manifest: Manifest,
     snapshot: SnapshotFile,
 }
@@ -98,36 +100,40 @@ pub struct Catalog {
 
 /// Converts an error of rustic_core, whose own text has many lines.
 #[expect(clippy::boxed_local, reason = "rustic_core returns boxed errors")]
-fn failed(error: Box<RusticError>) -> anyhow::Error {
+fn from_rustic(error: Box<RusticError>) -> anyhow::Error {
     let text = error.display_log();
     let text = text.strip_prefix("Error: ").unwrap_or(&text);
     anyhow!("{}", text.split(" (kind: ").next().unwrap_or(text))
 }
 
-fn closed(backend: &Arc<Backend>) -> Result<rustic_core::Repository<()>> {
+/// Returns a handle for the repository in a backend, without reading its key or its index.
+fn unopened_repository(backend: &Arc<Backend>) -> Result<rustic_core::Repository<()>> {
     let backends = RepositoryBackends::new(backend.clone(), None);
     rustic_core::Repository::new(&RepositoryOptions::default().no_cache(true), &backends)
-        .map_err(failed)
+        .map_err(from_rustic)
 }
 
 fn is_initialized(backend: &Arc<Backend>) -> Result<bool> {
-    Ok(closed(backend)?.config_id().map_err(failed)?.is_some())
+    Ok(unopened_repository(backend)?
+        .config_id()
+        .map_err(from_rustic)?
+        .is_some())
 }
 
 /// Opens a repository that exists with its key.
 fn unlock(backend: &Arc<Backend>, key: &str) -> Result<rustic_core::Repository<OpenStatus>> {
-    closed(backend)?
+    unopened_repository(backend)?
         .open(&Credentials::password(key))
         .map_err(|error| {
             if error.is_incorrect_password() {
                 anyhow!("wrong key; name that of the repository with --key-file or --recovery-file")
             } else {
-                failed(error)
+                from_rustic(error)
             }
         })
 }
 
-/// Reads the index, and the snapshots of Orlop from the oldest.
+/// Reads the index and the snapshots of Orlop. The snapshots are sorted with the oldest first.
 fn load(
     opened: rustic_core::Repository<OpenStatus>,
 ) -> Result<(
@@ -135,9 +141,9 @@ fn load(
     Vec<SnapshotFile>,
 )> {
     // The index is read last, so that it has the data of all these snapshots.
-    let damaged = |error| anyhow!("{}; {REPAIR_ADVICE}", failed(error));
+    let damaged = |error| anyhow!("{}; {REPAIR_ADVICE}", from_rustic(error));
     let mut snapshots = opened
-        .get_matching_snapshots(|it| it.hostname == HOST)
+        .get_matching_snapshots(|snapshot| snapshot.hostname == HOST)
         .map_err(damaged)?;
     snapshots.sort_by_key(position);
     Ok((opened.to_indexed().map_err(damaged)?, snapshots))
@@ -151,8 +157,10 @@ fn volume_path(volume: &str) -> String {
     format!("{VOLUMES_DIR}/{volume}")
 }
 
-/// Returns the position of a snapshot in the order of creation. It is its time, unless the clock was set back since the
-/// previous snapshot: then its label has a later one.
+/// Returns the position of a snapshot in the order of creation.
+///
+/// The position is normally the time of the snapshot, whose label is then empty. If the clock was
+/// set back since the previous snapshot, the label contains a later position.
 fn position(snapshot: &SnapshotFile) -> Timestamp {
     snapshot
         .label
@@ -187,7 +195,7 @@ impl Repository {
     /// Opens a repository, and waits for its lock. `report` shows progress to the user.
     ///
     /// # Errors
-    /// When it cannot be reached or read, does not exist, or has another password.
+    /// When the repository cannot be reached or read, does not exist, or has another password.
     pub fn open(target: &Target, mode: Mode, report: fn(&str)) -> Result<Self> {
         let Target {
             location,
@@ -199,22 +207,25 @@ impl Repository {
             if matches!(mode, Mode::Write | Mode::Create) {
                 target.require_writable()?;
             }
+
             let backend = location.open(credentials)?;
             ensure!(
                 mode == Mode::Create || is_initialized(&backend)?,
                 "it does not exist"
             );
+
             match mode {
                 Mode::ReadUnlocked => {}
                 Mode::Read if *is_read_only => {}
                 Mode::Read => backend.lock_for_reading(report)?,
                 Mode::Write | Mode::Create => backend.lock_for_writing(report)?,
             }
+
             let opened = if mode == Mode::Create && !is_initialized(&backend)? {
                 let password = Credentials::password(key.as_str());
-                closed(&backend)?
+                unopened_repository(&backend)?
                     .init(&password, &KeyOptions::default(), &ConfigOptions::default())
-                    .map_err(failed)?
+                    .map_err(from_rustic)?
             } else {
                 unlock(&backend, key)?
             };
@@ -242,23 +253,26 @@ impl Repository {
         exists.with_context(|| format!("cannot open repository {location}"))
     }
 
-    /// Returns the key with which it was opened. The state of the store in each backup is encrypted with it too.
+    /// Returns the key of the repository. The same key encrypts the state of the store in each
+    /// backup.
     pub fn key(&self) -> &str {
         &self.key
     }
 
     /// Reads snapshots and index again, so that they contain what was written since.
     pub(crate) fn reload(&mut self) -> Result<()> {
-        let opened = closed(&self.backend)?.open(&Credentials::Masterkey(self.inner.key()));
-        (self.inner, self.snapshots) = load(opened.map_err(failed)?)?;
+        let opened =
+            unopened_repository(&self.backend)?.open(&Credentials::Masterkey(self.inner.key()));
+        (self.inner, self.snapshots) = load(opened.map_err(from_rustic)?)?;
         Ok(())
     }
 
     /// Fails if the storage has refused a write, for example because it is full.
     pub(crate) fn check_writes(&self) -> Result<()> {
-        self.backend
-            .write_error()
-            .map_or(Ok(()), |error| Err(anyhow!(error)))
+        match self.backend.write_error() {
+            Some(error) => Err(anyhow!(error)),
+            None => Ok(()),
+        }
     }
 
     /// Returns all backups.
@@ -275,7 +289,8 @@ impl Repository {
         catalog
     }
 
-    /// Returns the backup with this ID, or else the newest one for a purpose.
+    /// Returns the backup with this ID. Without an ID, returns the newest backup that fits
+    /// `wanted`.
     ///
     /// # Errors
     /// When there is no such backup, its manifest cannot be read, or the user has to choose one.
@@ -285,32 +300,43 @@ impl Repository {
                 .read_backup(self.snapshot_with(id)?)
                 .with_context(|| format!("cannot read backup {id}"));
         }
+
         const ADVICE: &str = "choose one with --backup; see `orlop backup list`";
-        let mut all = self.catalog();
-        let index = catalog::newest(&all.manifests(), wanted).map_err(|error| match &error {
-            catalog::NewestError::Empty if all.unreadable.is_empty() => anyhow!("{error}"),
-            catalog::NewestError::Empty => anyhow!("no backup can be read; {REPAIR_ADVICE}"),
-            catalog::NewestError::SeveralClusters(newest) => {
-                let describe =
-                    |it: &Backup| format!("{} of cluster {} ({:.0})", it.id, it.cluster(), it.time);
-                let newest: Vec<_> = newest
-                    .iter()
-                    .map(|index| describe(&all.backups[*index]))
-                    .collect();
-                anyhow!(
-                    "{error}, and the newest of each are {}; {ADVICE}",
-                    newest.join(", ")
-                )
-            }
-        })?;
-        let backup = all.backups.swap_remove(index);
+        let mut listing = self.catalog();
+        let index =
+            catalog::newest(&listing.manifests(), wanted).map_err(|error| match &error {
+                catalog::NewestError::Empty if listing.unreadable.is_empty() => anyhow!("{error}"),
+                catalog::NewestError::Empty => anyhow!("no backup can be read; {REPAIR_ADVICE}"),
+                catalog::NewestError::SeveralClusters(newest) => {
+                    let describe = |backup: &Backup| {
+                        format!(
+                            "{} of cluster {} ({:.0})",
+                            backup.id,
+                            backup.cluster(),
+                            backup.time
+                        )
+                    };
+                    let newest: Vec<_> = newest
+                        .iter()
+                        .map(|index| describe(&listing.backups[*index]))
+                        .collect();
+                    anyhow!(
+                        "{error}, and the newest of each are {}; {ADVICE}",
+                        newest.join(", ")
+                    )
+                }
+            })?;
+        let backup = listing.backups.swap_remove(index);
+
+        // If a later backup is unreadable, the user must decide whether an older backup will do.
         let later = self
             .snapshots_of(CLUSTER_DIR)
-            .skip_while(|it| it.id != backup.snapshot.id);
-        let mut damaged = later.filter_map(|it| {
-            all.unreadable
+            .skip_while(|snapshot| snapshot.id != backup.snapshot.id);
+        let mut damaged = later.filter_map(|snapshot| {
+            listing
+                .unreadable
                 .iter()
-                .find(|damage| has_id(it, &damage.backup))
+                .find(|damage| has_id(snapshot, &damage.backup))
         });
         match damaged.next() {
             Some(damage) => bail!("{damage}. Backup {} is older; {ADVICE}", backup.id),
@@ -321,12 +347,10 @@ impl Repository {
     /// Writes the state of the store in a backup, in the format of a backup file.
     ///
     /// # Errors
-    /// When it cannot be read or written.
+    /// When the state cannot be read, or `output` cannot be written.
     pub fn read_state(&self, backup: &Backup, output: &mut dyn Write) -> Result<()> {
-        self.dump(
-            &self.node(backup.snapshot.tree, &format!("{CLUSTER_DIR}/{STATE_FILE}"))?,
-            output,
-        )
+        let file = self.node(backup.snapshot.tree, &format!("{CLUSTER_DIR}/{STATE_FILE}"))?;
+        self.dump(&file, output)
     }
 
     /// Completes a backup that was started at `time`, and returns it.
@@ -336,31 +360,26 @@ impl Repository {
         manifest: Manifest,
         time: Timestamp,
     ) -> Result<Backup> {
-        let contents = [
-            Bytes::new(),
-            state,
-            serde_json::to_vec_pretty(&manifest)?.into(),
+        let manifest_json = Bytes::from(serde_json::to_vec_pretty(&manifest)?);
+        let entry = |name: &str, file_type: FileType, size: usize| Entry {
+            path: name.as_bytes().to_vec(),
+            mode: file_type.as_raw_mode() | 0o700,
+            size: size as u64,
+            mtime: (time.as_second(), time.subsec_nanosecond()),
+            ..Entry::default()
+        };
+        let entries = vec![
+            entry("", FileType::Directory, 0),
+            entry(STATE_FILE, FileType::RegularFile, state.len()),
+            entry(MANIFEST_FILE, FileType::RegularFile, manifest_json.len()),
         ];
-        let entries = ["", STATE_FILE, MANIFEST_FILE]
-            .iter()
-            .zip(&contents)
-            .map(|(name, data)| Entry {
-                path: name.as_bytes().to_vec(),
-                mode: if name.is_empty() {
-                    FileType::Directory
-                } else {
-                    FileType::RegularFile
-                }
-                .as_raw_mode()
-                    | 0o700,
-                size: data.len() as u64,
-                mtime: (time.as_second(), time.subsec_nanosecond()),
-                ..Entry::default()
-            });
+        let contents = [Bytes::new(), state, manifest_json];
         let files = Files {
-            entries: entries.collect(),
+            entries,
             open: Box::new(move |index| Box::new(Cursor::new(contents[index].clone()))),
         };
+
+        // Without the lock, another process may have pruned the data that the manifest refers to.
         self.backend.check_lock()?;
         let archived = self.archive(CLUSTER_DIR, None, time, files)?;
         anyhow::ensure!(
@@ -368,6 +387,7 @@ impl Repository {
             "cannot write the state of the cluster"
         );
         self.backend.check_lock()?;
+
         let snapshot = archived.snapshot;
         Ok(Backup {
             id: snapshot.id.to_string(),
@@ -384,14 +404,15 @@ impl Repository {
         data: &VolumeBackup,
         visit: Visitor,
     ) -> Result<()> {
-        let root = self.node(data.tree.parse().map_err(failed)?, &volume_path(volume))?;
+        let root = self.node(
+            data.tree.parse().map_err(from_rustic)?,
+            &volume_path(volume),
+        )?;
         visit(&to_entry(Path::new(""), &root), &root)?;
-        for file in self
-            .inner
-            .ls(&root, &LsOptions::default().recursive(true))
-            .map_err(failed)?
-        {
-            let (path, node) = file.map_err(failed)?;
+
+        let options = LsOptions::default().recursive(true);
+        for file in self.inner.ls(&root, &options).map_err(from_rustic)? {
+            let (path, node) = file.map_err(from_rustic)?;
             visit(&to_entry(&path, &node), &node)?;
         }
         Ok(())
@@ -405,19 +426,19 @@ impl Repository {
         upload: &mut Upload,
     ) -> Result<()> {
         self.walk_volume(volume, data, &mut |entry, node| {
-            if upload.add(entry)? && !node.is_dir() {
-                let dumped = self.dump(node, upload);
-                // An error of the node is the more exact one.
-                dumped.or_else(|error| upload.flush().map_err(Into::into).and(Err(error)))?;
+            let needs_content = upload.add(entry)? && !node.is_dir();
+            if needs_content && let Err(error) = self.dump(node, upload) {
+                // If the receiving node has failed, its error is more exact.
+                upload.flush()?;
+                return Err(error);
             }
             Ok(())
         })
     }
 
     fn delete<'a>(&self, snapshots: impl Iterator<Item = &'a SnapshotFile>) -> Result<()> {
-        self.inner
-            .delete_snapshots(&snapshots.map(|it| it.id).collect::<Vec<_>>())
-            .map_err(failed)
+        let ids: Vec<_> = snapshots.map(|snapshot| snapshot.id).collect();
+        self.inner.delete_snapshots(&ids).map_err(from_rustic)
     }
 
     fn snapshots_of(&self, path: &str) -> impl Iterator<Item = &SnapshotFile> {
@@ -427,8 +448,9 @@ impl Repository {
     }
 
     fn snapshot_with(&self, id: &str) -> Result<&SnapshotFile> {
-        let found = self.snapshots_of(CLUSTER_DIR).find(|it| has_id(it, id));
-        found.with_context(|| format!("there is no backup {id}; see `orlop backup list`"))
+        self.snapshots_of(CLUSTER_DIR)
+            .find(|snapshot| has_id(snapshot, id))
+            .with_context(|| format!("there is no backup {id}; see `orlop backup list`"))
     }
 
     fn read_backup(&self, snapshot: &SnapshotFile) -> Result<Backup> {
@@ -451,10 +473,10 @@ impl Repository {
     fn node(&self, tree: TreeId, path: &str) -> Result<Node> {
         self.inner
             .node_from_path(tree, Path::new(path))
-            .map_err(failed)
+            .map_err(from_rustic)
     }
 
     fn dump(&self, node: &Node, mut output: &mut dyn Write) -> Result<()> {
-        self.inner.dump(node, &mut output).map_err(failed)
+        self.inner.dump(node, &mut output).map_err(from_rustic)
     }
 }

@@ -1,4 +1,5 @@
-//! Restores the data of claims or of an App: in place, into another claim, or as a copy in another namespace.
+//! Restores the data of claims or of an App: in place, into another claim, or as a copy in another
+//! namespace.
 
 use anyhow::{Context as _, Result, ensure};
 use api_typed::app::{App, Phase};
@@ -14,12 +15,12 @@ use crate::namespace_lock::restore_lock;
 use crate::restore_namespace::{check_backup, run};
 use crate::volume_data::Restore;
 
-/// Restores what a request names. `objects` and `is_default` are as for [`crate::restore_namespace()`]. It can be repeated
-/// after any failure.
+/// Restores what a request names. `objects` and `is_default` are as for
+/// [`crate::restore_namespace()`]. It can be repeated after any failure.
 ///
 /// # Errors
-/// When the backup lacks what is requested, another restore is unfinished, or the data cannot be written. Claims that
-/// fail a check are in the report.
+/// When the backup lacks what is requested, another restore is unfinished, or the data cannot be
+/// written. Claims that fail a check are in the report.
 pub fn restore_data(
     restore: &Restore,
     objects: &[StoredObject],
@@ -30,10 +31,11 @@ pub fn restore_data(
     let backup = restore.backup;
     let namespace = request.to_namespace.as_str();
     check_backup(restore, objects, &request.namespace, is_default)?;
-    let app = request
-        .app
-        .as_deref()
-        .map_or(Ok(None), |name| cluster.get::<App>(Some(namespace), name))?;
+
+    let app = match &request.app {
+        Some(name) => cluster.get::<App>(Some(namespace), name)?,
+        None => None,
+    };
     let selection = data_request::select(request, (objects, &backup.manifest), app.as_ref());
     let selection = selection.with_context(|| format!("cannot use backup {}", backup.id))?;
 
@@ -43,15 +45,20 @@ pub fn restore_data(
             require_no_migration(app)?;
         }
 
-        // These claims would stay newer than the others.
+        // Report the App's claims that the backup lacks: their data would stay newer than the
+        // restored data.
         for claim in cluster.list::<PersistentVolumeClaim>(Some(namespace))? {
             let is_selected = selection
                 .objects
                 .iter()
-                .any(|it| it.is_claim() && it.name() == claim.name());
-            let volume = bound_volume_name(&claim)
-                .filter(|_| !is_selected && has_claim(&app.spec, claim.name()));
-            let Some(volume) = volume else { continue };
+                .any(|object| object.is_claim() && object.name() == claim.name());
+            if is_selected || !has_claim(&app.spec, claim.name()) {
+                continue;
+            }
+            let Some(volume) = bound_volume_name(&claim) else {
+                continue;
+            };
+
             let key = claim.key().to_string();
             let (outcome, reason) = if is_excluded(&claim) || restore.skips(&key) {
                 (
@@ -67,15 +74,13 @@ pub fn restore_data(
             report.set(Subject::data(volume, &key), outcome, reason);
         }
     }
-    run(
-        restore,
-        &selection,
-        restore.with_flags(request.command()),
-        report,
-    )
+
+    let command = restore.with_flags(request.command());
+    run(restore, &selection, command, report)
 }
 
-/// Fails while a Job of an App runs that will end: it would do a part of its work on each state of the data.
+/// Fails while an App runs a Job that is expected to end, such as a migration. The Job would do one
+/// part of its work on the present data, and the rest on the restored data.
 fn require_no_migration(app: &App) -> Result<()> {
     let Some(status) = &app.status else {
         return Ok(());

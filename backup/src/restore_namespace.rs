@@ -1,9 +1,11 @@
 //! Restores one namespace into a running cluster: `docs/adr/037-restores.md`.
 //!
 //! 1. All checks are made. If a claim cannot get its data, nothing is changed.
-//! 2. The namespace is locked, so that no other client creates the missing claims, or pods that use them.
+//! 2. The namespace is locked, so that no other client creates the missing claims, or pods that use
+//!    them.
 //! 3. Data that replaces a file is written beside it. The missing claims get their data.
-//! 4. The pods of the replaced files stop, all their claims are switched, and the claims are unlocked.
+//! 4. The pods of the replaced files stop, all their claims are switched, and the claims are
+//!    unlocked.
 //! 5. The images are pushed, and the other objects are created.
 //! 6. The lock is removed. A command that replaces data first waits for the pods.
 
@@ -21,6 +23,7 @@ use k8s_openapi::api::apps::v1::{ControllerRevision, ReplicaSet};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use oci::ImageName;
+use tracing::{debug, error_span};
 
 use self::claims::ClaimPlan;
 use self::objects::Objects;
@@ -40,13 +43,15 @@ struct Locked<'a> {
     report: Report,
 }
 
-/// Restores a namespace, its images and the data of its local volumes. `objects` are those of the backup: at least the
-/// objects of the namespace, the Namespace and the PersistentVolumes. `is_default` says that the user has not chosen the
-/// backup. It can be repeated after any failure.
+/// Restores a namespace, its images and the data of its local volumes. The call can be repeated
+/// after any failure.
+///
+/// `objects` come from the backup, and include at least the objects of the namespace, the Namespace
+/// and the PersistentVolumes. `is_default` is true if the user did not choose the backup.
 ///
 /// # Errors
-/// When the backup does not have the namespace, another restore of it is unfinished, or it cannot be locked. Objects and
-/// volumes that fail are in the report.
+/// When the backup does not have the namespace, another restore of it is unfinished, or it cannot
+/// be locked. Objects and volumes that fail are in the report.
 pub fn restore_namespace(
     restore: &Restore,
     mut objects: Vec<StoredObject>,
@@ -55,11 +60,11 @@ pub fn restore_namespace(
 ) -> Result<Report> {
     check_backup(restore, &objects, name, is_default)?;
     let replaced = replaced_revisions(&objects, &Objects::new(restore.cluster))?;
-    objects.retain(|it| {
-        it.namespace() != name
+    objects.retain(|object| {
+        object.namespace() != name
             || !replaced
                 .iter()
-                .any(|(subject, ..)| *subject == it.subject())
+                .any(|(subject, ..)| *subject == object.subject())
     });
 
     let namespace = name.to_owned();
@@ -78,8 +83,11 @@ pub fn restore_namespace(
                 .map(str::to_owned)
                 .into(),
         );
-        command.extend(restore.choice.adopt.then(|| "--adopt".to_owned()));
+        if restore.choice.adopt {
+            command.push("--adopt".to_owned());
+        }
     }
+
     let mut report = run(restore, &selection, command, Report::default())?;
     add_missing_data(restore, &selection, &mut report)?;
     for (subject, outcome, reason) in replaced {
@@ -88,7 +96,7 @@ pub fn restore_namespace(
     Ok(report)
 }
 
-/// Fails unless a backup has a namespace in a state that the user can want.
+/// Fails if a backup lacks a namespace, or caught it in the middle of a deletion or a restore.
 pub(crate) fn check_backup(
     restore: &Restore,
     objects: &[StoredObject],
@@ -101,10 +109,12 @@ pub(crate) fn check_backup(
         .with_context(|| format!("backup {id} has no namespace {name}; {ADVICE}"))?;
     ensure!(
         !(is_default && stored.is_terminating()),
-        "backup {id} was made while namespace {name} was being deleted, and may lack objects and data; {ADVICE}"
+        "backup {id} was made while namespace {name} was being deleted, and may lack objects and \
+         data; {ADVICE}"
     );
 
-    // While no claim is locked, the backup is consistent. But it may have the very data that the user was replacing.
+    // While no claim is locked, the backup is consistent. But it may have the very data that the
+    // user was replacing.
     let Some(lock) = RestoreLock::of(&stored.object) else {
         return Ok(());
     };
@@ -122,10 +132,11 @@ pub(crate) fn check_backup(
 fn find_namespace<'a>(objects: &'a [StoredObject], name: &str) -> Option<&'a StoredObject> {
     objects
         .iter()
-        .find(|it| it.is_core(Namespace::KIND) && it.name() == name)
+        .find(|object| object.is_core(Namespace::KIND) && object.name() == name)
 }
 
-/// Restores a selection. `command` is that of its [`RestoreLock`]. A failure in `report` keeps it from changing anything.
+/// Restores a selection, and records `command` in the [`RestoreLock`]. Changes nothing if `report`
+/// already contains a failure.
 pub(crate) fn run(
     restore: &Restore,
     selection: &Selection,
@@ -134,25 +145,28 @@ pub(crate) fn run(
 ) -> Result<Report> {
     let cluster = restore.cluster;
     let name = selection.namespace.as_str();
+    let _span = error_span!("restore", namespace = name).entered();
+
     let stored =
         find_namespace(&selection.objects, name).context("the backup lacks the Namespace")?;
     let mut created = Objects::new(cluster);
     let present = created.get(stored)?;
     let is_terminating = present
         .as_ref()
-        .is_some_and(|it| !it["metadata"]["deletionTimestamp"].is_null());
+        .is_some_and(|namespace| !namespace["metadata"]["deletionTimestamp"].is_null());
     ensure!(
         !is_terminating,
         "namespace {name} is being deleted; wait until it is gone"
     );
     let mut lock = namespace_lock::for_command(cluster, name, &restore.backup.id, command)?;
 
-    let plans = plan(restore, (selection, stored), &lock, &created, &mut report)?;
+    let plans = plan(restore, selection, stored, &lock, &created, &mut report)?;
     let order = creation_order(&selection.objects, name);
     for warning in &selection.warnings {
         (cluster.report)(&format!("warning: {warning}"));
         report.warnings.push(warning.clone());
     }
+
     if restore.dry_run {
         restore_images(restore, selection, &mut created, order, &mut report);
         return Ok(report);
@@ -161,6 +175,7 @@ pub(crate) fn run(
         report.cancel("nothing was changed, because a claim cannot get its data");
         return Ok(report);
     }
+
     (cluster.report)(&format!("plan: {}", report.totals(true)));
     for plan in plans.iter().filter(|plan| plan.data.is_some()) {
         (cluster.report)(&format!(
@@ -170,16 +185,18 @@ pub(crate) fn run(
         ));
     }
 
-    let name_of = |plan: &ClaimPlan| plan.stored.name().to_owned();
+    // Add to what an interrupted run has recorded in the lock.
     lock.all_objects |= present.is_none() && selection.is_whole;
-    lock.claims
-        .extend(plans.iter().filter(|plan| plan.needs_lock).map(name_of));
-    lock.without_file.extend(
-        plans
-            .iter()
-            .filter(|plan| !plan.has_previous_file())
-            .map(name_of),
-    );
+    for plan in &plans {
+        let claim = plan.stored.name();
+        if plan.needs_lock {
+            lock.claims.insert(claim.to_owned());
+        }
+        if !plan.has_previous_file() {
+            lock.without_file.insert(claim.to_owned());
+        }
+    }
+
     // While a node has a connection, `orlop status` knows that the command still runs.
     let node = plans
         .iter()
@@ -198,13 +215,14 @@ pub(crate) fn run(
     };
     if let Err(error) = claims::write_incoming(restore, &locked.plans, locked.lock.number) {
         // An interrupted run may have changed something.
-        let is_unchanged = present.is_some_and(|it| RestoreLock::of(&it).is_none());
-        let result = if is_unchanged && locked.cancel().is_ok() {
-            "nothing was changed".to_owned()
-        } else {
-            locked.advice()
-        };
-        bail!("{error:#}; {result}");
+        let is_unchanged = present.is_some_and(|namespace| RestoreLock::of(&namespace).is_none());
+        if is_unchanged {
+            match locked.cancel() {
+                Ok(()) => bail!("{error:#}; nothing was changed"),
+                Err(error) => debug!(?error, "cannot cancel the restore; the lock stays"),
+            }
+        }
+        bail!("{error:#}; {}", locked.advice());
     }
     locked
         .execute(order)
@@ -212,32 +230,34 @@ pub(crate) fn run(
     Ok(locked.report)
 }
 
-/// Returns the entries of a report for the missing objects of Apps that have changed since. They are not restored.
+/// Returns report entries for the missing objects of Apps that changed since the backup. These
+/// objects are not restored.
 fn replaced_revisions(
     objects: &[StoredObject],
     created: &Objects,
 ) -> Result<Vec<(Subject, Outcome, String)>> {
     let mut entries = Vec::new();
-    for stored in objects
-        .iter()
-        .filter(|it| it.is_app() && it.why_left_out().is_none())
-    {
+    for stored in objects {
+        if !stored.is_app() || stored.why_left_out().is_some() {
+            continue;
+        }
         if !created
             .get(stored)?
             .is_some_and(|present| app::has_moved_on(stored, &present))
         {
             continue;
         }
+
         for owned in app::owned_by(stored, objects)
             .into_iter()
-            .filter(|it| it.why_left_out().is_none())
+            .filter(|object| object.why_left_out().is_none())
         {
             if !owned.is_claim() && created.get(owned)?.is_none() {
                 let reason = format!(
                     "{} has changed since the backup; delete it to restore both",
                     stored.display_name()
                 );
-                // Controllers delete these as a matter of course.
+                // Controllers routinely delete such objects, so their absence is not a failure.
                 let history = [
                     ControllerRevision::URL_PATH_SEGMENT,
                     Job::URL_PATH_SEGMENT,
@@ -256,50 +276,54 @@ fn replaced_revisions(
     Ok(entries)
 }
 
-/// Restores the Images that have content, and returns the other objects. A failure does not stop those: a pod waits for
-/// its image.
+/// Restores the Images that have content, and returns the other objects. A failed image does not
+/// hold back the other objects, because a pod waits for its image.
 fn restore_images<'a>(
     restore: &Restore,
     selection: &Selection,
     created: &mut Objects<'a>,
-    mut objects: Vec<&'a StoredObject>,
+    objects: Vec<&'a StoredObject>,
     report: &mut Report,
 ) -> Vec<&'a StoredObject> {
-    let mut restore_one = |object: &'a StoredObject| -> Result<Option<(Outcome, String)>> {
-        let Some(image) = image::select(object)? else {
-            return Ok(None);
-        };
-        let source = ImageName {
-            namespace: selection.source_namespace.clone(),
-            ..image.name.clone()
-        };
-        if !restore.dry_run && restore.backup.manifest.images.contains_key(&source.path()) {
-            // A push would create the object without its labels, annotations and owners.
-            created.create(object, object.for_creation())?;
+    let mut other_objects = Vec::new();
+    for object in objects {
+        match restore_if_image(restore, selection, created, object) {
+            Ok(None) => other_objects.push(object),
+            Ok(Some((outcome, reason))) => report.set(object.subject(), outcome, reason),
+            Err(error) => report.set(object.subject(), Outcome::Failed, format!("{error:#}")),
         }
-        Ok(Some(restore_image(
-            restore,
-            &source,
-            &image.name,
-            Some(&image.content),
-        )))
+    }
+    other_objects
+}
+
+/// Restores an Image and returns its report entry. Returns `None` unless `object` is an Image with
+/// content.
+fn restore_if_image<'a>(
+    restore: &Restore,
+    selection: &Selection,
+    created: &mut Objects<'a>,
+    object: &'a StoredObject,
+) -> Result<Option<(Outcome, String)>> {
+    let Some(image) = image::select(object)? else {
+        return Ok(None);
     };
-    objects.retain(|object| {
-        let result = restore_one(object)
-            .unwrap_or_else(|error| Some((Outcome::Failed, format!("{error:#}"))));
-        let Some((outcome, reason)) = result else {
-            return true;
-        };
-        report.set(object.subject(), outcome, reason);
-        false
-    });
-    objects
+    let source = ImageName {
+        namespace: selection.source_namespace.clone(),
+        ..image.name.clone()
+    };
+    if !restore.dry_run && restore.backup.manifest.images.contains_key(&source.path()) {
+        // A push would create the object without its labels, annotations and owners.
+        created.create(object, object.for_creation())?;
+    }
+    let entry = restore_image(restore, &source, &image.name, Some(&image.content));
+    Ok(Some(entry))
 }
 
 /// Adds the plan for all objects and volumes to the report, and returns the steps for the claims.
 fn plan<'a>(
     restore: &Restore,
-    (selection, namespace): (&'a Selection, &'a StoredObject),
+    selection: &'a Selection,
+    namespace: &'a StoredObject,
     lock: &RestoreLock,
     created: &Objects,
     report: &mut Report,
@@ -308,7 +332,10 @@ fn plan<'a>(
     let name = namespace.name();
     for skipped in restore.skip_data {
         let claim = skipped.strip_prefix(&format!("{name}/")).unwrap_or(skipped);
-        let is_known = selection.objects.iter().any(|it| it.name() == claim)
+        let is_known = selection
+            .objects
+            .iter()
+            .any(|object| object.name() == claim)
             || cluster
                 .get::<PersistentVolumeClaim>(Some(name), claim)?
                 .is_some();
@@ -321,49 +348,52 @@ fn plan<'a>(
     let volumes = cluster.list::<PersistentVolume>(None)?;
     let mut plans = Vec::new();
     let mut files = NodeFiles::new(cluster);
-    for object in selection
+    let contents = selection
         .objects
         .iter()
-        .filter(|it| it.namespace() == name)
-        .chain([namespace])
-    {
+        .filter(|object| object.namespace() == name);
+    for object in contents.chain([namespace]) {
         if let Some(reason) = object.why_left_out() {
             report.set(object.subject(), Outcome::LeftOut, reason);
             continue;
         }
+
         let (outcome, reason) = object.compare(created.get(object)?.as_ref());
-        // The usual reason advises deleting the object. A restore of only data leaves that out, because it keeps claims.
+        // The usual reason advises deleting the object. A restore of only data leaves that out,
+        // because it keeps claims.
         let reason = if outcome == Outcome::Kept && !selection.is_whole {
             "it exists"
         } else {
             reason
         };
         report.set(object.subject(), outcome, reason);
-        if object.is_claim() {
-            match claims::plan(restore, &mut files, object, (selection, &volumes, lock)) {
-                Ok(plan) => {
-                    let has_data = restore
-                        .backup
-                        .manifest
-                        .volumes
-                        .contains_key(object.text("/spec/volumeName"));
-                    let is_unused =
-                        has_data && plan.outcome == Outcome::Kept && !restore.choice.overwrite;
-                    let advice = if is_unused {
-                        "; --overwrite gives it the data of the backup"
-                    } else {
-                        ""
-                    };
-                    let reason = format!("{}{advice}", plan.reason);
-                    report.set(claims::data_subject(object), plan.outcome, reason);
-                    plans.push(plan);
-                }
-                Err(error) => report.set(
-                    claims::data_subject(object),
-                    Outcome::Failed,
-                    format!("{error:#}"),
-                ),
+        if !object.is_claim() {
+            continue;
+        }
+
+        match claims::plan(restore, &mut files, object, selection, &volumes, lock) {
+            Ok(plan) => {
+                let has_data = restore
+                    .backup
+                    .manifest
+                    .volumes
+                    .contains_key(object.text("/spec/volumeName"));
+                let is_unused =
+                    has_data && plan.outcome == Outcome::Kept && !restore.choice.overwrite;
+                let advice = if is_unused {
+                    "; --overwrite gives it the data of the backup"
+                } else {
+                    ""
+                };
+                let reason = format!("{}{advice}", plan.reason);
+                report.set(claims::data_subject(object), plan.outcome, reason);
+                plans.push(plan);
             }
+            Err(error) => report.set(
+                claims::data_subject(object),
+                Outcome::Failed,
+                format!("{error:#}"),
+            ),
         }
     }
 
@@ -374,21 +404,22 @@ fn plan<'a>(
     Ok(plans)
 }
 
-/// Reports the data that the namespace had at the time of the backup, and that no restore can bring back.
+/// Reports the data that the namespace had at the time of the backup, and that no restore can bring
+/// back.
 fn add_missing_data(restore: &Restore, selection: &Selection, report: &mut Report) -> Result<()> {
     let name = selection.namespace.as_str();
     let manifest = &restore.backup.manifest;
     let prefix = format!("{name}/");
-    for (volume, data) in manifest
-        .volumes
-        .iter()
-        .filter(|(_, it)| it.claim.starts_with(&prefix))
-    {
+    for (volume, data) in &manifest.volumes {
+        if !data.claim.starts_with(&prefix) {
+            continue;
+        }
         let entry = Subject::data(volume, &data.claim);
         let reason = "no restored claim was bound to it; restic can restore its files";
         if report.contains(&entry) {
             continue;
         }
+
         let is_needless = manifest.ephemeral.contains(volume) || restore.skips(volume);
         if is_needless
             || restore
@@ -419,9 +450,12 @@ fn add_missing_data(restore: &Restore, selection: &Selection, report: &mut Repor
             report.set(object.subject(), Outcome::Failed, reason);
         }
     }
-    if let Some(stored) = find_namespace(&selection.objects, name).filter(|it| it.is_terminating())
+
+    if let Some(stored) =
+        find_namespace(&selection.objects, name).filter(|namespace| namespace.is_terminating())
     {
-        let reason = "it was being deleted, so the backup may lack objects and data; an earlier one has them";
+        let reason = "it was being deleted, so the backup may lack objects and data; an earlier \
+             one has them";
         report.set(stored.subject(), Outcome::Failed, reason);
     }
     Ok(())
@@ -430,7 +464,8 @@ fn add_missing_data(restore: &Restore, selection: &Selection, report: &mut Repor
 // === impl Locked ===
 
 impl<'a> Locked<'a> {
-    /// Executes the steps that follow the writing of the incoming files. `order` has the objects other than claims.
+    /// Executes the steps after the incoming files were written. `order` lists the objects other
+    /// than claims, in the order of their creation.
     fn execute(&mut self, order: Vec<&'a StoredObject>) -> Result<()> {
         let restore = self.restore;
         let selection = self.selection;
@@ -438,7 +473,8 @@ impl<'a> Locked<'a> {
         let name = selection.namespace.as_str();
         let switches: Vec<&Switch> = self.plans.iter().filter_map(ClaimPlan::switch).collect();
         if !switches.is_empty() {
-            // A pod that waits for a missing claim would start before the other claims have their data.
+            // A pod that waits for a missing claim would start before the other claims have their
+            // data.
             switch::delete_pods(cluster, name, &self.lock.claims)?;
         }
 
@@ -452,6 +488,7 @@ impl<'a> Locked<'a> {
             (cluster.report)(&self.advice());
             return Ok(());
         }
+
         switch::execute(cluster, name, &mut self.lock, &switches)?;
         claims::finish(restore, &self.plans)?;
         namespace_lock::release_claims(cluster, name, &mut self.lock)?;
@@ -465,7 +502,8 @@ impl<'a> Locked<'a> {
         );
         self.created.create_all(&others, &mut self.report);
 
-        // The lock stays until the end, so that a repeated command does not replace the data once more.
+        // The lock stays until the end, so that a repeated command does not replace the data once
+        // more.
         if !self.lock.command.is_empty() && self.report.failures().next().is_none() {
             self.lock.all_objects = false;
             namespace_lock::set(cluster, name, Some(&self.lock))?;
@@ -485,9 +523,12 @@ impl<'a> Locked<'a> {
         let cluster = self.restore.cluster;
         // If the node cannot be reached, `orlop status` reports its file later.
         for switch in self.plans.iter().filter_map(ClaimPlan::switch) {
-            let _ = cluster
+            let deleted = cluster
                 .connect(switch.node())
-                .map(|mut client| client.delete(&switch.incoming));
+                .and_then(|mut client| Ok(client.delete(&switch.incoming)?));
+            if let Err(error) = deleted {
+                debug!(?error, claim = %switch.claim, "cannot delete the incoming file; it stays");
+            }
         }
         namespace_lock::set(cluster, &self.selection.namespace, None)
     }

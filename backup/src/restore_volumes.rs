@@ -1,4 +1,5 @@
-//! Restores the data of volumes whose PersistentVolumes exist: after a restore of the cluster, or after a node was lost.
+//! Restores the data of volumes whose PersistentVolumes exist: after a restore of the cluster, or
+//! after a node was lost.
 
 use std::collections::BTreeMap;
 
@@ -12,22 +13,27 @@ use backup_core::report::{Outcome, Report, Subject};
 use backup_core::selection::{self, is_being_deleted};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 
-use crate::cluster::claim_of;
+use crate::cluster::claim_name;
 use crate::image_data::add_linked_images;
 use crate::node_files::NodeFiles;
-use crate::volume_data::{DataPlan, Restore};
+use crate::volume_data::{DataPlan, Restore, VolumeRequest};
 
 /// Reason why `--overwrite` is not obeyed for a volume.
-const IN_USE: &str = "it has its file, which this command never replaces; use `orlop backup restore-data`, or keep the \
-                      file with --skip-data";
+const IN_USE: &str = "it has its file, which this command never replaces; use \
+     `orlop backup restore-data`, or keep the file with --skip-data";
 
-/// Restores the volumes of the lost node `from_node` on [`Restore::to_node`], and deletes their pods so that they start
-/// there. The default is a node with room. Without `from_node`, restores each volume whose file is missing on its own
-/// node, and the content of images that no node has. `replaces_nodes` adds the volumes of all Nodes that are deleted or
-/// [unreported](crate::is_unreported), and deletes those Nodes.
+/// Restores the data of existing PersistentVolumes.
+///
+/// - With `from_node`, restores the volumes of that lost node on [`Restore::to_node`], or else on a
+///   node with room, and deletes their pods so that they start there.
+/// - Without `from_node`, restores each volume whose file is missing on its own node, and the
+///   content of images that no node has.
+/// - `replaces_nodes` adds the volumes of all Nodes that are deleted or
+///   [unreported](crate::is_unreported), and deletes those Nodes.
 ///
 /// # Errors
-/// When `from_node` is ready, or the API fails. Volumes that fail are in the report, and do not stop the others.
+/// When `from_node` is ready, or the API fails. Volumes that fail are in the report, and do not
+/// stop the others.
 pub fn restore_volumes(
     restore: &Restore,
     from_node: Option<&str>,
@@ -39,12 +45,14 @@ pub fn restore_volumes(
     if let Some(name) = from_node {
         require_lost(restore, name, &volumes)?;
     }
+
     let needs_nodes = replaces_nodes || (from_node.is_some() && restore.to_node.is_none());
-    let chosen = if needs_nodes {
+    let chosen_nodes = if needs_nodes {
         cluster.choose_nodes(&volumes, from_node)?
     } else {
         BTreeMap::new()
     };
+
     for name in restore.skip_data.iter() {
         let count = claims.iter().filter(|claim| claim.name() == name).count();
         ensure!(
@@ -52,34 +60,33 @@ pub fn restore_volumes(
             "--skip-data {name}: {count} namespaces have such a claim; use NAMESPACE/{name}"
         );
     }
+
     let mut report = Report::default();
     let mut plans = Vec::new();
     let mut files = NodeFiles::new(cluster);
-    for (volume, node) in volumes.iter().filter_map(|it| Some((it, node_of(it)?))) {
-        let subject = Subject::data(volume.name(), &claim_of(volume));
+    for volume in &volumes {
+        let Some(node) = node_of(volume) else {
+            continue;
+        };
+        let subject = Subject::data(volume.name(), &claim_name(volume));
+        if let Some(reason) = why_left_out(restore, volume, node, from_node) {
+            report.set(subject, Outcome::LeftOut, reason);
+            continue;
+        }
+
         let claim = claims
             .iter()
             .find(|claim| storage::is_bound_to(volume, claim));
-        let is_assigned = [restore.to_node, volume.annotation(RESTORING_TO)].contains(&Some(node));
-        let is_selected = from_node.is_none_or(|lost| lost == node) || is_assigned;
-        let planned = if !is_selected {
-            Err((Outcome::LeftOut, format!("it is on node {node}")))
-        } else if is_being_deleted(volume) {
-            Err((Outcome::LeftOut, "it is being deleted".to_owned()))
-        } else if restore.skips(&claim_of(volume)) {
-            Err((Outcome::LeftOut, "--skip-data names it".to_owned()))
-        } else {
-            let is_excluded = claim.is_some_and(selection::is_excluded);
-            let target = chosen
-                .get(volume.name())
-                .map(String::as_str)
-                .or(restore.to_node)
-                .unwrap_or(node);
+        let chosen_node = chosen_nodes.get(volume.name()).map(String::as_str);
+        let request = VolumeRequest {
+            volume,
+            source: None,
+            target: chosen_node.or(restore.to_node).unwrap_or(node),
             // The file of a volume without a claim is kept too, whatever the flags say.
-            let plan = restore.plan_data(&mut files, (volume, None), target, (true, is_excluded));
-            plan.map_err(|error| (Outcome::Failed, format!("{error:#}")))
+            is_bound: true,
+            is_excluded: claim.is_some_and(selection::is_excluded),
         };
-        match planned {
+        match restore.plan_data(&mut files, request) {
             Ok(plan) if from_node.is_none() && ignores_overwrite(restore, &plan) => {
                 report.set(subject, Outcome::Failed, IN_USE);
             }
@@ -87,20 +94,18 @@ pub fn restore_volumes(
                 report.set(subject.clone(), plan.outcome, &plan.reason);
                 plans.push((subject, plan));
             }
-            Err((outcome, reason)) => report.set(subject, outcome, reason),
+            Err(error) => report.set(subject, Outcome::Failed, format!("{error:#}")),
         }
     }
-    add_missing_volumes(
-        restore,
-        from_node.is_some(),
-        (&volumes, &claims),
-        &mut report,
-    );
+    add_missing_volumes(restore, from_node.is_some(), &volumes, &claims, &mut report);
+
     if !restore.dry_run {
         (cluster.report)(&format!("plan: {}", report.totals(true)));
+        // Record all chosen nodes before the first volume moves, so that a repeated command chooses
+        // the same nodes.
         for (subject, plan) in &plans {
             (cluster.report)(&format!("plan for {}: {}", subject.name, plan.reason));
-            if chosen.contains_key(plan.volume.name()) {
+            if chosen_nodes.contains_key(plan.volume.name()) {
                 let node = Some(plan.node.as_str().into());
                 cluster.annotate::<PersistentVolume>(
                     None,
@@ -119,6 +124,7 @@ pub fn restore_volumes(
             retire_nodes(restore, from_node, replaces_nodes)?;
         }
     }
+
     if from_node.is_some() {
         for name in restore.backup.manifest.images.keys() {
             report.set(
@@ -131,6 +137,29 @@ pub fn restore_volumes(
         report.set(Subject::images(), Outcome::Failed, format!("{error:#}"));
     }
     Ok(report)
+}
+
+/// Returns why a volume on `node` is not restored, or `None` if it is.
+fn why_left_out(
+    restore: &Restore,
+    volume: &PersistentVolume,
+    node: &str,
+    from_node: Option<&str>,
+) -> Option<String> {
+    // An interrupted command may have assigned the volume to its new node already.
+    let is_assigned =
+        restore.to_node == Some(node) || volume.annotation(RESTORING_TO) == Some(node);
+    let is_selected = from_node.is_none_or(|lost| lost == node) || is_assigned;
+
+    if !is_selected {
+        Some(format!("it is on node {node}"))
+    } else if is_being_deleted(volume) {
+        Some("it is being deleted".to_owned())
+    } else if restore.skips(&claim_name(volume)) {
+        Some("--skip-data names it".to_owned())
+    } else {
+        None
+    }
 }
 
 /// Returns whether a plan keeps a file although the user has asked for the data of the backup.
@@ -150,9 +179,9 @@ fn require_lost(restore: &Restore, name: &str, volumes: &[PersistentVolume]) -> 
         "node {name} is ready, and has newer data than the backup; use `orlop volume move`"
     );
 
-    // An interrupted command has assigned some volumes already.
+    // Pods count too, because an interrupted command may have reassigned all volumes already.
     let is_known =
-        volumes.iter().any(|it| node_of(it) == Some(name)) || cluster.has_pods_on(name)?;
+        volumes.iter().any(|volume| node_of(volume) == Some(name)) || cluster.has_pods_on(name)?;
     ensure!(
         is_known,
         "node {name} has no local volumes; if they were restored already, nothing is left to do"
@@ -160,7 +189,8 @@ fn require_lost(restore: &Restore, name: &str, volumes: &[PersistentVolume]) -> 
     Ok(())
 }
 
-/// Deletes the Nodes that are replaced, or says how: one that was lost on its own may be a server, or return.
+/// Deletes the Nodes that are replaced. For `from_node`, only tells the user how to remove it,
+/// because that node may be a server, or may return.
 fn retire_nodes(restore: &Restore, from_node: Option<&str>, replaces_nodes: bool) -> Result<()> {
     let cluster = restore.cluster;
     if let Some(name) = from_node
@@ -190,16 +220,18 @@ fn execute(restore: &Restore, plan: &DataPlan) -> Result<()> {
 fn add_missing_volumes(
     restore: &Restore,
     is_for_one_node: bool,
-    (volumes, claims): (&[PersistentVolume], &[PersistentVolumeClaim]),
+    volumes: &[PersistentVolume],
+    claims: &[PersistentVolumeClaim],
     report: &mut Report,
 ) {
     let stored = &restore.backup.manifest.volumes;
     let exists = |name: &str| {
         volumes
             .iter()
-            .any(|it| it.name() == name || it.annotation(RESTORED_FROM) == Some(name))
+            .any(|volume| volume.name() == name || volume.annotation(RESTORED_FROM) == Some(name))
     };
     let is_other_cluster = !stored.keys().any(|name| exists(name));
+
     for (name, data) in stored.iter().filter(|(name, _)| !exists(name)) {
         let is_replaced = claims
             .iter()

@@ -1,5 +1,5 @@
-//! Places that hold the files of a repository, in
-//! [restic's layout](https://restic.readthedocs.io/en/stable/100_references.html#repository-layout).
+//! Places that hold the files of a repository, in [restic's
+//! layout](https://restic.readthedocs.io/en/stable/100_references.html#repository-layout).
 //!
 //! To add one, implement [`Storage`] and register it in [`Location`].
 
@@ -23,6 +23,7 @@ use rand::RngCore as _;
 use rustic_core::{
     BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend,
 };
+use tracing::debug;
 
 use self::lock::Lock;
 use self::timeout::FailFast;
@@ -31,17 +32,19 @@ use self::timeout::FailFast;
 const OWN_DIR: &str = "orlop";
 /// File that is deleted when the storage is full: to free space, a new index must be written first.
 const RESERVE: &str = "reserve";
-/// Size of the reserve, in addition to that of the index.
+/// Size of the reserve, in addition to the size of the index.
 const MIN_RESERVE_BYTES: u64 = 256 << 10;
 /// Part of the name of a file that is being written.
 const PARTIAL: &str = ".partial";
 /// Start of the name of the empty file by which servers recognize that they use the same storage.
 const MARK: &str = "mark-";
 
-/// Credentials for a storage, by their names in a recovery file. Names that the storage does not know have no effect.
+/// Credentials for a storage, by their names in a recovery file. Names that the storage does not
+/// know have no effect.
 pub type Credentials = BTreeMap<String, String>;
 
-/// Location of a repository, in restic's syntax: `DIRECTORY`, `sftp:[USER@]HOST:PATH` or `s3:ENDPOINT/BUCKET[/PREFIX]`.
+/// Location of a repository, in restic's syntax: `DIRECTORY`, `sftp:[USER@]HOST:PATH` or
+/// `s3:ENDPOINT/BUCKET[/PREFIX]`.
 #[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 #[display("{text}")]
 pub struct Location {
@@ -58,7 +61,8 @@ enum Kind {
 
 /// Files of a repository. Paths are relative to it.
 trait Storage: Send + Sync {
-    /// Returns the names and sizes of the files in a directory and its subdirectories; none if it does not exist.
+    /// Returns the names and sizes of the files in a directory and its subdirectories; none if it
+    /// does not exist.
     fn list(&self, directory: &str) -> Result<Vec<(String, u64)>>;
     /// Returns the size of a file; `None` if it does not exist.
     fn size(&self, path: &str) -> Result<Option<u64>>;
@@ -88,7 +92,7 @@ fn path_of(kind: FileType, id: &Id) -> String {
     }
 }
 
-fn converted<T>(action: &str, path: &str, result: Result<T>) -> RusticResult<T> {
+fn to_rustic_result<T>(action: &str, path: &str, result: Result<T>) -> RusticResult<T> {
     result.map_err(|error| {
         RusticError::new(
             ErrorKind::Backend,
@@ -105,8 +109,8 @@ impl Location {
         matches!(self.kind, Kind::Directory(_))
     }
 
-    /// Returns the location in a form that has the same meaning on other hosts: without the aliases, the user and the
-    /// port in this user's configuration of `ssh`.
+    /// Returns the location in a form that has the same meaning on other hosts: without the
+    /// aliases, the user and the port in this user's configuration of `ssh`.
     ///
     /// # Errors
     /// When it is a relative path, or `ssh` fails.
@@ -121,12 +125,15 @@ impl Location {
         Ok(self.clone())
     }
 
-    /// Returns credentials with which other hosts can use the storage. They are the `known` ones, unless the environment
-    /// has others for S3, or there is an `ssh_key`. For SFTP with neither, it creates a key, and installs it on the server.
-    /// `report` tells the user which ones are taken.
+    /// Returns credentials with which other hosts can use the storage, and tells the user through
+    /// `report` where they come from.
+    ///
+    /// Credentials for S3 in the environment, and an `ssh_key`, take precedence over the `known`
+    /// credentials. If SFTP has neither a known key nor an `ssh_key`, a key is created and
+    /// installed on the server.
     ///
     /// # Errors
-    /// When there are none, or the user cannot log in to the SFTP server.
+    /// When there are no credentials, or the user cannot log in to the SFTP server.
     pub fn credentials_for_servers(
         &self,
         known: Credentials,
@@ -142,7 +149,8 @@ impl Location {
         }
     }
 
-    /// Returns whether the storage can be used with these credentials alone, without those of this host.
+    /// Returns whether these credentials suffice for the storage, without any credentials of this
+    /// host.
     pub fn is_covered_by(&self, credentials: &Credentials) -> bool {
         match &self.kind {
             Kind::Directory(_) => true,
@@ -191,23 +199,34 @@ impl FromStr for Location {
 impl Backend {
     /// Waits for the lock of a reader, and holds it until the backend is dropped.
     pub fn lock_for_reading(&self, report: fn(&str)) -> Result<()> {
-        // Storage that is read-only or full can be read without a lock. A prune can then only make a read fail.
-        if let Ok(lock) = Lock::announce(&self.storage, Access::Read) {
-            *self.lock.lock() = lock.acquire(report)?;
+        // Storage that is read-only or full can be read without a lock. A prune can then only make
+        // a read fail.
+        match Lock::announce(&self.storage, Access::Read) {
+            Ok(lock) => *self.lock.lock() = lock.acquire(report)?,
+            Err(error) => debug!(?error, "reading the repository without a lock"),
         }
         Ok(())
     }
 
     /// Waits for the lock of the only writer, and holds it until the backend is dropped.
     pub fn lock_for_writing(&self, report: fn(&str)) -> Result<()> {
-        let announce = || Lock::announce(&self.storage, Access::Write);
-        let lock = announce()
-            .or_else(|error| self.release_reserve().map_or(Err(error), |()| announce()))?;
+        let lock = match Lock::announce(&self.storage, Access::Write) {
+            Ok(lock) => lock,
+            Err(lock_error) => {
+                debug!(error = ?lock_error, "the storage may be full; deleting the reserve");
+                if let Err(error) = self.release_reserve() {
+                    debug!(%error, "cannot delete the reserve; giving up");
+                    return Err(lock_error);
+                }
+                Lock::announce(&self.storage, Access::Write)?
+            }
+        };
         *self.lock.lock() = lock.acquire(report)?;
         Ok(())
     }
 
-    /// Runs `work` while no other process reads the repository. Returns `None` at once if one does.
+    /// Runs `work` while no other process reads the repository. Returns `None`, without running
+    /// `work`, if a process is reading.
     pub fn exclusively<T>(
         &self,
         report: fn(&str),
@@ -222,9 +241,12 @@ impl Backend {
         work().map(Some)
     }
 
-    /// Fails if another process has removed the lock of this one.
+    /// Fails if another process has removed the lock of this process.
     pub fn check_lock(&self) -> Result<()> {
-        self.lock.lock().as_ref().map_or(Ok(()), Lock::check)
+        match self.lock.lock().as_ref() {
+            Some(lock) => lock.check(),
+            None => Ok(()),
+        }
     }
 
     /// Returns the first write that has failed since [`Self::clear_write_error`].
@@ -239,22 +261,19 @@ impl Backend {
 
     /// Creates or enlarges the reserve.
     pub fn fill_reserve(&self) -> Result<()> {
-        let index: u64 = self
-            .storage
-            .list(FileType::Index.dirname())?
-            .iter()
-            .map(|(_, size)| size)
-            .sum();
-        let needed = MIN_RESERVE_BYTES + index;
-        if self
-            .storage
-            .list(OWN_DIR)?
+        let index_files = self.storage.list(FileType::Index.dirname())?;
+        let index_bytes: u64 = index_files.iter().map(|(_, size)| size).sum();
+        let needed = MIN_RESERVE_BYTES + index_bytes;
+        let files = self.storage.list(OWN_DIR)?;
+        if files
             .iter()
             .any(|(name, size)| name == RESERVE && *size >= needed)
         {
             return Ok(());
         }
-        // Random, so that a file system cannot compress it. Larger than needed, so that it is rarely written.
+
+        // The content is random, so that a file system cannot compress it. The reserve is larger
+        // than needed, so that it rarely has to grow.
         let mut data = vec![0; usize::try_from(needed + needed / 2)?];
         rand::rng().fill_bytes(&mut data);
         self.release_reserve()?;
@@ -267,7 +286,8 @@ impl Backend {
         self.storage.delete(&format!("{OWN_DIR}/{RESERVE}"))
     }
 
-    /// Writes, reads and deletes a file. It is empty, so that a full storage passes: a backup can free space there.
+    /// Writes, reads and deletes a file. It is empty, so that a full storage passes: a backup can
+    /// free space there.
     pub fn probe(&self) -> Result<()> {
         let path = format!("{OWN_DIR}/probe-{:016x}", rand::random::<u64>());
         self.storage
@@ -275,41 +295,37 @@ impl Backend {
             .context("cannot write a file")?;
         let read = self.storage.read(&path, None).context("cannot read a file");
         self.storage.delete(&path).context("cannot delete a file")?;
-        read.map(drop)
+        read?;
+        Ok(())
     }
 
-    /// Deletes all marks, and writes the one with this ID.
+    /// Deletes all marks, and writes a new mark if `id` is set.
     pub fn set_mark(&self, id: Option<u64>) -> Result<()> {
-        for (name, _) in self
-            .storage
-            .list(OWN_DIR)?
-            .iter()
-            .filter(|(name, _)| name.starts_with(MARK))
-        {
-            self.storage.delete(&format!("{OWN_DIR}/{name}"))?;
+        for (name, _) in self.storage.list(OWN_DIR)? {
+            if name.starts_with(MARK) {
+                self.storage.delete(&format!("{OWN_DIR}/{name}"))?;
+            }
         }
-        id.map_or(Ok(()), |id| {
+        if let Some(id) = id {
             self.storage
-                .write(&format!("{OWN_DIR}/{MARK}{id}"), Bytes::new())
-        })
+                .write(&format!("{OWN_DIR}/{MARK}{id}"), Bytes::new())?;
+        }
+        Ok(())
     }
 
     /// Returns whether the storage has the mark with this ID.
     pub fn has_mark(&self, id: u64) -> Result<bool> {
-        Ok(self
-            .storage
-            .size(&format!("{OWN_DIR}/{MARK}{id}"))?
-            .is_some())
+        let size = self.storage.size(&format!("{OWN_DIR}/{MARK}{id}"))?;
+        Ok(size.is_some())
     }
 
     /// Deletes the incomplete packs of processes that were killed. Needs the lock of the writer.
     pub fn delete_partial_packs(&self) -> Result<()> {
-        for (name, _) in self
-            .storage
-            .list("data")?
-            .iter()
-            .filter(|(name, _)| name.contains(PARTIAL))
-        {
+        for (name, _) in self.storage.list("data")? {
+            if !name.contains(PARTIAL) {
+                continue;
+            }
+            // A pack is in the directory named after the first two digits of its ID.
             let directory = name.trim_start_matches('.').get(..2).unwrap_or_default();
             self.storage.delete(&format!("data/{directory}/{name}"))?;
         }
@@ -324,23 +340,27 @@ impl ReadBackend for Backend {
 
     fn list_with_size(&self, kind: FileType) -> RusticResult<Vec<(Id, u32)>> {
         if kind == FileType::Config {
-            let size = converted("read", "config", self.storage.size("config"))?;
-            return Ok(size
-                .map(|size| (Id::default(), size as u32))
-                .into_iter()
-                .collect());
+            let size = to_rustic_result("read", "config", self.storage.size("config"))?;
+            return match size {
+                Some(size) => Ok(vec![(Id::default(), size as u32)]),
+                None => Ok(Vec::new()),
+            };
         }
-        let files = converted("list", kind.dirname(), self.storage.list(kind.dirname()))?;
-        // Other names are those of incomplete files.
-        Ok(files
-            .iter()
-            .filter_map(|(name, size)| Some((name.parse().ok()?, u32::try_from(*size).ok()?)))
-            .collect())
+
+        let files = to_rustic_result("list", kind.dirname(), self.storage.list(kind.dirname()))?;
+        let mut listing = Vec::new();
+        for (name, size) in files {
+            match (name.parse(), u32::try_from(size)) {
+                (Ok(id), Ok(size)) => listing.push((id, size)),
+                _ => debug!(%name, size, "skipping an incomplete or unknown file"),
+            }
+        }
+        Ok(listing)
     }
 
     fn read_full(&self, kind: FileType, id: &Id) -> RusticResult<Bytes> {
         let path = path_of(kind, id);
-        converted("read", &path, self.storage.read(&path, None))
+        to_rustic_result("read", &path, self.storage.read(&path, None))
     }
 
     fn read_partial(
@@ -360,7 +380,7 @@ impl ReadBackend for Backend {
                 ensure!(data.len() == length as usize, "the file is truncated");
                 Ok(data)
             });
-        converted("read", &path, data)
+        to_rustic_result("read", &path, data)
     }
 
     fn warmup_path(&self, kind: FileType, id: &Id) -> String {
@@ -383,12 +403,12 @@ impl WriteBackend for Backend {
                 format!("cannot write to repository {}: {error:#}", self.location)
             });
         }
-        converted("write", &path, written)
+        to_rustic_result("write", &path, written)
     }
 
     fn remove(&self, kind: FileType, id: &Id, _: bool) -> RusticResult<()> {
         let path = path_of(kind, id);
-        converted(
+        to_rustic_result(
             "delete",
             &path,
             self.check_lock().and_then(|()| self.storage.delete(&path)),

@@ -1,7 +1,9 @@
-//! Gives claims other files together, while their pods are stopped, and keeps the previous ones.
+//! Switches several claims to other files while their pods are stopped, and keeps their previous
+//! files.
 //!
-//! The steps are those of [`backup_core::switch_steps`]. The lock of the namespace has the number of the kept files, and keeps
-//! new pods from being created.
+//! [`backup_core::switch_steps`] defines the present, incoming and kept files, and the order of the
+//! steps. The lock of the namespace records the number of the kept files, and prevents the creation
+//! of new pods.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -27,7 +29,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use serde_json::{Value, json};
 use transfer::VolumeId;
 
-use crate::cluster::{Cluster, STOP_TIMEOUT, id_of, retry};
+use crate::cluster::{Cluster, STOP_TIMEOUT, retry, volume_id};
 use crate::namespace_lock::{self, restore_lock};
 
 /// Maximum number of restores that a claim records.
@@ -35,7 +37,8 @@ const MAX_RESTORE_NUMBERS: usize = 64;
 /// Time limit for the pods to become ready with the new data.
 const READY_TIMEOUT: Duration = Duration::from_secs(240);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Verb, group and resource of the requests in the namespace that come only after pods have been stopped, or stop them.
+/// Verb, group and resource of the requests that stop pods or follow their stop. They are checked
+/// in advance, so that a missing permission does not leave the pods stopped.
 const PERMISSIONS: [(&str, &str, &str); 6] = [
     ("delete", "", "pods"),
     ("patch", "", "persistentvolumeclaims"),
@@ -49,9 +52,9 @@ const PERMISSIONS: [(&str, &str, &str); 6] = [
 pub(crate) struct Switch {
     pub claim: String,
     pub volume: PersistentVolume,
-    /// File on the node of the volume that takes the place of the present one.
+    /// File on the node of the volume that replaces the present file.
     pub incoming: VolumeId,
-    /// Merge patch for the claim, when it has the file.
+    /// Merge patch that is applied to the claim after the switch.
     pub patch: Value,
 }
 
@@ -68,7 +71,11 @@ pub(crate) fn require_permissions(cluster: &Cluster, namespace: &str) -> Result<
     for (verb, group, resource) in PERMISSIONS {
         let attributes =
             json!({"namespace": namespace, "verb": verb, "group": group, "resource": resource});
-        let body = json!({"apiVersion": reviews.api_version(), "kind": KIND, "spec": {"resourceAttributes": attributes}});
+        let body = json!({
+            "apiVersion": reviews.api_version(),
+            "kind": KIND,
+            "spec": {"resourceAttributes": attributes},
+        });
         let review = cluster.block_on(cluster.client.create_object(
             &reviews,
             None,
@@ -83,7 +90,8 @@ pub(crate) fn require_permissions(cluster: &Cluster, namespace: &str) -> Result<
     Ok(())
 }
 
-/// Stops the pods of claims, and gives each claim its incoming file. The claims stay in the `lock`, which must be set.
+/// Stops the pods of claims, and gives each claim its incoming file. The claims stay in the `lock`,
+/// which must be set.
 pub(crate) fn execute(
     cluster: &Cluster,
     namespace: &str,
@@ -91,24 +99,31 @@ pub(crate) fn execute(
     switches: &[&Switch],
 ) -> Result<()> {
     let number = lock.number;
+
+    // Find the switches that an interrupted run has not completed.
     let mut pending = Vec::new();
-    for switch in switches.iter().filter(|_| !lock.has_data) {
-        let step = switch.next_step(cluster, number)?;
-        ensure!(
-            step != Step::Write,
-            "the new file of claim {} was deleted meanwhile",
-            switch.claim
-        );
-        pending.extend((step != Step::Done).then_some(*switch));
+    if !lock.has_data {
+        for switch in switches {
+            let step = switch.next_step(cluster, number)?;
+            ensure!(
+                step != Step::Write,
+                "the new file of claim {} was deleted meanwhile",
+                switch.claim
+            );
+            if step != Step::Done {
+                pending.push(*switch);
+            }
+        }
     }
 
+    // Lock the claims before stopping their pods, so that no new pod can use them.
     if !pending.is_empty() {
-        let is_own = restore_lock(cluster, namespace)?.as_ref() == Some(&*lock);
+        let is_unchanged = restore_lock(cluster, namespace)?.as_ref() == Some(&*lock);
         ensure!(
-            is_own,
+            is_unchanged,
             "another command has changed the lock of namespace {namespace}"
         );
-        let claims: BTreeSet<String> = switches.iter().map(|it| it.claim.clone()).collect();
+        let claims: BTreeSet<String> = switches.iter().map(|switch| switch.claim.clone()).collect();
         lock.claims.extend(claims.iter().cloned());
         namespace_lock::set(cluster, namespace, Some(&*lock))?;
         wait(STOP_TIMEOUT, &|| {
@@ -116,6 +131,7 @@ pub(crate) fn execute(
                 .map(|pod| format!("pod {pod} has not stopped")))
         })?;
     }
+
     for step in switch_steps::WITHOUT_PODS {
         for switch in &pending {
             if switch.next_step(cluster, number)? == step {
@@ -124,7 +140,8 @@ pub(crate) fn execute(
         }
     }
 
-    let mut kept = Vec::new();
+    // Verify each switch, and record it in the annotations of its claim.
+    let mut claims_with_kept_file = Vec::new();
     for switch in switches {
         let state = switch.state(cluster, number)?;
         ensure!(
@@ -132,13 +149,16 @@ pub(crate) fn execute(
             "claim {} has not got its new file",
             switch.claim
         );
-        kept.extend(state.has_kept.then_some(switch.claim.as_str()));
+        if state.has_kept {
+            claims_with_kept_file.push(switch.claim.as_str());
+        }
 
         let claim = cluster.get::<PersistentVolumeClaim>(Some(namespace), &switch.claim)?;
         let latest = number.to_string();
-        let mut numbers = claim
-            .as_ref()
-            .map_or_else(Vec::new, |it| restore_numbers(&it.metadata));
+        let mut numbers = match &claim {
+            Some(claim) => restore_numbers(&claim.metadata),
+            None => Vec::new(),
+        };
         numbers.push(&latest);
         numbers.dedup();
         let numbers = numbers[numbers.len().saturating_sub(MAX_RESTORE_NUMBERS)..].join(",");
@@ -148,10 +168,11 @@ pub(crate) fn execute(
             json!({"annotations": {DATA_REPLACED: latest, RESTORE_NUMBERS: numbers}});
         cluster.patch::<PersistentVolumeClaim>(Some(namespace), &switch.claim, patch)?;
     }
-    if !kept.is_empty() {
+
+    if !claims_with_kept_file.is_empty() {
         let command = format!(
             "orlop volume recover {} -n {namespace} --file {number}",
-            kept.join(" ")
+            claims_with_kept_file.join(" ")
         );
         (cluster.report)(&format!(
             "the previous data is kept; use it again with `{command}`, or add --delete to delete it"
@@ -160,7 +181,8 @@ pub(crate) fn execute(
     Ok(())
 }
 
-/// Deletes the pods of claims that their controllers create again. Returns the name of a pod that has not ended.
+/// Deletes the pods that use these claims, if a controller will create them again. Returns the name
+/// of a pod that has not ended, or `None` if all pods have.
 pub(crate) fn delete_pods(
     cluster: &Cluster,
     namespace: &str,
@@ -181,7 +203,8 @@ pub(crate) fn delete_pods(
     Ok(pods.first().map(|pod| pod.name().to_owned()))
 }
 
-/// Waits until the workloads that use these claims have all their pods ready, and an App has rolled out.
+/// Waits until the workloads that use these claims have all their pods ready, and an App has rolled
+/// out.
 pub(crate) fn wait_until_ready(
     cluster: &Cluster,
     namespace: &str,
@@ -208,36 +231,40 @@ pub(crate) fn wait_until_ready(
 /// Waits until a Job has a ready pod again, or needs none.
 pub(crate) fn wait_for_job(cluster: &Cluster, job: &Job) -> Result<()> {
     let namespace = job.namespace();
-    let name = job.name();
-    let obstacle = || -> Result<Option<String>> {
-        let Some(current) = cluster.get::<Job>(Some(namespace), name)? else {
-            return Ok(None);
-        };
-        let conditions = current
-            .status
-            .iter()
-            .flat_map(|it| it.conditions.iter().flatten());
-        let has = |kind: &str| {
-            conditions
-                .clone()
-                .any(|it| it.type_ == kind && it.status == "True")
-        };
-        ensure!(!has("Failed"), "job {name} has failed");
-
-        let pods = cluster.list::<Pod>(Some(namespace))?;
-        let runs = pods.iter().any(|pod| {
-            pod.is_controlled_by(current.uid()) && is_ready(pod) && !pod.is_terminating()
-        });
-        Ok((!runs && !has("Complete") && !has("Suspended"))
-            .then(|| format!("job {name} has no ready pod")))
-    };
+    let obstacle = || job_obstacle(cluster, namespace, job.name());
     wait(READY_TIMEOUT, &|| retry(&obstacle)).map_err(|error| {
         anyhow!("the claims have their data, but {error:#}; see `orlop why -n {namespace}`")
     })
 }
 
-/// Returns a sentence about a workload that uses one of these claims, and lacks a ready pod. It counts the pods, because
-/// the status of the workload may still be that from before their stop.
+/// Returns a sentence about a Job that needs a ready pod but has none. Fails if the Job has failed.
+fn job_obstacle(cluster: &Cluster, namespace: &str, name: &str) -> Result<Option<String>> {
+    let Some(current) = cluster.get::<Job>(Some(namespace), name)? else {
+        return Ok(None);
+    };
+    let conditions = current
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    let has_condition = |kind: &str| {
+        conditions
+            .clone()
+            .any(|condition| condition.type_ == kind && condition.status == "True")
+    };
+    ensure!(!has_condition("Failed"), "job {name} has failed");
+
+    let pods = cluster.list::<Pod>(Some(namespace))?;
+    let has_ready_pod = pods
+        .iter()
+        .any(|pod| pod.is_controlled_by(current.uid()) && is_ready(pod) && !pod.is_terminating());
+    if has_ready_pod || has_condition("Complete") || has_condition("Suspended") {
+        return Ok(None);
+    }
+    Ok(Some(format!("job {name} has no ready pod")))
+}
+
+/// Returns a sentence about a workload that uses one of these claims, and lacks a ready pod. It
+/// counts the pods, because the status of the workload may date from before the pods were stopped.
 fn unready_workload(cluster: &Cluster, namespace: &str, claims: &[&str]) -> Result<Option<String>> {
     let mut pods = cluster.list::<Pod>(Some(namespace))?;
     pods.retain(|pod| (is_ready(pod) && !pod.is_terminating()) || has_completed(pod));
@@ -252,10 +279,11 @@ fn unready_workload(cluster: &Cluster, namespace: &str, claims: &[&str]) -> Resu
             Some(namespace),
             &ListParams::all(),
         ))?;
-        for workload in items(&list["items"])
-            .iter()
-            .filter(|it| claims.iter().any(|claim| uses_claim(it, claim)))
-        {
+        for workload in items(&list["items"]) {
+            if !claims.iter().any(|claim| uses_claim(workload, claim)) {
+                continue;
+            }
+
             let wanted = workload["spec"]["replicas"]
                 .as_u64()
                 .or(workload["status"]["desiredNumberScheduled"].as_u64());
@@ -272,7 +300,8 @@ fn unready_workload(cluster: &Cluster, namespace: &str, claims: &[&str]) -> Resu
     Ok(None)
 }
 
-/// Waits until `obstacle` returns none. The error has the last one.
+/// Polls until `obstacle` returns `None`. After `limit`, fails with the last obstacle as the
+/// message.
 fn wait(limit: Duration, obstacle: &dyn Fn() -> Result<Option<String>>) -> Result<()> {
     let deadline = Instant::now() + limit;
     while let Some(obstacle) = obstacle()? {
@@ -289,9 +318,9 @@ impl Switch {
         node_of(&self.volume).unwrap_or_default()
     }
 
-    /// Returns which files the node has, for the restore with a number.
+    /// Returns which files of the restore with this `number` exist on the node.
     pub fn state(&self, cluster: &Cluster, number: u64) -> Result<SwitchState> {
-        let id = id_of(&self.volume);
+        let id = volume_id(&self.volume);
         let mut client = cluster.connect(self.node())?;
         Ok(SwitchState {
             has_present: client.exists(&id)?,
@@ -304,9 +333,9 @@ impl Switch {
         Ok(switch_steps::next_step(self.state(cluster, number)?))
     }
 
-    /// Executes one of the steps that rename a file, as soon as that is no longer attached.
+    /// Executes a step that renames a file, as soon as the file is no longer attached.
     fn rename(&self, cluster: &Cluster, step: Step, number: u64) -> Result<()> {
-        let id = id_of(&self.volume);
+        let id = volume_id(&self.volume);
         let kept = id.kept(number);
         let (file, renamed) = if step == Step::SetAside {
             (&id, &kept)
@@ -314,14 +343,15 @@ impl Switch {
             (&self.incoming, &id)
         };
 
-        let waited = wait(STOP_TIMEOUT, &|| match cluster
-            .connect(self.node())?
-            .rename(file, &renamed.name)
-        {
-            Err(error) if error.kind() == ErrorKind::ResourceBusy => Ok(Some(
-                "it is still in use, for example by a backup".to_owned(),
-            )),
-            result => Ok(result.map(|()| None)?),
+        let waited = wait(STOP_TIMEOUT, &|| {
+            let mut client = cluster.connect(self.node())?;
+            match client.rename(file, &renamed.name) {
+                Ok(()) => Ok(None),
+                Err(error) if error.kind() == ErrorKind::ResourceBusy => Ok(Some(
+                    "it is still in use, for example by a backup".to_owned(),
+                )),
+                Err(error) => Err(error.into()),
+            }
         });
         waited.with_context(|| {
             format!(

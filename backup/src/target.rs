@@ -1,4 +1,4 @@
-//! Location, key and credentials of a repository, and the recovery file that has them.
+//! Location, key and credentials of a repository, and the recovery file that stores them.
 
 use std::str::FromStr;
 
@@ -30,7 +30,8 @@ pub struct Target {
     pub location: Location,
     /// Password of the repository: the text of a key file.
     pub key: String,
-    /// Credentials for the storage. Without any, those of the environment and of the user's `ssh` apply.
+    /// Credentials for the storage. If this is empty, the environment and the user's `ssh`
+    /// configuration provide them.
     pub credentials: Credentials,
     /// Whether nothing may be written, not even a lock. It is not in the recovery file.
     pub is_read_only: bool,
@@ -47,7 +48,7 @@ impl Target {
         }
     }
 
-    /// Fails if it is read-only.
+    /// Fails if the target is read-only.
     pub(crate) fn require_writable(&self) -> Result<()> {
         ensure!(
             !self.is_read_only,
@@ -56,8 +57,8 @@ impl Target {
         Ok(())
     }
 
-    /// Returns the text of its recovery file: comments, and lines `NAME: VALUE`. A name is repeated for each line of its
-    /// value.
+    /// Returns the text of its recovery file: comments, and lines `NAME: VALUE`. A name is repeated
+    /// for each line of its value.
     pub fn recovery_file(&self) -> String {
         let location = self.location.to_string();
         let credentials = self
@@ -89,11 +90,13 @@ impl FromStr for Target {
             let (name, value) = line
                 .split_once(':')
                 .with_context(|| format!("line {} is not NAME: VALUE", index + 1))?;
-            let append = |lines: &mut String| lines.extend(["\n", value.trim()]);
-            values
-                .entry(name.to_owned())
-                .and_modify(append)
-                .or_insert_with(|| value.trim().to_owned());
+            // A repeated name continues its value on a new line.
+            if let Some(lines) = values.get_mut(name) {
+                lines.push('\n');
+                lines.push_str(value.trim());
+            } else {
+                values.insert(name.to_owned(), value.trim().to_owned());
+            }
         }
 
         let location = values

@@ -8,30 +8,33 @@ use rustic_core::repofile::{Metadata, Node, NodeType};
 use serde_json::json;
 use transfer::{Entry, FileType, Time, path_of_bytes};
 
-/// Bits of `st_mode` and of [Go's `FileMode`](https://pkg.go.dev/io/fs#FileMode), which restic stores: set-user-ID,
-/// set-group-ID and sticky.
+/// Bits of `st_mode` and of [Go's `FileMode`](https://pkg.go.dev/io/fs#FileMode), which restic
+/// stores: set-user-ID, set-group-ID and sticky.
 const SPECIAL_BITS: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
 const PERMISSIONS: u32 = 0o777;
+const NANOS_PER_SECOND: i128 = 1_000_000_000;
+
+// Bits of Go's `FileMode` for the type of a file.
+const MODE_DIR: u32 = 1 << 31;
+const MODE_SYMLINK: u32 = 1 << 27;
+const MODE_DEVICE: u32 = 1 << 26;
+const MODE_NAMED_PIPE: u32 = 1 << 25;
+const MODE_SOCKET: u32 = 1 << 24;
+const MODE_CHAR_DEVICE: u32 = 1 << 21;
 
 /// Returns the node for a file with this name.
 pub(crate) fn to_node(name: &OsStr, entry: &Entry) -> Node {
+    let device = entry.device;
     let (node_type, type_bits) = match entry.file_type() {
-        FileType::Directory => (NodeType::Dir, 1 << 31),
-        FileType::Symlink => (NodeType::from_link(path_of_bytes(&entry.target)), 1 << 27),
-        FileType::BlockDevice => (
-            NodeType::Dev {
-                device: entry.device,
-            },
-            1 << 26,
+        FileType::Directory => (NodeType::Dir, MODE_DIR),
+        FileType::Symlink => (
+            NodeType::from_link(path_of_bytes(&entry.target)),
+            MODE_SYMLINK,
         ),
-        FileType::CharacterDevice => (
-            NodeType::Chardev {
-                device: entry.device,
-            },
-            1 << 26 | 1 << 21,
-        ),
-        FileType::Fifo => (NodeType::Fifo, 1 << 25),
-        FileType::Socket => (NodeType::Socket, 1 << 24),
+        FileType::BlockDevice => (NodeType::Dev { device }, MODE_DEVICE),
+        FileType::CharacterDevice => (NodeType::Chardev { device }, MODE_DEVICE | MODE_CHAR_DEVICE),
+        FileType::Fifo => (NodeType::Fifo, MODE_NAMED_PIPE),
+        FileType::Socket => (NodeType::Socket, MODE_SOCKET),
         FileType::RegularFile | FileType::Unknown => (NodeType::File, 0),
     };
     let special: u32 = SPECIAL_BITS
@@ -39,6 +42,8 @@ pub(crate) fn to_node(name: &OsStr, entry: &Entry) -> Node {
         .filter(|(unix, _)| entry.mode & unix != 0)
         .map(|(_, go)| go)
         .sum();
+
+    // A time that is out of range is not stored.
     let time = |(seconds, nanoseconds): Time| Timestamp::new(seconds, nanoseconds).ok();
     let mut meta = Metadata {
         mode: Some(type_bits | special | entry.mode & PERMISSIONS),
@@ -52,6 +57,7 @@ pub(crate) fn to_node(name: &OsStr, entry: &Entry) -> Node {
         links: entry.links,
         ..Metadata::default()
     };
+
     for (name, value) in &entry.xattrs {
         // rustic_core does not export the type of an attribute.
         // Error ignored: this JSON always fits it.
@@ -62,6 +68,15 @@ pub(crate) fn to_node(name: &OsStr, entry: &Entry) -> Node {
         }
     }
     Node::new_node(name, node_type, meta)
+}
+
+/// Converts a stored time to seconds and non-negative nanoseconds. A missing time is the epoch.
+fn to_file_time(time: Option<Timestamp>) -> Time {
+    let nanoseconds = time.unwrap_or_default().as_nanosecond();
+    (
+        nanoseconds.div_euclid(NANOS_PER_SECOND) as i64,
+        nanoseconds.rem_euclid(NANOS_PER_SECOND) as i32,
+    )
 }
 
 /// Returns the file for a node, at this path of its volume.
@@ -82,22 +97,18 @@ pub(crate) fn to_entry(path: &Path, node: &Node) -> Entry {
         .filter(|(_, go)| mode & go != 0)
         .map(|(unix, _)| unix)
         .sum();
-    let time = |time: Option<Timestamp>| {
-        let nanoseconds = time.unwrap_or_default().as_nanosecond();
-        (
-            nanoseconds.div_euclid(1_000_000_000) as i64,
-            nanoseconds.rem_euclid(1_000_000_000) as i32,
-        )
-    };
+
     let target = if node.is_symlink() {
         node.node_type.to_link()
     } else {
         Path::new("")
     };
-    let xattrs = meta
-        .extended_attributes
-        .iter()
-        .map(|it| (it.name.clone(), it.value.clone().unwrap_or_default()));
+    let xattrs = meta.extended_attributes.iter().map(|attribute| {
+        (
+            attribute.name.clone(),
+            attribute.value.clone().unwrap_or_default(),
+        )
+    });
     Entry {
         path: path.as_os_str().as_encoded_bytes().to_vec(),
         mode: file_type.as_raw_mode() | special | mode & PERMISSIONS,
@@ -107,8 +118,8 @@ pub(crate) fn to_entry(path: &Path, node: &Node) -> Entry {
         inode: meta.inode,
         links: meta.links,
         device,
-        mtime: time(meta.mtime),
-        ctime: time(meta.ctime),
+        mtime: to_file_time(meta.mtime),
+        ctime: to_file_time(meta.ctime),
         target: target.as_os_str().as_encoded_bytes().to_vec(),
         xattrs: xattrs.collect(),
     }

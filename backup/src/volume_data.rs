@@ -1,4 +1,5 @@
-//! Plans and writes the data of one restored volume. Restores of namespaces and of volumes share it.
+//! Plans and writes the data of one restored volume. Restores of namespaces and of volumes share
+//! it.
 
 use admin_types::restore::RestoreLock;
 use anyhow::{Context as _, Result, bail, ensure};
@@ -19,7 +20,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use serde_json::json;
 use transfer::{Size, VolumeId};
 
-use crate::cluster::{Cluster, MOVING_FROM, claim_of, id_of, require_no_takeover};
+use crate::cluster::{Cluster, MOVING_FROM, claim_name, require_no_takeover, volume_id};
 use crate::node_files::{NodeFiles, add_entry, existing_name, renamed, require_replaced_files};
 use crate::repository::{Backup, Repository};
 use crate::switch::Switch;
@@ -32,7 +33,7 @@ pub struct Restore<'a> {
     pub repository: &'a Repository,
     /// Backup to restore.
     pub backup: &'a Backup,
-    /// Node that gets the volumes, instead of the one that had them.
+    /// Node on which the volumes are restored, instead of their previous node.
     pub to_node: Option<&'a str>,
     /// Decision about the files that nodes have.
     pub choice: Choice,
@@ -40,6 +41,20 @@ pub struct Restore<'a> {
     pub skip_data: &'a [String],
     /// Whether only the plan is made.
     pub dry_run: bool,
+}
+
+/// Local volume for which a [`DataPlan`] is wanted.
+#[derive(Clone, Copy)]
+pub(crate) struct VolumeRequest<'a> {
+    pub volume: &'a PersistentVolume,
+    /// Name of the volume in the backup, if the caller knows it.
+    pub source: Option<&'a str>,
+    /// Node on which the volume is restored.
+    pub target: &'a str,
+    /// Whether the volume exists, and is bound to its claim.
+    pub is_bound: bool,
+    /// Whether its claim is excluded from backups.
+    pub is_excluded: bool,
 }
 
 /// Plan for the data of a local volume.
@@ -62,67 +77,86 @@ pub(crate) struct DataPlan {
 impl Restore<'_> {
     /// Returns whether `--skip-data` names a claim, which is given as `NAMESPACE/NAME`.
     pub(crate) fn skips(&self, claim: &str) -> bool {
-        self.skip_data
-            .iter()
-            .any(|it| it == claim || claim.split_once('/').is_some_and(|(_, name)| it == name))
+        self.skip_data.iter().any(|skipped| {
+            skipped == claim
+                || claim
+                    .split_once('/')
+                    .is_some_and(|(_, name)| skipped == name)
+        })
     }
 
-    /// Returns the arguments of a command with the flags that `--to-node` and `--skip-data` have in this restore.
+    /// Appends the `--to-node` and `--skip-data` flags of this restore to the arguments of a
+    /// command.
     pub(crate) fn with_flags(&self, mut command: Vec<String>) -> Vec<String> {
-        command.extend(self.to_node.map(|node| format!("--to-node={node}")));
-        command.extend(
-            self.skip_data
-                .iter()
-                .map(|claim| format!("--skip-data={claim}")),
-        );
+        if let Some(node) = self.to_node {
+            command.push(format!("--to-node={node}"));
+        }
+        for claim in self.skip_data {
+            command.push(format!("--skip-data={claim}"));
+        }
         command
     }
 
-    /// Decides where a volume gets its data from. `is_bound` says whether it exists and is bound to its claim. `source` is
-    /// the volume of the backup, if the caller knows it.
+    /// Returns the name under which the backup stores the data of a volume. The name differs if an
+    /// earlier restore wrote the data of another volume to this volume.
+    fn name_in_backup<'v>(&self, volume: &'v PersistentVolume) -> &'v str {
+        if self.backup.manifest.volumes.contains_key(volume.name()) {
+            return volume.name();
+        }
+        volume.annotation(RESTORED_FROM).unwrap_or(volume.name())
+    }
+
+    /// Decides whether a volume uses the data in the backup, or a file that a node has.
     pub(crate) fn plan_data(
         &self,
         files: &mut NodeFiles,
-        (volume, source): (&PersistentVolume, Option<&str>),
-        target: &str,
-        (is_bound, is_excluded): (bool, bool),
+        request: VolumeRequest,
     ) -> Result<DataPlan> {
+        let VolumeRequest {
+            volume,
+            source,
+            target,
+            is_bound,
+            is_excluded,
+        } = request;
         ensure!(
             files.can_reach(target)?,
-            "node {target} does not exist, is not ready or cannot be reached; if it is lost, choose another one with --to-node"
+            "node {target} does not exist, is not ready or cannot be reached; if it is lost, \
+             choose another one with --to-node"
         );
         self.require_no_move(volume.name())?;
+
         let assignment = match node_of(volume) {
             Some(node) if node == target && is_bound => Assignment::Bound,
             Some(node) if node == target => Assignment::Unbound,
             _ => Assignment::Elsewhere,
         };
-        let found = files.find(
-            &id_of(volume),
-            Some(target).filter(|_| assignment == Assignment::Bound),
-        )?;
-        let is_known = |name: &&str| self.backup.manifest.volumes.contains_key(*name);
-        let source = source
-            .or(Some(volume.name()).filter(is_known))
-            .or(volume.annotation(RESTORED_FROM))
-            .unwrap_or(volume.name());
-        let summary = self.summary(source)?;
-        let without = if is_excluded {
-            BackedUp::Excluded
+        let node_in_use = if assignment == Assignment::Bound {
+            Some(target)
         } else {
-            BackedUp::Missing
+            None
+        };
+        let found_files = files.find(&volume_id(volume), node_in_use)?;
+
+        let source = source.unwrap_or_else(|| self.name_in_backup(volume));
+        let summary = self.summary(source)?;
+        let backup = match summary {
+            Some(summary) => BackedUp::Data(summary),
+            None if is_excluded => BackedUp::Excluded,
+            None => BackedUp::Missing,
         };
         let state = VolumeState {
             target,
             assignment,
-            files: &found,
-            backup: summary.map_or(without, BackedUp::Data),
+            files: &found_files,
+            backup,
         };
         let action = volume_file::decide(&state, self.choice)?;
         if is_bound && !matches!(action, FileAction::Use(_)) && !self.choice.wants_backup() {
             self.require_no_replica(volume)?;
         }
 
+        // Explain the decision for the report.
         let (node, outcome, mut reason) = match &action {
             FileAction::Use(file) if assignment == Assignment::Bound && file.node == target => (
                 target,
@@ -145,24 +179,22 @@ impl Restore<'_> {
                 "the claim is excluded from backups, and gets an empty volume".to_owned(),
             ),
         };
-        for other in found.iter().filter(|file| file.node != node) {
+        for unused in found_files.iter().filter(|file| file.node != node) {
             reason.push_str(&format!(
                 "; {}, which is not used",
-                other.describe(summary, "the backup")
+                unused.describe(summary, "the backup")
             ));
         }
+
         let bytes = if outcome == Outcome::Restored {
             self.needed_bytes(volume, source, summary)?
         } else {
             0
         };
-        let volume = volume.clone();
-        let source = source.to_owned();
-        let node = node.to_owned();
         Ok(DataPlan {
-            volume,
-            source,
-            node,
+            volume: volume.clone(),
+            source: source.to_owned(),
+            node: node.to_owned(),
             action,
             switch: None,
             bytes,
@@ -171,17 +203,20 @@ impl Restore<'_> {
         })
     }
 
-    /// Plans to replace the data of a claim's volume with that of the volume `source` of the backup. Returns `None`
-    /// if an interrupted run with this lock has given the volume its data, and has no file to set aside.
+    /// Plans to replace the data of a claim's volume with the data of the volume `source` in the
+    /// backup. Returns `None` if an interrupted run with this lock has given the volume its data,
+    /// and has no file to set aside.
     pub(crate) fn plan_switch(
         &self,
-        (claim, volume): (&str, &PersistentVolume),
+        claim: &str,
+        volume: &PersistentVolume,
         source: &str,
         lock: &RestoreLock,
     ) -> Result<Option<DataPlan>> {
-        let id = id_of(volume);
+        let id = volume_id(volume);
         let size = self.size(volume, self.data(source)?);
-        // With the size in its name, the file of an interrupted run is not used for a volume that has grown since.
+        // With the size in its name, the file of an interrupted run is not used for a volume that
+        // has grown since.
         let name = format!("{}-restoring-{}-{}", id.name, lock.number, size.bytes);
         let incoming = VolumeId { name, ..id };
         let switch = Switch {
@@ -206,7 +241,7 @@ impl Restore<'_> {
         reason.push_str(
             "; its pods stop, and its present data with the writes since then is set aside",
         );
-        if self.to_node.is_some_and(|other| other != node) {
+        if self.to_node.is_some_and(|to_node| to_node != node) {
             reason.push_str("; --to-node does not move it, because its node is ready");
         }
         Ok(Some(DataPlan {
@@ -227,7 +262,7 @@ impl Restore<'_> {
         }))
     }
 
-    /// Writes the incoming file of a switch, unless an interrupted run has. This reads all its data in the backup.
+    /// Writes the incoming file of a switch, unless an interrupted run already wrote it.
     pub(crate) fn write_incoming(
         &self,
         plan: &DataPlan,
@@ -245,30 +280,34 @@ impl Restore<'_> {
             .with_context(|| format!("cannot restore {}", switch.claim))
     }
 
-    /// Fails if a volume has been moved, expanded or deleted since it was read, or a pod of it would not be created again.
+    /// Fails if a volume has been moved, expanded or deleted since it was read, or a pod of it
+    /// would not be created again.
     pub(crate) fn require_unchanged(&self, volume: &PersistentVolume) -> Result<()> {
-        let is_same = |it: &PersistentVolume| {
-            node_of(it) == node_of(volume)
-                && storage::capacity_bytes(it) == storage::capacity_bytes(volume)
+        let is_same = |current: &PersistentVolume| {
+            node_of(current) == node_of(volume)
+                && storage::capacity_bytes(current) == storage::capacity_bytes(volume)
         };
         let current = self.cluster.get::<PersistentVolume>(None, volume.name())?;
         ensure!(
-            current.is_some_and(|it| is_same(&it) && !it.is_terminating()),
+            current.is_some_and(|current| is_same(&current) && !current.is_terminating()),
             "the volume of {} was moved, expanded or deleted meanwhile; run the command again",
-            claim_of(volume)
+            claim_name(volume)
         );
         self.require_no_move(volume.name())?;
         self.cluster.require_controllers(volume)
     }
 
-    /// Gives the node of a plan the file of the volume.
+    /// Ensures that the node of a plan has the file of the volume, by using, creating or uploading
+    /// it.
     pub(crate) fn write_data(&self, plan: &DataPlan) -> Result<()> {
-        let id = id_of(&plan.volume);
+        let id = volume_id(&plan.volume);
         let mut client = self.cluster.connect(&plan.node)?;
         let name = existing_name(&mut client, &id)?;
+        // An interrupted move may have left the file under another name.
         if name.as_ref().is_some_and(|name| *name != id) {
             client.rename(&renamed(&id), &id.name)?;
         }
+
         match plan.action {
             FileAction::Use(_) => {
                 ensure!(name.is_some(), "node {} no longer has its file", plan.node)
@@ -287,7 +326,7 @@ impl Restore<'_> {
                 self.upload(plan, &id, replace)?;
                 (self.cluster.report)(&format!(
                     "restored {} {}",
-                    claim_of(&plan.volume),
+                    claim_name(&plan.volume),
                     plan.reason
                 ));
             }
@@ -295,17 +334,19 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// Assigns an existing PersistentVolume to the node of its plan, and deletes its pods on other nodes.
+    /// Assigns an existing PersistentVolume to the node of its plan, and deletes its pods on other
+    /// nodes.
     pub(crate) fn assign(&self, plan: &DataPlan) -> Result<()> {
         let cluster = self.cluster;
         let previous = node_of(&plan.volume).unwrap_or_default();
         let current = cluster.get::<PersistentVolume>(None, plan.volume.name())?;
         let current = current
-            .filter(|it| node_of(it) == Some(previous))
+            .filter(|volume| node_of(volume) == Some(previous))
             .context("it was moved or deleted meanwhile")?;
+
         if previous != plan.node && !cluster.is_lost(previous)? {
             // The node may have returned during the upload.
-            let has_file = cluster.connect(previous)?.exists(&id_of(&current))?;
+            let has_file = cluster.connect(previous)?.exists(&volume_id(&current))?;
             let is_adopted = matches!(plan.action, FileAction::Use(_))
                 && storage::volume_phase(&current) != "Bound";
             ensure!(
@@ -313,6 +354,7 @@ impl Restore<'_> {
                 "node {previous} is ready, and has its file; use `orlop volume move`"
             );
         }
+
         if previous != plan.node || current.annotation(MOVING_FROM).is_some() {
             cluster.assign(&current, &cluster.node(&plan.node)?, None)?;
         }
@@ -325,14 +367,16 @@ impl Restore<'_> {
             .cluster
             .get::<PersistentVolume>(None, plan.volume.name())?;
         let volume = volume
-            .filter(|it| !it.is_terminating())
+            .filter(|volume| !volume.is_terminating())
             .context("its PersistentVolume was deleted")?;
         ensure!(
             node_of(&volume) == Some(plan.node.as_str()),
             "it was assigned to another node meanwhile"
         );
         ensure!(
-            self.cluster.connect(&plan.node)?.exists(&id_of(&volume))?,
+            self.cluster
+                .connect(&plan.node)?
+                .exists(&volume_id(&volume))?,
             "its file was deleted meanwhile"
         );
         Ok(())
@@ -348,14 +392,12 @@ impl Restore<'_> {
     }
 
     fn data(&self, source: &str) -> Result<&VolumeBackup> {
-        Ok(self
-            .backup
-            .manifest
-            .volumes
-            .get(source)
-            .ok_or(volume_file::FileRefusal::NoData)?)
+        let data = self.backup.manifest.volumes.get(source);
+        Ok(data.ok_or(volume_file::FileRefusal::NoData)?)
     }
 
+    /// Summarizes the files of a volume in the backup. Returns `None` if the backup lacks the
+    /// volume.
     fn summary(&self, source: &str) -> Result<Option<Summary>> {
         let Some(data) = self.backup.manifest.volumes.get(source) else {
             return Ok(None);
@@ -368,7 +410,8 @@ impl Restore<'_> {
         Ok(Some(summary))
     }
 
-    /// Estimates the disk space that a volume takes with the data of `source`, which has these `files`.
+    /// Estimates the disk space that a volume takes with the data of `source`, which has these
+    /// `files`.
     fn needed_bytes(
         &self,
         volume: &PersistentVolume,
@@ -376,13 +419,15 @@ impl Restore<'_> {
         files: Option<Summary>,
     ) -> Result<u64> {
         let size = self.size(volume, self.data(source)?).bytes;
-        let attributes = storage::csi_source(volume).and_then(|it| it.volume_attributes.as_ref());
+        let attributes = storage::csi_source(volume).and_then(|csi| csi.volume_attributes.as_ref());
         if storage::is_block(volume) || has_full_allocation(attributes) {
             return Ok(size);
         }
         Ok(files.map_or(size, |files| files.bytes.min(size)))
     }
 
+    /// Returns the size of the restored file, which is large enough for both the data and the
+    /// present capacity.
     fn size(&self, volume: &PersistentVolume, data: &VolumeBackup) -> Size {
         Size {
             bytes: data
@@ -394,7 +439,8 @@ impl Restore<'_> {
         }
     }
 
-    /// Returns the reason for an upload in a report. Fails if the node would not keep a file that is replaced.
+    /// Returns the reason for an upload in a report. Fails if the node would not keep a file that
+    /// is replaced.
     fn describe_upload(
         &self,
         source: &str,
@@ -409,7 +455,7 @@ impl Restore<'_> {
             text.push_str(", because the backup could not read it");
         }
         if replace {
-            require_replaced_files(self.cluster, node, &id_of(volume))?;
+            require_replaced_files(self.cluster, node, &volume_id(volume))?;
             text.push_str(
                 "; `orlop volume recover` has the replaced file for a day if space allows",
             );
@@ -424,15 +470,16 @@ impl Restore<'_> {
             && let Some(node) = state.usable_replica()
         {
             bail!(
-                "node {node} has a replica, which is probably newer than the backup; use it with `orlop volume failover \
-                 {}`, or the backup with --overwrite",
+                "node {node} has a replica, which is probably newer than the backup; use it with \
+                 `orlop volume failover {}`, or the backup with --overwrite",
                 state.record.source()
             );
         }
         Ok(())
     }
 
-    /// Fails during a takeover, or if a move of a volume was interrupted, unless its previous node or file is gone.
+    /// Fails during a takeover, or if a move of a volume was interrupted, unless its previous node
+    /// or file is gone.
     fn require_no_move(&self, name: &str) -> Result<()> {
         let Some(volume) = self.cluster.get::<PersistentVolume>(None, name)? else {
             return Ok(());
@@ -447,15 +494,16 @@ impl Restore<'_> {
         let Some(from) = volume.annotation(MOVING_FROM) else {
             return Ok(());
         };
-        let find = || -> Result<_> {
+        let find_file = || -> Result<_> {
             Ok(existing_name(
                 &mut self.cluster.connect(from)?,
-                &id_of(&volume),
+                &volume_id(&volume),
             )?)
         };
         ensure!(
-            self.cluster.get::<Node>(None, from)?.is_none() || matches!(find(), Ok(None)),
-            "it is being moved, and node {from} may have its data; finish or cancel `orlop volume move`, or delete that node if it is lost"
+            self.cluster.get::<Node>(None, from)?.is_none() || matches!(find_file(), Ok(None)),
+            "it is being moved, and node {from} may have its data; finish or cancel \
+             `orlop volume move`, or delete that node if it is lost"
         );
         Ok(())
     }

@@ -10,13 +10,16 @@ use backup_core::manifest::{ImageBackup, Manifest};
 use jiff::Timestamp;
 use oci::Descriptor;
 use parking_lot::Mutex;
+use tracing::{debug, error_span};
 
 use crate::registry::Registry;
 use crate::repository::{Archived, Repository};
 
-/// Maximum number of attempts for an image. A node deletes a corrupt copy when it is read, so the next one gets another.
+/// Maximum number of attempts for an image. A node deletes a corrupt copy of a blob when it is
+/// read, so the next attempt receives another copy.
 const MAX_ATTEMPTS: usize = 3;
-/// Number of added bytes after which the index is read again, so that layers that images share are stored once.
+/// Number of added bytes after which the index is read again, so that layers that images share are
+/// stored once.
 const RELOAD_BYTES: u64 = 16 << 20;
 
 /// Downloads a blob when it is first read.
@@ -28,20 +31,34 @@ struct BlobReader {
     error: Arc<Mutex<Option<String>>>,
 }
 
-/// Adds an image to a manifest, or else its failure and its data in the `earlier` backups. Returns a line for the user.
+/// Result of all attempts to copy an image to the repository.
+enum CopyOutcome {
+    /// The snapshot with this root tree contains all blobs.
+    Complete { tree: String },
+    /// The registry did not send all blobs.
+    Incomplete { reason: String },
+}
+
+/// Backs up an image, adds it to `manifest`, and returns a line for the user.
+///
+/// If the image cannot be read, the manifest records the failure and refers to its data in the
+/// `earlier` backups.
 pub(crate) fn back_up(
     registry: &Arc<dyn Registry>,
     repository: &mut Repository,
-    (image, time): (&Selected, Timestamp),
+    image: &Selected,
+    time: Timestamp,
     manifest: &mut Manifest,
     earlier: &[&Manifest],
 ) -> Result<String> {
     let name = image.name.path();
+    let _span = error_span!("backup", image = %name).entered();
     let mut attempts = Vec::new();
-    let read = read(registry, repository, (image, time), &mut attempts)?;
+    let outcome = copy_image(registry, repository, image, time, &mut attempts)?;
     let added = attempts.iter().map(Archived::added_bytes).sum();
-    let line = match read {
-        Ok(tree) => {
+
+    let line = match outcome {
+        CopyOutcome::Complete { tree } => {
             let bytes = image
                 .content
                 .blobs
@@ -58,33 +75,34 @@ pub(crate) fn back_up(
             );
             format!("backed up image {name}: {} added", human_size(added))
         }
-        Err(why) => {
-            manifest.add_image_failure(&name, &why, earlier);
-            format!("cannot back up image {name}: {why}")
+        CopyOutcome::Incomplete { reason } => {
+            manifest.add_image_failure(&name, &reason, earlier);
+            format!("cannot back up image {name}: {reason}")
         }
     };
-    repository.delete_attempts(
-        &attempts,
-        &Vec::from_iter(manifest.images.get(&name).map(|it| &*it.tree)),
-    )?;
+
+    let used_tree = manifest.images.get(&name).map(|data| data.tree.as_str());
+    repository.delete_attempts(&attempts, used_tree.as_slice())?;
     if added >= RELOAD_BYTES {
         repository.reload()?;
     }
     Ok(line)
 }
 
-/// Returns the tree of an image, or why the registry has not sent it. Each attempt reads only what the previous one lacks.
-fn read(
+/// Copies an image to the repository, and adds each snapshot to `attempts`. An attempt reads only
+/// the blobs that the previous attempt lacks.
+fn copy_image(
     registry: &Arc<dyn Registry>,
     repository: &mut Repository,
-    (image, time): (&Selected, Timestamp),
+    image: &Selected,
+    time: Timestamp,
     attempts: &mut Vec<Archived>,
-) -> Result<Result<String, String>> {
-    let error = Arc::new(Mutex::new(None));
-    for _ in 0..MAX_ATTEMPTS {
-        *error.lock() = None;
+) -> Result<CopyOutcome> {
+    let first_error = Arc::new(Mutex::new(None));
+    for attempt in 1..=MAX_ATTEMPTS {
+        *first_error.lock() = None;
         let registry = registry.clone();
-        let error = error.clone();
+        let error = first_error.clone();
         let archived = repository.write_image(image, time, move |blob| {
             Box::new(BlobReader {
                 registry: registry.clone(),
@@ -93,17 +111,20 @@ fn read(
                 error: error.clone(),
             })
         })?;
-        let tree = archived.is_complete.then(|| archived.tree());
+
+        let is_complete = archived.is_complete;
+        let tree = archived.tree();
         attempts.push(archived);
-        if let Some(tree) = tree {
-            return Ok(Ok(tree));
+        if is_complete {
+            return Ok(CopyOutcome::Complete { tree });
         }
+        debug!(attempt, error = ?first_error.lock(), "cannot read all blobs of the image");
         repository.reload()?;
     }
-    let why = error.lock().take();
-    Ok(Err(
-        why.unwrap_or_else(|| "a blob was not stored".to_owned())
-    ))
+
+    let error = first_error.lock().take();
+    let reason = error.unwrap_or_else(|| "a blob was not stored".to_owned());
+    Ok(CopyOutcome::Incomplete { reason })
 }
 
 impl BlobReader {

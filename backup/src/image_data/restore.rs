@@ -8,6 +8,7 @@ use backup_core::image::{self, Plan, Scope};
 use backup_core::report::{Outcome, Report, Subject};
 use oci::{Descriptor, Digest, ImageName, Reference};
 use registry_core::image::ImageStatus;
+use tracing::debug;
 
 use crate::registry::{ClusterRegistry, Registry};
 use crate::repository::{Backup, Repository, StoredImage};
@@ -17,13 +18,14 @@ use crate::volume_data::Restore;
 pub(super) struct ImageRestore<'a> {
     registry: &'a dyn Registry,
     name: &'a ImageName,
-    /// Its data, if the backup has any.
+    /// Data of the image, if the backup contains any.
     stored: Option<StoredImage<'a>>,
-    /// Why the backup could not read it. Its data is that of an earlier backup then.
+    /// Why the backup could not read the image. `stored` then comes from an earlier backup.
     failure: Option<&'a String>,
 }
 
-/// Restores the blobs that the Images of the cluster link, and reports each image of the cluster and of the backup.
+/// Restores the blobs that the Images of the cluster link, and reports each image of the cluster
+/// and of the backup.
 pub(crate) fn add_linked_images(restore: &Restore, report: &mut Report) -> Result<()> {
     let cluster = restore.cluster;
     let manifest = &restore.backup.manifest;
@@ -32,15 +34,18 @@ pub(crate) fn add_linked_images(restore: &Restore, report: &mut Report) -> Resul
         .keys()
         .chain(manifest.failed_images.keys())
         .collect();
+
+    // The loop below replaces these entries for the images that still exist.
     for name in &stored {
         let reason = "it no longer exists; use `orlop backup restore-namespace`";
         report.set(Subject::image(name), Outcome::LeftOut, reason);
     }
+
     let present = cluster.block_on(image_repository::list_images(&cluster.client, None))?;
     for name in present
         .iter()
-        .filter(|it| !it.status.blobs.is_empty())
-        .filter_map(|it| it.name())
+        .filter(|image| !image.status.blobs.is_empty())
+        .filter_map(|image| image.name())
     {
         let (outcome, reason) = restore_image(restore, &name, &name, None);
         report.set(Subject::image(&name.path()), outcome, reason);
@@ -48,8 +53,11 @@ pub(crate) fn add_linked_images(restore: &Restore, report: &mut Report) -> Resul
     Ok(())
 }
 
-/// Restores an image, and returns its entry for a report. `object` is its status among the objects of the backup, if all
-/// of it is to be restored. Otherwise, only what the cluster's Image links is. `source` is its name in the backup.
+/// Restores the image that is called `source` in the backup as `name`, and returns its entry for a
+/// report.
+///
+/// To restore the whole image, pass the status of its Image in the backup as `object`. With `None`,
+/// only the blobs that the cluster's Image links are restored.
 pub(crate) fn restore_image(
     restore: &Restore,
     source: &ImageName,
@@ -59,6 +67,7 @@ pub(crate) fn restore_image(
     if !restore.dry_run {
         (restore.cluster.report)(&format!("checking image {}", name.path()));
     }
+
     let registry = ClusterRegistry::new(restore.cluster, name);
     let image = ImageRestore::open(&registry, source, restore.repository, restore.backup);
     let result =
@@ -88,6 +97,7 @@ impl<'a> ImageRestore<'a> {
         })
     }
 
+    /// Pushes what the registry lacks, and verifies the result. See [`restore_image`] for `object`.
     pub fn run(&self, object: Option<&ImageStatus>, dry_run: bool) -> Result<(Outcome, String)> {
         let scope = if object.is_some() {
             Scope::All
@@ -95,6 +105,7 @@ impl<'a> ImageRestore<'a> {
             Scope::Linked
         };
         let mut plan = self.plan(scope)?;
+
         let mut uploads = 0;
         for digest in &plan.blobs {
             if !self.registry.has_blob(digest)? {
@@ -104,6 +115,7 @@ impl<'a> ImageRestore<'a> {
                 }
             }
         }
+
         if !dry_run {
             // A tag may have been pushed during the uploads.
             plan = self.plan(scope)?;
@@ -114,11 +126,16 @@ impl<'a> ImageRestore<'a> {
                 self.put_manifest(&Reference::Tag(tag.clone()), digest)?;
             }
         }
+
+        // Verify that all linked blobs can be read, and that all tags exist.
         let mut present = self.registry.status()?;
         for (digest, blob) in &present.blobs {
-            uploads +=
-                usize::from(self.check(&Descriptor::new("", digest.clone(), blob.size), dry_run)?);
+            let descriptor = Descriptor::new("", digest.clone(), blob.size);
+            if self.repair_blob(&descriptor, dry_run)? {
+                uploads += 1;
+            }
         }
+
         if dry_run {
             present.tags.extend(plan.tags.clone());
         }
@@ -143,20 +160,22 @@ impl<'a> ImageRestore<'a> {
         ))
     }
 
-    /// Reads a blob, and uploads it if that fails: only a read finds a corrupt copy. Returns whether it has uploaded it.
-    fn check(&self, blob: &Descriptor, dry_run: bool) -> Result<bool> {
-        let what = format!("blob {}", blob.digest.short());
+    /// Reads a blob, and uploads it if that fails, because only a read detects a corrupt copy.
+    /// Returns whether the blob was uploaded.
+    fn repair_blob(&self, blob: &Descriptor, dry_run: bool) -> Result<bool> {
+        let part = format!("blob {}", blob.digest.short());
         let is_stored = self
             .stored
             .as_ref()
-            .is_some_and(|it| it.content.blobs.contains_key(&blob.digest));
+            .is_some_and(|stored| stored.content.blobs.contains_key(&blob.digest));
         if dry_run {
             ensure!(
                 is_stored || self.registry.has_blob(&blob.digest)?,
-                self.lacks(&what)
+                self.lacks(&part)
             );
             return Ok(false);
         }
+
         let read = || -> Result<u64> {
             Ok(io::copy(
                 &mut self.registry.download(blob)?,
@@ -164,41 +183,45 @@ impl<'a> ImageRestore<'a> {
             )?)
         };
         let Err(error) = read() else { return Ok(false) };
+        debug!(%error, digest = %blob.digest, "cannot read the blob; looking for another copy");
         if !is_stored {
-            // The node has deleted a corrupt copy by now, and garbage collection may have unlinked the blob.
+            // The node has deleted a corrupt copy by now, and garbage collection may have unlinked
+            // the blob.
             let is_needless =
                 read().is_ok() || !self.registry.status()?.blobs.contains_key(&blob.digest);
             return if is_needless {
                 Ok(false)
             } else {
-                Err(error.context(self.lacks(&what)))
+                Err(error.context(self.lacks(&part)))
             };
         }
+
         self.upload(&blob.digest)?;
-        read().with_context(|| format!("cannot read {what} after its upload"))?;
+        read().with_context(|| format!("cannot read {part} after its upload"))?;
         Ok(true)
     }
 
     fn upload(&self, digest: &Digest) -> Result<()> {
-        let what = format!("blob {}", digest.short());
-        let found = self
-            .stored
-            .as_ref()
-            .and_then(|it| Some((it, it.content.blobs.get(digest)?.size)));
-        let (stored, size) = found.with_context(|| self.lacks(&what))?;
-        let blob = Descriptor::new("", digest.clone(), size);
+        let part = format!("blob {}", digest.short());
+        let stored = self.stored.as_ref().with_context(|| self.lacks(&part))?;
+        let entry = stored
+            .content
+            .blobs
+            .get(digest)
+            .with_context(|| self.lacks(&part))?;
+
+        let blob = Descriptor::new("", digest.clone(), entry.size);
         let uploaded = self
             .registry
             .upload(&blob, &|output| stored.read_blob(digest, output));
-        uploaded.with_context(|| format!("cannot upload {what}"))
+        uploaded.with_context(|| format!("cannot upload {part}"))
     }
 
     fn put_manifest(&self, reference: &Reference, digest: &Digest) -> Result<()> {
-        let found = self
-            .stored
-            .as_ref()
-            .and_then(|it| Some((it, it.content.manifests.get(digest)?)));
-        let (stored, entry) = found.with_context(|| self.lacks(digest.as_str()))?;
+        let missing = || self.lacks(digest.as_str());
+        let stored = self.stored.as_ref().with_context(missing)?;
+        let entry = stored.content.manifests.get(digest).with_context(missing)?;
+
         let mut bytes = Vec::new();
         stored.read_blob(digest, &mut bytes)?;
         let pushed = self.registry.put_manifest(reference, entry, bytes.into());
@@ -206,12 +229,13 @@ impl<'a> ImageRestore<'a> {
     }
 
     /// Returns the message for a part of the image that neither the cluster nor the backup has.
-    fn lacks(&self, what: &str) -> String {
+    fn lacks(&self, part: &str) -> String {
         let cause = self
             .failure
-            .map(|why| format!(", because it could not read the image ({why})"));
+            .map(|reason| format!(", because it could not read the image ({reason})"));
         format!(
-            "the backup does not have {what}{}; choose another one with --backup, or build or push the image again",
+            "the backup does not have {part}{}; choose another one with --backup, or build or push \
+             the image again",
             cause.unwrap_or_default()
         )
     }
@@ -227,8 +251,10 @@ impl<'a> ImageRestore<'a> {
                 format!("{uploads} blobs, {manifests} manifests and {tags} tags were missing"),
             ),
         };
+
         if let Some((tag, digest)) = plan.moved.first_key_value() {
-            let tags = Vec::from_iter(plan.moved.keys().map(String::as_str)).join(", ");
+            let moved_tags: Vec<_> = plan.moved.keys().map(String::as_str).collect();
+            let tags = moved_tags.join(", ");
             reason.push_str(&format!(
                 "; tags that were moved since the backup stay as they are: {tags}"
             ));

@@ -139,7 +139,8 @@ fn back_up(repository: &mut Repository, registry: &Arc<MemoryRegistry>) -> Backu
     super::back_up(
         &registry,
         repository,
-        (&image, time),
+        &image,
+        time,
         &mut manifest,
         &catalog.manifests(),
     )

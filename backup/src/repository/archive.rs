@@ -12,7 +12,7 @@ use rustic_core::repofile::SnapshotFile;
 use rustic_core::{BackupOptions, ParentOptions, ReadSource, ReadSourceEntry, RusticResult};
 use transfer::{Entry, FileType};
 
-use super::{CLUSTER_DIR, HOST, Repository, failed, tree_of, volume_path};
+use super::{CLUSTER_DIR, HOST, Repository, from_rustic, tree_of, volume_path};
 use crate::tree::to_node;
 
 type Data = Box<dyn Read + Send>;
@@ -21,18 +21,21 @@ type Data = Box<dyn Read + Send>;
 pub(crate) struct Files {
     /// Its directory and everything in it, sorted by path.
     pub entries: Vec<Entry>,
-    /// Returns a reader for the data of the entry with this index. Files that have not changed are never read.
+    /// Returns a reader for the data of the entry with this index. Files that have not changed are
+    /// never read.
     pub open: Box<dyn Fn(usize) -> Data + Send + Sync>,
 }
 
 /// Result of writing a snapshot.
 pub(crate) struct Archived {
-    /// Whether it has all files. rustic_core leaves out those that it cannot read.
+    /// Whether the snapshot contains all files. rustic_core skips the files that it cannot read.
     pub is_complete: bool,
-    /// Its ID is null if it was not saved, because the previous snapshot has the same tree.
+    /// The snapshot. Its ID is null if it was not saved because the previous snapshot has the same
+    /// tree.
     pub(super) snapshot: SnapshotFile,
 }
 
+/// Adapter through which rustic_core reads [`Files`].
 struct Source {
     root: PathBuf,
     files: Arc<Files>,
@@ -52,16 +55,21 @@ impl Repository {
         self.archive(&volume_path(volume), Some(claim), time, files)
     }
 
-    /// Deletes the snapshots of attempts to read volumes, except those with one of the trees in `used`.
+    /// Deletes the snapshots of `attempts`, except the snapshots whose tree is in `used`.
     pub(crate) fn delete_attempts(&mut self, attempts: &[Archived], used: &[&str]) -> Result<()> {
-        let unused: Vec<_> = (attempts.iter().map(|it| &it.snapshot))
-            .filter(|it| !it.id.is_null() && !used.contains(&tree_of(it).as_str()))
+        let unused: Vec<_> = attempts
+            .iter()
+            .map(|attempt| &attempt.snapshot)
+            .filter(|snapshot| {
+                !snapshot.id.is_null() && !used.contains(&tree_of(snapshot).as_str())
+            })
             .collect();
         self.snapshots
-            .retain(|snapshot| unused.iter().all(|it| it.id != snapshot.id));
+            .retain(|snapshot| unused.iter().all(|deleted| deleted.id != snapshot.id));
         self.delete(unused.into_iter())
     }
 
+    /// Writes `files` as a snapshot of the directory `path`.
     pub(super) fn archive(
         &self,
         path: &str,
@@ -74,37 +82,45 @@ impl Repository {
             ..SnapshotFile::default()
         };
         snapshot.hostname = HOST.to_owned();
-        tag.into_iter()
-            .for_each(|tag| snapshot.tags.add(tag.to_owned()));
+        if let Some(tag) = tag {
+            snapshot.tags.add(tag.to_owned());
+        }
         let position = next_position(self.snapshots_of(path).last().map(super::position), time);
         if position != time {
             snapshot.label = position.to_string();
         }
 
-        // Files with the size and time of those in the parent are not read. That suits volumes, but the time of a
-        // cluster's files is only that of the backup, and says nothing about their content.
-        let parent = self
-            .snapshots_of(path)
-            .last()
-            .map(|parent| parent.id.to_hex().to_string());
-        let parent = parent.filter(|_| path != CLUSTER_DIR);
-        // In rustic_core 0.13, `ignore_inode` has the opposite effect: it compares inode numbers. Without that, files
-        // with the same size and times are mistaken for each other after their directories were swapped.
+        // A file is not read if it has the same size and time in the parent snapshot. That suits
+        // volumes. The files of `/cluster` carry the time of the backup, which says nothing about
+        // their content, so they have no parent.
+        let mut parent_ids = Vec::new();
+        if path != CLUSTER_DIR
+            && let Some(parent) = self.snapshots_of(path).last()
+        {
+            parent_ids.push(parent.id.to_hex().to_string());
+        }
+
+        // In rustic_core 0.13, `ignore_inode` has the opposite effect: it compares inode numbers.
+        // Without that, files with the same size and times are mistaken for each other after their
+        // directories were swapped.
         let parents = ParentOptions::default()
-            .force(parent.is_none())
+            .force(parent_ids.is_empty())
             .ignore_inode(true)
             .skip_if_unchanged(true);
         let options = BackupOptions::default()
             .no_scan(true)
-            .parent_opts(parents.parents(Vec::from_iter(parent)));
+            .parent_opts(parents.parents(parent_ids));
 
-        let others = files
-            .entries
-            .iter()
-            .filter(|entry| entry.file_type() != FileType::Directory);
-        let expected = others.fold((0, 0), |(count, bytes), entry| {
-            (count + 1, entry.size.saturating_add(bytes))
-        });
+        // rustic_core skips unreadable files without failing, so only the totals reveal them.
+        let mut expected_files = 0;
+        let mut expected_bytes = 0;
+        for entry in &files.entries {
+            if entry.file_type() != FileType::Directory {
+                expected_files += 1;
+                expected_bytes = entry.size.saturating_add(expected_bytes);
+            }
+        }
+
         let source = Source {
             root: path.into(),
             files: Arc::new(files),
@@ -112,14 +128,17 @@ impl Repository {
         let snapshot = self
             .inner
             .archive(&options, &source, snapshot, &[path.into()])
-            .map_err(failed);
-        let snapshot = self.check_writes().and(snapshot)?;
-        let written = snapshot
-            .summary
-            .as_ref()
-            .map(|it| (it.total_files_processed, it.total_bytes_processed));
+            .map_err(from_rustic);
+        // A refused write explains a failure better than the error of rustic_core.
+        self.check_writes()?;
+        let snapshot = snapshot?;
+
+        let is_complete = snapshot.summary.as_ref().is_some_and(|summary| {
+            summary.total_files_processed == expected_files
+                && summary.total_bytes_processed == expected_bytes
+        });
         Ok(Archived {
-            is_complete: written == Some(expected),
+            is_complete,
             snapshot,
         })
     }

@@ -10,7 +10,8 @@ use crate::target::Target;
 pub enum Check {
     /// The repository must exist.
     Existing,
-    /// Writes a mark with this ID. Unlike the ID of a repository, it is in no copy that was made earlier.
+    /// Writes a mark, which is an empty file, with this ID. Unlike the ID of the repository, the
+    /// mark tells the storage from an earlier copy of it.
     Mark(u64),
     /// The storage must have the mark with this ID.
     Marked(u64),
@@ -19,10 +20,11 @@ pub enum Check {
 }
 
 impl Repository {
-    /// Checks that files can be written, read and deleted, and that the key opens the repository if there is one.
+    /// Checks that files can be written, read and deleted, and that the key opens the repository if
+    /// there is one.
     ///
     /// # Errors
-    /// When one of these fails, or the storage is not as `check` expects.
+    /// When one of these operations fails, or the storage is not as `check` expects.
     pub fn check(target: &Target, check: Check) -> Result<()> {
         let run = || -> Result<()> {
             target.require_writable()?;
@@ -38,12 +40,14 @@ impl Repository {
                 Check::Mark(id) => backend.set_mark(Some(id)).context("cannot write a file")?,
                 Check::Marked(id) => ensure!(
                     backend.has_mark(id)?,
-                    "it lacks a file that another server has just written; all servers need the same storage there"
+                    "it lacks a file that another server has just written; all servers need the \
+                     same storage there"
                 ),
                 Check::Create if exists => backend.set_mark(None)?,
-                Check::Create => Self::open(target, Mode::Create, |_| {})?
-                    .backend
-                    .set_mark(None)?,
+                Check::Create => {
+                    let repository = Self::open(target, Mode::Create, |_| {})?;
+                    repository.backend.set_mark(None)?;
+                }
             }
             backend.probe()
         };

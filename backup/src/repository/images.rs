@@ -1,4 +1,5 @@
-//! Snapshots of images. Each has a file for every blob, named by its digest, and a list of the tags and manifests.
+//! Snapshots of images. Each has a file for every blob, named by its digest, and a list of the tags
+//! and manifests.
 
 use std::collections::BTreeMap;
 use std::io::{Cursor, Read, Write};
@@ -13,7 +14,7 @@ use registry_core::image::ImageStatus;
 use rustic_core::repofile::Node;
 use transfer::{Entry, FileType};
 
-use super::{Archived, Files, Repository, failed};
+use super::{Archived, Files, Repository, from_rustic};
 
 /// File with the tags and manifests. It sorts after all digests.
 const CONTENT_FILE: &str = "image.json";
@@ -34,8 +35,11 @@ pub(super) fn image_path(name: &ImageName) -> String {
 // === impl Repository ===
 
 impl Repository {
-    /// Writes an image. `open` returns a reader that fails unless a blob has its digest. It must not do anything before
-    /// the first read: blobs that the previous snapshot has are not read.
+    /// Writes an image as a snapshot.
+    ///
+    /// `open` returns a reader that fails unless the blob matches its digest. The reader must not
+    /// do anything before its first read, because blobs that the previous snapshot contains are not
+    /// read.
     pub(crate) fn write_image(
         &self,
         Selected { name, content }: &Selected,
@@ -43,12 +47,12 @@ impl Repository {
         open: impl Fn(Descriptor) -> Box<dyn Read + Send> + Send + Sync + 'static,
     ) -> Result<Archived> {
         let json = Bytes::from(serde_json::to_vec(content)?);
-        let blobs = Vec::from_iter(
-            content
-                .blobs
-                .iter()
-                .map(|(it, blob)| Descriptor::new("", it.clone(), blob.size)),
-        );
+        let blobs: Vec<_> = content
+            .blobs
+            .iter()
+            .map(|(digest, blob)| Descriptor::new("", digest.clone(), blob.size))
+            .collect();
+
         let file = |name: &str, size| Entry {
             path: name.as_bytes().to_vec(),
             mode: FileType::RegularFile.as_raw_mode() | 0o600,
@@ -60,26 +64,26 @@ impl Repository {
             ..Entry::default()
         }];
         entries.extend(blobs.iter().map(|blob| file(blob.digest.hex(), blob.size)));
-        // A file is read again only if its metadata has changed, and a moved tag does not change the size.
+
+        // A file is read again only if its metadata has changed, and a moved tag does not change
+        // the size. A non-zero hash of the content therefore serves as the inode number.
         let inode = u64::from_str_radix(&Digest::of(&json).hex()[..16], 16)? | 1;
         entries.push(Entry {
             inode,
             ..file(CONTENT_FILE, json.len() as u64)
         });
+
+        // Entry 0 is the directory. The blobs follow, and the content file is last.
         let open = move |entry: usize| match entry.checked_sub(1).and_then(|index| blobs.get(index))
         {
             Some(blob) => open(blob.clone()),
             None => Box::new(Cursor::new(json.clone())),
         };
-        self.archive(
-            &image_path(name),
-            None,
-            time,
-            Files {
-                entries,
-                open: Box::new(open),
-            },
-        )
+        let files = Files {
+            entries,
+            open: Box::new(open),
+        };
+        self.archive(&image_path(name), None, time, files)
     }
 
     /// Opens the data of an image.
@@ -88,11 +92,11 @@ impl Repository {
         name: &ImageName,
         data: &ImageBackup,
     ) -> Result<StoredImage<'_>> {
-        let root = self.node(data.tree.parse().map_err(failed)?, &image_path(name))?;
+        let root = self.node(data.tree.parse().map_err(from_rustic)?, &image_path(name))?;
         let tree = self
             .inner
             .get_tree(&root.subtree.context("it is not a directory")?)
-            .map_err(failed)?;
+            .map_err(from_rustic)?;
         let files = tree
             .nodes
             .into_iter()
@@ -103,6 +107,7 @@ impl Repository {
             content: ImageStatus::default(),
             files,
         };
+
         let mut json = Vec::new();
         image.dump(CONTENT_FILE, &mut json)?;
         image.content = serde_json::from_slice(&json)?;

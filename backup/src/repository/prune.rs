@@ -1,4 +1,5 @@
-//! Deletes backups and frees their space, also when the storage is full. All of it needs the lock of the writer.
+//! Deletes backups and frees their space, even when the storage is full. All functions need the
+//! write lock.
 
 use std::collections::BTreeSet;
 
@@ -6,12 +7,14 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use backup_core::manifest::ClusterId;
 use backup_core::retention::{self, Retention, Verdict};
 use rustic_core::{LimitOption, PruneOptions};
+use tracing::warn;
 
-use super::{CLUSTER_DIR, REPAIR_ADVICE, Repository, Verifier, failed, tree_of};
+use super::{CLUSTER_DIR, REPAIR_ADVICE, Repository, Verifier, from_rustic, tree_of};
 
 impl Repository {
-    /// Deletes the backups of a cluster that `keep` does not keep, except those with the last data of a volume, and frees their
-    /// space. Reports what it has deleted, and what stays for another reason than `keep`.
+    /// Deletes the backups of a cluster that `keep` does not select, and frees their space. Backups
+    /// with the last data of a volume or an image stay. Reports what was deleted, and what stays
+    /// for another reason than `keep`.
     ///
     /// # Errors
     /// When the repository cannot be read or written.
@@ -23,14 +26,16 @@ impl Repository {
     /// Deletes the backups with these IDs, and frees their space.
     ///
     /// # Errors
-    /// When one does not exist, or the repository cannot be written. Without `force`, also when one of them is the last
-    /// backup of its cluster, has the newest data of a volume or an image, or cannot be read.
+    /// When a backup does not exist, or the repository cannot be written. Without `force`, also
+    /// when a backup is the last backup of its cluster, has the newest data of a volume or an
+    /// image, or cannot be read.
     pub fn delete_backups(&mut self, ids: &[String], force: bool) -> Result<()> {
         let snapshots = ids
             .iter()
             .map(|id| self.snapshot_with(id))
             .collect::<Result<Vec<_>>>()?;
-        let selected: BTreeSet<_> = snapshots.iter().map(|it| it.id).collect();
+        let selected: BTreeSet<_> = snapshots.iter().map(|snapshot| snapshot.id).collect();
+
         if !force {
             let catalog = self.catalog();
             let mut verifier = Verifier::new(self)?;
@@ -38,12 +43,12 @@ impl Repository {
                 .backups
                 .iter()
                 .enumerate()
-                .filter(|(_, it)| selected.contains(&it.snapshot.id));
+                .filter(|(_, backup)| selected.contains(&backup.snapshot.id));
             let indexes: BTreeSet<_> = readable.map(|(index, _)| index).collect();
             let mut losses = retention::losses(&catalog.manifests(), &indexes, |name, data| {
-                verifier.volume(name, data).is_ok()
+                verifier.is_volume_intact(name, data)
             });
-            let is_intact = |name: &str, data: &_| verifier.image(name, data).is_ok();
+            let is_intact = |name: &str, data: &_| verifier.is_image_intact(name, data);
             losses.extend(retention::image_losses(
                 &catalog.manifests(),
                 &indexes,
@@ -58,10 +63,15 @@ impl Repository {
                 losses.join(", ")
             );
         }
-        self.delete(self.snapshots.iter().filter(|it| selected.contains(&it.id)))?;
-        selected
-            .iter()
-            .for_each(|id| (self.report)(&format!("deleted backup {id}")));
+
+        self.delete(
+            self.snapshots
+                .iter()
+                .filter(|snapshot| selected.contains(&snapshot.id)),
+        )?;
+        for id in &selected {
+            (self.report)(&format!("deleted backup {id}"));
+        }
         self.free_space()
     }
 
@@ -73,22 +83,33 @@ impl Repository {
         mut write: impl FnMut(&mut Self) -> Result<T>,
     ) -> Result<T> {
         // If there is no space for the reserve, there may still be enough for a backup.
-        let _ = self.backend.fill_reserve();
+        if let Err(error) = self.backend.fill_reserve() {
+            warn!(%error, "cannot write the reserve; trying the backup without it");
+        }
         let refused = match write(self) {
             Err(error) if self.check_writes().is_err() => error,
             result => return result,
         };
+
         (self.report)(&format!("{refused:#}; freeing space"));
-        let freed = keep
-            .map_or(Ok(()), |keep| self.delete_expired(cluster, keep))
-            .and_then(|()| self.free_space());
+        let freed = match keep {
+            Some(keep) => self.apply_retention(cluster, keep),
+            None => self.free_space(),
+        };
         freed.map_err(|error| anyhow!("{refused:#}; {error:#}"))?;
+
         let refused = match write(self) {
             Err(error) if self.check_writes().is_err() => error,
             result => return result,
         };
-        // Other programs may need the space that the attempt has taken. If this fails, the next backup frees it.
-        let _ = self.free_space();
+
+        // Other programs may need the space that the attempt has taken.
+        if let Err(error) = self.free_space() {
+            warn!(
+                ?error,
+                "leaving the space of the failed attempt to the next backup"
+            );
+        }
         Err(anyhow!(
             "{refused:#}; if it is full, use a smaller --keep or `orlop backup delete`"
         ))
@@ -98,14 +119,15 @@ impl Repository {
         self.reload()?;
         let catalog = self.catalog();
         let mut verifier = Verifier::new(self)?;
-        let is_intact = |name: &str, data: &_| verifier.volume(name, data).is_ok();
+        let is_intact = |name: &str, data: &_| verifier.is_volume_intact(name, data);
         let mut verdicts = retention::decide(&catalog.manifests(), cluster, keep.last, is_intact);
-        let times = Vec::from_iter(catalog.backups.iter().map(|backup| backup.time));
+        let times: Vec<_> = catalog.backups.iter().map(|backup| backup.time).collect();
         retention::keep_periods(&times, keep, &mut verdicts);
-        let is_intact = |name: &str, data: &_| verifier.image(name, data).is_ok();
+        let is_intact = |name: &str, data: &_| verifier.is_image_intact(name, data);
         retention::keep_images(&catalog.manifests(), cluster, &mut verdicts, is_intact);
+
         let mut expired = Vec::new();
-        let mut others = 0;
+        let mut foreign_count = 0;
         for (backup, verdict) in catalog.backups.iter().zip(verdicts) {
             match verdict {
                 Verdict::Expired if self.needed_by_restores.contains(&backup.id) => {
@@ -115,7 +137,7 @@ impl Repository {
                     ));
                 }
                 Verdict::Expired => expired.push(&backup.snapshot),
-                Verdict::OtherCluster => others += 1,
+                Verdict::OtherCluster => foreign_count += 1,
                 Verdict::Recent => {}
                 Verdict::LastData(claims) => {
                     (self.report)(&format!(
@@ -126,8 +148,9 @@ impl Repository {
                 }
             }
         }
-        if others > 0 {
-            (self.report)(&format!("kept {others} backups of other clusters"));
+
+        if foreign_count > 0 {
+            (self.report)(&format!("kept {foreign_count} backups of other clusters"));
         }
         self.delete(expired.iter().copied())?;
         (self.report)(&format!("deleted {} old backups", expired.len()));
@@ -141,25 +164,30 @@ impl Repository {
         let mut free = || {
             self.reload()?;
             let catalog = self.catalog();
-            // Its volumes are unknown, so any snapshot may be one of them.
+            // The volumes of an unreadable backup are unknown, so it may need any snapshot.
             if let Some(damage) = catalog.unreadable.first() {
                 return Err(anyhow!(
                     "{damage}; delete it with `orlop backup delete {} --force`",
                     damage.backup
                 ));
             }
+
             let pruned = backend.exclusively(report, || {
                 let needed = retention::needed_trees(&catalog.manifests());
                 let volumes = self
                     .snapshots
                     .iter()
-                    .filter(|it| !it.paths.contains(CLUSTER_DIR));
-                self.delete(volumes.filter(|it| !needed.contains(tree_of(it).as_str())))?;
+                    .filter(|snapshot| !snapshot.paths.contains(CLUSTER_DIR));
+                self.delete(
+                    volumes.filter(|snapshot| !needed.contains(tree_of(snapshot).as_str())),
+                )?;
                 backend.delete_partial_packs()?;
                 self.prune()
             });
-            // If there is no space for the reserve, the next backup creates it.
-            let _ = backend.fill_reserve();
+
+            if let Err(error) = backend.fill_reserve() {
+                warn!(%error, "cannot write the reserve; the next backup tries again");
+            }
             if pruned?.is_none() {
                 report("another command is reading the repository; a later backup frees the space");
             }
@@ -177,18 +205,25 @@ impl Repository {
             let plan = self
                 .inner
                 .prune_plan(&options)
-                .map_err(|error| anyhow!("{}; {REPAIR_ADVICE}", failed(error)))?;
-            self.inner.prune(&options, plan).map_err(failed)
+                .map_err(|error| anyhow!("{}; {REPAIR_ADVICE}", from_rustic(error)))?;
+            self.inner.prune(&options, plan).map_err(from_rustic)
         };
-        // Packs that are partly used must be copied. If there is no space for that, the unused ones are deleted first.
-        let nothing = LimitOption::Percentage(0);
-        let some = PruneOptions::default().max_repack;
-        if run(some).is_ok() {
+        let no_repack = LimitOption::Percentage(0);
+        let default_repack = PruneOptions::default().max_repack;
+
+        // Packs that are partly used must be copied, which needs space.
+        let Err(error) = run(default_repack) else {
             return Ok(());
-        }
+        };
+        warn!(%error, "cannot prune; deleting the reserve and the unused packs first");
         self.backend.release_reserve()?;
-        run(nothing)?;
+        run(no_repack)?;
+
         // A copy that fails again leaves packs behind, which the last run deletes.
-        run(some).or_else(|_| run(nothing))
+        if let Err(error) = run(default_repack) {
+            warn!(%error, "cannot repack; deleting only the unused packs");
+            run(no_repack)?;
+        }
+        Ok(())
     }
 }

@@ -32,7 +32,9 @@ fn files(inode: u64, data: Option<&'static [u8]>) -> Files {
     Files {
         entries: vec![root, file],
         open: Box::new(move |_| {
-            data.map_or(Box::new(Failing), |it| Box::new(it) as Box<dyn Read + Send>)
+            data.map_or(Box::new(Failing), |reader| {
+                Box::new(reader) as Box<dyn Read + Send>
+            })
         }),
     }
 }

@@ -7,9 +7,10 @@ use backup_core::manifest::{ImageBackup, VolumeBackup};
 use oci::ImageName;
 use rustic_core::repofile::{BlobType, IndexFile, PackId};
 use rustic_core::{CheckOptions, DataId, FileType, ReadBackend as _, TreeId};
+use tracing::warn;
 
 use super::images::image_path;
-use super::{Backup, Repository, failed, tree_of, volume_path};
+use super::{Backup, Repository, from_rustic, tree_of, volume_path};
 
 /// Maximum number of restic's findings in an error.
 const MAX_FINDINGS: usize = 5;
@@ -27,10 +28,11 @@ pub struct Damage {
 /// Checks trees, each only once.
 pub(crate) struct Verifier<'a> {
     repository: &'a Repository,
+    /// Packs that exist with the size that the index records.
     packs: BTreeSet<PackId>,
     intact_trees: BTreeSet<TreeId>,
     /// Sizes or errors of the blobs that were read; `None` if only their existence is checked.
-    blobs: Option<BTreeMap<DataId, Result<u64, String>>>,
+    blobs: Option<BTreeMap<DataId, Result<u64>>>,
 }
 
 fn first_line(finding: &impl ToString) -> String {
@@ -56,21 +58,16 @@ impl Damage {
 // === impl Verifier ===
 
 impl<'a> Verifier<'a> {
-    /// Returns a verifier that checks that data is in the index and that its packs are complete, without reading it.
+    /// Returns a verifier that checks that data is in the index and that its packs are complete,
+    /// without reading it.
     pub fn new(repository: &'a Repository) -> Result<Self> {
-        let sizes = BTreeMap::from_iter(
-            repository
-                .backend
-                .list_with_size(FileType::Pack)
-                .map_err(failed)?,
-        );
+        let pack_files = repository.backend.list_with_size(FileType::Pack);
+        let sizes: BTreeMap<_, _> = pack_files.map_err(from_rustic)?.into_iter().collect();
+
         let mut packs = BTreeSet::new();
-        for file in repository
-            .inner
-            .stream_files::<IndexFile>()
-            .map_err(failed)?
-        {
-            let (_, index) = file.map_err(failed)?;
+        let index_files = repository.inner.stream_files::<IndexFile>();
+        for file in index_files.map_err(from_rustic)? {
+            let (_, index) = file.map_err(from_rustic)?;
             let complete = index
                 .packs
                 .iter()
@@ -95,16 +92,31 @@ impl<'a> Verifier<'a> {
         self.snapshot(&image_path(&ImageName::from_path(image)?), &data.tree)
     }
 
+    /// Returns whether the data of a volume passes the check, and logs why it does not.
+    pub fn is_volume_intact(&mut self, volume: &str, data: &VolumeBackup) -> bool {
+        self.volume(volume, data)
+            .inspect_err(|error| warn!(%error, volume, "treating the backed-up data as damaged"))
+            .is_ok()
+    }
+
+    /// Returns whether the data of an image passes the check, and logs why it does not.
+    pub fn is_image_intact(&mut self, image: &str, data: &ImageBackup) -> bool {
+        self.image(image, data)
+            .inspect_err(|error| warn!(%error, image, "treating the backed-up data as damaged"))
+            .is_ok()
+    }
+
     fn snapshot(&mut self, path: &str, tree: &str) -> Result<()> {
         ensure!(
             self.repository
                 .snapshots_of(path)
-                .any(|it| tree_of(it) == tree),
+                .any(|snapshot| tree_of(snapshot) == tree),
             "its snapshot was deleted"
         );
-        self.tree(tree.parse().map_err(failed)?)
+        self.tree(tree.parse().map_err(from_rustic)?)
     }
 
+    /// Checks all parts of a backup, and returns the damaged parts.
     fn backup(&mut self, backup: &Backup) -> Vec<Damage> {
         let mut results = vec![self.tree(backup.snapshot.tree).context("objects")];
         for (name, data) in &backup.manifest.volumes {
@@ -126,6 +138,7 @@ impl<'a> Verifier<'a> {
             .collect()
     }
 
+    /// Checks a tree with all its subtrees and blobs.
     fn tree(&mut self, root: TreeId) -> Result<()> {
         let mut pending = vec![root];
         let mut visited = BTreeSet::new();
@@ -133,8 +146,16 @@ impl<'a> Verifier<'a> {
             if self.intact_trees.contains(&id) || !visited.insert(id) {
                 continue;
             }
-            for node in self.repository.inner.get_tree(&id).map_err(failed)?.nodes {
-                pending.extend(node.subtree);
+            for node in self
+                .repository
+                .inner
+                .get_tree(&id)
+                .map_err(from_rustic)?
+                .nodes
+            {
+                if let Some(subtree) = node.subtree {
+                    pending.push(subtree);
+                }
                 let size = node
                     .content
                     .iter()
@@ -152,25 +173,30 @@ impl<'a> Verifier<'a> {
         Ok(())
     }
 
-    /// Returns the number of bytes that were read.
+    /// Checks a blob. Returns its size, or 0 if this verifier does not read data.
     fn blob(&mut self, id: DataId) -> Result<u64> {
         let inner = &self.repository.inner;
-        let pack = inner.get_index_entry(&id).map_err(failed)?.pack;
+        let pack = inner.get_index_entry(&id).map_err(from_rustic)?.pack;
         ensure!(
             self.packs.contains(&pack),
             "pack {} is missing or truncated",
             pack.to_hex().as_str()
         );
+
         let Some(blobs) = &mut self.blobs else {
             return Ok(0);
         };
         let read = blobs.entry(id).or_insert_with(|| {
             let data = inner.cat_blob(BlobType::Data, &id.to_hex());
-            data.map(|data| data.len() as u64)
-                .map_err(|error| failed(error).to_string())
+            data.map(|data| data.len() as u64).map_err(from_rustic)
         });
-        read.clone()
-            .map_err(|error| anyhow!("cannot read pack {}: {error}", pack.to_hex().as_str()))
+        match read {
+            Ok(size) => Ok(*size),
+            Err(error) => Err(anyhow!(
+                "cannot read pack {}: {error}",
+                pack.to_hex().as_str()
+            )),
+        }
     }
 }
 
@@ -182,11 +208,9 @@ impl Repository {
     /// # Errors
     /// When the repository cannot be read.
     pub fn verify_backup(&self, backup: &Backup) -> Result<Vec<Damage>> {
-        Ok(Verifier {
-            blobs: Some(BTreeMap::new()),
-            ..Verifier::new(self)?
-        }
-        .backup(backup))
+        let mut verifier = Verifier::new(self)?;
+        verifier.blobs = Some(BTreeMap::new());
+        Ok(verifier.backup(backup))
     }
 
     /// Reads all data of all backups, and returns the parts of them that cannot be restored.
@@ -197,24 +221,27 @@ impl Repository {
         let results = self
             .inner
             .check(CheckOptions::default().read_data(true))
-            .map_err(failed)?;
+            .map_err(from_rustic)?;
         let is_intact = results.is_ok().is_ok();
+
         let mut verifier = Verifier::new(self)?;
-        // That check reads whole packs, which is faster, but does not tell which backups need them.
-        verifier.blobs = (!is_intact).then(BTreeMap::new);
+        // The check above reads whole packs, which is fast, but does not tell which backups need a
+        // damaged pack. Finding those backups takes a read of each blob.
+        if !is_intact {
+            verifier.blobs = Some(BTreeMap::new());
+        }
+
         let catalog = self.catalog();
         let mut damages = catalog.unreadable;
-        damages.extend(
-            catalog
-                .backups
-                .iter()
-                .flat_map(|backup| verifier.backup(backup)),
-        );
+        for backup in &catalog.backups {
+            damages.extend(verifier.backup(backup));
+        }
+
         let findings: Vec<_> = results
             .0
             .iter()
             .take(MAX_FINDINGS)
-            .map(|(_, it)| first_line(it))
+            .map(|(_, finding)| first_line(finding))
             .collect();
         ensure!(
             is_intact || !damages.is_empty(),

@@ -18,13 +18,13 @@ use client::core::writes::PatchType;
 use client::params::Patch;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::objects::Objects;
 use crate::cluster::{Cluster, MOVING_FROM};
 use crate::node_files::NodeFiles;
 use crate::switch::Switch;
-use crate::volume_data::{DataPlan, Restore};
+use crate::volume_data::{DataPlan, Restore, VolumeRequest};
 
 /// Time limit for the controller to bind a claim.
 const BIND_TIMEOUT: Duration = Duration::from_secs(120);
@@ -33,11 +33,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Steps for one claim.
 pub(super) struct ClaimPlan<'a> {
     pub stored: &'a StoredObject,
-    /// Name of the volume that it must be bound to; `None` if it gets no data.
+    /// Name of the volume that the claim must be bound to; `None` if the claim receives no data.
     volume: Option<String>,
     /// PersistentVolume of the backup, if the cluster does not have it.
     missing_volume: Option<&'a StoredObject>,
-    /// `None` unless the volume is a local one.
+    /// Plan for the data; `None` unless the volume is local.
     pub data: Option<DataPlan>,
     /// Whether pods must not use the claim before its steps are done.
     pub needs_lock: bool,
@@ -48,34 +48,39 @@ pub(super) struct ClaimPlan<'a> {
 
 /// Returns the data of a claim as the subject of an entry in a report.
 pub(super) fn data_subject(claim: &StoredObject) -> Subject {
-    let volume = Some(claim.text("/spec/volumeName")).filter(|name| !name.is_empty());
-    Subject::data(
-        volume.unwrap_or("<none>"),
-        &claim.reference().key.to_string(),
-    )
+    let volume = match claim.text("/spec/volumeName") {
+        "" => "<none>",
+        name => name,
+    };
+    Subject::data(volume, &claim.reference().key.to_string())
 }
 
-/// Makes all checks for a claim, given the objects that are restored, the volumes of the cluster, and the lock.
+/// Makes all checks for a claim, given the objects that are restored, the volumes of the cluster,
+/// and the lock.
 pub(super) fn plan<'a>(
     restore: &Restore,
     files: &mut NodeFiles,
     stored: &'a StoredObject,
-    (selection, volumes, lock): (&'a Selection, &[PersistentVolume], &RestoreLock),
+    selection: &'a Selection,
+    volumes: &[PersistentVolume],
+    lock: &RestoreLock,
 ) -> Result<ClaimPlan<'a>> {
-    let typed = serde_json::from_value::<PersistentVolumeClaim>(stored.object.clone())?;
+    let stored_claim = serde_json::from_value::<PersistentVolumeClaim>(stored.object.clone())?;
     let name = stored.text("/spec/volumeName");
     let source = selection.sources.get(name).map_or(name, String::as_str);
     let present = get_claim(restore.cluster, stored)?;
-    let skips_data = restore.skips(&typed.key().to_string());
+    let skips_data = restore.skips(&stored_claim.key().to_string());
     let choice = restore.choice;
     let action = claim::decide(&ClaimState {
-        stored: &typed,
+        stored: &stored_claim,
         present: present.as_ref(),
         volumes,
         skips_data,
         choice,
     })?;
-    let is_excluded = selection::is_excluded(&typed);
+
+    let is_excluded = selection::is_excluded(&stored_claim);
+    // Start from the plan for an existing volume of another driver.
     let mut plan = ClaimPlan {
         stored,
         volume: Some(name.to_owned()),
@@ -86,6 +91,7 @@ pub(super) fn plan<'a>(
         reason: "its PersistentVolume exists; backups do not contain the data of other drivers"
             .to_owned(),
     };
+
     match action {
         ClaimAction::WithoutData(reason) => {
             return Ok(ClaimPlan {
@@ -104,16 +110,22 @@ pub(super) fn plan<'a>(
             if let Some(node) = node_of(volume) {
                 let is_lost = restore.cluster.is_lost(node)?;
                 if matches!(action, ClaimAction::Replace(_)) && !is_lost {
-                    plan.data = restore.plan_switch((stored.name(), volume), source, lock)?;
+                    plan.data = restore.plan_switch(stored.name(), volume, source, lock)?;
                 }
                 if plan.data.is_none() {
-                    let target = restore.to_node.filter(|_| is_lost).unwrap_or(node);
-                    let data = restore.plan_data(
-                        files,
-                        (volume, Some(source)),
+                    // `--to-node` moves only the volumes of lost nodes.
+                    let target = match restore.to_node {
+                        Some(to_node) if is_lost => to_node,
+                        _ => node,
+                    };
+                    let request = VolumeRequest {
+                        volume,
+                        source: Some(source),
                         target,
-                        (is_bound, is_excluded),
-                    )?;
+                        is_bound,
+                        is_excluded,
+                    };
+                    let data = restore.plan_data(files, request)?;
                     plan.needs_lock |=
                         data.node != node || !matches!(data.action, FileAction::Use(_));
                     plan.data = Some(data);
@@ -121,49 +133,55 @@ pub(super) fn plan<'a>(
             }
         }
         ClaimAction::Bind(None) => {
-            let (found, volume) = stored_volume(selection, name)?;
+            let (stored_object, volume) = stored_volume(selection, name)?;
             let node = node_of(&volume).context(
-                "its PersistentVolume is gone, and backups contain only local volumes; create it with the same name, or go on without it with --skip-data",
+                "its PersistentVolume is gone, and backups contain only local volumes; create it \
+                 with the same name, or go on without it with --skip-data",
             )?;
-            let target = restore.to_node.unwrap_or(node);
-            plan.data = Some(restore.plan_data(
-                files,
-                (&volume, Some(source)),
-                target,
-                (false, is_excluded),
-            )?);
-            plan.missing_volume = Some(found);
+            let request = VolumeRequest {
+                volume: &volume,
+                source: Some(source),
+                target: restore.to_node.unwrap_or(node),
+                is_bound: false,
+                is_excluded,
+            };
+            plan.data = Some(restore.plan_data(files, request)?);
+            plan.missing_volume = Some(stored_object);
         }
     }
+
     if let Some(data) = &mut plan.data {
-        if let Some((switch, present)) = data.switch.as_mut().zip(present.as_ref()) {
-            data.reason
-                .push_str(plan_expansion(restore.cluster, switch, &typed, present)?);
+        if let (Some(switch), Some(present)) = (&mut data.switch, &present) {
+            let remark = plan_expansion(restore.cluster, switch, &stored_claim, present)?;
+            data.reason.push_str(remark);
         }
-        (plan.volume, plan.outcome, plan.reason) = (
-            Some(data.volume.name().to_owned()),
-            data.outcome,
-            data.reason.clone(),
-        );
+        plan.volume = Some(data.volume.name().to_owned());
+        plan.outcome = data.outcome;
+        plan.reason = data.reason.clone();
     }
     Ok(plan)
 }
 
-/// Returns the PersistentVolume with a name among the objects that are restored, also decoded.
+/// Finds a PersistentVolume among the objects that are restored. Returns it both as stored and
+/// decoded.
 fn stored_volume<'a>(
     selection: &'a Selection,
     name: &str,
 ) -> Result<(&'a StoredObject, PersistentVolume)> {
-    let found = selection
+    let stored_object = selection
         .objects
         .iter()
-        .find(|it| it.is_core(PersistentVolume::KIND) && it.name() == name);
-    let found = found
+        .find(|object| object.is_core(PersistentVolume::KIND) && object.name() == name);
+    let stored_object = stored_object
         .context("its PersistentVolume is not in the backup; go on without it with --skip-data")?;
-    Ok((found, serde_json::from_value(found.object.clone())?))
+    Ok((
+        stored_object,
+        serde_json::from_value(stored_object.object.clone())?,
+    ))
 }
 
-/// Lets a switch expand a claim that is smaller than in the backup. Returns what that adds to the reason in the report.
+/// Lets a switch expand a claim that is smaller than in the backup. Returns what that adds to the
+/// reason in the report.
 fn plan_expansion(
     cluster: &Cluster,
     switch: &mut Switch,
@@ -199,9 +217,13 @@ pub(super) fn require_space(cluster: &Cluster, plans: &[ClaimPlan]) -> Result<()
     {
         *needed.entry(&data.node).or_default() += data.bytes;
     }
+
     for (node, bytes) in needed {
         cluster.connect(node)?.check_space(bytes).with_context(|| {
-            format!("nothing was changed, because node {node} has no room for the restored data beside the present one")
+            format!(
+                "nothing was changed, because node {node} has no room for the restored data \
+                 beside the present one"
+            )
         })?;
     }
     Ok(())
@@ -209,16 +231,23 @@ pub(super) fn require_space(cluster: &Cluster, plans: &[ClaimPlan]) -> Result<()
 
 /// Writes the incoming files of all switches, while the pods of their claims still run.
 pub(super) fn write_incoming(restore: &Restore, plans: &[ClaimPlan], number: u64) -> Result<()> {
-    let switches = || {
-        plans
-            .iter()
-            .filter_map(|plan| plan.data.as_ref().zip(plan.switch()))
-    };
-    switches().try_for_each(|(data, switch)| restore.write_incoming(data, switch, number))?;
-    switches().try_for_each(|(data, _)| restore.require_unchanged(&data.volume))
+    let mut written_volumes = Vec::new();
+    for data in plans.iter().filter_map(|plan| plan.data.as_ref()) {
+        if let Some(switch) = &data.switch {
+            restore.write_incoming(data, switch, number)?;
+            written_volumes.push(&data.volume);
+        }
+    }
+
+    // Another client may have changed a volume during the uploads.
+    for volume in written_volumes {
+        restore.require_unchanged(volume)?;
+    }
+    Ok(())
 }
 
-/// Checks that the claims are still bound after the switches, and records which data their volumes have.
+/// Checks that the claims are still bound after the switches, and records which data their volumes
+/// have.
 pub(super) fn finish(restore: &Restore, plans: &[ClaimPlan]) -> Result<()> {
     for plan in plans {
         verify(restore, plan).with_context(|| format!("cannot restore {}", plan.stored.name()))?;
@@ -235,7 +264,8 @@ pub(super) fn finish(restore: &Restore, plans: &[ClaimPlan]) -> Result<()> {
     Ok(())
 }
 
-/// Executes the steps of all claims, except the switches. Returns whether each claim is bound to its volume.
+/// Executes the steps of all claims, except the switches. Returns whether each claim is bound to
+/// its volume.
 pub(super) fn execute_all<'a>(
     restore: &Restore,
     created: &mut Objects<'a>,
@@ -250,10 +280,12 @@ pub(super) fn execute_all<'a>(
             Err(error) => failures.push((plan, error)),
         }
     }
-    failures.extend(
-        done.into_iter()
-            .filter_map(|plan| Some((plan, verify(restore, plan).err()?))),
-    );
+    for plan in done {
+        if let Err(error) = verify(restore, plan) {
+            failures.push((plan, error));
+        }
+    }
+
     for (plan, error) in &failures {
         report.set(
             plan.stored.subject(),
@@ -269,24 +301,34 @@ pub(super) fn execute_all<'a>(
     failures.is_empty()
 }
 
+/// Writes the data of a claim unless a switch does, prepares its PersistentVolume, and creates the
+/// claim.
 fn execute<'a>(restore: &Restore, created: &mut Objects<'a>, plan: &ClaimPlan<'a>) -> Result<()> {
     let cluster = restore.cluster;
     let stored = plan.stored;
     let mut object = plan.stored.for_creation();
     object["spec"]["volumeName"] = json!(plan.volume);
     let Some(name) = plan.volume.as_deref() else {
-        return created.create(stored, object).map(drop);
+        created.create(stored, object)?;
+        return Ok(());
     };
+
     let present = get_claim(cluster, stored)?;
     if let Some(claim) = &present {
         require_volume(claim, name)?;
         if storage::volume_name(claim).is_none() {
             // This comes first, so that no volume is provisioned for the claim during the upload.
-            let body = json!({"metadata": {"resourceVersion": claim.resource_version()}, "spec": {"volumeName": name}});
+            let body = json!({
+                "metadata": {"resourceVersion": claim.resource_version()},
+                "spec": {"volumeName": name},
+            });
             cluster.patch::<PersistentVolumeClaim>(Some(claim.namespace()), claim.name(), body)?;
         }
     }
-    if let Some(data) = plan.data.as_ref().filter(|data| data.switch.is_none()) {
+
+    if let Some(data) = &plan.data
+        && data.switch.is_none()
+    {
         restore.write_data(data)?;
         if let Some(volume) = plan.missing_volume {
             let mut object = volume.for_creation();
@@ -299,10 +341,12 @@ fn execute<'a>(restore: &Restore, created: &mut Objects<'a>, plan: &ClaimPlan<'a
             restore.assign(data)?;
         }
     }
+
     if plan.missing_volume.is_none() {
         reserve(cluster, name, stored, present.as_ref())?;
     }
-    created.create(stored, object).map(drop)
+    created.create(stored, object)?;
+    Ok(())
 }
 
 /// Lets a claim bind to a volume that has outlived an earlier claim with its name.
@@ -314,15 +358,24 @@ fn reserve(
 ) -> Result<()> {
     let volume = cluster
         .get::<PersistentVolume>(None, name)?
-        .filter(|it| !is_being_deleted(it));
+        .filter(|volume| !is_being_deleted(volume));
     let volume = volume.context("its volume was deleted meanwhile; run the command again")?;
     if present.is_some_and(|claim| storage::is_reserved_for(&volume, claim)) {
         return Ok(());
     }
+
     let is_free = storage::claim_key(&volume).is_none_or(|key| key == claim.reference().key);
     ensure!(is_free, "its volume {name} belongs to another claim");
-    let reference = json!({"namespace": claim.namespace(), "name": claim.name(), "uid": Value::Null, "resourceVersion": Value::Null});
-    let body = json!({"metadata": {"resourceVersion": volume.resource_version()}, "spec": {"claimRef": reference}});
+    let reference = json!({
+        "namespace": claim.namespace(),
+        "name": claim.name(),
+        "uid": null,
+        "resourceVersion": null,
+    });
+    let body = json!({
+        "metadata": {"resourceVersion": volume.resource_version()},
+        "spec": {"claimRef": reference},
+    });
     cluster.patch::<PersistentVolume>(None, name, body)
 }
 
@@ -338,12 +391,17 @@ fn verify(restore: &Restore, plan: &ClaimPlan) -> Result<()> {
         require_volume(&claim, name)?;
         let volume = restore.cluster.get::<PersistentVolume>(None, name)?;
         if storage::claim_phase(&claim) == "Bound"
-            && volume.is_some_and(|it| storage::is_bound_to(&it, &claim))
+            && volume.is_some_and(|volume| storage::is_bound_to(&volume, &claim))
         {
             // A switch checks its own files.
-            let data = plan.data.as_ref().filter(|data| data.switch.is_none());
-            return data.map_or(Ok(()), |data| restore.verify_data(data));
+            if let Some(data) = &plan.data
+                && data.switch.is_none()
+            {
+                restore.verify_data(data)?;
+            }
+            return Ok(());
         }
+
         ensure!(
             Instant::now() < deadline,
             "the claim was not bound within {BIND_TIMEOUT:?}; see its events"
@@ -352,10 +410,11 @@ fn verify(restore: &Restore, plan: &ClaimPlan) -> Result<()> {
     }
 }
 
-/// Fails if another client has deleted a claim, or given it another volume, since the plan was made.
+/// Fails if another client has deleted a claim, or given it another volume, since the plan was
+/// made.
 fn require_volume(claim: &PersistentVolumeClaim, name: &str) -> Result<()> {
-    let is_unchanged =
-        !claim.is_terminating() && storage::volume_name(claim).is_none_or(|it| it == name);
+    let is_unchanged = !claim.is_terminating()
+        && storage::volume_name(claim).is_none_or(|volume_name| volume_name == name);
     ensure!(
         is_unchanged,
         "the claim was deleted or has got another volume meanwhile; run the command again"
@@ -374,12 +433,16 @@ impl ClaimPlan<'_> {
         self.data.as_ref()?.switch.as_ref()
     }
 
-    /// Returns whether the claim has a file that a repeated command must not take for the restored one: the file that is
-    /// set aside, or that on a lost node, which may return.
+    /// Returns whether the claim has a file that a repeated command must not mistake for the
+    /// restored file. That is a file that is set aside, or a file on a lost node, which may return.
     pub fn has_previous_file(&self) -> bool {
-        let Some(data) = self.data.as_ref().filter(|_| self.missing_volume.is_none()) else {
+        if self.missing_volume.is_some() {
+            return false;
+        }
+        let Some(data) = &self.data else {
             return false;
         };
+
         let is_set_aside =
             data.switch.is_some() && data.action == FileAction::Upload { replace: true };
         is_set_aside || node_of(&data.volume) != Some(data.node.as_str())

@@ -17,8 +17,9 @@ use crate::namespace_lock;
 /// Objects that a restore has created or found.
 pub(super) struct Objects<'a> {
     cluster: &'a Cluster,
-    /// Present UIDs by those in the backup.
+    /// Maps the UIDs in the backup to the UIDs in the cluster.
     uids: BTreeMap<String, String>,
+    /// Objects whose owner references still have to be set.
     without_owners: Vec<&'a StoredObject>,
 }
 
@@ -31,19 +32,20 @@ impl<'a> Objects<'a> {
         }
     }
 
-    /// Returns the object of the cluster that has the name of a stored one.
+    /// Returns the object in the cluster that has the same name as `stored`.
     pub fn get(&self, stored: &StoredObject) -> Result<Option<Value>> {
         Ok(unless_missing(self.cluster.block_on(
             self.cluster.client.get_object(&stored.reference()),
         ))?)
     }
 
-    /// Creates an object. Returns the present one if it exists.
+    /// Creates an object and returns `None`. If the object already exists, returns it instead.
     pub fn create(&mut self, stored: &'a StoredObject, mut object: Value) -> Result<Option<Value>> {
         let cluster = self.cluster;
         let target = stored.reference();
         let params = WriteParams::default();
         object["metadata"]["annotations"][RESTORE] = json!("true");
+
         let (present, is_new) = match self.get(stored)? {
             Some(present) => (present, false),
             None => {
@@ -69,12 +71,13 @@ impl<'a> Objects<'a> {
             present["metadata"]["deletionTimestamp"].is_null(),
             "it is being deleted; wait until it is gone"
         );
+
         if !present["metadata"]["annotations"][OWNERS_PENDING].is_null() {
             self.without_owners.push(stored);
         }
         let uid = present["metadata"]["uid"].as_str().unwrap_or_default();
         self.uids.insert(stored.uid().to_owned(), uid.to_owned());
-        Ok(Some(present).filter(|_| !is_new))
+        if is_new { Ok(None) } else { Ok(Some(present)) }
     }
 
     /// Locks a namespace, and creates it with that lock unless it `exists`.
@@ -97,10 +100,8 @@ impl<'a> Objects<'a> {
     /// Creates objects in this order, and then sets the owners of all that were created.
     pub fn create_all(&mut self, objects: &[&'a StoredObject], report: &mut Report) {
         for &object in objects {
-            if let Some(part) = object
-                .is_app()
-                .then(|| app::failed_part(object, objects, report))
-                .flatten()
+            if object.is_app()
+                && let Some(part) = app::failed_part(object, objects, report)
             {
                 report.set(
                     object.subject(),
@@ -114,6 +115,7 @@ impl<'a> Objects<'a> {
                 Err(error) => report.set(object.subject(), Outcome::Failed, format!("{error:#}")),
             }
         }
+
         // After a failure, an owner may be missing that the next run creates.
         let is_final = report.failures().next().is_none();
         for object in &self.without_owners {
@@ -132,6 +134,7 @@ impl<'a> Objects<'a> {
         if stored.is_app() {
             app::restart_deadlines(&mut object, jiff::Timestamp::now());
         }
+
         let present = self.create(stored, object)?;
         if let Some(patch) = present
             .as_ref()
@@ -147,13 +150,17 @@ impl<'a> Objects<'a> {
         Ok(stored.compare(present.as_ref()))
     }
 
+    /// Sets the owners that exist. Unless `is_final`, the object stays marked, so that the next run
+    /// sets its owners again.
     fn set_owners(&self, stored: &StoredObject, is_final: bool) -> Result<()> {
         let cluster = self.cluster;
         let owners = stored.owner_references(&self.uids);
-        let mut metadata = json!({"annotations": {OWNERS_PENDING: (!is_final).then_some("true")}});
+        let pending = if is_final { None } else { Some("true") };
+        let mut metadata = json!({"annotations": {OWNERS_PENDING: pending}});
         if !owners.is_empty() {
             metadata["ownerReferences"] = json!(owners);
         }
+
         let patch = Patch::new(PatchType::Merge, json!({"metadata": metadata}));
         unless_missing(cluster.block_on(cluster.client.patch_object(&stored.reference(), &patch)))?;
         Ok(())

@@ -16,15 +16,23 @@ use super::timeout::{TIMEOUT, transfer_time};
 /// Absolute path of a repository.
 pub(super) struct Directory(pub PathBuf);
 
-/// Returns the names in a directory, with the sizes of those that are files.
+/// Returns the names and sizes of the entries of a directory. The size of a subdirectory is `None`.
 fn entries(directory: &Path) -> io::Result<Vec<(String, Option<u64>)>> {
+    let Some(listing) = if_exists(fs::read_dir(directory))? else {
+        return Ok(Vec::new());
+    };
+
     let mut entries = Vec::new();
-    for entry in if_exists(fs::read_dir(directory))?.into_iter().flatten() {
+    for entry in listing {
         let entry = entry?;
         let Some(metadata) = if_exists(fs::metadata(entry.path()))? else {
             continue;
         };
-        let size = (!entry.file_type()?.is_dir()).then_some(metadata.len());
+        let size = if entry.file_type()?.is_dir() {
+            None
+        } else {
+            Some(metadata.len())
+        };
         entries.push((entry.file_name().to_string_lossy().into_owned(), size));
     }
     Ok(entries)
@@ -33,8 +41,9 @@ fn entries(directory: &Path) -> io::Result<Vec<(String, Option<u64>)>> {
 // === impl Directory ===
 
 impl Directory {
-    /// Runs `work`, which transfers `bytes`, on another thread: a call to a network file system can block forever.
-    fn in_time<T: Send + 'static>(
+    /// Runs `work`, which transfers `bytes`, on another thread: a call to a network file system can
+    /// block forever.
+    fn with_timeout<T: Send + 'static>(
         &self,
         path: &str,
         bytes: u64,
@@ -44,15 +53,17 @@ impl Directory {
         let (sender, receiver) = mpsc::channel();
         std::thread::Builder::new().spawn(move || sender.send(work(&path)))?;
 
-        let result = receiver.recv_timeout(TIMEOUT + transfer_time(bytes));
-        Ok(result.map_err(|_| io::Error::from(ErrorKind::TimedOut))??)
+        match receiver.recv_timeout(TIMEOUT + transfer_time(bytes)) {
+            Ok(result) => Ok(result?),
+            Err(_) => Err(io::Error::from(ErrorKind::TimedOut).into()),
+        }
     }
 }
 
 impl Storage for Directory {
     fn list(&self, directory: &str) -> Result<Vec<(String, u64)>> {
         let mut files = Vec::new();
-        for (name, size) in self.in_time(directory, 0, entries)? {
+        for (name, size) in self.with_timeout(directory, 0, entries)? {
             match size {
                 Some(size) => files.push((name, size)),
                 None => files.extend(self.list(&format!("{directory}/{name}"))?),
@@ -62,17 +73,16 @@ impl Storage for Directory {
     }
 
     fn size(&self, path: &str) -> Result<Option<u64>> {
-        Ok(self
-            .in_time(path, 0, |path| if_exists(fs::metadata(path)))?
-            .map(|metadata| metadata.len()))
+        let metadata = self.with_timeout(path, 0, |path| if_exists(fs::metadata(path)))?;
+        Ok(metadata.map(|metadata| metadata.len()))
     }
 
     fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Bytes> {
         let Some(Range { start, end }) = range else {
             let bytes = self.size(path)?.unwrap_or(0);
-            return self.in_time(path, bytes, |path| fs::read(path).map(Bytes::from));
+            return self.with_timeout(path, bytes, |path| fs::read(path).map(Bytes::from));
         };
-        self.in_time(path, end - start, move |path| {
+        self.with_timeout(path, end - start, move |path| {
             let mut data = vec![0; (end - start) as usize];
             let mut file = File::open(path)?;
             file.seek(SeekFrom::Start(start))?;
@@ -82,24 +92,29 @@ impl Storage for Directory {
     }
 
     fn write(&self, path: &str, data: Bytes) -> Result<()> {
-        self.in_time(path, data.len() as u64, move |path| {
+        self.with_timeout(path, data.len() as u64, move |path| {
             let directory = path.parent().unwrap_or(path);
-            let missing = directory.ancestors().take_while(|it| !it.exists()).count();
+            let missing_count = directory
+                .ancestors()
+                .take_while(|ancestor| !ancestor.exists())
+                .count();
             let mut builder = DirBuilder::new();
             #[cfg(unix)]
             std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
             builder.recursive(true).create(directory)?;
+
             atomic_file::write(path, &data, Access::Owner, Durability::Synced)?;
-            // Each directory that was created is an entry of its parent.
+            // A new directory is durable only after its parent was synced.
             directory
                 .ancestors()
                 .skip(1)
-                .take(missing)
+                .take(missing_count)
                 .try_for_each(atomic_file::sync_dir)
         })
     }
 
     fn delete(&self, path: &str) -> Result<()> {
-        self.in_time(path, 0, |path| if_exists(fs::remove_file(path)).map(drop))
+        self.with_timeout(path, 0, |path| if_exists(fs::remove_file(path)))?;
+        Ok(())
     }
 }

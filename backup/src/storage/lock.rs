@@ -1,5 +1,6 @@
 //! Creates, renews and removes the files of a lock. [`backup_core::lock`] has the rules.
 
+use std::ops::Range;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -7,8 +8,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use backup_core::lock::{Access, Conflicts, Observer, RENEW_INTERVAL, STALE_AFTER};
 use bytes::Bytes;
+use tracing::warn;
 
 use super::{OWN_DIR, Storage};
+
+/// Range of the delay between attempts to lock. It is random, so that two processes do not keep
+/// colliding.
+const RETRY_DELAY_MILLIS: Range<u64> = 500..1500;
 
 /// Lock on a repository, which is removed when it is dropped.
 pub(super) struct Lock {
@@ -19,21 +25,33 @@ pub(super) struct Lock {
     renewer: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
 }
 
-/// Errors are ignored: others then remove the lock as stale, which [`Lock::check`] notices.
+/// Renews the lock at `path` until the sender of `dropped` is dropped, and then removes the lock.
+///
+/// If the renewals fail, other processes remove the lock as stale, which [`Lock::check`] notices.
 fn renew_until_dropped(storage: &dyn Storage, path: &str, dropped: &mpsc::Receiver<()>) {
     let mut previous = None;
     for renewal in (0_u64..).map(|count| format!("{path}.{count}")) {
         if dropped.recv_timeout(RENEW_INTERVAL) != Err(mpsc::RecvTimeoutError::Timeout) {
             break;
         }
-        if storage.write(&renewal, Bytes::new()).is_ok()
-            && let Some(replaced) = previous.replace(renewal)
-        {
-            let _ = storage.delete(&replaced);
+        if let Err(error) = storage.write(&renewal, Bytes::new()) {
+            warn!(%error, path, "cannot renew the lock; trying again at the next interval");
+            continue;
+        }
+        if let Some(replaced) = previous.replace(renewal) {
+            delete_lock_file(storage, &replaced);
         }
     }
-    for file in previous.as_deref().into_iter().chain([path]) {
-        let _ = storage.delete(file);
+
+    if let Some(renewal) = previous {
+        delete_lock_file(storage, &renewal);
+    }
+    delete_lock_file(storage, path);
+}
+
+fn delete_lock_file(storage: &dyn Storage, path: &str) {
+    if let Err(error) = storage.delete(path) {
+        warn!(%error, path, "cannot delete a lock file; it will be removed as stale");
     }
 }
 
@@ -45,6 +63,7 @@ impl Lock {
         storage
             .write(&path, Bytes::new())
             .context("cannot create a lock")?;
+
         let (sender, dropped) = mpsc::channel();
         let shared = storage.clone();
         let thread = std::thread::Builder::new()
@@ -57,8 +76,8 @@ impl Lock {
         })
     }
 
-    /// Waits until no other process holds a conflicting lock. A prune does not wait for a reader that is running: it
-    /// returns `None`.
+    /// Waits until no other process holds a conflicting lock. A prune does not wait for a reader
+    /// that is running: it returns `None`.
     pub fn acquire(mut self, report: fn(&str)) -> Result<Option<Self>> {
         let storage = self.storage.clone();
         let access = self.access;
@@ -83,14 +102,19 @@ impl Lock {
                 Conflicts::Held if access == Access::Prune => return Ok(None),
                 Conflicts::Held | Conflicts::Undecided => {}
             }
-            // Otherwise two processes would wait for each other.
+
+            // Withdraw the lock while waiting. Otherwise two processes would wait for each other.
             drop(self);
-            if !std::mem::replace(&mut has_reported, true) {
+            if !has_reported {
+                has_reported = true;
                 report(&format!(
-                    "waiting for another command that has locked the repository; if it was killed, this takes {STALE_AFTER:?}"
+                    "waiting for another command that has locked the repository; if it was killed, \
+                     this takes {STALE_AFTER:?}"
                 ));
             }
-            std::thread::sleep(Duration::from_millis(rand::random_range(500..1500)));
+            std::thread::sleep(Duration::from_millis(rand::random_range(
+                RETRY_DELAY_MILLIS,
+            )));
             self = Self::announce(&storage, access)?;
         }
     }
@@ -101,7 +125,8 @@ impl Lock {
             self.storage
                 .size(&format!("{OWN_DIR}/{}", self.name))?
                 .is_some(),
-            "another command has taken over the repository, because this one did not renew its lock for {STALE_AFTER:?}; try again"
+            "another command has taken over the repository, because this one did not renew its \
+             lock for {STALE_AFTER:?}; try again"
         );
         Ok(())
     }
@@ -111,8 +136,9 @@ impl Drop for Lock {
     fn drop(&mut self) {
         if let Some((sender, thread)) = self.renewer.take() {
             drop(sender);
-            // After a panic of the thread, others remove the lock as stale.
-            let _ = thread.join();
+            if thread.join().is_err() {
+                warn!(lock = %self.name, "the renewer panicked; the lock will become stale");
+            }
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Repository in a bucket of an S3-compatible service. Credentials have the names of the environment variables that restic reads.
+//! Repository in a bucket of an S3-compatible service. Credentials have the names of the
+//! environment variables that restic reads.
 
 use std::ops::Range;
 use std::str::FromStr;
@@ -11,6 +12,7 @@ use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
+use tracing::debug;
 use url::Url;
 
 use super::Storage;
@@ -26,7 +28,8 @@ const SIGNATURE_LIFETIME: Duration = Duration::from_secs(6 * 3600);
 /// Time limit for one request. It allows a pack of 64 MiB at 1 Mbit/s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-/// Number of retries after network errors and server errors. The delay starts at one second, and doubles.
+/// Number of retries after network errors and server errors. The delay starts at one second, and
+/// doubles.
 const RETRIES: u32 = 4;
 /// Number of attempts that may time out. They share [`TIMEOUT`].
 const SILENT_ATTEMPTS: u32 = 2;
@@ -49,16 +52,21 @@ pub(super) struct S3 {
     runtime: Handle,
 }
 
+/// Returns the credentials in the environment. Variables that are empty or not Unicode count as
+/// unset.
 fn from_environment() -> super::Credentials {
-    let variable =
-        |name: &str| Some((name.to_owned(), std::env::var(name).ok()?.trim().to_owned()));
-    let variables = [KEY_ID, SECRET_KEY, SESSION_TOKEN, REGION]
-        .into_iter()
-        .filter_map(variable);
-    variables.filter(|(_, value)| !value.is_empty()).collect()
+    let mut credentials = super::Credentials::new();
+    for name in [KEY_ID, SECRET_KEY, SESSION_TOKEN, REGION] {
+        if let Ok(value) = std::env::var(name)
+            && !value.trim().is_empty()
+        {
+            credentials.insert(name.to_owned(), value.trim().to_owned());
+        }
+    }
+    credentials
 }
 
-/// Returns the credentials of the environment, or else the `known` ones.
+/// Returns the credentials in the environment, or else the `known` credentials.
 pub(super) fn credentials_for_servers(
     known: super::Credentials,
     report: fn(&str),
@@ -75,7 +83,8 @@ pub(super) fn credentials_for_servers(
     report("using the credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
     if given.contains_key(SESSION_TOKEN) {
         report(
-            "warning: credentials with AWS_SESSION_TOKEN expire; then backups fail, and the recovery file does not work",
+            "warning: credentials with AWS_SESSION_TOKEN expire; then backups fail, and the \
+             recovery file does not work",
         );
     }
     Ok(given)
@@ -106,11 +115,13 @@ impl FromStr for Address {
             "expected s3:ENDPOINT/BUCKET[/PREFIX], such as s3:s3.eu-west-1.amazonaws.com/backups";
         let (scheme, rest) = text.split_once("://").unwrap_or(("https", text));
         let mut parts = rest.split('/').filter(|part| !part.is_empty());
-        let (host, bucket) = parts.next().zip(parts.next()).context(EXPECTED)?;
+        let host = parts.next().context(EXPECTED)?;
+        let bucket = parts.next().context(EXPECTED)?;
         ensure!(
             matches!(scheme, "http" | "https") && !host.contains('@'),
             EXPECTED
         );
+
         let endpoint = format!("{scheme}://{host}").parse().context(EXPECTED)?;
         Ok(Self {
             endpoint,
@@ -134,21 +145,20 @@ impl S3 {
         } else {
             from_environment()
         };
-        let (id, secret) = values
-            .remove(KEY_ID)
-            .zip(values.remove(SECRET_KEY))
-            .context(NO_CREDENTIALS)?;
+        let id = values.remove(KEY_ID).context(NO_CREDENTIALS)?;
+        let secret = values.remove(SECRET_KEY).context(NO_CREDENTIALS)?;
         let credentials = match values.remove(SESSION_TOKEN) {
             Some(token) => Credentials::new_with_token(id, secret, token),
             None => Credentials::new(id, secret),
         };
 
-        let in_host = endpoint
+        let region_in_host = endpoint
             .domain()
-            .and_then(|it| it.strip_prefix("s3.")?.strip_suffix(".amazonaws.com"));
+            .and_then(|domain| domain.strip_prefix("s3.")?.strip_suffix(".amazonaws.com"));
         let region = values
             .remove(REGION)
-            .unwrap_or(in_host.unwrap_or("us-east-1").to_owned());
+            .unwrap_or(region_in_host.unwrap_or("us-east-1").to_owned());
+
         let client = hosthttp::builder()
             .timeout(REQUEST_TIMEOUT)
             .connect_timeout(CONNECT_TIMEOUT)
@@ -172,16 +182,16 @@ impl S3 {
             .bucket
             .get_object(Some(&self.credentials), &self.key(path))
             .sign(SIGNATURE_LIFETIME);
-        let request = self.client.get(url);
-        self.send(match range {
-            Some(range) => request.header(
-                header::RANGE,
-                format!("bytes={}-{}", range.start, range.end.max(1) - 1),
-            ),
-            None => request,
-        })
+        let mut request = self.client.get(url);
+        if let Some(range) = range {
+            // An HTTP range includes its last byte.
+            let last_byte = range.end.saturating_sub(1);
+            request = request.header(header::RANGE, format!("bytes={}-{last_byte}", range.start));
+        }
+        self.send(request)
     }
 
+    /// Sends a request, and retries it after network errors, server errors and throttling.
     fn send(&self, request: reqwest::RequestBuilder) -> Result<(StatusCode, Bytes)> {
         let request = request.build().map_err(reqwest::Error::without_url)?;
         let mut retries = 0;
@@ -189,7 +199,9 @@ impl S3 {
         loop {
             let attempt = request.try_clone().context("cannot repeat the request")?;
             let result = self.runtime.block_on(self.exchange(attempt));
-            timeouts += u32::from(result.as_ref().is_err_and(is_timeout));
+            if result.as_ref().is_err_and(is_timeout) {
+                timeouts += 1;
+            }
 
             let is_final = |status: StatusCode| {
                 !status.is_server_error() && status != StatusCode::TOO_MANY_REQUESTS
@@ -198,12 +210,17 @@ impl S3 {
             if is_last || result.as_ref().is_ok_and(|(status, _)| is_final(*status)) {
                 return result;
             }
+
+            match &result {
+                Ok((status, _)) => debug!(%status, retries, "S3 refused the request; retrying"),
+                Err(error) => debug!(%error, retries, "the request to S3 failed; retrying"),
+            }
             std::thread::sleep(Duration::from_secs(1 << retries));
             retries += 1;
         }
     }
 
-    /// Sends a request once. Errors lack the URL, which contains the signature.
+    /// Sends a request once. The URL is removed from errors, because it contains the signature.
     async fn exchange(&self, request: reqwest::Request) -> Result<(StatusCode, Bytes)> {
         let silence = TIMEOUT / SILENT_ATTEMPTS;
         let sent = request
@@ -243,6 +260,7 @@ impl Storage for S3 {
                     .to_owned();
                 files.push((name, object.size.context("the listing has no sizes")?));
             }
+
             match page
                 .next_continuation_token
                 .filter(|token| !token.is_empty())
@@ -254,7 +272,8 @@ impl Storage for S3 {
     }
 
     fn size(&self, path: &str) -> Result<Option<u64>> {
-        // Only asked for small files. Unlike HEAD, GET explains its errors.
+        // Only the sizes of small files are requested, so GET is cheap. Unlike HEAD, it explains
+        // its errors.
         match self.get(path, None)? {
             (StatusCode::NOT_FOUND, _) => Ok(None),
             response => Ok(Some(body_of(response)?.len() as u64)),
@@ -275,7 +294,8 @@ impl Storage for S3 {
             .client
             .request(Method::PUT, url)
             .header(header::CONTENT_LENGTH, data.len());
-        body_of(self.send(request.body(data))?).map(drop)
+        body_of(self.send(request.body(data))?)?;
+        Ok(())
     }
 
     fn delete(&self, path: &str) -> Result<()> {

@@ -1,5 +1,5 @@
-//! Repository on an SFTP server. Like restic, it connects with `ssh`, so the user's keys, known hosts and settings apply,
-//! unless the credentials have a key.
+//! Repository on an SFTP server. Like restic, it connects with `ssh`, so the user's keys, known
+//! hosts and settings apply, unless the credentials have a key.
 
 mod access;
 
@@ -17,6 +17,7 @@ use russh_sftp::protocol::StatusCode;
 use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 use tokio::runtime::Handle;
+use tracing::debug;
 
 use super::timeout::{TIMED_OUT, TIMEOUT, is_timeout};
 use super::{Credentials, PARTIAL, Storage};
@@ -25,15 +26,19 @@ use super::{Credentials, PARTIAL, Storage};
 pub(super) const KEY: &str = "ssh-key";
 /// Name of the credential with the public keys of the server: lines `TYPE KEY`.
 const HOST_KEYS: &str = "ssh-host-key";
-/// Options of a connection with a [`KEY`]. Nothing of this host's configuration applies, and nothing is asked.
-const ISOLATED_OPTIONS: &str = "-Fnone -oBatchMode=yes -oIdentitiesOnly=yes -oIdentityAgent=none -oCheckHostIP=no \
-    -oStrictHostKeyChecking=yes -oUpdateHostKeys=no -oGlobalKnownHostsFile=/dev/null -oHostKeyAlias=repository";
-/// Options of all connections. With the second one, `ssh` also ends if this process was killed and the server is gone.
+/// Options of a connection with a [`KEY`]. Nothing of this host's configuration applies, and
+/// nothing is asked.
+const ISOLATED_OPTIONS: &str = "-Fnone -oBatchMode=yes -oIdentitiesOnly=yes -oIdentityAgent=none \
+     -oCheckHostIP=no -oStrictHostKeyChecking=yes -oUpdateHostKeys=no \
+     -oGlobalKnownHostsFile=/dev/null -oHostKeyAlias=repository";
+/// Options of all connections. With `ServerAliveInterval`, `ssh` exits even if this process was
+/// killed and the server is gone.
 const OPTIONS: [&str; 2] = ["-oConnectTimeout=20", "-oServerAliveInterval=30"];
 /// Error of a program of OpenSSH that cannot be started.
 const NOT_INSTALLED: &str = "cannot run ssh; install an OpenSSH client";
 
-/// `[USER@]HOST:PATH`, or `//[USER@]HOST[:PORT]/PATH`. A relative path starts in the home directory.
+/// `[USER@]HOST:PATH`, or `//[USER@]HOST[:PORT]/PATH`. A relative path starts in the home
+/// directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Address {
     /// `[USER@]HOST`.
@@ -73,7 +78,7 @@ impl FromStr for Address {
         // `ssh` can pass user and host to a shell, for example in a ProxyCommand.
         let is_plain = host
             .chars()
-            .all(|it| it.is_ascii_alphanumeric() || "-_.+@:[]".contains(it));
+            .all(|character| character.is_ascii_alphanumeric() || "-_.+@:[]".contains(character));
         let is_option = host.split('@').any(|part| part.starts_with('-'));
         ensure!(
             !host.is_empty() && is_plain && !is_option && !path.is_empty(),
@@ -96,12 +101,15 @@ impl FromStr for Address {
 }
 
 impl Address {
-    /// Returns the last arguments of `ssh`. Its own URLs cannot have an IPv6 address.
+    /// Returns the arguments of `ssh` that name the server. They are not a URL, because the URLs of
+    /// `ssh` cannot contain an IPv6 address.
     fn arguments(&self) -> Vec<String> {
-        let port = self.port.map(|port| format!("-p{port}"));
-        port.into_iter()
-            .chain(["--".to_owned(), self.destination.clone()])
-            .collect()
+        let mut arguments = Vec::new();
+        if let Some(port) = self.port {
+            arguments.push(format!("-p{port}"));
+        }
+        arguments.extend(["--".to_owned(), self.destination.clone()]);
+        arguments
     }
 }
 
@@ -126,15 +134,19 @@ impl Sftp {
             Access::Owner,
             Durability::Unsynced,
         )?;
-        let hosts = String::from_iter(host_keys.lines().map(|line| format!("repository {line}\n")));
+        let hosts: String = host_keys
+            .lines()
+            .map(|line| format!("repository {line}\n"))
+            .collect();
         std::fs::write(&hosts_file, hosts)?;
 
-        let mut options = Vec::from_iter(ISOLATED_OPTIONS.split(' ').map(str::to_owned));
+        let mut options: Vec<_> = ISOLATED_OPTIONS.split(' ').map(str::to_owned).collect();
         options.push(format!("-i{}", key_file.display()));
         options.push(format!("-oUserKnownHostsFile=\"{}\"", hosts_file.display()));
         Self::start(address, &options)
     }
 
+    /// Starts `ssh` with these additional options, and opens an SFTP session through its pipes.
     fn start(address: &Address, options: &[String]) -> Result<Self> {
         let runtime = Handle::current();
         let arguments = address.arguments();
@@ -153,21 +165,20 @@ impl Sftp {
             .stdout(Stdio::piped());
         let mut ssh = command.kill_on_drop(true).spawn().context(NOT_INSTALLED)?;
 
-        let (output, input) = ssh
-            .stdout
-            .take()
-            .zip(ssh.stdin.take())
-            .context("ssh has no pipes")?;
+        let output = ssh.stdout.take().context("ssh has no pipes")?;
+        let input = ssh.stdin.take().context("ssh has no pipes")?;
+        let stream = tokio::io::join(output, input);
         let config = Config {
             request_timeout_secs: TIMEOUT.as_secs(),
             ..Config::default()
         };
         let session = runtime.block_on(async {
             tokio::select! {
-                session = SftpSession::new_with_config(tokio::io::join(output, input), config) => Some(session),
+                session = SftpSession::new_with_config(stream, config) => Some(session),
                 _ = ssh.wait() => None,
             }
         });
+
         match session {
             Some(Ok(session)) => Ok(Self {
                 session,
@@ -176,6 +187,7 @@ impl Sftp {
                 _ssh: ssh,
             }),
             Some(Err(Error::Timeout)) => bail!(TIMED_OUT),
+            // The session sees only a closed pipe. The cause is in the log of `ssh`.
             Some(Err(_)) | None => {
                 let log = std::fs::read_to_string(log.path())?;
                 let reason = log
@@ -198,26 +210,26 @@ impl Sftp {
 
 impl Storage for Sftp {
     fn list(&self, directory: &str) -> Result<Vec<(String, u64)>> {
-        let entries = if_found(
-            self.runtime
-                .block_on(self.session.read_dir(self.path(directory))),
-        )?;
+        let request = self.session.read_dir(self.path(directory));
+        let Some(entries) = if_found(self.runtime.block_on(request))? else {
+            return Ok(Vec::new());
+        };
+
         let mut files = Vec::new();
-        for entry in entries.into_iter().flatten() {
-            match entry.file_type().is_dir() {
-                true => files.extend(self.list(&format!("{directory}/{}", entry.file_name()))?),
-                false => files.push((entry.file_name(), entry.metadata().len())),
+        for entry in entries {
+            if entry.file_type().is_dir() {
+                files.extend(self.list(&format!("{directory}/{}", entry.file_name()))?);
+            } else {
+                files.push((entry.file_name(), entry.metadata().len()));
             }
         }
         Ok(files)
     }
 
     fn size(&self, path: &str) -> Result<Option<u64>> {
-        Ok(if_found(
-            self.runtime
-                .block_on(self.session.metadata(self.path(path))),
-        )?
-        .map(|it| it.len()))
+        let request = self.session.metadata(self.path(path));
+        let metadata = if_found(self.runtime.block_on(request))?;
+        Ok(metadata.map(|metadata| metadata.len()))
     }
 
     fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Bytes> {
@@ -242,7 +254,8 @@ impl Storage for Sftp {
                 Some(file) => file,
                 None => {
                     for (end, _) in path.match_indices('/') {
-                        // Most of them exist. If one cannot be created, neither can the file.
+                        // Most of the directories exist. If a missing directory cannot be created,
+                        // creating the file fails below.
                         let _ = self.session.create_dir(&path[..end]).await;
                     }
                     self.session.create(&partial).await?
@@ -254,19 +267,21 @@ impl Storage for Sftp {
             file.close().await?;
             Ok(self.session.rename(&partial, &path).await?)
         });
+
         if written.as_ref().is_err_and(|error| !is_timeout(error)) {
-            // On a full disk, it would take the remaining space. The error of the write is the relevant one.
-            let _ = self.runtime.block_on(self.session.remove_file(&partial));
+            // On a full disk, the partial file would take the remaining space.
+            let removed = self.runtime.block_on(self.session.remove_file(&partial));
+            if let Err(error) = removed {
+                debug!(%error, path = %partial, "cannot delete the partial file; it stays");
+            }
         }
         // SFTP has no status for a full disk.
         written.context("the server has not stored the file; check its free space and permissions")
     }
 
     fn delete(&self, path: &str) -> Result<()> {
-        if_found(
-            self.runtime
-                .block_on(self.session.remove_file(self.path(path))),
-        )
-        .map(drop)
+        let request = self.session.remove_file(self.path(path));
+        if_found(self.runtime.block_on(request))?;
+        Ok(())
     }
 }

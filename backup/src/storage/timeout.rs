@@ -11,14 +11,16 @@ use russh_sftp::client::error::Error as SftpError;
 
 use super::Storage;
 
-/// Time for which a storage may be silent. After it, other processes remove the lock of this one anyway.
+/// Time for which a storage may be silent. After this time, other processes remove the lock of this
+/// process anyway.
 pub(super) const TIMEOUT: Duration = backup_core::lock::STALE_AFTER;
 /// Message for all timeouts.
 pub(super) const TIMED_OUT: &str = "timed out: the storage does not answer";
-/// Lowest speed that is not taken for silence.
+/// Lowest transfer speed that does not lead to a timeout.
 const MIN_BYTES_PER_SECOND: u64 = 100_000;
 
-/// Storage whose requests fail at once after one has timed out. Otherwise each of many requests would wait in turn.
+/// Storage whose requests fail at once after the first timeout. Otherwise each of many requests
+/// would wait for its own timeout.
 pub(super) struct FailFast {
     storage: Box<dyn Storage>,
     has_timed_out: AtomicBool,
@@ -35,7 +37,7 @@ pub(super) fn is_timeout(error: &anyhow::Error) -> bool {
         cause.is::<tokio::time::error::Elapsed>()
             || cause
                 .downcast_ref::<io::Error>()
-                .is_some_and(|it| it.kind() == ErrorKind::TimedOut)
+                .is_some_and(|error| error.kind() == ErrorKind::TimedOut)
             || cause
                 .downcast_ref::<reqwest::Error>()
                 .is_some_and(reqwest::Error::is_timeout)

@@ -33,7 +33,7 @@ fn output_of(command: &mut Command) -> Result<String> {
 // === impl SshConfig ===
 
 impl SshConfig {
-    fn of(address: &Address) -> Result<Self> {
+    fn load(address: &Address) -> Result<Self> {
         output_of(Command::new("ssh").arg("-G").args(address.arguments())).map(Self)
     }
 
@@ -45,8 +45,9 @@ impl SshConfig {
             .unwrap_or("")
     }
 
-    /// Returns the keys of the host in the files of known hosts, and in `further`, as lines `TYPE KEY`.
-    fn host_keys(&self, further: &str) -> Result<String> {
+    /// Returns the keys of the host in the files of known hosts, and in `extra_file`, as lines
+    /// `TYPE KEY`.
+    fn host_keys(&self, extra_file: &str) -> Result<String> {
         let name = match (
             self.get("hostkeyalias"),
             self.get("hostname"),
@@ -65,7 +66,7 @@ impl SshConfig {
         for file in lists
             .iter()
             .flat_map(|list| list.split(' '))
-            .chain([further])
+            .chain([extra_file])
         {
             // Before OpenSSH 8.4, the paths are not expanded.
             let in_home = file
@@ -76,13 +77,17 @@ impl SshConfig {
                 .args(["-F", &name, "-f"])
                 .arg(in_home.unwrap_or_else(|| file.into()));
 
-            // It fails if the file is missing or lacks the host. Lines with `@` are authorities and revoked keys.
-            let found = String::from_utf8(search.output().context(NOT_INSTALLED)?.stdout)?;
-            let lines = found.lines().filter(|line| !line.starts_with(['#', '@']));
-            keys.extend(
-                lines.map(|line| Vec::from_iter(line.split_whitespace().skip(1).take(2)).join(" ")),
-            );
+            // The exit status is ignored: `ssh-keygen` fails if the file is missing or lacks the
+            // host. Lines that start with `@` are authorities and revoked keys.
+            let matches = String::from_utf8(search.output().context(NOT_INSTALLED)?.stdout)?;
+            let lines = matches.lines().filter(|line| !line.starts_with(['#', '@']));
+            for line in lines {
+                // A line has the form `HOST TYPE KEY [COMMENT]`.
+                let type_and_key: Vec<_> = line.split_whitespace().skip(1).take(2).collect();
+                keys.push(type_and_key.join(" "));
+            }
         }
+
         ensure!(
             !keys.is_empty(),
             "no file of known hosts has a key of {name}; add it, for example with ssh-keyscan"
@@ -96,30 +101,32 @@ impl SshConfig {
 impl Address {
     /// Returns the text of the address, with the user, host name and port that `ssh` uses for it.
     pub fn resolved(&self) -> Result<String> {
-        let config = SshConfig::of(self)?;
+        let config = SshConfig::load(self)?;
         let [user, host, port] = ["user", "hostname", "port"].map(|name| config.get(name));
         let path = if self.path.is_empty() {
             "/"
         } else {
             &self.path
         };
-        Ok(match port {
-            _ if host.contains(':') => format!("//{user}@[{host}]:{port}/{path}"),
-            "22" => format!("{user}@{host}:{path}"),
-            _ => format!("//{user}@{host}:{port}/{path}"),
-        })
+        if host.contains(':') {
+            Ok(format!("//{user}@[{host}]:{port}/{path}"))
+        } else if port == "22" {
+            Ok(format!("{user}@{host}:{path}"))
+        } else {
+            Ok(format!("//{user}@{host}:{port}/{path}"))
+        }
     }
 
-    /// Returns credentials with the host key that the user trusts, and the key in `key_file`. Without that, creates a key
-    /// and lets it use SFTP.
+    /// Returns credentials with the host key that the user trusts, and the private key in
+    /// `key_file`. Without `key_file`, creates a key and authorizes it for SFTP on the server.
     pub fn grant_access(&self, key_file: Option<&Path>, report: fn(&str)) -> Result<Credentials> {
         let directory = tempfile::tempdir()?;
-        let created = directory.path().join("key");
+        let new_key_file = directory.path().join("key");
         if key_file.is_none() {
             let options = ["-q", "-t", "ed25519", "-N", "", "-C", "orlop-backup", "-f"];
-            output_of(Command::new("ssh-keygen").args(options).arg(&created))?;
+            output_of(Command::new("ssh-keygen").args(options).arg(&new_key_file))?;
         }
-        let file = key_file.unwrap_or(&created);
+        let file = key_file.unwrap_or(&new_key_file);
         let public_key = output_of(
             Command::new("ssh-keygen")
                 .args(["-y", "-P", "", "-f"])
@@ -132,14 +139,17 @@ impl Address {
             )
         })?;
 
-        // The login verifies the host key as the user has configured. An accepted key goes to the first file.
-        let config = SshConfig::of(self)?;
+        // The login verifies the host key as the user has configured. An accepted key goes to the
+        // first file.
+        let config = SshConfig::load(self)?;
         let accepted = directory.path().join("known_hosts").display().to_string();
         let mut options = vec![format!(
             "-oUserKnownHostsFile=\"{accepted}\" {}",
             config.get("userknownhostsfile")
         )];
-        options.extend(key_file.map(|file| format!("-i{}", file.display())));
+        if let Some(file) = key_file {
+            options.push(format!("-i{}", file.display()));
+        }
         let sftp = Sftp::start(self, &options)
             .with_context(|| format!("cannot log in to {}", self.destination))?;
         let host_keys = config.host_keys(&accepted)?;
@@ -147,7 +157,8 @@ impl Address {
         if key_file.is_none() {
             sftp.runtime.block_on(sftp.authorize(public_key.trim())).with_context(|| {
                 format!(
-                    "cannot add a key to {AUTHORIZED_KEYS}; install one yourself, and name it with --ssh-key"
+                    "cannot add a key to {AUTHORIZED_KEYS}; install one yourself, and name it with \
+                     --ssh-key"
                 )
             })?;
             report(&format!(
@@ -157,8 +168,9 @@ impl Address {
         }
 
         // A recovery file does not keep white space at the ends of lines.
-        let key =
-            Vec::from_iter(std::fs::read_to_string(file)?.trim().lines().map(str::trim)).join("\n");
+        let key_text = std::fs::read_to_string(file)?;
+        let key_lines: Vec<_> = key_text.trim().lines().map(str::trim).collect();
+        let key = key_lines.join("\n");
         Ok([(KEY.to_owned(), key), (HOST_KEYS.to_owned(), host_keys)].into())
     }
 }
@@ -166,7 +178,8 @@ impl Address {
 // === impl Sftp ===
 
 impl Sftp {
-    /// Appends a key to those that may log in. The file is never rewritten: a failure must not lock the user out.
+    /// Appends a key to `authorized_keys`. The file is never rewritten, because a failure must not
+    /// lock the user out.
     async fn authorize(&self, public_key: &str) -> Result<()> {
         let mode = |mode: u32| FileAttributes {
             permissions: Some(mode),
