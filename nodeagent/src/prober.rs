@@ -1,4 +1,5 @@
-//! Executes probes and lifecycle hooks: commands in the container, and HTTP, gRPC and TCP connections to the pod.
+//! Executes probes and lifecycle hooks: commands in the container, and HTTP, gRPC and TCP
+//! connections to the pod.
 
 mod dialer;
 mod grpc;
@@ -77,7 +78,7 @@ async fn run_probe(
     let Some(spec) = pod::container(pod, container) else {
         return ProbeResult::Unknown("no such container".into());
     };
-    let Some(probe) = kind.of(spec) else {
+    let Some(probe) = kind.spec_in(spec) else {
         let Some(awaited) = AwaitedPorts::of(pod) else {
             return ProbeResult::Success;
         };

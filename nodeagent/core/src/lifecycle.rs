@@ -1,7 +1,37 @@
-//! State machine for the lifecycle of one pod on its node. Input: events. Output: actions to execute.
+//! State machine for the lifecycle of one pod on its node.
 //!
-//! It is level-triggered: every event updates the known state, then the machine compares that with the desired state
-//! and requests the missing actions. An action is not requested again while it is in flight.
+//! # Terms
+//!
+//! - A *sandbox* holds the namespaces, the cgroup and the IP addresses that the containers of a pod
+//!   share. It is *lost* when the runtime no longer reports it as ready, as after a reboot.
+//! - An *instance* is one run of a container. Each restart creates a new instance.
+//! - A *relist* asks the runtime for its sandboxes and containers. That is how exits are detected.
+//!
+//! # Flow
+//!
+//! The machine is level-triggered. Each [`PodEvent`] updates the known state. The machine then
+//! compares the known state with the pod's spec, and queues a [`PodAction`] for whatever is
+//! missing. The caller executes the actions, and passes their results back as events.
+//!
+//! ```text
+//! Restoring -> Syncing -> Terminating -> Terminated -> CleaningUp -> Removed
+//! ```
+//!
+//! A pod that is deleted while it runs skips `Terminated`. A pod that is rejected, or that finished
+//! under a previous agent process, goes there directly.
+//!
+//! # Guarantees
+//!
+//! - Nothing is started before the first relist, so a restarted agent adopts running containers.
+//! - An action is not requested again while it is in flight. The exception is a stop, which is
+//!   repeated if its grace period is shortened.
+//! - The pod is deleted from the API only after its containers have stopped, its volumes are
+//!   unmounted, and its final status is reported.
+//!
+//! # Assumptions
+//!
+//! The caller eventually reports the result of each action, in any order, and sends
+//! [`PodEvent::Tick`] at the time that [`PodStateMachine::poll_timeout`] returns.
 
 mod action_errors;
 mod clock_step;
@@ -26,6 +56,7 @@ use std::sync::Arc;
 
 use api_typed::object::Object as _;
 use client_core::clock::StepDetector;
+use client_core::event_correlator::EventType;
 use cri::{ContainerStatus, SandboxId, SandboxStatus};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus, ResourceRequirements};
@@ -34,7 +65,7 @@ pub use self::action_errors::{
     Cause, CreateContainerError, HookError, ImagePullError, MountVolumesError, ReleaseVolumesError,
     RunSandboxError, StatusPatchError,
 };
-use self::container::ManagedContainer;
+use self::container::{ContainerType, ManagedContainer};
 pub use self::interface::{
     LifecycleHook, NodeSettings, NodeStopReason, PodAction, PodEvent, PodEventInfo, PodWorkerState,
     RuntimePodStatus,
@@ -60,7 +91,7 @@ enum FailureKind {
     Rejected,
     /// The pod has exceeded one of its own limits.
     LimitExceeded,
-    /// The node has ended the pod for a reason of its own.
+    /// The node ended the pod because of node pressure or a shutdown of the host.
     Disruption,
 }
 
@@ -72,9 +103,11 @@ struct TerminalPhase {
     message: Option<String>,
 }
 
+/// Sandbox of the pod, with the progress of stopping and removing it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Sandbox {
     status: SandboxStatus,
+    /// Time at which the sandbox became known. A listing that began earlier may not contain it.
     since: Timestamp,
     stopped: RetryState,
     removed: RetryState,
@@ -91,10 +124,14 @@ pub struct PodStateMachine {
     /// Whether the pod comes from the disk cache, and the API has not confirmed it yet.
     is_unconfirmed: bool,
     failure: Option<PodFailure>,
-    /// First terminal phase in the API. It is remembered, because a patch that was in flight can overwrite it.
+    /// First terminal phase in the API. It is remembered, because a patch that was in flight can
+    /// overwrite it.
     terminal_phase: Option<Box<TerminalPhase>>,
-    /// Whether the pod had finished before this agent process saw it. Its status then stays as it is.
+    /// Whether the pod had finished before this agent process saw it. Its status then stays as it
+    /// is.
     had_finished: bool,
+
+    /// Progress of [`PodAction::MountVolumes`].
     volumes: RetryState,
     /// Whether the volumes were set up once. Later updates do not delay containers.
     has_volumes: bool,
@@ -102,21 +139,31 @@ pub struct PodStateMachine {
     volumes_outdated: bool,
     /// Last error of setting up the volumes or the sandbox.
     set_up_error: Option<Box<str>>,
+    /// Progress of [`PodAction::ReleaseVolumes`].
     release: RetryState,
+    /// Progress of [`PodAction::UnmountVolumes`].
     unmount: RetryState,
+
+    /// Progress of [`PodAction::RunSandbox`].
     run_sandbox: RetryState,
     /// Sandboxes, oldest first. The last one is the current one if it is ready.
     sandboxes: Vec<Sandbox>,
     /// Replaced sandboxes. They are stopped, but stay for the logs of their containers.
     replaced_sandboxes: Vec<Sandbox>,
+    /// Attempt number of the next sandbox.
     next_sandbox: u32,
+
+    /// Init containers and sidecars, then regular containers, then ephemeral containers.
     containers: Vec<ManagedContainer>,
     /// Requests and limits of the whole pod according to its spec.
     desired_total: Arc<ResourceRequirements>,
-    /// Requests and limits of the whole pod that are in effect. They change when a resize is complete.
+    /// Requests and limits of the whole pod that are in effect. They change when a resize is
+    /// complete.
     actuated_total: Arc<ResourceRequirements>,
     /// Whether all containers are being stopped because of a restart rule.
     restarting_all: bool,
+
+    /// Value of `status.startTime`.
     started_at: Timestamp,
     /// Start of `activeDeadlineSeconds`: `started_at`, moved by the steps of the clock since then.
     active_since: Timestamp,
@@ -129,18 +176,23 @@ pub struct PodStateMachine {
     stop_grace: Option<i64>,
     /// Time at which an eviction, or a node that stops, kills the containers.
     kill_deadline: Option<Timestamp>,
-    /// Whether the pod is stopped only until its cluster starts again. Its status then stays as it is.
+    /// Whether the pod is stopped only until its cluster starts again. Its status then stays as it
+    /// is.
     suspended: bool,
+
     /// Status that the API has accepted, with its revision, until the watch delivers it.
     acknowledged: Option<(u64, Box<PodStatus>)>,
     /// Status of the patch that is in flight.
     sent: Option<Box<PodStatus>>,
+    /// Progress of [`PodAction::PatchStatus`].
     patch: RetryState,
+    /// Progress of [`PodAction::DeletePod`].
     delete: RetryState,
     /// Whether the API has the current status.
     reported: bool,
     /// Time at which a container was last stopped because its image has changed.
     image_changed_at: Option<Timestamp>,
+
     actions: VecDeque<PodAction>,
     /// Time of the next [`PodEvent::Tick`].
     wake: Option<Timestamp>,
@@ -149,15 +201,15 @@ pub struct PodStateMachine {
 // === impl TerminalPhase ===
 
 impl TerminalPhase {
-    fn of(pod: &Pod) -> Option<Box<Self>> {
+    /// Returns `None` if the pod has neither succeeded nor failed.
+    fn from_pod(pod: &Pod) -> Option<Box<Self>> {
+        if !pod::is_terminal(pod) {
+            return None;
+        }
+
         let status = pod::status(pod);
-        let phase = status
-            .phase
-            .as_ref()
-            .filter(|_| pod::is_terminal(pod))?
-            .clone();
         Some(Box::new(Self {
-            phase,
+            phase: status.phase.clone()?,
             reason: status.reason.clone(),
             message: status.message.clone(),
         }))
@@ -175,14 +227,15 @@ impl PodStateMachine {
             .map_or(now, |time| time.0);
         let containers = container::managed_containers(&pod);
         let desired_total = Arc::new(qos::pod_requirements(&pod));
+        let actuated_total = match &pod::status(&pod).resources {
+            Some(reported) => Arc::new(reported.clone()),
+            None => desired_total.clone(),
+        };
 
         Self {
-            terminal_phase: TerminalPhase::of(&pod),
+            terminal_phase: TerminalPhase::from_pod(&pod),
             had_finished: pod::is_terminal(&pod),
-            actuated_total: pod::status(&pod)
-                .resources
-                .clone()
-                .map_or_else(|| desired_total.clone(), Arc::new),
+            actuated_total,
             desired_total,
             pod,
             settings,
@@ -206,7 +259,8 @@ impl PodStateMachine {
         )
     }
 
-    /// Returns whether the first attempt to release the pod's volumes and devices has not ended yet.
+    /// Returns whether the first attempt to release the pod's volumes and devices has not ended
+    /// yet.
     pub fn awaits_volume_release(&self) -> bool {
         self.needs_release() && !self.release.has_completed()
     }
@@ -214,7 +268,7 @@ impl PodStateMachine {
     /// Returns whether the API knows the pod's status, or need not know it.
     pub fn is_reported(&self) -> bool {
         self.reported
-            || self.suspended && !self.is_deleted()
+            || (self.suspended && !self.is_deleted())
             || self.removed_from_api
             || self.is_unconfirmed
     }
@@ -224,7 +278,8 @@ impl PodStateMachine {
         &self.pod
     }
 
-    /// Returns the current and the previous instance of a container.
+    /// Returns the current and the previous instance of a container, or `None` if the pod has no
+    /// container with this name.
     pub fn container_instances(
         &self,
         container: &str,
@@ -234,8 +289,8 @@ impl PodStateMachine {
             .iter()
             .find(|managed| *managed.name == *container)?;
         Some((
-            managed.current.as_ref().map(|it| &it.status),
-            managed.previous.as_ref().map(|it| &it.status),
+            managed.current.as_ref().map(|instance| &instance.status),
+            managed.previous.as_ref().map(|instance| &instance.status),
         ))
     }
 
@@ -243,8 +298,8 @@ impl PodStateMachine {
     pub fn all_instances(&self) -> impl Iterator<Item = &ContainerStatus> {
         self.containers
             .iter()
-            .flat_map(|it| it.previous.iter().chain(&it.current))
-            .map(|it| &it.status)
+            .flat_map(|managed| managed.previous.iter().chain(&managed.current))
+            .map(|instance| &instance.status)
     }
 
     /// Processes an event and sends the resulting status change.
@@ -260,7 +315,8 @@ impl PodStateMachine {
         self.reconcile(now);
     }
 
-    /// Sends the changed status to the API. Must follow the last [`apply_event`](Self::apply_event).
+    /// Sends the changed status to the API. Must follow the last
+    /// [`apply_event`](Self::apply_event).
     pub fn flush_status(&mut self, now: Timestamp) {
         self.sync_status(now);
         if self.state == PodWorkerState::CleaningUp {
@@ -331,7 +387,11 @@ impl PodStateMachine {
                     sandbox.removed.complete(outcome.is_ok(), now);
                 }
             }
-            PodEvent::EndpointsDrained => self.drain_until = self.drain_until.map(|_| now),
+            PodEvent::EndpointsDrained => {
+                if self.drain_until.is_some() {
+                    self.drain_until = Some(now);
+                }
+            }
             PodEvent::StatusPatched(outcome) => self.status_patched(outcome, now),
             PodEvent::Deleted(outcome) => self.delete.complete(outcome.is_ok(), now),
             PodEvent::NodeStopping { reason, grace } => self.node_stopping(reason, grace, now),
@@ -361,14 +421,12 @@ impl PodStateMachine {
         }
 
         // Ephemeral containers are only ever appended.
-        let known = self
-            .containers
-            .iter()
-            .filter(|managed| managed.role == container::ContainerType::Ephemeral);
+        let known_count = self.containers_with_role(ContainerType::Ephemeral).count();
         self.containers
-            .extend(container::ephemeral(&pod, known.count()));
+            .extend(container::ephemeral_containers(&pod, known_count));
 
-        // The downward API has labels, annotations and resources. The generation counts changes of the latter.
+        // Volumes of the downward API show labels, annotations and resources. A change of the
+        // resources increments the generation.
         let old = &self.pod.metadata;
         let new = &pod.metadata;
         let has_changed = old.labels != new.labels
@@ -378,23 +436,26 @@ impl PodStateMachine {
 
         // Another image or other resources may end the crashes, so they are tried at once.
         for managed in &mut self.containers {
-            let [old, new] =
-                [&self.pod, &pod].map(|pod| managed.spec(pod).map(|it| (&it.image, &it.resources)));
+            let old = managed
+                .spec(&self.pod)
+                .map(|spec| (&spec.image, &spec.resources));
+            let new = managed
+                .spec(&pod)
+                .map(|spec| (&spec.image, &spec.resources));
             if old != new {
                 managed.crash_backoff = CrashLoopBackoff::default();
             }
         }
 
         self.desired_total = Arc::new(qos::pod_requirements(&pod));
-        self.terminal_phase = self
-            .terminal_phase
-            .take()
-            .or_else(|| TerminalPhase::of(&pod));
+        if self.terminal_phase.is_none() {
+            self.terminal_phase = TerminalPhase::from_pod(&pod);
+        }
         self.pod = pod;
     }
 
     fn reject(&mut self, AdmitRejection { reason, message }: AdmitRejection) {
-        self.record_event(true, reason.clone(), message.clone(), None);
+        self.record_event(EventType::Warning, reason.clone(), message.clone(), None);
         self.failure = Some(PodFailure {
             reason,
             message,
@@ -408,7 +469,7 @@ impl PodStateMachine {
         if let Err(error) = outcome {
             let message = error.to_string();
             self.set_up_error = Some(message.as_str().into());
-            self.record_event(true, "FailedMount", message, None);
+            self.record_event(EventType::Warning, "FailedMount", message, None);
         }
     }
 
@@ -434,7 +495,7 @@ impl PodStateMachine {
                     ),
                 };
                 self.set_up_error = Some(message.as_str().into());
-                self.record_event(true, reason, message, None);
+                self.record_event(EventType::Warning, reason, message, None);
             }
         }
     }
@@ -449,7 +510,7 @@ impl PodStateMachine {
         }
 
         self.next_sandbox = self.next_sandbox.max(status.attempt.saturating_add(1));
-        // Few pods ever get a second sandbox.
+        // Few pods ever need a second sandbox, so spare capacity would be wasted.
         self.sandboxes.reserve_exact(1);
         self.sandboxes.push(Sandbox {
             status,
@@ -460,6 +521,13 @@ impl PodStateMachine {
         self.sandboxes.sort_by_key(|sandbox| sandbox.status.attempt);
     }
 
+    fn containers_with_role(&self, role: ContainerType) -> impl Iterator<Item = &ManagedContainer> {
+        self.containers
+            .iter()
+            .filter(move |managed| managed.role == role)
+    }
+
+    /// Returns the newest sandbox, unless it is lost or is being stopped.
     fn current_sandbox(&self) -> Option<&Sandbox> {
         self.sandboxes
             .last()
@@ -469,22 +537,25 @@ impl PodStateMachine {
     /// Records an event of the pod, or of the container with this index.
     fn record_event(
         &mut self,
-        warning: bool,
+        event_type: EventType,
         reason: impl Into<Cow<'static, str>>,
         message: String,
         container: Option<usize>,
     ) {
         let reason = reason.into();
-        let field_path =
-            container.map_or_else(String::new, |index| self.containers[index].field_path());
+        let field_path = match container {
+            Some(index) => self.containers[index].field_path(),
+            None => String::new(),
+        };
         self.actions.push_back(PodAction::RecordEvent(PodEventInfo {
-            warning,
+            warning: matches!(event_type, EventType::Warning),
             reason,
             message,
             field_path,
         }));
     }
 
+    /// Requests a [`PodEvent::Tick`] no later than `at`.
     fn wake_at(&mut self, at: Timestamp) {
         self.wake = saturating_time::earliest(self.wake, Some(at));
     }

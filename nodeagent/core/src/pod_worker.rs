@@ -11,25 +11,25 @@ use crate::{PodStateMachine, saturating_time};
 
 /// Host of a pod state machine: a task of the node agent, or a simulator.
 pub trait PodWorker {
-    /// Calls `with` with the state machine. The machine is never borrowed while an action is executed, so the executor
-    /// may access it.
-    fn with_machine<T>(&self, with: impl FnOnce(&mut PodStateMachine) -> T) -> T;
+    /// Calls `access` with the state machine. The machine is never borrowed while an action is
+    /// executed, so the executor may access it.
+    fn with_machine<T>(&self, access: impl FnOnce(&mut PodStateMachine) -> T) -> T;
 
     /// Takes the pending events, in order.
     fn take_events(&self) -> Vec<PodEvent>;
 
-    /// Returns the values of both clocks.
+    /// Reads the wall clock and the monotonic clock.
     fn now(&self) -> ClockReading;
 
     /// Starts an action without blocking. Its result may already be pending when this returns.
     fn start_action(&self, pod: &Arc<Pod>, action: PodAction);
 
-    /// Processes these events and any that arrive while actions are started, then sends one status update for the final
-    /// state instead of one per step.
+    /// Processes these events and any that arrive while actions are started, then sends one status
+    /// update for the final state instead of one per step.
     ///
-    /// Returns the state of the pod, and the time until the machine needs the next [`PodEvent::Tick`].
-    fn sync_pod(&self, events: Vec<PodEvent>) -> (PodWorkerState, Option<Duration>) {
-        let mut events = events;
+    /// Returns the state of the pod, and the time until the machine needs the next
+    /// [`PodEvent::Tick`].
+    fn sync_pod(&self, mut events: Vec<PodEvent>) -> (PodWorkerState, Option<Duration>) {
         while !events.is_empty() {
             let (pod, actions) = self.with_machine(|machine| {
                 for event in events {
@@ -37,13 +37,14 @@ pub trait PodWorker {
                     machine.observe_clock(now);
                     machine.apply_event(event, now.wall);
                 }
-                (machine.pod().clone(), actions(machine))
+                (machine.pod().clone(), take_actions(machine))
             });
-            actions
-                .into_iter()
-                .for_each(|action| self.start_action(&pod, action));
+            for action in actions {
+                self.start_action(&pod, action);
+            }
             events = self.take_events();
         }
+
         let (pod, actions, state, wake) = self.with_machine(|machine| {
             let now = self.now();
             machine.observe_clock(now);
@@ -53,19 +54,19 @@ pub trait PodWorker {
                 .map(|at| saturating_time::saturating_since(now.wall, at));
             (
                 machine.pod().clone(),
-                actions(machine),
+                take_actions(machine),
                 machine.state(),
                 wake,
             )
         });
-        actions
-            .into_iter()
-            .for_each(|action| self.start_action(&pod, action));
+        for action in actions {
+            self.start_action(&pod, action);
+        }
         (state, wake)
     }
 }
 
-fn actions(machine: &mut PodStateMachine) -> Vec<PodAction> {
+fn take_actions(machine: &mut PodStateMachine) -> Vec<PodAction> {
     std::iter::from_fn(|| machine.poll_action()).collect()
 }
 

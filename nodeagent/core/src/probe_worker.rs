@@ -8,10 +8,17 @@ use k8s_openapi::api::core::v1::{Container, Probe};
 
 use crate::{pod, saturating_time};
 
-/// First interval between the additional runs of a probe that has not succeeded yet. It grows by a quarter each time.
+/// First interval between the additional runs of a probe that has not succeeded yet. It grows by a
+/// quarter each time.
 const FIRST_RETRY_INTERVAL: Duration = Duration::from_millis(20);
-/// Number of runs after which a container has started that listens only on other ports than the awaited ones.
+/// Number of runs after which a container counts as started if it listens on some port, but not on
+/// an awaited port.
 const OTHER_PORT_RUNS: u32 = 10;
+
+const DEFAULT_PERIOD_SECONDS: u32 = 10;
+const DEFAULT_TIMEOUT_SECONDS: u32 = 1;
+const DEFAULT_SUCCESS_THRESHOLD: u32 = 1;
+const DEFAULT_FAILURE_THRESHOLD: u32 = 3;
 
 /// Type of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
@@ -39,16 +46,17 @@ pub enum ProbeResult {
 
 /// Probe of one container instance.
 ///
-/// States: waiting (`next_at` in the future), due, in flight, waiting again. `result` changes when as many consecutive
-/// runs as the threshold requires had the same outcome.
+/// States: waiting (`next_at` in the future), due, in flight, waiting again. `result` changes when
+/// as many consecutive runs as the threshold requires had the same outcome.
 ///
-/// Until its first success, a readiness probe also runs between its periods, as Kubernetes allows, so that a container
-/// is ready soon after its program is. So does a startup probe with the highest `failureThreshold`, which only waits.
-/// Failures of these additional runs do not count, so a probe fails no earlier than in Kubernetes.
+/// Until its first success, a readiness probe also runs between its periods, as Kubernetes allows,
+/// so that a container is ready soon after its program is. So does a startup probe with the highest
+/// `failureThreshold`, which only waits. Failures of these additional runs do not count, so a probe
+/// fails no earlier than in Kubernetes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProbeWorker {
     kind: ProbeType,
-    /// Whether it succeeds when it reaches its failure threshold.
+    /// Whether the probe succeeds, instead of failing, when it reaches its failure threshold.
     only_waits: bool,
     delay: Duration,
     period: Duration,
@@ -64,16 +72,26 @@ pub struct ProbeWorker {
     retry_at: Option<Timestamp>,
     /// Interval before the next additional run. `None` if there are no more.
     retry_interval: Option<Duration>,
+    /// Whether the last counted run succeeded.
     last_outcome: Option<bool>,
+    /// Number of consecutive runs with `last_outcome`.
     consecutive: u32,
     result: Option<bool>,
+}
+
+/// Returns the value of a probe's field, or `default` if it is missing or not positive.
+fn positive_or(value: Option<i32>, default: u32) -> u32 {
+    match value {
+        Some(value) if value > 0 => value.unsigned_abs(),
+        _ => default,
+    }
 }
 
 // === impl ProbeResult ===
 
 impl ProbeResult {
-    /// Returns the result of a run during which the node agent itself was stalled for the time `stalled`. A failure does
-    /// not count if that has taken half of the `timeout` or more.
+    /// Returns the result of a run during which the node agent itself was stalled for the time
+    /// `stalled`. A failure does not count if that has taken half of the `timeout` or more.
     #[must_use]
     pub fn unless_stalled(self, stalled: Duration, timeout: Duration) -> Self {
         match self {
@@ -90,28 +108,25 @@ impl ProbeResult {
 impl ProbeWorker {
     /// Creates a probe for a container that was started at `started`.
     pub fn new(kind: ProbeType, probe: &Probe, started: Timestamp) -> Self {
-        let positive = |value: Option<i32>, default: u32| {
-            value
-                .and_then(|value| u32::try_from(value).ok())
-                .filter(|value| *value > 0)
-                .unwrap_or(default)
-        };
+        let period_seconds = positive_or(probe.period_seconds, DEFAULT_PERIOD_SECONDS);
+        let timeout_seconds = positive_or(probe.timeout_seconds, DEFAULT_TIMEOUT_SECONDS);
         let delay = pod::seconds(i64::from(probe.initial_delay_seconds.unwrap_or(0)));
-        let success_threshold = positive(probe.success_threshold, 1);
+        let success_threshold = positive_or(probe.success_threshold, DEFAULT_SUCCESS_THRESHOLD);
         let has_retries = match kind {
             // Several successes are meant to be a period apart.
             ProbeType::Readiness => success_threshold == 1,
             ProbeType::Startup => probe.failure_threshold == Some(i32::MAX),
             ProbeType::Liveness => false,
         };
+
         Self {
             kind,
             only_waits: false,
             delay,
-            period: Duration::from_secs(u64::from(positive(probe.period_seconds, 10))),
-            timeout: Duration::from_secs(u64::from(positive(probe.timeout_seconds, 1))),
+            period: Duration::from_secs(period_seconds.into()),
+            timeout: Duration::from_secs(timeout_seconds.into()),
             success_threshold,
-            failure_threshold: positive(probe.failure_threshold, 3),
+            failure_threshold: positive_or(probe.failure_threshold, DEFAULT_FAILURE_THRESHOLD),
             next_at: saturating_time::saturating_add(started, delay),
             began_at: None,
             is_retry: false,
@@ -123,8 +138,9 @@ impl ProbeWorker {
         }
     }
 
-    /// Creates the startup probe for [`AwaitedPorts`](api_typed::awaited_ports::AwaitedPorts), which succeeds after
-    /// `seconds` at the latest. [`ProbeResult::Warning`] stands for another port.
+    /// Creates the startup probe for [`AwaitedPorts`](api_typed::awaited_ports::AwaitedPorts),
+    /// which succeeds after `seconds` at the latest. For this probe, [`ProbeResult::Warning`] means
+    /// that the container listens only on other ports.
     pub fn awaiting_ports(seconds: i32, started: Timestamp) -> Self {
         let probe = Probe {
             period_seconds: Some(1),
@@ -137,7 +153,7 @@ impl ProbeWorker {
         }
     }
 
-    /// Whether it is such a probe, whose failures are not worth an event.
+    /// Returns whether the probe comes from [`Self::awaiting_ports`]. Its failures cause no event.
     pub fn only_waits(&self) -> bool {
         self.only_waits
     }
@@ -154,10 +170,10 @@ impl ProbeWorker {
 
     /// Returns the time of the next run, or `None` during a run.
     pub fn next_at(&self) -> Option<Timestamp> {
-        self.began_at.is_none().then(|| {
-            self.retry_at
-                .map_or(self.next_at, |at| at.min(self.next_at))
-        })
+        if self.began_at.is_some() {
+            return None;
+        }
+        saturating_time::earliest(self.retry_at, Some(self.next_at))
     }
 
     /// Whether the run in flight is an additional one, whose failure is not worth an event.
@@ -168,10 +184,12 @@ impl ProbeWorker {
     /// Keeps the time until the next run after a step of the clock.
     pub fn shift(&mut self, step: ClockStep) {
         step.shift(&mut self.next_at);
-        self.retry_at
-            .iter_mut()
-            .chain(&mut self.began_at)
-            .for_each(|time| step.shift(time));
+        if let Some(retry_at) = &mut self.retry_at {
+            step.shift(retry_at);
+        }
+        if let Some(began_at) = &mut self.began_at {
+            step.shift(began_at);
+        }
     }
 
     /// Starts a run if one is due. Returns whether it did.
@@ -179,6 +197,7 @@ impl ProbeWorker {
         if self.began_at.is_some() {
             return false;
         }
+
         // If the clock was set back, wait no longer than one period or the initial delay.
         self.next_at = self.next_at.min(saturating_time::saturating_add(
             now,
@@ -187,7 +206,10 @@ impl ProbeWorker {
         if self.next_at().is_some_and(|at| at > now) {
             return false;
         }
-        (self.began_at, self.retry_at, self.is_retry) = (Some(now), None, self.next_at > now);
+
+        self.began_at = Some(now);
+        self.retry_at = None;
+        self.is_retry = self.next_at > now;
         if !self.is_retry {
             self.next_at = saturating_time::saturating_add(now, self.period);
         }
@@ -204,16 +226,23 @@ impl ProbeWorker {
             ProbeResult::Success | ProbeResult::Warning(_) => true,
             ProbeResult::Failure(_) | ProbeResult::Unknown(_) => false,
         };
-        self.retry_interval = self
-            .retry_interval
-            .filter(|interval| !success && *interval < self.period);
+
+        // Additional runs end with the first success, or when their interval reaches the period.
+        if success
+            || self
+                .retry_interval
+                .is_some_and(|interval| interval >= self.period)
+        {
+            self.retry_interval = None;
+        }
         if let Some(interval) = self.retry_interval {
             // An expensive probe runs at most half of the time.
             let duration = Duration::try_from(now.duration_since(began_at)).unwrap_or_default();
             self.retry_at = Some(saturating_time::saturating_add(now, interval.max(duration)));
             self.retry_interval = Some(interval.max(duration) * 5 / 4);
         }
-        if matches!(outcome, ProbeResult::Unknown(_)) || self.is_retry && !success {
+
+        if matches!(outcome, ProbeResult::Unknown(_)) || (self.is_retry && !success) {
             return None;
         }
         if self.last_outcome == Some(success) {
@@ -222,6 +251,7 @@ impl ProbeWorker {
             self.last_outcome = Some(success);
             self.consecutive = 1;
         }
+
         let threshold = if success {
             self.success_threshold
         } else {
@@ -234,7 +264,8 @@ impl ProbeWorker {
         self.result
     }
 
-    /// Restores the state of a container that a previous agent process probed: it has started, and was ready or not.
+    /// Restores the state of a container that a previous agent process probed: it has started, and
+    /// was ready or not.
     pub fn restore(&mut self, ready: bool, now: Timestamp) {
         match self.kind {
             ProbeType::Startup => self.result = Some(true),
@@ -255,8 +286,8 @@ impl ProbeWorker {
 // === impl ProbeType ===
 
 impl ProbeType {
-    /// Returns the probe of this type that a container has.
-    pub fn of(self, container: &Container) -> Option<&Probe> {
+    /// Returns the container's probe of this type.
+    pub fn spec_in(self, container: &Container) -> Option<&Probe> {
         match self {
             Self::Startup => container.startup_probe.as_ref(),
             Self::Liveness => container.liveness_probe.as_ref(),
@@ -282,8 +313,8 @@ mod tests {
         ProbeWorker::new(kind, &probe, at(0))
     }
 
-    /// Runs the probe whenever it is due. `+` is a success, `-` a failure, `?` unknown. `expected` has times and new
-    /// results.
+    /// Runs the probe whenever it is due. `+` is a success, `-` a failure, `?` unknown. `expected`
+    /// has times and new results.
     fn check(probe: Probe, results: &str, expected: &str) {
         let mut probe_worker = probe_worker(ProbeType::Liveness, probe);
         let mut changes = String::new();

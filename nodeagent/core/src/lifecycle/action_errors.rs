@@ -7,7 +7,8 @@ use cri::RuntimeError;
 
 use crate::network_files::HostnameTooLong;
 
-/// Error of the disk, the network or a driver, whose type belongs to the crate that executes the actions.
+/// Error of the disk, the network or a driver, whose type belongs to the crate that executes the
+/// actions.
 pub type Cause = Arc<dyn Error + Send + Sync>;
 
 /// First volume of a pod that could not be set up.
@@ -42,7 +43,8 @@ pub enum ReleaseVolumesError {
 /// Reason why a pod has no sandbox.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum RunSandboxError {
-    /// The node does not implement a field of the pod that protects something. Contains the message for the user.
+    /// The node does not implement a field of the pod that protects something. Contains the message
+    /// for the user.
     #[error("{0}")]
     RefusedField(String),
     /// A ResourceClaim cannot be prepared.
@@ -54,10 +56,11 @@ pub enum RunSandboxError {
     /// No RuntimeClass has this name.
     #[error("RuntimeClass {0:?} not found")]
     RuntimeClassNotFound(String),
-    /// The node does not have this handler of a RuntimeClass.
+    /// The pod's RuntimeClass names this handler, which the node does not support.
     #[error("no runtime for {0:?} is configured")]
     UnknownHandler(String),
-    /// The pod was terminated while it waited for the pod network. Contains why the network was not ready.
+    /// The pod was terminated while it waited for the pod network. Contains why the network was not
+    /// ready.
     #[error("{0}")]
     NetworkNotReady(String),
     /// The pod's interfaces on the LAN are invalid, or their definitions cannot be read.
@@ -66,7 +69,7 @@ pub enum RunSandboxError {
     /// The kernel would not accept the host name.
     #[error(transparent)]
     Hostname(#[from] HostnameTooLong),
-    /// The pod's user namespace has no range of ids.
+    /// No range of host IDs can be assigned to the pod's user namespace.
     #[error("cannot assign user ids to the pod: {0}")]
     UserIds(Cause),
     /// The runtime failed.
@@ -77,7 +80,7 @@ pub enum RunSandboxError {
 /// Reason why a lifecycle hook failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum HookError {
-    /// The command exited with another code than 0.
+    /// The command exited with a non-zero code.
     #[error("command exited with {code}: {stderr}")]
     Exited {
         /// Exit code.
@@ -104,7 +107,7 @@ pub enum HookError {
 pub enum ImagePullError {
     /// The image name is invalid.
     InvalidName(String),
-    /// `imagePullPolicy: Never` and the node does not have it.
+    /// The image is not on the node, and `imagePullPolicy` is `Never`.
     NeverPull,
     /// The pull failed.
     Pull(String),

@@ -19,6 +19,9 @@ pub(super) const NOT_LOCATED: (&str, &str) = (
     "The container could not be located when the pod was terminated",
 );
 
+/// Exit code of a process that SIGKILL ended: 128 plus the number of the signal.
+const SIGKILL_EXIT_CODE: i32 = 137;
+
 /// Type of a container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum ContainerType {
@@ -60,7 +63,7 @@ pub(super) enum StopPhase {
     Hook,
     /// There is no hook, or it has finished; the stop signal can be sent.
     Ready,
-    /// The runtime is stopping it, and kills it at this time.
+    /// The runtime is stopping the instance, and kills it at this time.
     Signalled(Timestamp),
     /// Stopping failed and is retried at this time.
     RetryAt(Timestamp),
@@ -76,7 +79,7 @@ pub(super) enum ImagePull {
     Failed {
         reason: &'static str,
         message: String,
-        /// Name of the image: that of the container, or of one of its volumes.
+        /// Name of the image that failed. It can belong to the container or to one of its volumes.
         image: Box<str>,
         /// Until then `ErrImagePull` is shown, afterwards `ImagePullBackOff`.
         shown_until: Timestamp,
@@ -100,8 +103,10 @@ pub(super) struct ManagedContainer {
     pub(super) stop_phase: StopPhase,
     /// Whether the current instance is being stopped in order to restart it.
     pub(super) restarting: bool,
+    /// End of the grace period of an instance that is `restarting`.
     pub(super) restart_deadline: Option<Timestamp>,
-    /// Whether the current instance does not count any more, because all containers of the pod are restarted.
+    /// Whether the current instance does not count any more, because all containers of the pod are
+    /// restarted.
     pub(super) superseded: bool,
     /// Whether a resize replaces the current instance, regardless of restart policy and backoff.
     pub(super) restarts_for_resize: bool,
@@ -115,7 +120,8 @@ pub(super) struct ManagedContainer {
     /// Reason and message of the last failed create or start.
     pub(super) start_error: Option<(&'static str, String)>,
     pub(super) crash_backoff: CrashLoopBackoff,
-    /// Exit time of the current instance, moved by the steps of the clock since then. `None` without such a step.
+    /// Exit time of the current instance, moved by the steps of the clock since then. `None`
+    /// without such a step.
     pub(super) shifted_exit: Option<Timestamp>,
     /// Whether the event for the current backoff was recorded.
     pub(super) backoff_event_sent: bool,
@@ -130,37 +136,39 @@ pub(super) struct ManagedContainer {
 
 /// Returns the state of all containers of a pod.
 pub(super) fn managed_containers(pod: &Pod) -> Vec<ManagedContainer> {
-    let init = pod::init_containers(pod)
-        .iter()
-        .enumerate()
-        .map(|(index, container)| {
-            let role = if pod::is_sidecar(container) {
-                ContainerType::Sidecar
-            } else {
-                ContainerType::Init
-            };
-            ManagedContainer::new(container, role, index)
-        });
-    let containers = pod::spec(pod)
-        .containers
-        .iter()
-        .enumerate()
-        .map(|(index, it)| ManagedContainer::new(it, ContainerType::App, index));
-    init.chain(containers).chain(ephemeral(pod, 0)).collect()
+    let init_containers = pod::init_containers(pod);
+    let app_containers = &pod::spec(pod).containers;
+    let mut containers = Vec::with_capacity(init_containers.len() + app_containers.len());
+
+    for (index, spec) in init_containers.iter().enumerate() {
+        let role = if pod::is_sidecar(spec) {
+            ContainerType::Sidecar
+        } else {
+            ContainerType::Init
+        };
+        containers.push(ManagedContainer::new(spec, role, index));
+    }
+    for (index, spec) in app_containers.iter().enumerate() {
+        containers.push(ManagedContainer::new(spec, ContainerType::App, index));
+    }
+    containers.extend(ephemeral_containers(pod, 0));
+    containers
 }
 
-/// Returns the state of the ephemeral containers from index `from` on. Such containers can be added, but never removed.
-pub(super) fn ephemeral(pod: &Pod, from: usize) -> impl Iterator<Item = ManagedContainer> {
+/// Returns the initial state of the pod's ephemeral containers, except for the first `known_count`.
+pub(super) fn ephemeral_containers(
+    pod: &Pod,
+    known_count: usize,
+) -> impl Iterator<Item = ManagedContainer> {
     pod::ephemeral_containers(pod)
         .iter()
         .enumerate()
-        .skip(from)
-        .map(|(index, it)| {
-            let spec = Box::new(pod::as_container(it));
-            ManagedContainer {
-                ephemeral_spec: Some(spec.clone()),
-                ..ManagedContainer::new(&spec, ContainerType::Ephemeral, index)
-            }
+        .skip(known_count)
+        .map(|(index, container)| {
+            let spec = pod::as_container(container);
+            let mut managed = ManagedContainer::new(&spec, ContainerType::Ephemeral, index);
+            managed.ephemeral_spec = Some(Box::new(spec));
+            managed
         })
 }
 
@@ -176,7 +184,8 @@ impl ManagedContainer {
         }
     }
 
-    /// Sets the image name from the spec. Results for another image are discarded, including that of a pull in flight.
+    /// Discards the result of the last pull if it was for another image than `image`. A pull in
+    /// flight is marked as outdated, so that its result is discarded when it arrives.
     pub(super) fn set_image(&mut self, image: &str) {
         if *self.pull_image == *image {
             return;
@@ -209,7 +218,7 @@ impl ManagedContainer {
         matches!(self.role, ContainerType::App | ContainerType::Sidecar)
     }
 
-    /// Returns its field path for events.
+    /// Returns the path by which events refer to the container, such as `spec.containers{web}`.
     pub(super) fn field_path(&self) -> String {
         match self.role {
             ContainerType::App => format!("spec.containers{{{}}}", self.name),
@@ -222,7 +231,7 @@ impl ManagedContainer {
 
     /// Returns the id of the current instance.
     pub(super) fn id(&self) -> Option<&ContainerId> {
-        self.current.as_ref().map(|it| &it.status.id)
+        self.current.as_ref().map(|instance| &instance.status.id)
     }
 
     /// Returns whether the main process is running, according to the known state.
@@ -240,10 +249,11 @@ impl ManagedContainer {
 
     /// Returns the state of the current instance.
     pub(super) fn state(&self) -> Option<&ContainerState> {
-        self.current.as_ref().map(|it| &it.status.state)
+        self.current.as_ref().map(|instance| &instance.status.state)
     }
 
-    /// Returns exit code and exit time of the current instance, if it has exited. The time is for timers.
+    /// Returns the exit code and the exit time of the current instance, if it has exited. The time
+    /// follows steps of the clock, so it is meant for timers and not for the status.
     pub(super) fn exited(&self) -> Option<(i32, Timestamp)> {
         match self.state()? {
             ContainerState::Exited {
@@ -255,18 +265,39 @@ impl ManagedContainer {
         }
     }
 
-    /// Returns whether it has an instance in this sandbox that is not superseded.
+    /// Returns whether the current instance exited with code 0.
+    pub(super) fn has_succeeded(&self) -> bool {
+        self.exited().is_some_and(|(code, _)| code == 0)
+    }
+
+    /// Returns whether the current instance exited with a non-zero code.
+    pub(super) fn has_failed(&self) -> bool {
+        self.exited().is_some_and(|(code, _)| code != 0)
+    }
+
+    /// Returns whether the container has exited and will not be restarted.
+    pub(super) fn has_finished(&self, pod: &Pod) -> bool {
+        self.exited()
+            .is_some_and(|(code, _)| !self.restarts(pod, code))
+    }
+
+    /// Returns whether any instance of the container got beyond being created.
+    pub(super) fn has_ever_started(&self) -> bool {
+        self.is_running() || self.exited().is_some() || self.previous.is_some()
+    }
+
+    /// Returns whether the current instance belongs to this sandbox and is not superseded.
     pub(super) fn ran_in(&self, sandbox: &SandboxId) -> bool {
         !self.superseded
             && self
                 .current
                 .as_ref()
-                .is_some_and(|it| it.status.sandbox == *sandbox)
+                .is_some_and(|instance| instance.status.sandbox == *sandbox)
     }
 
-    /// Returns whether it exited with code 0 in this sandbox.
+    /// Returns whether the container exited with code 0 in this sandbox.
     pub(super) fn completed_in(&self, sandbox: &SandboxId) -> bool {
-        self.ran_in(sandbox) && self.exited().is_some_and(|(code, _)| code == 0)
+        self.ran_in(sandbox) && self.has_succeeded()
     }
 
     /// Returns whether the container is restarted after exiting with this code.
@@ -274,13 +305,15 @@ impl ManagedContainer {
         let spec = self.spec(pod);
         if self.superseded
             || self.restarts_for_resize
-            || spec.is_some_and(|it| pod::restart_rule_action(it, exit_code).is_some())
+            || spec.is_some_and(|spec| pod::restart_rule_action(spec, exit_code).is_some())
         {
             return true;
         }
-        let policy = spec.map_or(RestartPolicy::Always, |it| {
-            pod::container_restart_policy(pod, it)
-        });
+
+        let policy = match spec {
+            Some(spec) => pod::container_restart_policy(pod, spec),
+            None => RestartPolicy::Always,
+        };
         match (self.role, policy) {
             (ContainerType::Sidecar, _) | (ContainerType::App, RestartPolicy::Always) => true,
             (ContainerType::Ephemeral, _) | (_, RestartPolicy::Never) => false,
@@ -288,22 +321,25 @@ impl ManagedContainer {
         }
     }
 
-    /// Makes `instance` the current one and the current one the previous. Returns the previous one that was dropped.
+    /// Makes `instance` the current instance. Only two instances are tracked, so this returns the
+    /// oldest instance if it must now be removed from the runtime.
     pub(super) fn set_current_instance(&mut self, instance: Instance) -> Option<Instance> {
         self.next_attempt = self
             .next_attempt
             .max(instance.status.attempt.saturating_add(1));
-        let dropped = self
-            .current
-            .replace(instance)
-            .and_then(|old| self.previous.replace(old));
+        let dropped = match self.current.replace(instance) {
+            Some(replaced) => self.previous.replace(replaced),
+            None => None,
+        };
+
         self.reset_phases();
         self.superseded = false;
         self.restarts_for_resize = false;
         self.user = None;
         self.shifted_exit = None;
         self.backoff_event_sent = false;
-        dropped.filter(|it| !it.status.id.0.is_empty())
+
+        dropped.filter(|instance| !instance.status.id.0.is_empty())
     }
 
     /// Starts the probes of the current instance, which is running since `started`.
@@ -311,36 +347,47 @@ impl ManagedContainer {
         let Some(container) = self.spec(pod) else {
             return;
         };
+
+        let mut probe_workers = Vec::new();
+        if matches!(self.role, ContainerType::App | ContainerType::Sidecar) {
+            for kind in [
+                ProbeType::Startup,
+                ProbeType::Liveness,
+                ProbeType::Readiness,
+            ] {
+                if let Some(probe) = kind.spec_in(container) {
+                    probe_workers.push(ProbeWorker::new(kind, probe, started));
+                }
+            }
+        }
+
+        // Waiting for ports stands in for the startup probe of the pod's first container.
         let is_first = self.role == ContainerType::App && self.index == 0;
-        let awaited =
-            AwaitedPorts::of(pod).filter(|_| is_first && container.startup_probe.is_none());
-        let probe_workers: Vec<ProbeWorker> = [
-            ProbeType::Startup,
-            ProbeType::Liveness,
-            ProbeType::Readiness,
-        ]
-        .into_iter()
-        .filter(|_| !matches!(self.role, ContainerType::Init | ContainerType::Ephemeral))
-        .filter_map(|kind| Some(ProbeWorker::new(kind, kind.of(container)?, started)))
-        .chain(awaited.map(|it| ProbeWorker::awaiting_ports(it.seconds, started)))
-        .collect();
+        if is_first
+            && container.startup_probe.is_none()
+            && let Some(awaited) = AwaitedPorts::of(pod)
+        {
+            probe_workers.push(ProbeWorker::awaiting_ports(awaited.seconds, started));
+        }
+
         self.probe_workers = probe_workers;
         self.update_readiness();
     }
 
     /// Updates `started` and `ready` from container state and probes.
     pub(super) fn update_readiness(&mut self) {
-        let result = |kind: ProbeType| {
-            self.probe_workers
-                .iter()
-                .find(|worker| worker.kind() == kind)
-                .map(|worker| worker.result())
-        };
         let is_up = self.is_running() && !self.superseded && self.start_phase == StartPhase::None;
-        let startup = result(ProbeType::Startup).is_none_or(|result| result == Some(true));
-        let readiness = result(ProbeType::Readiness).is_none_or(|result| result == Some(true));
-        self.started = is_up && startup;
-        self.ready = self.started && readiness;
+        self.started = is_up && self.passes_probe(ProbeType::Startup);
+        self.ready = self.started && self.passes_probe(ProbeType::Readiness);
+    }
+
+    /// Returns whether the probe of this type succeeds. A container without such a probe passes.
+    pub(super) fn passes_probe(&self, kind: ProbeType) -> bool {
+        let worker = self
+            .probe_workers
+            .iter()
+            .find(|worker| worker.kind() == kind);
+        worker.is_none_or(|worker| worker.result() == Some(true))
     }
 
     /// Resets all progress after the current instance has exited, or was replaced.
@@ -353,23 +400,23 @@ impl ManagedContainer {
         self.ready = false;
     }
 
-    /// Restores an instance that the runtime does not know any more from the pod's status in the API.
+    /// Restores an instance that the runtime does not know any more from the pod's status in the
+    /// API.
     pub(super) fn restore_from_status(&mut self, status: &ApiStatus, now: Timestamp) {
         let state = status.state.as_ref();
-        let terminated = state.and_then(|it| it.terminated.as_ref());
-        let running = state.and_then(|it| it.running.as_ref());
+        let terminated = state.and_then(|state| state.terminated.as_ref());
+        let running = state.and_then(|state| state.running.as_ref());
         let last_terminated = status
             .last_state
             .as_ref()
-            .and_then(|it| it.terminated.as_ref());
+            .and_then(|state| state.terminated.as_ref());
         let Some(id) = status.container_id.as_deref().filter(|id| !id.is_empty()) else {
             return;
         };
-        let exited = match (
-            terminated.or(last_terminated.filter(|_| running.is_none())),
-            running,
-        ) {
-            (Some(terminated), _) => ContainerState::Exited {
+
+        let exited = match (terminated, running, last_terminated) {
+            // A container that waited for its restart has its exit in `lastState`.
+            (Some(terminated), _, _) | (None, None, Some(terminated)) => ContainerState::Exited {
                 started_at: terminated.started_at.as_ref().map(|time| time.0),
                 finished_at: terminated.finished_at.as_ref().map_or(now, |time| time.0),
                 exit_code: terminated.exit_code,
@@ -377,13 +424,15 @@ impl ManagedContainer {
                 reason: terminated.reason.clone().unwrap_or_default(),
                 message: terminated.message.clone().unwrap_or_default(),
             },
-            (None, Some(running)) => killed_state(
+            (None, Some(running), _) => killed_state(
                 running.started_at.as_ref().map(|time| time.0),
                 now,
                 NOT_LOCATED,
             ),
-            (None, None) => return,
+            (None, None, None) => return,
         };
+
+        // The API prefixes the ID with the name of the runtime, as in `orlop://ID`.
         let id = id.split_once("://").map_or(id, |(_, id)| id);
         self.set_current_instance(Instance {
             status: ContainerStatus {
@@ -401,7 +450,8 @@ impl ManagedContainer {
         });
     }
 
-    /// Resets the phases, and marks the current instance as killed with a reason and a message, unless it has exited.
+    /// Resets the phases, and marks the current instance as killed with a reason and a message,
+    /// unless it has exited.
     pub(super) fn mark_killed(&mut self, cause: (&str, &str), now: Timestamp) {
         self.reset_phases();
 
@@ -426,7 +476,7 @@ fn killed_state(
     ContainerState::Exited {
         started_at,
         finished_at: now,
-        exit_code: 137,
+        exit_code: SIGKILL_EXIT_CODE,
         oom_killed: false,
         reason: reason.to_owned(),
         message: message.to_owned(),

@@ -31,8 +31,8 @@ pub struct NodeSettings {
 /// State of a pod on its node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PodWorkerState {
-    /// The runtime has not been listed yet. Until then, nothing is started, because a previous agent may have started
-    /// it already.
+    /// The runtime has not been listed yet. Until then, nothing is started, because a previous
+    /// agent may have started it already.
     #[default]
     Restoring,
     /// The pod should run.
@@ -52,7 +52,8 @@ pub enum PodWorkerState {
 pub enum NodeStopReason {
     /// The host shuts down. The pods fail, so that their controllers replace them on other nodes.
     HostShutdown,
-    /// The local cluster stops with all its nodes. The pods keep their status, and run again when it starts again.
+    /// The local cluster stops with all its nodes. The pods keep their status, and run again when
+    /// it starts again.
     ClusterStop,
 }
 
@@ -65,7 +66,7 @@ pub enum PodEvent {
     PodRemoved,
     /// Result of listing the pod's sandboxes and containers.
     Relisted(RuntimePodStatus),
-    /// The pod uses more of the node than it may. It fails.
+    /// The eviction manager evicted the pod, so the pod is stopped and fails.
     Evicted(Eviction),
     /// The content of the pod's volumes may have changed.
     VolumesOutdated,
@@ -161,9 +162,11 @@ pub enum PodEvent {
         /// Maximum time for the containers to exit, if the pod's own grace period is not shorter.
         grace: Duration,
     },
-    /// An API server is available after an outage. Failed actions are retried at once, and the volumes are updated.
+    /// An API server is available after an outage. Failed actions are retried at once, and the
+    /// volumes are updated.
     ServerReturned,
-    /// The time of [`PodStateMachine::poll_timeout`](super::PodStateMachine::poll_timeout) has come.
+    /// The time of [`PodStateMachine::poll_timeout`](super::PodStateMachine::poll_timeout) has
+    /// come.
     Tick,
 }
 
@@ -187,14 +190,15 @@ pub enum LifecycleHook {
     PreStop,
 }
 
-/// Output of the state machine: an action to execute. The [`PodEvent`] variant that refers to an action reports its
-/// result.
+/// Output of the state machine: an action to execute. The [`PodEvent`] variant that refers to an
+/// action reports its result.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(clippy::large_enum_variant)] // Actions are few and short-lived.
 pub enum PodAction {
     /// Create the pod's directories and mount its volumes, or update their content.
     MountVolumes,
-    /// Give the volumes and the devices of ResourceClaims back to their drivers, so that other pods and nodes can use them.
+    /// Give the volumes and the devices of ResourceClaims back to their drivers, so that other pods
+    /// and nodes can use them.
     ReleaseVolumes,
     /// Unmount the pod's volumes and remove its directories.
     UnmountVolumes,
@@ -266,13 +270,14 @@ pub enum PodAction {
         /// Time limit.
         timeout: Duration,
     },
-    /// Change CPU and memory of a container and its pod to those of the spec, if the node has enough.
+    /// Apply the CPU and memory in the spec to a container and its pod, if the node has room for
+    /// them.
     Resize {
         /// Name of the container.
         container: String,
         /// Container id.
         id: ContainerId,
-        /// Only check that the node has enough, because the container is restarted next.
+        /// Only check that the node has room, because the container is restarted next.
         admit_only: bool,
     },
     /// Wait until no proxy routes to the pod any more.

@@ -2,15 +2,15 @@
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::retry::RetryState;
 use super::status::container_id;
 use super::{PodStateMachine, PodWorkerState};
 use crate::offline::LocalPod;
 use crate::pod;
 
 impl PodStateMachine {
-    /// Marks the pod as one from the disk cache, which may be outdated. Until the first update from the API, no status is
-    /// sent, and running containers are neither replaced nor resized to match the spec.
+    /// Marks the pod as read from the disk cache, which may be outdated. Until the first update
+    /// from the API, no status is sent, and running containers are neither replaced nor resized to
+    /// match the spec.
     #[must_use]
     pub fn unconfirmed(mut self) -> Self {
         self.is_unconfirmed = true;
@@ -22,6 +22,7 @@ impl PodStateMachine {
         if self.state == PodWorkerState::Restoring {
             return Some(LocalPod::Unknown);
         }
+
         let sandbox = self.current_sandbox()?;
         let ips = if pod::host_network(&self.pod) {
             &self.settings.host_ips
@@ -35,19 +36,23 @@ impl PodStateMachine {
             .all(|managed| managed.ready || !managed.affects_readiness());
         Some(LocalPod::Running {
             address,
-            is_ready: is_ready && self.readiness_gates().0,
+            is_ready: is_ready && self.unmet_readiness_gates().is_empty(),
         })
     }
 
-    /// Replaces what was restored from the saved status with the status of `latest`, which comes from the API.
+    /// Replaces what was restored from the saved status with the status of `latest`, which comes
+    /// from the API.
     pub(super) fn confirm(&mut self, latest: &Pod) {
-        if !std::mem::take(&mut self.is_unconfirmed) {
+        if !self.is_unconfirmed {
             return;
         }
+        self.is_unconfirmed = false;
+
         let status = pod::status(latest);
         if let Some(total) = &status.resources {
             self.actuated_total = total.clone().into();
         }
+
         for reported in status
             .container_statuses
             .iter()
@@ -63,21 +68,16 @@ impl PodStateMachine {
         }
     }
 
+    /// Retries at once the actions that may have failed because no API server was available.
     pub(super) fn server_returned(&mut self) {
         self.volumes_outdated = true;
-        let of_pod = [
-            &mut self.volumes,
-            &mut self.run_sandbox,
-            &mut self.patch,
-            &mut self.delete,
-        ];
-        let of_containers = self
-            .containers
-            .iter_mut()
-            .map(|managed| &mut managed.create);
-        of_pod
-            .into_iter()
-            .chain(of_containers)
-            .for_each(RetryState::end_backoff);
+
+        self.volumes.end_backoff();
+        self.run_sandbox.end_backoff();
+        self.patch.end_backoff();
+        self.delete.end_backoff();
+        for managed in &mut self.containers {
+            managed.create.end_backoff();
+        }
     }
 }

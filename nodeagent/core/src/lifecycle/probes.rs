@@ -1,5 +1,6 @@
 //! Starts the probes of a pod's containers, and acts on their results.
 
+use client_core::event_correlator::EventType;
 use jiff::Timestamp;
 
 use super::{PodAction, PodStateMachine, PodWorkerState};
@@ -11,7 +12,7 @@ impl PodStateMachine {
     pub(super) fn probe(&mut self, now: Timestamp) {
         let stopping = self.state == PodWorkerState::Terminating;
         for managed in &mut self.containers {
-            let Some(id) = managed.current.as_ref().map(|it| it.status.id.clone()) else {
+            let Some(id) = managed.id().cloned() else {
                 continue;
             };
             if managed.probe_workers.is_empty()
@@ -23,10 +24,7 @@ impl PodStateMachine {
             }
 
             // Until the startup probe has succeeded, no other probe runs.
-            let starting = managed
-                .probe_workers
-                .iter()
-                .any(|it| it.kind() == ProbeType::Startup && it.result() != Some(true));
+            let starting = !managed.passes_probe(ProbeType::Startup);
             for worker in &mut managed.probe_workers {
                 let kind = worker.kind();
                 let enabled = match kind {
@@ -37,6 +35,7 @@ impl PodStateMachine {
                 if !enabled {
                     continue;
                 }
+
                 if worker.begin(now) {
                     let container = managed.name.to_string();
                     let timeout = worker.timeout();
@@ -52,6 +51,8 @@ impl PodStateMachine {
         }
     }
 
+    /// Records the outcome of a probe run, and stops the container if its liveness or startup probe
+    /// has reached the failure threshold.
     pub(super) fn probe_finished(
         &mut self,
         index: usize,
@@ -68,6 +69,7 @@ impl PodStateMachine {
         else {
             return;
         };
+
         let result = worker.report(outcome, now);
         let is_retry = worker.is_retry();
         let only_waits = worker.only_waits();
@@ -76,11 +78,14 @@ impl PodStateMachine {
         let name = managed.name.clone();
         let needs_restart =
             result == Some(false) && kind != ProbeType::Readiness && !managed.restarting;
-        let probe_spec = managed.spec(&pod).and_then(|spec| kind.of(spec));
-        let grace = probe_spec
-            .and_then(|probe| probe.termination_grace_period_seconds)
-            .map_or_else(|| pod::termination_grace_period(&pod), pod::seconds);
+        let probe_spec = managed.spec(&pod).and_then(|spec| kind.spec_in(spec));
+        let grace = match probe_spec.and_then(|probe| probe.termination_grace_period_seconds) {
+            Some(seconds) => pod::seconds(seconds),
+            None => pod::termination_grace_period(&pod),
+        };
 
+        // Failures are expected while waiting for ports and in additional runs, so they cause no
+        // event.
         let event = match outcome {
             _ if only_waits => None,
             ProbeResult::Success => None,
@@ -91,7 +96,7 @@ impl PodStateMachine {
         };
         if let Some((reason, verb, detail)) = event {
             let message = format!("{} probe {verb}: {detail}", kind.as_str());
-            self.record_event(true, reason, message, Some(index));
+            self.record_event(EventType::Warning, reason, message, Some(index));
         }
 
         if needs_restart && self.state == PodWorkerState::Syncing {

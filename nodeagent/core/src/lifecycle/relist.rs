@@ -1,5 +1,10 @@
-//! Relist, as by the kubelet's PLEG: merges a runtime listing into the known state. Listings may be stale: they can add
-//! containers and advance states, but only remove containers that were known before the listing started.
+//! Merges a listing of the runtime into the known state, like the kubelet's pod lifecycle event
+//! generator (PLEG).
+//!
+//! Actions continue while the runtime is listed, so a listing can be stale. It therefore never
+//! moves a container back to an earlier stage, and a missing sandbox or container counts as lost
+//! only if it was known before the listing began. Only the first listing adds sandboxes and
+//! containers: a previous agent process created them.
 
 use api_typed::pod::container_statuses;
 use cri::{ContainerState, ContainerStatus, SandboxStatus};
@@ -10,9 +15,18 @@ use super::status::container_id;
 use super::{PodStateMachine, PodWorkerState, RuntimePodStatus};
 use crate::pod;
 
+/// Stages of a container instance, in the order in which it passes through them.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    Created,
+    Running,
+    Exited,
+}
+
 impl PodStateMachine {
     pub(super) fn relisted(&mut self, relist: RuntimePodStatus, now: Timestamp) {
-        // If the clock was set back during the listing, it is unknown what the listing should contain.
+        // If the clock was set back during the listing, it is unknown what the listing should
+        // contain.
         let began = if relist.began <= now {
             relist.began
         } else {
@@ -20,6 +34,7 @@ impl PodStateMachine {
         };
         self.merge_sandboxes(relist.sandboxes, began, now);
         self.merge_containers(relist.containers, began, now);
+
         if self.state == PodWorkerState::Restoring {
             self.restore(now);
             self.restore_restart_all();
@@ -29,12 +44,13 @@ impl PodStateMachine {
 
     fn merge_sandboxes(&mut self, listed: Vec<SandboxStatus>, began: Timestamp, now: Timestamp) {
         for known in &mut self.sandboxes {
-            match listed.iter().find(|it| it.id == known.status.id) {
-                Some(it) if known.since <= began => known.status.ready = it.ready,
+            match listed.iter().find(|status| status.id == known.status.id) {
+                Some(status) if known.since <= began => known.status.ready = status.ready,
                 None if known.since < began => known.status.ready = false,
                 _ => {}
             }
         }
+
         if self.state == PodWorkerState::Restoring {
             for status in listed {
                 self.add_sandbox(status, now);
@@ -53,14 +69,15 @@ impl PodStateMachine {
         let pod = self.pod.clone();
         for managed in &mut self.containers {
             if let Some(known) = &mut managed.current {
-                match listed.iter().find(|it| it.id == known.status.id) {
-                    Some(it) if rank(&it.state) > rank(&known.status.state) => {
-                        update_status(&mut known.status, it);
-                        if rank(&it.state) == 2 {
+                let known_stage = stage(&known.status.state);
+                match listed.iter().find(|status| status.id == known.status.id) {
+                    Some(status) if stage(&status.state) > known_stage => {
+                        update_status(&mut known.status, status);
+                        if stage(&status.state) == Stage::Exited {
                             managed.reset_phases();
                         }
                     }
-                    None if known.since < began && rank(&known.status.state) < 2 => {
+                    None if known.since < began && known_stage != Stage::Exited => {
                         managed.mark_killed(NOT_LOCATED, now);
                     }
                     _ => {}
@@ -69,8 +86,10 @@ impl PodStateMachine {
             if !restoring {
                 continue;
             }
+
+            // Adopt the instances of a previous agent process, oldest first.
             let name = managed.name.clone();
-            for status in listed.iter().filter(|it| *it.name == *name) {
+            for status in listed.iter().filter(|status| *status.name == *name) {
                 managed.set_current_instance(Instance {
                     status: status.clone(),
                     since: now,
@@ -87,29 +106,39 @@ impl PodStateMachine {
         let pod = self.pod.clone();
         let status = pod::status(&pod);
         let ephemeral = status.ephemeral_container_statuses.iter().flatten();
-        for api in container_statuses(&pod).chain(ephemeral) {
-            let Some(managed) = self.containers.iter_mut().find(|it| *it.name == *api.name) else {
+        for reported in container_statuses(&pod).chain(ephemeral) {
+            let Some(managed) = self
+                .containers
+                .iter_mut()
+                .find(|managed| *managed.name == *reported.name)
+            else {
                 continue;
             };
+
             if managed.current.is_none() {
-                managed.restore_from_status(api, now);
+                managed.restore_from_status(reported, now);
             }
-            managed.resize.restore(api, &self.actuated_total);
-            if managed.current.as_ref().and_then(container_id) == api.container_id {
-                managed.user = api.user.as_ref().and_then(|user| user.linux.clone());
+            managed.resize.restore(reported, &self.actuated_total);
+            if managed.current.as_ref().and_then(container_id) == reported.container_id {
+                managed.user = reported.user.as_ref().and_then(|user| user.linux.clone());
             }
-            let count = u32::try_from(api.restart_count).unwrap_or(0);
+            let count = u32::try_from(reported.restart_count).unwrap_or(0);
             managed.next_attempt = managed.next_attempt.max(count);
-            if api.started == Some(true) {
-                managed
-                    .probe_workers
-                    .iter_mut()
-                    .for_each(|worker| worker.restore(api.ready, now));
+
+            // Keep the results of the probes, so that a restart of the agent makes no pod unready.
+            if reported.started == Some(true) {
+                for worker in &mut managed.probe_workers {
+                    worker.restore(reported.ready, now);
+                }
             }
             managed.update_readiness();
         }
-        // Containers that still run get their grace period.
-        self.had_finished &= !self.containers.iter().any(|managed| managed.is_running());
+
+        // A finished pod whose containers still run must be stopped normally, with its grace
+        // period.
+        if self.containers.iter().any(|managed| managed.is_running()) {
+            self.had_finished = false;
+        }
         self.state = if self.had_finished {
             PodWorkerState::Terminated
         } else {
@@ -122,14 +151,13 @@ impl PodStateMachine {
         let current_sandbox = self
             .sandboxes
             .last()
-            .filter(|it| it.status.ready)
-            .map(|it| it.status.id.clone());
+            .filter(|sandbox| sandbox.status.ready)
+            .map(|sandbox| sandbox.status.id.clone());
         for managed in &mut self.containers {
             let Some(known) = &managed.current else {
                 continue;
             };
-            if Some(&known.status.sandbox) != current_sandbox.as_ref()
-                && rank(&known.status.state) < 2
+            if Some(&known.status.sandbox) != current_sandbox.as_ref() && managed.may_have_process()
             {
                 managed.mark_killed(NOT_LOCATED, now);
             }
@@ -137,11 +165,11 @@ impl PodStateMachine {
     }
 }
 
-fn rank(state: &ContainerState) -> u8 {
+fn stage(state: &ContainerState) -> Stage {
     match state {
-        ContainerState::Created => 0,
-        ContainerState::Running { .. } => 1,
-        ContainerState::Exited { .. } => 2,
+        ContainerState::Created => Stage::Created,
+        ContainerState::Running { .. } => Stage::Running,
+        ContainerState::Exited { .. } => Stage::Exited,
     }
 }
 

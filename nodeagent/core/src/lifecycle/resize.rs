@@ -1,14 +1,21 @@
-//! In-place resize of running containers: changes CPU and memory, and restarts the container if its `resizePolicy`
-//! requires that.
+//! In-place resize of running containers: changes CPU and memory, and restarts the container if its
+//! `resizePolicy` requires that.
 //!
-//! If the node cannot provide the resources, the condition `PodResizePending` says why: a `Deferred` resize is retried,
-//! an `Infeasible` one only after the spec changes. During the resize, the pod has the condition `PodResizeInProgress`.
+//! A *size* is a set of requests and limits. The *requested* size is in the spec, and the
+//! *actuated* size is in effect in the cgroups.
 //!
-//! A container that must restart is admitted first, and stopped once the API has that condition. Then the limits of the
-//! pod change, and the container starts again at once, whatever its exit code was.
+//! If the node cannot provide the resources, the condition `PodResizePending` says why: a
+//! `Deferred` resize is retried, an `Infeasible` one only after the spec changes. During the
+//! resize, the pod has the condition `PodResizeInProgress`.
 //!
-//! The limits of the pod change with each container. A container without a limit of its own inherits the pod-level
-//! one, and is resized with it. If only the pod changes, one of its running containers carries the request.
+//! A container that must restart is admitted first, and stopped once the API has that condition.
+//! Then the limits of the pod change, and the container starts again at once, whatever its exit
+//! code was.
+//!
+//! The limits of the pod are updated whenever a container is resized. A container without a limit
+//! of its own inherits the pod's limit, and is resized when that limit changes. If only the pod's
+//! size changes, the resize is requested for one of its running containers.
+//!
 //! <https://kubernetes.io/docs/tasks/configure-pod-container/resize-container-resources/>
 
 use std::collections::BTreeMap;
@@ -16,6 +23,7 @@ use std::sync::Arc;
 
 use api_typed::condition::{self, Condition as _, HasConditions as _};
 use api_typed::pod::container_statuses;
+use client_core::event_correlator::EventType;
 use cri::SandboxId;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, ResourceRequirements};
@@ -51,21 +59,22 @@ pub(super) struct ResizeState {
     error: Option<ResizeError>,
     pub(super) retry: RetryState,
     step: Step,
-    /// Whether the cgroups of the container or the pod may differ from `actuated`, for example after a failed resize.
+    /// Whether the cgroups of the container or the pod may differ from `actuated`, for example
+    /// after a failed resize.
     is_incomplete: bool,
 }
 
 /// Purpose of the latest resize request.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 enum Step {
-    /// It changes the running container.
+    /// The request changes the running container.
     #[default]
     InPlace,
-    /// It only checks that the node has the resources, because the container must restart.
+    /// The request only checks that the node has the resources, because the container must restart.
     Admitting,
     /// The node has the resources, and the container can be stopped.
     Admitted,
-    /// It changes the pod before an exited container is replaced.
+    /// The request changes the pod before an exited container is replaced.
     BeforeRestart,
 }
 
@@ -95,15 +104,23 @@ impl Size {
 // === impl ResizeState ===
 
 impl ResizeState {
-    /// Returns the resources that the next instance keeps, because the node does not have those of the spec.
+    /// Returns the size that the next instance must keep because the node has no room for the
+    /// requested size. `None` means that the spec applies.
     pub(super) fn kept_size(&self) -> Option<&Size> {
-        let is_pending = self.error.as_ref().is_some_and(ResizeError::is_pending);
-        self.actuated
-            .as_ref()
-            .filter(|_| is_pending && self.step == Step::BeforeRestart)
+        if self.is_pending() && self.step == Step::BeforeRestart {
+            self.actuated.as_ref()
+        } else {
+            None
+        }
     }
 
-    /// Returns the state of a container that was just created with the [kept](Self::kept_size) size, or else the `requested` one.
+    /// Returns whether the latest request was refused because the node has no room for it.
+    fn is_pending(&self) -> bool {
+        self.error.as_ref().is_some_and(ResizeError::is_pending)
+    }
+
+    /// Returns the state for a new instance, which is created with [`Self::kept_size`] if there is
+    /// one, and otherwise with the `requested` size.
     pub(super) fn after_creation(&self, requested: Size) -> ResizeState {
         let actuated = Some(self.kept_size().cloned().unwrap_or(requested));
         ResizeState {
@@ -121,20 +138,24 @@ impl ResizeState {
         });
     }
 
+    /// Returns whether the requested CPU and memory are in effect. An unknown size counts as equal.
     fn is_actuated(&self, requested: &Size) -> bool {
-        let is_same = |size: &Size| {
-            COMPUTE
-                .iter()
-                .all(|name| size.amounts(name) == requested.amounts(name))
+        if self.is_incomplete {
+            return false;
+        }
+        let Some(actuated) = &self.actuated else {
+            return true;
         };
-        !self.is_incomplete && self.actuated.as_ref().is_none_or(is_same)
+        COMPUTE
+            .iter()
+            .all(|name| actuated.amounts(name) == requested.amounts(name))
     }
 }
 
 // === impl ManagedContainer ===
 
 impl ManagedContainer {
-    /// Returns the size in the spec. `total` is that of the whole pod.
+    /// Returns the size in the spec. `total` holds the requests and limits of the whole pod.
     pub(super) fn requested_size(&self, pod: &Pod, total: &Arc<ResourceRequirements>) -> Size {
         let container = self
             .spec(pod)
@@ -148,16 +169,21 @@ impl ManagedContainer {
 
     /// Returns whether the `resizePolicy` requires a restart to get the size `new`.
     fn resize_requires_restart(&self, pod: &Pod, new: &Size) -> bool {
-        let Some((spec, old)) = self.spec(pod).zip(self.resize.actuated.as_ref()) else {
+        if !self.affects_readiness() {
+            return false;
+        }
+        let Some(spec) = self.spec(pod) else {
             return false;
         };
-        let mut restart = spec
-            .resize_policy
+        let Some(old) = &self.resize.actuated else {
+            return false;
+        };
+
+        spec.resize_policy
             .iter()
             .flatten()
-            .filter(|it| it.restart_policy == "RestartContainer");
-        self.affects_readiness()
-            && restart.any(|it| old.amounts(&it.resource_name) != new.amounts(&it.resource_name))
+            .filter(|policy| policy.restart_policy == "RestartContainer")
+            .any(|policy| old.amounts(&policy.resource_name) != new.amounts(&policy.resource_name))
     }
 }
 
@@ -167,10 +193,7 @@ impl PodStateMachine {
     /// Returns whether each container that runs, or will run again, has the size in the spec.
     fn are_containers_resized(&self) -> bool {
         self.containers.iter().all(|managed| {
-            let has_finished = managed
-                .exited()
-                .is_some_and(|(code, _)| !managed.restarts(&self.pod, code));
-            has_finished
+            managed.has_finished(&self.pod)
                 || managed
                     .resize
                     .is_actuated(&managed.requested_size(&self.pod, &self.desired_total))
@@ -184,7 +207,8 @@ impl PodStateMachine {
             .conditions
             .as_deref()
             .unwrap_or_default();
-        let is_announced = condition::find(conditions, IN_PROGRESS).is_some_and(|it| it.is_true());
+        let is_announced =
+            condition::find(conditions, IN_PROGRESS).is_some_and(|condition| condition.is_true());
         let is_only_pod_outdated =
             self.actuated_total != self.desired_total && self.are_containers_resized();
         let managed = &mut self.containers[index];
@@ -195,7 +219,10 @@ impl PodStateMachine {
         managed.resize.is_incomplete |= is_only_pod_outdated;
         let requested = managed.requested_size(&self.pod, &self.desired_total);
         let admit_only = managed.resize_requires_restart(&self.pod, &requested);
-        managed.restarts_for_resize &= admit_only;
+        if !admit_only {
+            managed.restarts_for_resize = false;
+        }
+
         let resize = &mut managed.resize;
         if resize.is_actuated(&requested) {
             *resize = ResizeState {
@@ -204,12 +231,18 @@ impl PodStateMachine {
             };
             return;
         }
+
+        // The spec has changed since the latest request, so start over.
         if resize.requested.as_ref() != Some(&requested) {
-            (resize.requested, resize.error, resize.step) = (Some(requested), None, Step::InPlace);
+            resize.requested = Some(requested);
+            resize.error = None;
+            resize.step = Step::InPlace;
             resize.retry.reset();
         }
+
         if resize.step == Step::Admitted {
-            // The condition tells the next agent that the container has not exited on its own.
+            // Stop the container only when the API has the condition. If the agent restarts, the
+            // condition tells it that the container did not exit on its own.
             if is_announced {
                 managed.restarts_for_resize = true;
                 let message = format!("Container {} resize requires restart", managed.name);
@@ -222,6 +255,7 @@ impl PodStateMachine {
             }
             return;
         }
+
         if matches!(resize.error, Some(ResizeError::Infeasible(_))) {
             return;
         }
@@ -242,8 +276,9 @@ impl PodStateMachine {
         }
     }
 
-    /// Adapts the limits of the pod to the next instance of an exited container. Returns whether that can be created.
-    /// After a failure it can: the resize is then retried while it runs.
+    /// Adapts the limits of the pod to the next instance of an exited container. Returns whether
+    /// the instance can be created now. A failed resize does not prevent that: it is retried while
+    /// the instance runs.
     pub(super) fn resize_before_restart(
         &mut self,
         index: usize,
@@ -254,14 +289,16 @@ impl PodStateMachine {
         if managed.resize.retry.is_in_flight() {
             return false;
         }
-        // A new sandbox has the limits of the spec.
+
+        // A new sandbox is created with the limits in the spec, so it needs no resize.
         let current = managed
             .current
             .as_ref()
-            .filter(|it| it.status.sandbox == *sandbox);
-        let Some(id) = current.map(|it| it.status.id.clone()) else {
+            .filter(|instance| instance.status.sandbox == *sandbox);
+        let Some(id) = current.map(|instance| instance.status.id.clone()) else {
             return true;
         };
+
         let requested = managed.requested_size(&self.pod, &self.desired_total);
         let resize = &mut managed.resize;
         let has_failed =
@@ -269,7 +306,9 @@ impl PodStateMachine {
         if has_failed || resize.is_actuated(&requested) {
             return true;
         }
-        (resize.requested, resize.step) = (Some(requested), Step::BeforeRestart);
+
+        resize.requested = Some(requested);
+        resize.step = Step::BeforeRestart;
         resize.retry.reset();
         if resize.retry.try_begin(&mut self.wake, now) {
             let container = managed.name.to_string();
@@ -282,38 +321,43 @@ impl PodStateMachine {
         false
     }
 
-    /// Continues the restarts that a previous agent has begun for a resize, according to the pod's status.
+    /// Continues the restarts that a previous agent has begun for a resize, according to the pod's
+    /// status.
     pub(super) fn restore_resize_restarts(&mut self) {
         if self.pod.true_condition(IN_PROGRESS).is_none() {
             return;
         }
+
         for reported in container_statuses(&self.pod) {
             let was_running = reported
                 .state
                 .as_ref()
-                .is_some_and(|it| it.running.is_some());
+                .is_some_and(|state| state.running.is_some());
             let last = reported
                 .last_state
                 .as_ref()
-                .and_then(|it| it.terminated.as_ref());
+                .and_then(|state| state.terminated.as_ref());
             for managed in self
                 .containers
                 .iter_mut()
-                .filter(|it| *it.name == *reported.name)
+                .filter(|managed| *managed.name == *reported.name)
             {
                 let Some(id) = managed.current.as_ref().and_then(container_id) else {
                     continue;
                 };
+
                 let requested = managed.requested_size(&self.pod, &self.desired_total);
                 let was_stopping = was_running
                     && reported.container_id.as_ref() == Some(&id)
                     && managed.resize_requires_restart(&self.pod, &requested);
-                let was_waiting = last.is_some_and(|it| it.container_id.as_ref() == Some(&id));
+                let was_waiting =
+                    last.is_some_and(|state| state.container_id.as_ref() == Some(&id));
                 managed.restarts_for_resize = was_stopping || was_waiting;
             }
         }
     }
 
+    /// Handles the result of [`PodAction::Resize`].
     pub(super) fn container_resized(
         &mut self,
         index: usize,
@@ -324,8 +368,10 @@ impl PodStateMachine {
         let step = managed.resize.step;
         let error = match outcome {
             Ok(()) if step == Step::Admitting => {
-                (managed.resize.step, managed.resize.error) = (Step::Admitted, None);
-                return managed.resize.retry.reset();
+                managed.resize.step = Step::Admitted;
+                managed.resize.error = None;
+                managed.resize.retry.reset();
+                return;
             }
             Ok(()) => {
                 let actuated = managed.resize.requested.take();
@@ -335,47 +381,64 @@ impl PodStateMachine {
                     ..ResizeState::default()
                 };
                 let message = format!("Container {} resized", managed.name);
-                if let Some(total) = total.filter(|_| self.are_containers_resized()) {
+                if let Some(total) = total
+                    && self.are_containers_resized()
+                {
                     self.actuated_total = total;
                 }
-                return self.record_event(false, "ResizeCompleted", message, Some(index));
+                self.record_event(EventType::Normal, "ResizeCompleted", message, Some(index));
+                return;
             }
             Err(error) => error,
         };
-        managed.resize.is_incomplete |= !error.is_pending();
-        managed.restarts_for_resize &= !managed.is_running();
-        let reported = managed.resize.error.as_ref() == Some(&error);
+
+        if !error.is_pending() {
+            // The runtime may have changed some of the cgroups before it failed.
+            managed.resize.is_incomplete = true;
+        }
+        if managed.is_running() {
+            managed.restarts_for_resize = false;
+        }
         match &error {
             ResizeError::Infeasible(_) => managed.resize.retry.reset(),
             ResizeError::Deferred(_) | ResizeError::Failed(_) => {
                 managed.resize.retry.complete(false, now)
             }
         }
+
+        // Record an event, unless the previous attempt failed in the same way.
+        let reported = managed.resize.error.as_ref() == Some(&error);
         let (reason, message) = error.reason_and_message();
         let reason = format!("Resize{reason}");
         let message = message.to_owned();
         managed.resize.error = Some(error);
         if !reported {
-            self.record_event(true, reason, message, Some(index));
+            self.record_event(EventType::Warning, reason, message, Some(index));
         }
     }
 
     /// Sets the resize conditions, and removes those that no longer apply.
     pub(super) fn resize_conditions(&self, conditions: &mut Vec<PodCondition>, now: Timestamp) {
-        let is_resizing = |it: &&ManagedContainer| {
-            it.restarts_for_resize || it.is_running() && it.resize.requested.is_some()
-        };
-        let resizing = || self.containers.iter().filter(is_resizing);
-        let errors = || resizing().filter_map(|managed| managed.resize.error.as_ref());
-        let pending = errors().find(|error| !matches!(error, ResizeError::Failed(_)));
-        let failed = errors().find(|error| matches!(error, ResizeError::Failed(_)));
-        let in_progress = resizing().any(|managed| {
-            !managed
-                .resize
-                .error
-                .as_ref()
-                .is_some_and(ResizeError::is_pending)
-        });
+        let mut pending = None;
+        let mut failed = None;
+        let mut in_progress = false;
+        for managed in &self.containers {
+            let resize = &managed.resize;
+            let is_resizing =
+                managed.restarts_for_resize || (managed.is_running() && resize.requested.is_some());
+            if !is_resizing {
+                continue;
+            }
+
+            // Each condition shows the error of the first container that has one.
+            if resize.is_pending() {
+                pending = pending.or(resize.error.as_ref());
+            } else {
+                in_progress = true;
+                failed = failed.or(resize.error.as_ref());
+            }
+        }
+
         for (kind, is_true, error) in [
             (RESIZE_PENDING, pending.is_some(), pending),
             (IN_PROGRESS, in_progress && !self.is_stopped(), failed),

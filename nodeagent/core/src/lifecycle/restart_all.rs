@@ -1,5 +1,5 @@
-//! The action `RestartAllContainers` of a restart rule (KEP-5532): kills all containers, and starts them again from the
-//! first init container on. Sandbox, IP address and volumes stay.
+//! The action `RestartAllContainers` of a restart rule (KEP-5532): kills all containers, and starts
+//! them again from the first init container on. Sandbox, IP address and volumes stay.
 
 use api_typed::condition::{self, HasConditions as _};
 use api_typed::pod::container_statuses;
@@ -13,24 +13,27 @@ use crate::pod;
 
 const ACTION: &str = "RestartAllContainers";
 const CONDITION: &str = "AllContainersRestarting";
-/// Reason and message of a container that waits for its turn, as in the kubelet.
-pub(super) const WAITING: (&str, &str) = (
-    "RestartingAllContainers",
-    "The container is removed because RestartAllContainers in place",
-);
+/// Reason of a container that waits for its restart, as in the kubelet.
+pub(super) const WAITING_REASON: &str = "RestartingAllContainers";
+pub(super) const WAITING_MESSAGE: &str =
+    "The container is removed because RestartAllContainers in place";
 
 impl PodStateMachine {
-    /// Returns whether a container has exited with a code for which its rules restart all containers.
-    pub(super) fn has_exit_that_restarts_all(&self) -> bool {
-        self.containers
-            .iter()
-            .filter(|it| !it.superseded && !it.restarts_for_resize)
-            .any(|managed| {
-                let exit = managed.spec(&self.pod).zip(managed.exited());
-                exit.is_some_and(|(spec, (code, _))| {
-                    pod::restart_rule_action(spec, code) == Some(ACTION)
-                })
-            })
+    /// Returns the index of a container whose exit code matches a rule that restarts all
+    /// containers.
+    pub(super) fn find_restart_all_trigger(&self) -> Option<usize> {
+        for (index, managed) in self.containers.iter().enumerate() {
+            if managed.superseded || managed.restarts_for_resize {
+                continue;
+            }
+            if let Some(spec) = managed.spec(&self.pod)
+                && let Some((exit_code, _)) = managed.exited()
+                && pod::restart_rule_action(spec, exit_code) == Some(ACTION)
+            {
+                return Some(index);
+            }
+        }
+        None
     }
 
     /// Stops all containers without their grace period and hooks. Returns whether all have stopped.
@@ -41,9 +44,12 @@ impl PodStateMachine {
             if managed.role == ContainerType::Ephemeral {
                 continue;
             }
+
             managed.superseded = managed.current.is_some();
             managed.probe_workers.clear();
             managed.update_readiness();
+
+            // A container that is being created or started is stopped when that action has ended.
             let is_starting = managed.start_phase.is_in_flight();
             let has_process = managed.may_have_process();
             self.restarting_all |= is_starting || has_process;
@@ -61,13 +67,13 @@ impl PodStateMachine {
             let reason = reported
                 .state
                 .as_ref()
-                .and_then(|it| it.waiting.as_ref()?.reason.as_deref());
+                .and_then(|state| state.waiting.as_ref()?.reason.as_deref());
             for managed in self
                 .containers
                 .iter_mut()
-                .filter(|it| *it.name == *reported.name)
+                .filter(|managed| *managed.name == *reported.name)
             {
-                managed.superseded = reason == Some(WAITING.0)
+                managed.superseded = reason == Some(WAITING_REASON)
                     && managed.current.as_ref().and_then(container_id) == reported.container_id;
             }
         }
@@ -76,15 +82,16 @@ impl PodStateMachine {
     /// Sets the condition `AllContainersRestarting`, if the pod has a rule with this action.
     pub(super) fn set_restart_all_condition(
         &self,
-        list: &mut Vec<PodCondition>,
+        conditions: &mut Vec<PodCondition>,
         phase: &str,
         now: Timestamp,
     ) {
-        let mut rules =
-            pod::all_containers(&self.pod).flat_map(|it| it.restart_policy_rules.iter().flatten());
+        let mut rules = pod::all_containers(&self.pod)
+            .flat_map(|spec| spec.restart_policy_rules.iter().flatten());
         if !rules.any(|rule| rule.action == ACTION) {
             return;
         }
+
         let (is_true, reason, message) = match phase {
             "Succeeded" => (false, Some("PodCompleted"), None),
             "Failed" => (false, Some("PodFailed"), None),
@@ -96,7 +103,7 @@ impl PodStateMachine {
             _ => (false, None, None),
         };
         condition::set_last(
-            list,
+            conditions,
             self.new_condition(CONDITION, is_true, reason, message),
             now,
         );

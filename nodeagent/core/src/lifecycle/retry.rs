@@ -7,10 +7,12 @@ use jiff::Timestamp;
 
 use crate::saturating_time;
 
+/// Delay before the first retry.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
 /// Maximum delay before a retry.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
-/// Pending → in flight → done, or waiting for a retry.
+/// Progress of an action: it is pending, then in flight, and then done or waiting for a retry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct RetryState {
     phase: Phase,
@@ -49,8 +51,8 @@ impl RetryState {
         self.is_done() || self.failures > 0
     }
 
-    /// Marks the action as in flight if it may start now. Otherwise returns `false`, and moves `wake` to the time of
-    /// the retry.
+    /// Marks the action as in flight if it may start now. Otherwise returns `false`, and moves
+    /// `wake` to the time of the retry.
     pub(super) fn try_begin(&mut self, wake: &mut Option<Timestamp>, now: Timestamp) -> bool {
         match self.phase {
             Phase::InFlight | Phase::Done => return false,
@@ -64,15 +66,17 @@ impl RetryState {
     }
 
     /// Records the result. After a failure, the action is retried after 0.5 s, doubling to 60 s.
-    pub(super) fn complete(&mut self, ok: bool, now: Timestamp) {
-        if ok {
+    pub(super) fn complete(&mut self, succeeded: bool, now: Timestamp) {
+        if succeeded {
             *self = Self {
                 phase: Phase::Done,
                 failures: 0,
             };
             return;
         }
-        let delay = Duration::from_millis(500_u64 << self.failures.min(7)).min(MAX_BACKOFF);
+
+        let factor = 2_u32.saturating_pow(self.failures);
+        let delay = INITIAL_BACKOFF.saturating_mul(factor).min(MAX_BACKOFF);
         self.phase = Phase::RetryAt(saturating_time::saturating_add(now, delay));
         self.failures = self.failures.saturating_add(1);
     }

@@ -1,4 +1,5 @@
-//! Computes the pod's status (phase, conditions, readiness gates, container states) and sends it to the API.
+//! Computes the pod's status (phase, conditions, readiness gates, container states) and sends it to
+//! the API.
 
 use std::time::Duration;
 
@@ -19,8 +20,9 @@ use super::{
 };
 use crate::{pod, qos, saturating_time};
 
-/// Delay of the status after a change of an image. The kubelet replaces the container within one sync and reports the
-/// result after its next relist, so clients expect that a quick replacement leaves the pod ready.
+/// Delay of the status after a change of an image. The kubelet replaces the container within one
+/// sync and reports the result after its next relist, so clients expect that a quick replacement
+/// leaves the pod ready.
 const IMAGE_CHANGE_DELAY: Duration = Duration::from_secs(1);
 
 impl PodStateMachine {
@@ -32,7 +34,7 @@ impl PodStateMachine {
                 self.state,
                 PodWorkerState::Restoring | PodWorkerState::Removed
             )
-            || self.suspended && !self.is_deleted()
+            || (self.suspended && !self.is_deleted())
             || self.patch.is_in_flight()
         {
             return;
@@ -41,6 +43,7 @@ impl PodStateMachine {
             self.reported = true;
             return;
         }
+
         let status = self.status(now);
         let reported = self.reported_status();
         let Some(body) = status_patch(self.pod.uid(), reported, &status) else {
@@ -48,14 +51,16 @@ impl PodStateMachine {
             return;
         };
         self.reported = false;
-        let delayed_until = self
-            .image_changed_at
-            .map(|at| saturating_time::saturating_add(at, IMAGE_CHANGE_DELAY));
-        if delayed_until
-            .is_some_and(|at| saturating_time::is_plausible_deadline(at, now, IMAGE_CHANGE_DELAY))
-        {
-            self.wake = saturating_time::earliest(self.wake, delayed_until);
-        } else if self.patch.try_begin(&mut self.wake, now) {
+
+        if let Some(changed_at) = self.image_changed_at {
+            let delayed_until = saturating_time::saturating_add(changed_at, IMAGE_CHANGE_DELAY);
+            if saturating_time::is_plausible_deadline(delayed_until, now, IMAGE_CHANGE_DELAY) {
+                self.wake_at(delayed_until);
+                return;
+            }
+        }
+
+        if self.patch.try_begin(&mut self.wake, now) {
             self.sent = Some(Box::new(status));
             self.actions.push_back(PodAction::PatchStatus(body));
         }
@@ -69,12 +74,14 @@ impl PodStateMachine {
         match outcome {
             Ok(revision) => {
                 self.patch.reset();
-                let seen = self.pod.revision().is_some_and(|seen| seen >= revision);
-                self.acknowledged = self
-                    .sent
-                    .take()
-                    .filter(|_| !seen)
-                    .map(|status| (revision, status));
+
+                // Until the watch delivers this revision, patches are computed against the sent
+                // status.
+                let is_in_cache = self.pod.revision().is_some_and(|cached| cached >= revision);
+                self.acknowledged = match self.sent.take() {
+                    Some(status) if !is_in_cache => Some((revision, status)),
+                    _ => None,
+                };
             }
             Err(StatusPatchError::Gone) => self.removed_from_api = true,
             Err(StatusPatchError::Transient) => self.patch.complete(false, now),
@@ -83,9 +90,10 @@ impl PodStateMachine {
 
     /// Returns the status that the API has.
     pub(super) fn reported_status(&self) -> &PodStatus {
-        self.acknowledged
-            .as_ref()
-            .map_or_else(|| pod::status(&self.pod), |(_, status)| &**status)
+        match &self.acknowledged {
+            Some((_, status)) => status,
+            None => pod::status(&self.pod),
+        }
     }
 
     /// Returns the current status.
@@ -110,38 +118,42 @@ impl PodStateMachine {
             start_time: Some(to_api_time(self.started_at)),
             ..PodStatus::default()
         };
+
         if let Some(failure) = &self.failure {
             status.reason = Some(failure.reason.clone());
             status.message = Some(failure.message.clone());
             if failure.kind == super::FailureKind::Rejected {
-                status.phase = Some(
-                    self.terminal_phase
-                        .as_ref()
-                        .map_or("Failed", |it| &it.phase)
-                        .into(),
-                );
+                // A rejected pod never ran, so it has no addresses or containers to report.
+                status.phase = match &self.terminal_phase {
+                    Some(terminal) => Some(terminal.phase.clone()),
+                    None => Some("Failed".into()),
+                };
                 return status;
             }
         } else if let Some(terminal) = &self.terminal_phase {
             status.reason.clone_from(&terminal.reason);
             status.message.clone_from(&terminal.message);
         }
+
         self.set_addresses(&mut status);
         status
             .allocated_resources
             .clone_from(&self.actuated_total.requests);
         status.resources = Some(self.actuated_total.as_ref().clone());
-        let statuses = |roles: &[ContainerType]| -> Vec<ApiStatus> {
-            let containers = self.containers.iter().filter(|it| roles.contains(&it.role));
-            containers
-                .map(|it| self.container_status(it, now))
-                .collect()
-        };
-        let non_empty = |list: Vec<ApiStatus>| (!list.is_empty()).then_some(list);
-        status.init_container_statuses =
-            non_empty(statuses(&[ContainerType::Init, ContainerType::Sidecar]));
-        status.container_statuses = Some(statuses(&[ContainerType::App]));
-        status.ephemeral_container_statuses = non_empty(statuses(&[ContainerType::Ephemeral]));
+
+        for managed in &self.containers {
+            let statuses = match managed.role {
+                ContainerType::Init | ContainerType::Sidecar => &mut status.init_container_statuses,
+                ContainerType::App => &mut status.container_statuses,
+                ContainerType::Ephemeral => &mut status.ephemeral_container_statuses,
+            };
+            statuses
+                .get_or_insert_default()
+                .push(self.container_status(managed, now));
+        }
+        // Unlike the other two lists, this list is present even if it is empty.
+        status.container_statuses.get_or_insert_default();
+
         let phase = self.phase();
         status.phase = Some(self.phase_to_report(phase, old.phase.as_deref()).to_owned());
         self.set_conditions(&mut status, phase, now);
@@ -152,7 +164,7 @@ impl PodStateMachine {
     fn set_addresses(&self, status: &mut PodStatus) {
         let ips: Vec<_> = if pod::host_network(&self.pod) {
             self.settings.host_ips.clone()
-        } else if let Some(sandbox) = self.sandboxes.last().filter(|it| it.status.ready) {
+        } else if let Some(sandbox) = self.sandboxes.last().filter(|sandbox| sandbox.status.ready) {
             sandbox.status.ips.clone()
         } else if self.state == PodWorkerState::Syncing {
             Vec::new()
@@ -162,127 +174,150 @@ impl PodStateMachine {
                 .pod_ips
                 .iter()
                 .flatten()
-                .filter_map(|it| it.ip.parse().ok())
+                .filter_map(|pod_ip| pod_ip.ip.parse().ok())
                 .collect()
         };
+
         if !ips.is_empty() {
             status.pod_ip = ips.first().map(ToString::to_string);
             status.pod_ips = Some(ips.iter().map(|ip| PodIP { ip: ip.to_string() }).collect());
         }
     }
 
-    /// Returns `status.phase`. A pod never leaves a terminal phase, whoever has set it (`generateAPIPodStatus` in the
-    /// kubelet).
+    /// Returns `status.phase`. A pod never leaves a terminal phase, whoever has set it
+    /// (`generateAPIPodStatus` in the kubelet).
     fn phase(&self) -> &str {
         if let Some(terminal) = &self.terminal_phase {
             return &terminal.phase;
         }
+
         if self.is_stopped() {
             let failed = self.failure.is_some()
                 || self.containers.iter().any(|managed| match managed.role {
                     ContainerType::Sidecar | ContainerType::Ephemeral => false,
-                    ContainerType::App => managed.exited().is_none_or(|(code, _)| code != 0),
-                    ContainerType::Init => managed.exited().is_some_and(|(code, _)| code != 0),
+                    ContainerType::App => !managed.has_succeeded(),
+                    ContainerType::Init => managed.has_failed(),
                 });
             return if failed { "Failed" } else { "Succeeded" };
         }
-        let of_type = |role: ContainerType| {
-            self.containers
-                .iter()
-                .filter(move |managed| managed.role == role)
-        };
-        let never_started = |managed: &ManagedContainer| {
-            !matches!(
-                managed.state(),
-                Some(ContainerState::Running { .. } | ContainerState::Exited { .. })
-            ) && managed.previous.is_none()
-        };
-        if of_type(ContainerType::App).any(never_started) {
+
+        let app_containers = || self.containers_with_role(ContainerType::App);
+        if !app_containers().all(ManagedContainer::has_ever_started) {
             return "Pending";
         }
-        let initializing = !self.is_initialized()
-            && of_type(ContainerType::App).all(|managed| !managed.is_running());
-        if initializing
-            && of_type(ContainerType::Init).next().is_some()
-            && self.state == PodWorkerState::Syncing
-        {
+
+        // The pod is pending again while its init containers are rerun, as in a new sandbox.
+        let has_init_containers = self
+            .containers_with_role(ContainerType::Init)
+            .next()
+            .is_some();
+        let is_initializing =
+            !self.is_initialized() && !app_containers().any(ManagedContainer::is_running);
+        if has_init_containers && is_initializing && self.state == PodWorkerState::Syncing {
             return "Pending";
         }
         "Running"
     }
 
-    fn set_conditions(&self, status: &mut PodStatus, phase: &str, now: Timestamp) {
-        let generation = self.pod.metadata.generation;
-        let finished = matches!(phase, "Succeeded" | "Failed");
-        let sandbox = self.current_sandbox().is_some() && !self.is_stopped();
-        let succeeded = phase == "Succeeded";
-        // A pod that failed during initialization keeps `Initialized: False`, because users look there for the reason.
-        let app_ran = || {
-            let mut apps = self
-                .containers
-                .iter()
-                .filter(|managed| managed.role == ContainerType::App);
-            apps.any(|managed| {
-                managed.is_running() || managed.exited().is_some() || managed.previous.is_some()
-            })
-        };
-        let has_no_init = || self.containers.iter().all(|managed| !managed.is_init());
-        let initialized =
-            succeeded || self.is_initialized() || finished && (has_no_init() || app_ran());
-        let list = status.conditions.get_or_insert_default();
-        let mut set = |kind: &str, ok: bool, reason: Option<&str>, message: Option<String>| {
-            let reason = reason.filter(|_| !ok || succeeded);
-            let message = message.as_deref().filter(|_| !ok);
-            condition::set(list, self.new_condition(kind, ok, reason, message), now);
-        };
-        set("PodReadyToStartContainers", sandbox, None, None);
-        let uninitialized =
-            self.names_of(|managed| managed.is_init() && !self.is_init_done(managed));
-        let detail = format!("containers with incomplete status: [{uninitialized}]");
-        let reason = if succeeded {
-            "PodCompleted"
-        } else {
-            "ContainersNotInitialized"
-        };
-        set("Initialized", initialized, Some(reason), Some(detail));
+    fn initialized_condition(&self, phase: &str) -> PodCondition {
+        if phase == "Succeeded" {
+            return self.new_condition("Initialized", true, Some("PodCompleted"), None);
+        }
 
-        let unready = self.names_of(|managed| managed.affects_readiness() && !managed.ready);
-        let containers_ready = unready.is_empty() && !finished;
-        let reason = match phase {
-            "Succeeded" => "PodCompleted",
-            "Failed" => "PodFailed",
-            _ => "ContainersNotReady",
-        };
-        let detail = (!finished).then(|| format!("containers with unready status: [{unready}]"));
-        let (readiness_gates, gates_message) = self.readiness_gates();
-        let ready = containers_ready && readiness_gates;
-        if containers_ready && !readiness_gates {
-            set(
+        // A pod that failed during initialization keeps `Initialized: False`, because users look
+        // there for the reason.
+        let has_init = self.containers.iter().any(ManagedContainer::is_init);
+        let app_ran = self
+            .containers_with_role(ContainerType::App)
+            .any(ManagedContainer::has_ever_started);
+        let failed_after_init = phase == "Failed" && (!has_init || app_ran);
+        if self.is_initialized() || failed_after_init {
+            return self.new_condition("Initialized", true, None, None);
+        }
+
+        let incomplete =
+            self.container_names(|managed| managed.is_init() && !self.is_init_done(managed));
+        let message = format!("containers with incomplete status: [{incomplete}]");
+        self.new_condition(
+            "Initialized",
+            false,
+            Some("ContainersNotInitialized"),
+            Some(&message),
+        )
+    }
+
+    fn containers_ready_condition(&self, phase: &str) -> PodCondition {
+        const KIND: &str = "ContainersReady";
+
+        let unready = self.container_names(|managed| managed.affects_readiness() && !managed.ready);
+        match phase {
+            "Succeeded" => self.new_condition(KIND, false, Some("PodCompleted"), None),
+            "Failed" => self.new_condition(KIND, false, Some("PodFailed"), None),
+            _ if unready.is_empty() => self.new_condition(KIND, true, None, None),
+            _ => {
+                let message = format!("containers with unready status: [{unready}]");
+                self.new_condition(KIND, false, Some("ContainersNotReady"), Some(&message))
+            }
+        }
+    }
+
+    /// Returns the condition `Ready`, which equals `ContainersReady` unless a readiness gate is
+    /// unmet.
+    fn ready_condition(&self, containers_ready: &PodCondition) -> PodCondition {
+        let unmet_gates = self.unmet_readiness_gates();
+        if containers_ready.is_true() && !unmet_gates.is_empty() {
+            let message = unmet_gates.join(", ");
+            return self.new_condition(
                 "Ready",
                 false,
                 Some("ReadinessGatesNotReady"),
-                gates_message,
+                Some(&message),
             );
-        } else {
-            set("Ready", ready, Some(reason), detail.clone());
         }
-        set("ContainersReady", containers_ready, Some(reason), detail);
+
+        PodCondition {
+            type_: "Ready".to_owned(),
+            ..containers_ready.clone()
+        }
+    }
+
+    fn set_conditions(&self, status: &mut PodStatus, phase: &str, now: Timestamp) {
+        let conditions = status.conditions.get_or_insert_default();
+
+        let has_sandbox = self.current_sandbox().is_some() && !self.is_stopped();
+        let ready_to_start =
+            self.new_condition("PodReadyToStartContainers", has_sandbox, None, None);
+        let containers_ready = self.containers_ready_condition(phase);
+        condition::set(conditions, ready_to_start, now);
+        condition::set(conditions, self.initialized_condition(phase), now);
+        condition::set(conditions, self.ready_condition(&containers_ready), now);
+        condition::set(conditions, containers_ready, now);
+
         // After the clock was set back, `minReadySeconds` would count from a time in the future.
-        let is_future = |it: &&PodCondition| {
-            it.is_true() && it.transition_time().is_some_and(|time| time > now)
-        };
-        if let Some(ready) = condition::find(list, "Ready").filter(is_future).cloned() {
-            condition::insert(list, ready.changed_at(now));
+        if let Some(ready) = condition::find(conditions, "Ready")
+            && ready.is_true()
+            && ready.transition_time().is_some_and(|time| time > now)
+        {
+            let corrected = ready.clone().changed_at(now);
+            condition::insert(conditions, corrected);
         }
-        self.resize_conditions(list, now);
-        if condition::find(list, "DisruptionTarget").is_none() {
-            list.extend(self.disruption_target(now));
+
+        self.resize_conditions(conditions, now);
+        if condition::find(conditions, "DisruptionTarget").is_none()
+            && let Some(target) = self.disruption_target(now)
+        {
+            conditions.push(target);
         }
-        if let Some(scheduled) = list.iter_mut().find(|it| it.type_ == "PodScheduled") {
+
+        let generation = self.pod.metadata.generation;
+        if let Some(scheduled) = conditions
+            .iter_mut()
+            .find(|condition| condition.type_ == "PodScheduled")
+        {
             // The scheduler is done with a bound pod, so the node keeps this condition current.
             scheduled.observed_generation = generation.or(scheduled.observed_generation);
         } else {
-            list.push(
+            conditions.push(
                 self.new_condition("PodScheduled", true, None, None)
                     .changed_at(now),
             );
@@ -307,7 +342,8 @@ impl PodStateMachine {
         }
     }
 
-    fn names_of(&self, matches: impl Fn(&ManagedContainer) -> bool) -> String {
+    /// Returns the names of the matching containers, separated by spaces.
+    fn container_names(&self, matches: impl Fn(&ManagedContainer) -> bool) -> String {
         let names: Vec<_> = self
             .containers
             .iter()
@@ -320,18 +356,19 @@ impl PodStateMachine {
     fn is_init_done(&self, managed: &ManagedContainer) -> bool {
         match managed.role {
             ContainerType::Sidecar => managed.started,
-            _ => !managed.superseded && managed.exited().is_some_and(|(code, _)| code == 0),
+            _ => !managed.superseded && managed.has_succeeded(),
         }
     }
 
-    pub(super) fn readiness_gates(&self) -> (bool, Option<String>) {
+    /// Returns a message for each readiness gate whose condition is missing or not true.
+    pub(super) fn unmet_readiness_gates(&self) -> Vec<String> {
         let mut missing = Vec::new();
         for gate in pod::spec(&self.pod).readiness_gates.iter().flatten() {
             match self.pod.condition(&gate.condition_type) {
-                Some(it) if it.is_true() => {}
-                Some(it) => missing.push(format!(
+                Some(condition) if condition.is_true() => {}
+                Some(condition) => missing.push(format!(
                     "the status of pod readiness gate \"{}\" is not \"True\", but {}",
-                    gate.condition_type, it.status
+                    gate.condition_type, condition.status
                 )),
                 None => missing.push(format!(
                     "corresponding condition of pod readiness gate \"{}\" does not exist.",
@@ -339,31 +376,40 @@ impl PodStateMachine {
                 )),
             }
         }
-        (
-            missing.is_empty(),
-            (!missing.is_empty()).then(|| missing.join(", ")),
-        )
+        missing
     }
 
     fn container_status(&self, managed: &ManagedContainer, now: Timestamp) -> ApiStatus {
         let spec_image = managed
             .spec(&self.pod)
-            .and_then(|it| it.image.clone())
+            .and_then(|spec| spec.image.clone())
             .unwrap_or_default();
         let current = managed.current.as_ref();
-        let status = current.map(|it| &it.status);
+        let status = current.map(|instance| &instance.status);
         let (state, last_state) = self.container_states(managed, now);
+
         // The user is reported together with the start, which saves a write.
-        let user = managed.user.clone().filter(|_| state.waiting.is_none());
+        let user = if state.waiting.is_none() {
+            managed.user.clone()
+        } else {
+            None
+        };
+        let started = match managed.role {
+            ContainerType::Ephemeral => None,
+            _ => Some(managed.started),
+        };
         let resources = managed.resize.actuated.as_ref().map(|size| &size.container);
+
         ApiStatus {
             container_id: current.and_then(container_id),
             image: status
-                .map(|it| it.image.clone())
+                .map(|status| status.image.clone())
                 .filter(|image| !image.is_empty())
                 .unwrap_or(spec_image),
-            image_id: status.map(|it| it.image_id.clone()).unwrap_or_default(),
-            allocated_resources: resources.and_then(|it| it.requests.clone()),
+            image_id: status
+                .map(|status| status.image_id.clone())
+                .unwrap_or_default(),
+            allocated_resources: resources.and_then(|resources| resources.requests.clone()),
             resources: resources.cloned(),
             last_state: Some(last_state),
             name: managed.name.to_string(),
@@ -372,8 +418,10 @@ impl PodStateMachine {
                 ContainerType::Ephemeral => false,
                 ContainerType::App | ContainerType::Sidecar => managed.ready,
             },
-            restart_count: status.map_or(0, |it| i32::try_from(it.attempt).unwrap_or(i32::MAX)),
-            started: (managed.role != ContainerType::Ephemeral).then_some(managed.started),
+            restart_count: status.map_or(0, |status| {
+                i32::try_from(status.attempt).unwrap_or(i32::MAX)
+            }),
+            started,
             state: Some(state),
             user: user.map(|user| ContainerUser { linux: Some(user) }),
             ..ApiStatus::default()
@@ -392,6 +440,7 @@ impl PodStateMachine {
         let Some(current) = &managed.current else {
             return (self.waiting_reason(managed), previous());
         };
+
         match &current.status.state {
             ContainerState::Running { started_at } => {
                 let running = ContainerStateRunning {
@@ -412,42 +461,52 @@ impl PodStateMachine {
                 ..
             } => {
                 let exited_at = managed.shifted_exit.unwrap_or(*finished_at);
-                let will_restart = self.state == PodWorkerState::Syncing
-                    && managed.restarts(&self.pod, *exit_code);
-                let in_backoff = will_restart
-                    && !managed.restarts_for_resize
-                    && managed
-                        .crash_backoff
-                        .backoff_until(exited_at, now)
-                        .is_some();
-                if in_backoff {
-                    let message = format!(
-                        "back-off {} restarting failed container={} pod={}",
-                        formats::units::format_duration(managed.crash_backoff.delay()),
-                        managed.name,
-                        pod::full_name(&self.pod)
-                    );
-                    (
-                        waiting_state("CrashLoopBackOff", message),
-                        terminated_state(current),
-                    )
-                } else if will_restart
-                    && (managed.restarts_for_resize
-                        || managed.start_error.is_some()
-                        || matches!(managed.pull, ImagePull::Failed { .. }))
-                {
-                    (self.waiting_reason(managed), terminated_state(current))
-                } else if will_restart && managed.superseded {
-                    let (reason, message) = restart_all::WAITING;
-                    (
-                        waiting_state(reason, message.to_owned()),
-                        terminated_state(current),
-                    )
-                } else {
-                    (terminated_state(current), previous())
+                match self.waiting_for_restart(managed, *exit_code, exited_at, now) {
+                    Some(waiting) => (waiting, terminated_state(current)),
+                    None => (terminated_state(current), previous()),
                 }
             }
         }
+    }
+
+    /// Returns the waiting state of an exited container whose restart is delayed. `None` means that
+    /// the container is reported as terminated.
+    fn waiting_for_restart(
+        &self,
+        managed: &ManagedContainer,
+        exit_code: i32,
+        exited_at: Timestamp,
+        now: Timestamp,
+    ) -> Option<ApiState> {
+        if self.state != PodWorkerState::Syncing || !managed.restarts(&self.pod, exit_code) {
+            return None;
+        }
+        if managed.restarts_for_resize {
+            return Some(self.waiting_reason(managed));
+        }
+
+        if managed
+            .crash_backoff
+            .backoff_until(exited_at, now)
+            .is_some()
+        {
+            let message = format!(
+                "back-off {} restarting failed container={} pod={}",
+                formats::units::format_duration(managed.crash_backoff.delay()),
+                managed.name,
+                pod::full_name(&self.pod)
+            );
+            return Some(waiting_state("CrashLoopBackOff", message));
+        }
+
+        if managed.start_error.is_some() || matches!(managed.pull, ImagePull::Failed { .. }) {
+            return Some(self.waiting_reason(managed));
+        }
+        if managed.superseded {
+            let message = restart_all::WAITING_MESSAGE.to_owned();
+            return Some(waiting_state(restart_all::WAITING_REASON, message));
+        }
+        None
     }
 
     fn waiting_reason(&self, managed: &ManagedContainer) -> ApiState {
@@ -463,27 +522,31 @@ impl PodStateMachine {
         if let Some((reason, message)) = &managed.previous_pull_error {
             return waiting_state(reason, message.clone());
         }
+
         let has_init = self.containers.iter().any(ManagedContainer::is_init);
-        waiting_state(
-            if has_init {
-                "PodInitializing"
-            } else {
-                "ContainerCreating"
-            },
-            String::new(),
-        )
+        let reason = if has_init {
+            "PodInitializing"
+        } else {
+            "ContainerCreating"
+        };
+        waiting_state(reason, String::new())
     }
 
-    /// Returns why a container that was never created has no log. The text starts like that of the kubelet
-    /// (`validateContainerLogStatus`), and continues with the cause.
+    /// Returns why a container that was never created has no log. The text starts like the
+    /// kubelet's message (`validateContainerLogStatus`), and continues with the cause.
     pub fn missing_log_reason(&self, container: &str) -> String {
         let subject = format!("container {container:?} in pod {:?}", self.pod.name());
         if let Some(failure) = &self.failure {
             return format!("{subject} is not available: {}", failure.message);
         }
-        let Some(managed) = self.containers.iter().find(|it| *it.name == *container) else {
+        let Some(managed) = self
+            .containers
+            .iter()
+            .find(|managed| *managed.name == *container)
+        else {
             return format!("{subject} is not available");
         };
+
         let waiting = self.waiting_reason(managed).waiting.unwrap_or_default();
         let reason = match waiting.reason.as_deref().unwrap_or_default() {
             "ErrImagePull" => format!(
@@ -493,21 +556,26 @@ impl PodStateMachine {
             "ImagePullBackOff" => "trying and failing to pull image".to_owned(),
             other => other.to_owned(),
         };
+
         let is_set_up = self.has_volumes && !self.sandboxes.is_empty();
-        match waiting
-            .message
-            .as_deref()
-            .or(self.set_up_error.as_deref().filter(|_| !is_set_up))
-        {
+        let mut cause = waiting.message.as_deref();
+        if cause.is_none() && !is_set_up {
+            cause = self.set_up_error.as_deref();
+        }
+        match cause {
             Some(cause) => format!("{subject} is waiting to start: {reason}: {cause}"),
             None => format!("{subject} is waiting to start: {reason}"),
         }
     }
 }
 
+/// Returns the ID of an instance as the API shows it, or `None` if the ID is empty.
 pub(super) fn container_id(instance: &Instance) -> Option<String> {
     let id = &instance.status.id.0;
-    (!id.is_empty()).then(|| format!("orlop://{id}"))
+    if id.is_empty() {
+        return None;
+    }
+    Some(format!("orlop://{id}"))
 }
 
 fn waiting_state(reason: &str, message: String) -> ApiState {
@@ -533,6 +601,7 @@ fn terminated_state(instance: &Instance) -> ApiState {
     else {
         return ApiState::default();
     };
+
     let reason = match reason.as_str() {
         _ if *oom_killed => "OOMKilled",
         "" if *exit_code == 0 => "Completed",

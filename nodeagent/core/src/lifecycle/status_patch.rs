@@ -58,10 +58,15 @@ pub fn status_patch(uid: &str, old: &PodStatus, new: &PodStatus) -> Option<Value
     if !conditions.is_empty() {
         fields.insert("conditions".into(), Value::Array(conditions));
     }
-    (!fields.is_empty()).then(|| json!({ "metadata": { "uid": uid }, "status": fields }))
+
+    if fields.is_empty() {
+        return None;
+    }
+    Some(json!({ "metadata": { "uid": uid }, "status": fields }))
 }
 
-/// Returns a patch that replaces a list, although strategic merge would merge it by key.
+/// Returns a patch that replaces a list, although strategic merge would merge it by key. `had_any`
+/// says whether the stored list has items that must be replaced.
 pub fn strategic_list(mut items: Vec<Value>, had_any: bool) -> Value {
     if had_any {
         items.push(json!({ "$patch": "replace" }));
@@ -77,8 +82,8 @@ fn diff_field<T: Serialize + PartialEq + ?Sized>(
 ) {
     if old != new {
         let mut value = serde_json::to_value(new).unwrap_or(Value::Null);
-        // A merge would keep the keys that `new` lacks, and the patch would be sent again and again. The server
-        // drops an object with this directive if there is none to replace.
+        // A merge would keep the keys that `new` lacks, and the patch would be sent again and
+        // again. The server drops an object with this directive if there is none to replace.
         if let Value::Object(object) = &mut value
             && json!(old).is_object()
         {
@@ -99,7 +104,7 @@ fn diff_merged_list<T: Serialize + PartialEq>(
     if old != new {
         let items = new
             .iter()
-            .filter_map(|it| serde_json::to_value(it).ok())
+            .filter_map(|item| serde_json::to_value(item).ok())
             .collect();
         fields.insert(name.into(), strategic_list(items, !old.is_empty()));
     }
@@ -108,26 +113,31 @@ fn diff_merged_list<T: Serialize + PartialEq>(
 fn changed_conditions(old: Option<&[PodCondition]>, new: Option<&[PodCondition]>) -> Vec<Value> {
     let old = old.unwrap_or_default();
     let new = new.unwrap_or_default();
-    let removed = old
-        .iter()
-        .filter(|it| condition::find(new, &it.type_).is_none());
-    let removed = removed.map(|it| json!({ "type": it.type_, "$patch": "delete" }));
-    new.iter()
-        .filter_map(|condition| {
-            let previous = condition::find(old, &condition.type_);
-            if previous == Some(condition) {
-                return None;
+
+    let mut patches = Vec::new();
+    for current in new {
+        let previous = condition::find(old, &current.type_);
+        if previous == Some(current) {
+            continue;
+        }
+
+        // A merge keeps the fields that the patch omits, so they must be cleared with `null`.
+        let mut patch = json!(current);
+        if let Some(previous) = previous {
+            if previous.reason.is_some() && current.reason.is_none() {
+                patch["reason"] = Value::Null;
             }
-            let mut value = serde_json::to_value(condition).ok()?;
-            let fields = value.as_object_mut()?;
-            if previous.is_some_and(|it| it.reason.is_some()) && condition.reason.is_none() {
-                fields.insert("reason".into(), Value::Null);
+            if previous.message.is_some() && current.message.is_none() {
+                patch["message"] = Value::Null;
             }
-            if previous.is_some_and(|it| it.message.is_some()) && condition.message.is_none() {
-                fields.insert("message".into(), Value::Null);
-            }
-            Some(value)
-        })
-        .chain(removed)
-        .collect()
+        }
+        patches.push(patch);
+    }
+
+    for previous in old {
+        if condition::find(new, &previous.type_).is_none() {
+            patches.push(json!({ "type": previous.type_, "$patch": "delete" }));
+        }
+    }
+    patches
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use client_core::event_correlator::EventType;
 use cri::{ContainerId, ContainerState, ContainerStatus, Image, RuntimeError, SandboxStatus};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::LinuxContainerUser;
@@ -16,17 +17,24 @@ use crate::{backoff, pod, saturating_time};
 
 /// How long `ErrImagePull` is shown before it changes to `ImagePullBackOff`.
 const SHOW_FAILURE: Duration = Duration::from_secs(2);
+/// Time limit of a postStart hook.
+const POST_START_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Exit code of a container whose process could not be started.
+const START_ERROR_EXIT_CODE: i32 = 128;
 
 impl PodStateMachine {
     /// Requests the next actions to reach the desired state of a running pod.
     pub(super) fn sync_running_pod(&mut self, now: Timestamp) {
         self.replace_lost_sandbox(now);
-        if !self.volumes.is_in_flight() && std::mem::take(&mut self.volumes_outdated) {
+
+        if self.volumes_outdated && !self.volumes.is_in_flight() {
+            self.volumes_outdated = false;
             self.volumes.repeat();
         }
         if self.volumes.try_begin(&mut self.wake, now) {
             self.actions.push_back(PodAction::MountVolumes);
         }
+
         let sandbox = self.current_sandbox().map(|sandbox| sandbox.status.clone());
         if sandbox.is_none()
             && self.sandboxes.is_empty()
@@ -37,9 +45,13 @@ impl PodStateMachine {
                 attempt: self.next_sandbox,
             });
         }
+
         if self.restarting_all && !self.stop_for_restart(now) {
             return;
         }
+
+        // Init containers and sidecars start one after the other, and regular containers after
+        // them.
         let initialized = self.is_initialized();
         let mut previous_done = true;
         for index in 0..self.containers.len() {
@@ -48,7 +60,7 @@ impl PodStateMachine {
                 ContainerType::Init => {
                     let done = sandbox
                         .as_ref()
-                        .is_some_and(|it| self.containers[index].completed_in(&it.id));
+                        .is_some_and(|sandbox| self.containers[index].completed_in(&sandbox.id));
                     if previous_done && !done {
                         self.sync_container(index, sandbox.as_ref(), now);
                         previous_done = false;
@@ -69,11 +81,15 @@ impl PodStateMachine {
         }
     }
 
-    /// Returns whether all init containers have completed and all sidecars have started in the current sandbox.
+    /// Returns whether all init containers have completed and all sidecars have started in the
+    /// current sandbox.
     pub(super) fn is_initialized(&self) -> bool {
-        let Some(sandbox) = self.sandboxes.last().map(|it| &it.status.id) else {
+        let Some(sandbox) = self.sandboxes.last().map(|sandbox| &sandbox.status.id) else {
             return false;
         };
+
+        // Once a regular container has run, a sidecar that restarts does not undo the
+        // initialization.
         let app_ran = self
             .containers
             .iter()
@@ -91,6 +107,7 @@ impl PodStateMachine {
         if self.current_sandbox().is_some() || self.sandboxes.is_empty() {
             return;
         }
+
         self.end_instances_without_sandbox(now);
         if self
             .sandboxes
@@ -98,27 +115,32 @@ impl PodStateMachine {
             .all(|sandbox| sandbox.stopped.is_pending())
         {
             let message = "Pod sandbox changed, it will be killed and re-created.".to_owned();
-            self.record_event(false, "SandboxChanged", message, None);
+            self.record_event(EventType::Normal, "SandboxChanged", message, None);
         }
+
         self.stop_sandboxes(now);
         if self
             .sandboxes
             .iter()
             .all(|sandbox| sandbox.stopped.is_done())
         {
-            // The runtime keeps the old sandbox, with the logs of its containers, until the pod is deleted.
+            // The runtime keeps the old sandbox, with the logs of its containers, until the pod is
+            // deleted.
             self.replaced_sandboxes.append(&mut self.sandboxes);
         }
     }
 
+    /// Requests the next step for one container: pull, create, start, or a check while it runs.
     fn sync_container(&mut self, index: usize, sandbox: Option<&SandboxStatus>, now: Timestamp) {
         let managed = &mut self.containers[index];
         if managed.start_phase != StartPhase::None {
             return;
         }
+
         match managed.state() {
             Some(ContainerState::Running { .. }) => {
-                return self.check_running_container(index, now);
+                self.check_running_container(index, now);
+                return;
             }
             Some(ContainerState::Created) => {
                 let Some(id) = managed.id().cloned() else {
@@ -132,43 +154,51 @@ impl PodStateMachine {
             }
             Some(ContainerState::Exited { .. }) | None => {}
         }
-        let mut finished = None;
-        if let Some((code, at)) = managed.exited() {
-            let in_old_sandbox = sandbox.is_some_and(|it| {
-                managed.role == ContainerType::Init
-                    && managed
-                        .current
-                        .as_ref()
-                        .is_some_and(|instance| instance.status.sandbox != it.id)
-            });
-            if !in_old_sandbox && !managed.restarts_for_resize {
-                if !managed.restarts(&self.pod, code) {
+
+        // Apply the restart policy and the crash loop backoff. Neither applies to a restart for a
+        // resize, or to an init container that must run again in a new sandbox.
+        let mut crashed_at = None;
+        if let Some((exit_code, exited_at)) = managed.exited() {
+            let in_old_sandbox = match (sandbox, &managed.current) {
+                (Some(sandbox), Some(instance)) => instance.status.sandbox != sandbox.id,
+                _ => false,
+            };
+            let reruns_init = managed.role == ContainerType::Init && in_old_sandbox;
+            if !reruns_init && !managed.restarts_for_resize {
+                if !managed.restarts(&self.pod, exit_code) {
                     return;
                 }
-                finished = Some(at);
-                if let Some(until) = managed.crash_backoff.backoff_until(at, now) {
-                    self.wake = saturating_time::earliest(self.wake, Some(until));
+                crashed_at = Some(exited_at);
+                if let Some(until) = managed.crash_backoff.backoff_until(exited_at, now) {
+                    self.wake_at(until);
                     self.record_backoff_event(index);
                     return;
                 }
             }
         }
+
+        // The image comes first, so that it is pulled while the volumes and the sandbox are set up.
         let Some(image) = self.ensure_image(index, now) else {
             return;
         };
-        let Some(sandbox) = sandbox.filter(|_| self.has_volumes).cloned() else {
+        if !self.has_volumes {
+            return;
+        }
+        let Some(sandbox) = sandbox.cloned() else {
             return;
         };
         if !self.resize_before_restart(index, &sandbox.id, now) {
             return;
         }
+
         let managed = &mut self.containers[index];
         if !managed.create.try_begin(&mut self.wake, now) {
             return;
         }
-        if let Some(finished) = finished {
-            managed.crash_backoff.record_restart(finished, now);
+        if let Some(crashed_at) = crashed_at {
+            managed.crash_backoff.record_restart(crashed_at, now);
         }
+
         managed.start_phase = StartPhase::Creating;
         let resources = managed.resize.kept_size().map(Size::with_inherited_limits);
         managed.resize = managed
@@ -193,7 +223,7 @@ impl PodStateMachine {
         let current = managed
             .current
             .as_ref()
-            .and_then(|it| it.status.labels.get(pod::LABEL_IMAGE));
+            .and_then(|instance| instance.status.labels.get(pod::LABEL_IMAGE));
         let changed = matches!((image, current), (Some(image), Some(current)) if image != current);
         if changed && !managed.restarting && !self.is_unconfirmed {
             let message = format!(
@@ -203,9 +233,11 @@ impl PodStateMachine {
             self.image_changed_at = Some(now);
             self.restart(index, pod::termination_grace_period(&pod), message, now);
         }
+
         if !self.containers[index].restarting && !self.is_unconfirmed {
             self.resize(index, now);
         }
+
         let managed = &self.containers[index];
         if managed.restarting
             && let Some(deadline) = managed.restart_deadline
@@ -214,6 +246,8 @@ impl PodStateMachine {
         }
     }
 
+    /// Marks a running container to be stopped within `grace`. After the exit, `sync_container`
+    /// decides whether it starts again.
     pub(super) fn restart(
         &mut self,
         index: usize,
@@ -224,22 +258,25 @@ impl PodStateMachine {
         let managed = &mut self.containers[index];
         managed.restarting = true;
         managed.restart_deadline = Some(saturating_time::saturating_add(now, grace));
-        self.record_event(false, "Killing", message, Some(index));
+        self.record_event(EventType::Normal, "Killing", message, Some(index));
     }
 
+    /// Records the event `BackOff`, once for each exited instance.
     fn record_backoff_event(&mut self, index: usize) {
         let managed = &mut self.containers[index];
-        if !std::mem::replace(&mut managed.backoff_event_sent, true) {
+        if !managed.backoff_event_sent {
+            managed.backoff_event_sent = true;
             let name = managed.name.clone();
             let message = format!(
                 "Back-off restarting failed container {name} in pod {}",
                 pod::full_name(&self.pod)
             );
-            self.record_event(true, "BackOff", message, Some(index));
+            self.record_event(EventType::Warning, "BackOff", message, Some(index));
         }
     }
 
-    /// Returns the image of a container, or requests to pull it.
+    /// Returns the image of a container if it is ready. Otherwise requests a pull, unless a pull is
+    /// in flight or in backoff.
     fn ensure_image(&mut self, index: usize, now: Timestamp) -> Option<Image> {
         let managed = &mut self.containers[index];
         let name = managed.name.to_string();
@@ -248,9 +285,10 @@ impl PodStateMachine {
             .and_then(|spec| spec.image.clone())
             .unwrap_or_default();
         managed.set_image(&image);
+
         let mut backoff_message = None;
         match &mut managed.pull {
-            ImagePull::Ready(image) => return Some((**image).clone()),
+            ImagePull::Ready(image) => return Some(image.as_ref().clone()),
             ImagePull::Busy => return None,
             ImagePull::None => {}
             ImagePull::Failed {
@@ -270,17 +308,18 @@ impl PodStateMachine {
                         format!("Back-off pulling image \"{image}\": ErrImagePull: {message}");
                     backoff_message = Some(format!("Back-off pulling image \"{image}\""));
                 }
-                let next = if *reason == "ErrImagePull" {
+
+                let wake_at = if *reason == "ErrImagePull" {
                     *shown_until
                 } else {
                     *retry_at
                 };
                 if waiting {
-                    self.wake = saturating_time::earliest(self.wake, Some(next));
+                    self.wake = saturating_time::earliest(self.wake, Some(wake_at));
                     if let Some(message) = backoff_message {
-                        self.record_event(false, "BackOff", message, Some(index));
+                        self.record_event(EventType::Normal, "BackOff", message, Some(index));
                         self.record_event(
-                            true,
+                            EventType::Warning,
                             "Failed",
                             "Error: ImagePullBackOff".into(),
                             Some(index),
@@ -290,6 +329,8 @@ impl PodStateMachine {
                 }
             }
         }
+
+        // The status keeps showing the last error during the new pull.
         managed.previous_pull_error = match std::mem::replace(&mut managed.pull, ImagePull::Busy) {
             ImagePull::Failed {
                 reason, message, ..
@@ -302,6 +343,7 @@ impl PodStateMachine {
         None
     }
 
+    /// Handles an event about one container. Events about replaced instances are ignored.
     pub(super) fn container_event(&mut self, event: PodEvent, now: Timestamp) {
         let index = match &event {
             PodEvent::Pulling { container }
@@ -320,9 +362,11 @@ impl PodStateMachine {
         match event {
             PodEvent::Pulling { .. } => {
                 let spec = self.containers[index].spec(&self.pod);
-                let image = spec.and_then(|it| it.image.as_deref()).unwrap_or_default();
+                let image = spec
+                    .and_then(|spec| spec.image.as_deref())
+                    .unwrap_or_default();
                 let message = format!("Pulling image \"{image}\"");
-                self.record_event(false, "Pulling", message, Some(index));
+                self.record_event(EventType::Normal, "Pulling", message, Some(index));
             }
             PodEvent::ImagePulled { outcome, .. } => self.on_image_pulled(index, outcome, now),
             PodEvent::Created { outcome, .. } => self.container_created(index, outcome, now),
@@ -367,7 +411,7 @@ impl PodStateMachine {
         let managed = &mut self.containers[index];
         let name = managed
             .spec(&self.pod)
-            .and_then(|it| it.image.clone())
+            .and_then(|spec| spec.image.clone())
             .unwrap_or_default();
         managed.previous_pull_error = None;
         if *managed.pull_image != *name {
@@ -376,25 +420,18 @@ impl PodStateMachine {
             managed.pull_failures = 0;
             return;
         }
+
         let failure = match outcome {
             Ok((image, duration)) => {
-                let message = duration.map_or_else(
-                    || format!("Container image \"{name}\" already present on machine and can be accessed by the pod"),
-                    |duration| {
-                        let in_millis = Duration::new(duration.as_secs(), duration.subsec_millis() * 1_000_000);
-                        let duration = formats::units::format_duration(in_millis);
-                        let size = image.size_bytes;
-                        format!(
-                            "Successfully pulled image \"{name}\" in {duration} ({duration} including waiting). Image size: {size} bytes."
-                        )
-                    },
-                );
+                let message = pulled_message(&name, &image, duration);
                 managed.pull = ImagePull::Ready(Box::new(image));
                 managed.pull_failures = 0;
-                return self.record_event(false, "Pulled", message, Some(index));
+                self.record_event(EventType::Normal, "Pulled", message, Some(index));
+                return;
             }
             Err(failure) => failure,
         };
+
         // The container now waits for the image, whatever failed before.
         managed.start_error = None;
         managed.pull_failures = managed.pull_failures.saturating_add(1);
@@ -413,13 +450,19 @@ impl PodStateMachine {
             shown_until: saturating_time::saturating_add(now, SHOW_FAILURE),
             retry_at,
         };
+
         let event_message = if event == "Failed" {
             format!("Failed to pull image \"{name}\": {message}")
         } else {
             message
         };
-        self.record_event(true, event, event_message, Some(index));
-        self.record_event(true, "Failed", format!("Error: {reason}"), Some(index));
+        self.record_event(EventType::Warning, event, event_message, Some(index));
+        self.record_event(
+            EventType::Warning,
+            "Failed",
+            format!("Error: {reason}"),
+            Some(index),
+        );
     }
 
     fn container_created(
@@ -445,9 +488,16 @@ impl PodStateMachine {
                     }
                 };
                 managed.start_error = Some((reason, message.clone()));
-                return self.record_event(true, "Failed", format!("Error: {message}"), Some(index));
+                self.record_event(
+                    EventType::Warning,
+                    "Failed",
+                    format!("Error: {message}"),
+                    Some(index),
+                );
+                return;
             }
         };
+
         managed.create.reset();
         managed.start_error = None;
         let image = match std::mem::take(&mut managed.pull) {
@@ -458,12 +508,13 @@ impl PodStateMachine {
             .sandboxes
             .last()
             .or(self.replaced_sandboxes.last())
-            .map(|it| it.status.id.clone())
+            .map(|sandbox| sandbox.status.id.clone())
         else {
             return;
         };
-        // The image name may have changed since. Then the container is restarted later, because this label differs from
-        // the spec.
+
+        // Label the instance with the image that was pulled. If the spec names another image by
+        // now, `check_running_container` sees the difference and restarts the container.
         let image_name = String::from(std::mem::take(&mut managed.pull_image));
         let status = ContainerStatus {
             id: id.clone(),
@@ -484,7 +535,13 @@ impl PodStateMachine {
                 id: dropped.status.id,
             });
         }
-        self.record_event(false, "Created", "Container created".into(), Some(index));
+        self.record_event(
+            EventType::Normal,
+            "Created",
+            "Container created".into(),
+            Some(index),
+        );
+
         if self.state == PodWorkerState::Syncing {
             let managed = &mut self.containers[index];
             managed.start_phase = StartPhase::Starting;
@@ -506,6 +563,9 @@ impl PodStateMachine {
         let Some(instance) = &mut managed.current else {
             return;
         };
+
+        // A relist can report the exit of a short-lived process before the result of its start
+        // arrives.
         let ended = matches!(instance.status.state, ContainerState::Exited { .. });
         if let Err(error) = outcome {
             let message = error.to_string();
@@ -513,7 +573,7 @@ impl PodStateMachine {
                 instance.status.state = ContainerState::Exited {
                     started_at: None,
                     finished_at: now,
-                    exit_code: 128,
+                    exit_code: START_ERROR_EXIT_CODE,
                     oom_killed: false,
                     reason: "StartError".into(),
                     message: message.clone(),
@@ -521,8 +581,15 @@ impl PodStateMachine {
                 managed.reset_phases();
             }
             managed.start_error = Some(("RunContainerError", message.clone()));
-            return self.record_event(true, "Failed", format!("Error: {message}"), Some(index));
+            self.record_event(
+                EventType::Warning,
+                "Failed",
+                format!("Error: {message}"),
+                Some(index),
+            );
+            return;
         }
+
         managed.start_error = None;
         let mut hook = None;
         if !ended {
@@ -534,20 +601,28 @@ impl PodStateMachine {
             let id = instance.status.id.clone();
             let post_start = managed
                 .spec(&pod)
-                .and_then(|it| it.lifecycle.as_ref()?.post_start.as_ref());
+                .and_then(|spec| spec.lifecycle.as_ref()?.post_start.as_ref());
             if post_start.is_some() {
                 managed.start_phase = StartPhase::PostStart;
                 hook = Some(PodAction::RunHook {
                     container: managed.name.to_string(),
                     id,
                     hook: LifecycleHook::PostStart,
-                    timeout: Duration::from_secs(3600),
+                    timeout: POST_START_TIMEOUT,
                 });
             }
             managed.begin_probes(&pod, started_at);
         }
-        self.record_event(false, "Started", "Container started".into(), Some(index));
-        self.actions.extend(hook);
+
+        self.record_event(
+            EventType::Normal,
+            "Started",
+            "Container started".into(),
+            Some(index),
+        );
+        if let Some(hook) = hook {
+            self.actions.push_back(hook);
+        }
     }
 
     fn hook_finished(
@@ -566,7 +641,12 @@ impl PodStateMachine {
                 }
                 if let Err(error) = outcome {
                     let message = format!("PreStopHook failed: {error}");
-                    self.record_event(true, "FailedPreStopHook", message, Some(index));
+                    self.record_event(
+                        EventType::Warning,
+                        "FailedPreStopHook",
+                        message,
+                        Some(index),
+                    );
                 }
             }
             LifecycleHook::PostStart => {
@@ -578,9 +658,15 @@ impl PodStateMachine {
                 if !managed.is_running() {
                     return;
                 }
+
                 let name = managed.name.clone();
                 let message = format!("PostStartHook failed: {error}");
-                self.record_event(true, "FailedPostStartHook", message, Some(index));
+                self.record_event(
+                    EventType::Warning,
+                    "FailedPostStartHook",
+                    message,
+                    Some(index),
+                );
                 if !self.containers[index].restarting {
                     self.restart(
                         index,
@@ -592,4 +678,22 @@ impl PodStateMachine {
             }
         }
     }
+}
+
+/// Returns the message of the event `Pulled`. `pull_duration` is `None` if the image was already on
+/// the node.
+fn pulled_message(name: &str, image: &Image, pull_duration: Option<Duration>) -> String {
+    let Some(duration) = pull_duration else {
+        return format!(
+            "Container image \"{name}\" already present on machine and can be accessed by the pod"
+        );
+    };
+
+    let whole_millis = Duration::new(duration.as_secs(), duration.subsec_millis() * 1_000_000);
+    let duration = formats::units::format_duration(whole_millis);
+    let size = image.size_bytes;
+    format!(
+        "Successfully pulled image \"{name}\" in {duration} ({duration} including waiting). \
+         Image size: {size} bytes."
+    )
 }

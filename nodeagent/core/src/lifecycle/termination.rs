@@ -1,9 +1,15 @@
 //! Terminates a pod: decides when, stops its containers, and cleans up.
+//!
+//! Each container runs its preStop hook, receives the stop signal once the proxies have drained the
+//! pod's endpoints, and is killed at the *stop deadline*. The deadline can be shortened, but is
+//! never extended. When no container runs any more, the sandboxes are stopped, and volumes and
+//! devices are released to their drivers. Files are removed only if the pod is deleted or evicted.
 
 use std::time::Duration;
 
 use api_typed::condition::Condition as _;
 use api_typed::object::Object as _;
+use client_core::event_correlator::EventType;
 use cri::RuntimeError;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodCondition;
@@ -17,10 +23,14 @@ use crate::eviction::{self, Eviction};
 use crate::pod::{self, RestartPolicy};
 use crate::{dra, saturating_time, volume};
 
-/// Minimum time between SIGTERM and SIGKILL, even if the grace period is over. Containers of a pod that no longer
-/// exists in the API get only this time.
+/// Minimum time between SIGTERM and SIGKILL, even if the grace period is over. Containers of a pod
+/// that no longer exists in the API get only this time.
 /// <https://kubernetes.io/docs/concepts/workloads/pods/pod-lifecycle/#pod-termination-forced>
 const MIN_GRACE_PERIOD: Duration = Duration::from_secs(2);
+/// Delay before a failed stop of a container is retried.
+const STOP_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Amount by which the stop deadline must be shortened for a stop in flight to be requested again.
+const MIN_DEADLINE_CHANGE: Duration = Duration::from_secs(1);
 /// Reason and message of pods that a host shutdown has ended, as in the kubelet.
 const NODE_SHUTDOWN: (&str, &str) = (
     "Terminated",
@@ -37,16 +47,22 @@ impl PodStateMachine {
         if self.state == PodWorkerState::Restoring && rejected {
             self.state = PodWorkerState::Terminated;
         }
+
         if self.state == PodWorkerState::Syncing {
             self.check_deadline(now);
-            self.restarting_all |= self.has_exit_that_restarts_all();
+            if self.find_restart_all_trigger().is_some() {
+                self.restarting_all = true;
+            }
+
             let deleted = self.is_deleted();
-            // Other clients can set a terminal phase too. Controllers then replace the pod, so it must stop.
+            // Other clients can set a terminal phase too. Controllers then replace the pod, so it
+            // must stop.
             let finished = self.terminal_phase.is_some() || self.has_completed();
             if deleted || finished || self.failure.is_some() || self.kill_deadline.is_some() {
                 self.begin_stop(deleted, now);
             }
         }
+
         if self.state == PodWorkerState::Terminating {
             self.shorten_stop_deadline(now);
         }
@@ -56,20 +72,27 @@ impl PodStateMachine {
     }
 
     fn shorten_stop_deadline(&mut self, now: Timestamp) {
+        // The pod can be deleted again with a shorter grace period.
         let grace = self.pod.metadata.deletion_grace_period_seconds;
-        let has_changed = std::mem::replace(&mut self.stop_grace, grace) != grace;
-        let changed = grace
-            .filter(|_| has_changed)
-            .map(|it| saturating_time::saturating_add(now, pod::seconds(it)));
+        if grace != self.stop_grace
+            && let Some(seconds) = grace
+        {
+            self.limit_stop_deadline(saturating_time::saturating_add(now, pod::seconds(seconds)));
+        }
+        self.stop_grace = grace;
 
-        // If the pod was force-deleted while it was terminating, the rest of its grace period does not count.
-        let forced = self
-            .removed_from_api
-            .then(|| saturating_time::saturating_add(now, MIN_GRACE_PERIOD));
-        self.stop_deadline = [self.stop_deadline, changed, forced, self.kill_deadline]
-            .into_iter()
-            .flatten()
-            .min();
+        // If the pod was force-deleted while it was terminating, the rest of its grace period does
+        // not count.
+        if self.removed_from_api {
+            self.limit_stop_deadline(saturating_time::saturating_add(now, MIN_GRACE_PERIOD));
+        }
+        if let Some(kill_deadline) = self.kill_deadline {
+            self.limit_stop_deadline(kill_deadline);
+        }
+    }
+
+    fn limit_stop_deadline(&mut self, latest: Timestamp) {
+        self.stop_deadline = saturating_time::earliest(self.stop_deadline, Some(latest));
     }
 
     /// Returns whether the pod is being deleted, or was removed from the API.
@@ -92,6 +115,7 @@ impl PodStateMachine {
         ) {
             return;
         }
+
         match reason {
             NodeStopReason::ClusterStop => self.suspended = true,
             NodeStopReason::HostShutdown if self.is_deleted() || pod::is_terminal(&self.pod) => {}
@@ -108,18 +132,16 @@ impl PodStateMachine {
     }
 
     /// Stops the pod without its grace period.
-    pub(super) fn evict(
-        &mut self,
-        Eviction {
-            message,
-            is_disruption,
-        }: Eviction,
-        now: Timestamp,
-    ) {
+    pub(super) fn evict(&mut self, eviction: Eviction, now: Timestamp) {
         if self.is_evicted() || self.is_stopped() {
             return;
         }
-        self.record_event(true, eviction::REASON, message.clone(), None);
+
+        let Eviction {
+            message,
+            is_disruption,
+        } = eviction;
+        self.record_event(EventType::Warning, eviction::REASON, message.clone(), None);
         let kind = if is_disruption {
             FailureKind::Disruption
         } else {
@@ -135,10 +157,10 @@ impl PodStateMachine {
 
     /// Returns whether this or a previous agent process has evicted the pod.
     pub fn is_evicted(&self) -> bool {
-        let reason = self.failure.as_ref().map(|failure| &failure.reason);
-        reason
-            .or(pod::status(&self.pod).reason.as_ref())
-            .is_some_and(|reason| reason == eviction::REASON)
+        match &self.failure {
+            Some(failure) => failure.reason == eviction::REASON,
+            None => pod::status(&self.pod).reason.as_deref() == Some(eviction::REASON),
+        }
     }
 
     /// Returns whether the pod's containers, logs and volumes are removed.
@@ -147,12 +169,14 @@ impl PodStateMachine {
         self.unmount.is_done() && sandboxes.all(|sandbox| sandbox.removed.is_done())
     }
 
-    /// Returns the condition `DisruptionTarget` of a pod that a host shutdown or node pressure has ended.
+    /// Returns the condition `DisruptionTarget` of a pod that a host shutdown or node pressure has
+    /// ended.
     pub(super) fn disruption_target(&self, now: Timestamp) -> Option<PodCondition> {
-        let failure = self
-            .failure
-            .as_ref()
-            .filter(|failure| failure.kind == FailureKind::Disruption)?;
+        let failure = self.failure.as_ref()?;
+        if failure.kind != FailureKind::Disruption {
+            return None;
+        }
+
         let reason = Some("TerminationByKubelet");
         let target = self.new_condition(
             "DisruptionTarget",
@@ -163,16 +187,19 @@ impl PodStateMachine {
         Some(target.changed_at(now))
     }
 
+    /// Fails the pod if it has exceeded its `activeDeadlineSeconds`.
     fn check_deadline(&mut self, now: Timestamp) {
         let Some(limit) = pod::spec(&self.pod).active_deadline_seconds else {
             return;
         };
-        let at = saturating_time::saturating_add(self.active_since, pod::seconds(limit));
-        if at > now {
-            return self.wake_at(at);
+        let deadline = saturating_time::saturating_add(self.active_since, pod::seconds(limit));
+        if deadline > now {
+            self.wake_at(deadline);
+            return;
         }
+
         let message = "Pod was active on the node longer than the specified deadline".to_owned();
-        self.record_event(false, "DeadlineExceeded", message.clone(), None);
+        self.record_event(EventType::Normal, "DeadlineExceeded", message.clone(), None);
         self.failure = Some(PodFailure {
             reason: "DeadlineExceeded".into(),
             message,
@@ -180,7 +207,7 @@ impl PodStateMachine {
         });
     }
 
-    /// Returns whether its containers have exited and none will be restarted.
+    /// Returns whether the pod's containers have exited and none will be restarted.
     fn has_completed(&self) -> bool {
         if self.restarting_all
             || self
@@ -190,31 +217,30 @@ impl PodStateMachine {
         {
             return false;
         }
+
         let pod = &self.pod;
-        let finished = |managed: &super::ManagedContainer| {
-            managed
-                .exited()
-                .is_some_and(|(code, _)| !managed.restarts(pod, code))
-        };
-        let app_containers = || {
-            self.containers
-                .iter()
-                .filter(|managed| managed.role == ContainerType::App)
-        };
-        if app_containers().next().is_some() && app_containers().all(finished) {
+        let app_containers = || self.containers_with_role(ContainerType::App);
+        if app_containers().next().is_some()
+            && app_containers().all(|managed| managed.has_finished(pod))
+        {
             return true;
         }
-        let init_failed = self.containers.iter().any(|managed| {
-            managed.role == ContainerType::Init
-                && finished(managed)
-                && managed.exited().is_some_and(|(code, _)| code != 0)
-        });
-        let lost = !self.sandboxes.is_empty()
-            && self.sandboxes.iter().all(|sandbox| !sandbox.status.ready);
-        init_failed
-            || lost
-                && pod::restart_policy(pod) == RestartPolicy::Never
-                && app_containers().any(|managed| managed.current.is_some())
+
+        let init_failed = self
+            .containers_with_role(ContainerType::Init)
+            .any(|managed| managed.has_failed() && managed.has_finished(pod));
+        if init_failed {
+            return true;
+        }
+
+        // A new sandbox would run the containers a second time, which `Never` forbids.
+        self.has_lost_sandbox()
+            && pod::restart_policy(pod) == RestartPolicy::Never
+            && app_containers().any(|managed| managed.current.is_some())
+    }
+
+    pub(super) fn has_lost_sandbox(&self) -> bool {
+        !self.sandboxes.is_empty() && self.sandboxes.iter().all(|sandbox| !sandbox.status.ready)
     }
 
     fn begin_stop(&mut self, deleted: bool, now: Timestamp) {
@@ -222,12 +248,14 @@ impl PodStateMachine {
         self.stop_grace = self.pod.metadata.deletion_grace_period_seconds;
         let grace = if self.removed_from_api {
             MIN_GRACE_PERIOD
+        } else if deleted && let Some(seconds) = self.stop_grace {
+            pod::seconds(seconds)
         } else {
-            self.stop_grace
-                .filter(|_| deleted)
-                .map_or_else(|| pod::termination_grace_period(&self.pod), pod::seconds)
+            pod::termination_grace_period(&self.pod)
         };
         self.stop_deadline = Some(saturating_time::saturating_add(now, grace));
+
+        // A ready pod may still receive requests, so its stop signal waits for the proxies.
         let is_ready = self
             .containers
             .iter()
@@ -243,30 +271,33 @@ impl PodStateMachine {
     pub(super) fn stop_containers(&mut self, now: Timestamp) {
         let deadline = self.stop_deadline.unwrap_or(now);
         let drain_until = self.drain_until;
-        let mut active = self.run_sandbox.is_in_flight() || self.volumes.is_in_flight();
+
+        let mut must_wait = self.run_sandbox.is_in_flight() || self.volumes.is_in_flight();
         for index in 0..self.containers.len() {
             let managed = &self.containers[index];
-            active |= managed.start_phase.is_in_flight();
+            must_wait |= managed.start_phase.is_in_flight();
             if managed.role != ContainerType::Sidecar && managed.may_have_process() {
-                active = true;
+                must_wait = true;
                 if !managed.start_phase.is_in_flight() {
                     self.stop_container(index, deadline, drain_until, now);
                 }
             }
         }
+
         for index in (0..self.containers.len()).rev() {
             let managed = &self.containers[index];
             if managed.role == ContainerType::Sidecar && managed.may_have_process() {
                 // After the deadline, sidecars do not wait for other containers any more.
-                if (!active || deadline <= now) && !managed.start_phase.is_in_flight() {
+                if (!must_wait || deadline <= now) && !managed.start_phase.is_in_flight() {
                     self.stop_container(index, deadline, drain_until, now);
                 } else {
                     self.wake_at(deadline);
                 }
-                active = true;
+                must_wait = true;
             }
         }
-        if !active {
+
+        if !must_wait {
             self.state = if self.is_deleted() {
                 PodWorkerState::CleaningUp
             } else {
@@ -288,10 +319,12 @@ impl PodStateMachine {
         let Some(id) = managed.id().cloned() else {
             return;
         };
+
+        // The first call starts the preStop hook, if there is time for it.
         if managed.stop_phase == StopPhase::NotStopping {
             let pre_stop = managed
                 .spec(&pod)
-                .and_then(|it| it.lifecycle.as_ref()?.pre_stop.as_ref());
+                .and_then(|spec| spec.lifecycle.as_ref()?.pre_stop.as_ref());
             let runs_hook = pre_stop.is_some() && managed.is_running() && deadline > now;
             managed.stop_phase = if runs_hook {
                 StopPhase::Hook
@@ -301,7 +334,7 @@ impl PodStateMachine {
             let container = managed.name.to_string();
             if !managed.restarting {
                 self.record_event(
-                    false,
+                    EventType::Normal,
                     "Killing",
                     format!("Stopping container {container}"),
                     Some(index),
@@ -317,21 +350,27 @@ impl PodStateMachine {
                 });
             }
         }
+
+        // Wait for the hook, for a retry, or for a stop that is already in flight.
         let managed = &mut self.containers[index];
         match managed.stop_phase {
             StopPhase::Hook if deadline > now => return self.wake_at(deadline),
             StopPhase::RetryAt(at) if at > now => return self.wake_at(at),
             StopPhase::Signalled(kill_at)
-                if saturating_time::saturating_since(deadline, kill_at)
-                    < Duration::from_secs(1) =>
+                if saturating_time::saturating_since(deadline, kill_at) < MIN_DEADLINE_CHANGE =>
             {
                 return;
             }
             _ => {}
         }
-        if let Some(until) = drain_until.filter(|until| *until > now && *until <= deadline) {
-            return self.wake_at(until);
+        if let Some(until) = drain_until
+            && now < until
+            && until <= deadline
+        {
+            self.wake_at(until);
+            return;
         }
+
         managed.stop_phase = StopPhase::Signalled(deadline);
         let grace = saturating_time::saturating_since(now, deadline).max(MIN_GRACE_PERIOD);
         self.actions
@@ -349,13 +388,11 @@ impl PodStateMachine {
             Ok(()) => managed.mark_killed(("Error", ""), now),
             Err(error) => {
                 if managed.may_have_process() {
-                    managed.stop_phase = StopPhase::RetryAt(saturating_time::saturating_add(
-                        now,
-                        Duration::from_secs(1),
-                    ));
+                    let retry_at = saturating_time::saturating_add(now, STOP_RETRY_DELAY);
+                    managed.stop_phase = StopPhase::RetryAt(retry_at);
                 }
                 self.record_event(
-                    true,
+                    EventType::Warning,
                     "FailedKillPod",
                     format!("error killing pod: {error}"),
                     Some(index),
@@ -377,19 +414,21 @@ impl PodStateMachine {
         }
     }
 
-    /// Stops the sandboxes and releases what drivers provide. If the pod is deleted or evicted, also removes
-    /// sandboxes and volumes.
+    /// Stops the sandboxes and releases what drivers provide. If the pod is deleted or evicted,
+    /// also removes sandboxes and volumes.
     pub(super) fn clean_up(&mut self, now: Timestamp) {
         self.stop_sandboxes(now);
         let all_stopped = self
             .sandboxes
             .iter()
             .chain(&self.replaced_sandboxes)
-            .all(|it| it.stopped.is_done());
+            .all(|sandbox| sandbox.stopped.is_done());
         let is_released = self.release.is_done() || !self.needs_release();
         if all_stopped && !is_released && self.release.try_begin(&mut self.wake, now) {
             self.actions.push_back(PodAction::ReleaseVolumes);
         }
+
+        // A pod that has only finished keeps its logs and files.
         if self.state != PodWorkerState::CleaningUp && !self.is_evicted() {
             return;
         }
@@ -413,8 +452,9 @@ impl PodStateMachine {
         volume::uses_drivers(&self.pod) || dra::uses_claims(&self.pod)
     }
 
-    /// Returns the phase to report instead of `phase`, if the API has `reported`. The ResourceClaims of a finished pod
-    /// are deallocated, so it does not count as finished until they are unprepared.
+    /// Returns the phase to report instead of `phase`, if the API has `reported`. The
+    /// ResourceClaims of a finished pod are deallocated, so it does not count as finished until
+    /// they are unprepared.
     pub(super) fn phase_to_report<'a>(&self, phase: &'a str, reported: Option<&'a str>) -> &'a str {
         let holds_devices = dra::uses_claims(&self.pod) && !self.release.is_done();
         if holds_devices && self.terminal_phase.is_none() && matches!(phase, "Succeeded" | "Failed")
@@ -435,7 +475,7 @@ impl PodStateMachine {
                 ReleaseVolumesError::ResourceClaims(_) => "FailedUnprepareDynamicResources",
                 _ => "FailedUnMount",
             };
-            self.record_event(true, reason, error.to_string(), None);
+            self.record_event(EventType::Warning, reason, error.to_string(), None);
         }
     }
 
@@ -444,6 +484,7 @@ impl PodStateMachine {
         if !self.unmount.is_done() {
             return;
         }
+
         if !self.removed_from_api && self.reported && self.delete.try_begin(&mut self.wake, now) {
             self.actions.push_back(PodAction::DeletePod {
                 uid: self.pod.uid().to_owned(),
