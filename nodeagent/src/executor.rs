@@ -34,8 +34,8 @@ use crate::image_manager::ImageManager;
 use crate::pod_worker::{ActionExecutor, EventQueue};
 use crate::{container_file, container_log, endpoint_drain, host_path, prober, volumes};
 
-/// Entries of a pod's directory that containers can write: `/etc/hosts`, `/etc/resolv.conf`, `/etc/hostname`, and the
-/// directory of termination messages.
+/// Entries of a pod's directory that containers can write: `/etc/hosts`, `/etc/resolv.conf`,
+/// `/etc/hostname`, and the directory of termination messages.
 pub(crate) const MANAGED_FILES: [&str; 4] = ["etc-hosts", "resolv.conf", "hostname", "containers"];
 
 /// What actions need from the pod manager, which knows all pods of the node.
@@ -74,14 +74,14 @@ impl KubeletContext {
             .insert(pod.uid().to_owned(), sandbox.ips.clone());
 
         // Resolve what the spec refers to: security profiles, environment, volumes and devices.
-        let extra = container_options::read(pod, container)?;
+        let annotated_options = container_options::read(pod, container)?;
         let profiles = self.config.data_dir.join("seccomp");
         let security = security_context::effective_security_context(
             pod,
             spec,
             &image,
             &profiles,
-            extra.user.is_some(),
+            annotated_options.user.is_some(),
         )
         .map_err(config_error)?;
         let env = self
@@ -93,11 +93,13 @@ impl KubeletContext {
         let devices = volumes::container_devices(self, pod, spec).map_err(config_error)?;
 
         // Create the files that the kubelet manages, and the directory of the log.
-        self.managed_files(pod, spec, attempt, &sandbox.ips, &mut mounts).map_err(|error| {
-            CreateContainerError::Runtime(format!(
-                "cannot write the pod's hosts, hostname, resolv.conf or termination message file: {error}"
-            ))
-        })?;
+        self.write_managed_files(pod, spec, attempt, &sandbox.ips, &mut mounts)
+            .map_err(|error| {
+                CreateContainerError::Runtime(format!(
+                    "cannot write the pod's hosts, hostname, resolv.conf or termination message \
+                     file: {error}"
+                ))
+            })?;
         let log_path = self.logs.path(pod, container, attempt);
         if let Some(dir) = log_path.parent() {
             std::fs::create_dir_all(dir).map_err(|error| {
@@ -108,7 +110,8 @@ impl KubeletContext {
             })?;
         }
 
-        // Build the configuration for the runtime, and add what device plugins and DRA drivers provide.
+        // Build the configuration for the runtime, and add what device plugins and DRA drivers
+        // provide.
         let visible_devices = VisibleDevices::of(&env, &image);
         let node_memory = self.machine.memory_bytes;
         let options = RunContainerOptions {
@@ -122,26 +125,8 @@ impl KubeletContext {
             node_memory,
         };
         let mut config = cri_config::container_config(pod, spec, options);
-        container_options::apply(self, (pod, spec), &extra, &mut config).await?;
-        let allocations = self
-            .devices
-            .allocate((pod, spec), sandbox, || self.runtime.list_sandboxes())
-            .await;
-        for allocation in allocations.map_err(config_error)? {
-            // Like containerd, create a directory for a mount whose source is missing.
-            for mount in &allocation.mounts {
-                host_path::prepare(&allocation.resource, "", &mount.host_path)
-                    .map_err(config_error)?;
-            }
-            allocation.apply(&mut config);
-        }
-        config.cdi_devices.add(
-            self.dra
-                .cdi_devices(pod, spec)
-                .await
-                .map_err(config_error)?,
-        );
-        config.cdi_devices.node_dirs = self.config.node_dirs();
+        container_options::apply(self, pod, spec, &annotated_options, &mut config).await?;
+        self.add_devices(pod, spec, sandbox, &mut config).await?;
         if let Some(visible_devices) = visible_devices {
             let handler = match runtime_handler(self, pod).await {
                 // The containers of a running pod also restart after its class was deleted.
@@ -172,11 +157,49 @@ impl KubeletContext {
             tracing::warn!(%error, "cannot save the labels of a pod for searches in its logs");
         }
         if let Err(error) = self.logs.link(pod, container, attempt, &id) {
-            tracing::warn!(id = id.0, %error, "cannot create the link to a log in /var/log/containers");
+            tracing::warn!(
+                id = id.0,
+                %error,
+                "cannot create the link to a log in /var/log/containers"
+            );
         }
         Ok(id)
     }
 
+    /// Adds the devices that device plugins and DRA drivers provide to a container.
+    async fn add_devices(
+        &self,
+        pod: &Pod,
+        spec: &Container,
+        sandbox: &SandboxStatus,
+        config: &mut cri::ContainerConfig,
+    ) -> Result<(), CreateContainerError> {
+        let allocations = self
+            .devices
+            .allocate((pod, spec), sandbox, || self.runtime.list_sandboxes())
+            .await
+            .map_err(config_error)?;
+        for allocation in allocations {
+            // Like containerd, create a directory for a mount whose source is missing.
+            for mount in &allocation.mounts {
+                host_path::prepare(&allocation.resource, "", &mount.host_path)
+                    .map_err(config_error)?;
+            }
+            allocation.apply(config);
+        }
+
+        let cdi_devices = self
+            .dra
+            .cdi_devices(pod, spec)
+            .await
+            .map_err(config_error)?;
+        config.cdi_devices.add(cdi_devices);
+        config.cdi_devices.node_dirs = self.config.node_dirs();
+        Ok(())
+    }
+
+    /// Reads the objects and files that a container's variables refer to, and returns the
+    /// variables.
     async fn environment(
         &self,
         pod: &Pod,
@@ -221,21 +244,27 @@ impl KubeletContext {
     /// Returns the host name that the kernel reports in a pod.
     fn uts_hostname(&self, pod: &Pod) -> String {
         if pod::host_network(pod) && !self.is_local_node() {
-            let name = nix::unistd::gethostname().unwrap_or_default();
+            let name = nix::unistd::gethostname()
+                .inspect_err(
+                    |error| tracing::warn!(%error, "cannot read the host name; using none"),
+                )
+                .unwrap_or_default();
             return name.to_string_lossy().into_owned();
         }
         network_files::uts_hostname(pod, &self.config.node_name, &self.config.cluster_domain)
     }
 
-    /// Whether this is one of several nodes on one host. Pods with `hostNetwork` then get the name of their node, as if
-    /// it were a host of its own.
+    /// Whether this is one of several nodes on one host. Pods with `hostNetwork` then get the name
+    /// of their node, as if it were a host of its own.
     pub(crate) fn is_local_node(&self) -> bool {
         self.config.netns.is_some()
     }
 
     /// Returns the node's `/etc/hosts`.
     fn node_hosts(&self) -> String {
-        let mut hosts = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
+        let mut hosts = std::fs::read_to_string("/etc/hosts")
+            .inspect_err(|error| tracing::warn!(%error, "cannot read /etc/hosts; omitting it"))
+            .unwrap_or_default();
         if self.is_local_node() {
             let addresses = self.config.addresses.iter();
             hosts.extend(addresses.map(|ip| format!("\n{ip}\t{}\n", self.config.node_name)));
@@ -243,9 +272,9 @@ impl KubeletContext {
         hosts
     }
 
-    /// Writes and mounts the files that the kubelet manages: `/etc/hosts`, `/etc/hostname`, `/etc/resolv.conf` and the
-    /// termination message.
-    fn managed_files(
+    /// Writes and mounts the files that the kubelet manages: `/etc/hosts`, `/etc/hostname`,
+    /// `/etc/resolv.conf` and the termination message.
+    fn write_managed_files(
         &self,
         pod: &Pod,
         spec: &Container,
@@ -269,6 +298,7 @@ impl KubeletContext {
             &self.config.cluster_domain,
             &node_hosts,
         ) + network_files::host_gateway_lines(pod, &self.config.addresses).as_str();
+
         let message = self.termination_message_path(pod, &spec.name, attempt);
         if let Some(parent) = message.parent() {
             std::fs::create_dir_all(parent)?;
@@ -277,6 +307,7 @@ impl KubeletContext {
             .termination_message_path
             .as_deref()
             .unwrap_or("/dev/termination-log");
+
         let files = [
             (dir.join("etc-hosts"), hosts, "/etc/hosts"),
             (
@@ -296,12 +327,13 @@ impl KubeletContext {
             // A volume that the container mounts at the same path takes precedence.
             if mounts
                 .iter()
-                .any(|it| it.container_path == std::path::Path::new(container_path))
+                .any(|mount| mount.container_path == std::path::Path::new(container_path))
             {
                 continue;
             }
             match container_file::write(&host_path, content.as_bytes()) {
-                // A running container has a lease on the file. It is in the same sandbox, so the content is current.
+                // A running container has a lease on the file. It is in the same sandbox, so the
+                // content is current.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 written => written?,
             }
@@ -369,7 +401,9 @@ fn record_event(recorder: &EventRecorder, pod: &Pod, event_info: PodEventInfo) {
         EventType::Normal
     };
     let mut event = EventInfo::new_for(pod, kind, event_info.reason, event_info.message);
-    event.regarding.field_path = Some(event_info.field_path).filter(|path| !path.is_empty());
+    if !event_info.field_path.is_empty() {
+        event.regarding.field_path = Some(event_info.field_path);
+    }
     recorder.record(event);
 }
 
@@ -377,18 +411,18 @@ fn config_error(error: impl std::fmt::Display) -> CreateContainerError {
     CreateContainerError::Config(error.to_string())
 }
 
+/// Executes an action, and returns the event with its result. Some actions have no such event.
 async fn execute(
     executor: &PodActionExecutor,
     pod: &Arc<Pod>,
     action: PodAction,
     events: &EventQueue,
 ) -> Option<PodEvent> {
-    let PodActionExecutor {
-        node,
-        pods,
-        first_seen,
-    } = executor;
-    Some(match action {
+    let node = &executor.node;
+    let pods = &executor.pods;
+    let first_seen = &executor.first_seen;
+
+    let event = match action {
         PodAction::MountVolumes => {
             PodEvent::VolumesMounted(volumes::set_up(node, pod, Some(*first_seen)).await)
         }
@@ -398,30 +432,22 @@ async fn execute(
         PodAction::UnmountVolumes => {
             PodEvent::Unmounted(keep_logs_and_clean_up(node, pod).await.map_err(Arc::new))
         }
-        PodAction::PullImage { container } => {
-            let on_pull = || {
-                events.send(PodEvent::Pulling {
-                    container: container.clone(),
-                })
-            };
-            let outcome = ImageManager {
-                node,
-                pod,
-                since: *first_seen,
-            }
-            .ensure_images(&container, on_pull)
-            .await;
-            PodEvent::ImagePulled { container, outcome }
-        }
+        PodAction::PullImage { container } => pull_image(executor, pod, container, events).await,
         PodAction::RunSandbox { attempt } => {
             PodEvent::SandboxStarted(run_sandbox(node, pods, pod, attempt).await)
         }
         PodAction::StopSandbox(id) => {
             let outcome = ignore_not_found(node.runtime.stop_sandbox(&id).await);
+            if let Err(error) = &outcome {
+                tracing::warn!(sandbox = id.0, %error, "cannot stop a sandbox, will retry");
+            }
             PodEvent::SandboxStopped(id, outcome)
         }
         PodAction::RemoveSandbox(id) => {
             let outcome = ignore_not_found(node.runtime.remove_sandbox(&id).await);
+            if let Err(error) = &outcome {
+                tracing::warn!(sandbox = id.0, %error, "cannot remove a sandbox, will retry");
+            }
             PodEvent::SandboxRemoved(id, outcome)
         }
         PodAction::CreateContainer {
@@ -431,8 +457,8 @@ async fn execute(
             image,
             resources,
         } => {
-            let with_resources =
-                resources.map(|it| Arc::new(pod::with_resources(pod, &container, &it)));
+            let with_resources = resources
+                .map(|resources| Arc::new(pod::with_resources(pod, &container, &resources)));
             let pod = with_resources.as_ref().unwrap_or(pod);
             let outcome = node
                 .create_container(pod, &container, attempt, &sandbox, image, *first_seen)
@@ -490,10 +516,33 @@ async fn execute(
         PodAction::DeletePod { uid } => PodEvent::Deleted(delete_pod(&node.client, pod, uid).await),
         // `perform` has recorded it, without a task.
         PodAction::RecordEvent(_) => return None,
-    })
+    };
+    Some(event)
 }
 
-/// Stops a container, and relists its pod, so that the worker has the exit status before it gets the result.
+/// Provides the images of a container, and reports when a pull begins.
+async fn pull_image(
+    executor: &PodActionExecutor,
+    pod: &Pod,
+    container: String,
+    events: &EventQueue,
+) -> PodEvent {
+    let images = ImageManager {
+        node: &executor.node,
+        pod,
+        since: executor.first_seen,
+    };
+    let on_pull = || {
+        events.send(PodEvent::Pulling {
+            container: container.clone(),
+        });
+    };
+    let outcome = images.ensure_images(&container, on_pull).await;
+    PodEvent::ImagePulled { container, outcome }
+}
+
+/// Stops a container, and relists its pod, so that the worker has the exit status before it gets
+/// the result.
 async fn stop_container(
     node: &KubeletContext,
     pods: &Weak<dyn NodePods>,
@@ -529,13 +578,10 @@ async fn remove_container(node: &KubeletContext, id: &ContainerId) {
         tracing::debug!(id = id.0, %error, "cannot remove an exited container");
     }
 
-    let Some(path) = containers
-        .iter()
-        .find(|it| it.id == *id)
-        .map(|it| &it.log_path)
-    else {
+    let Some(container) = containers.iter().find(|container| container.id == *id) else {
         return;
     };
+    let path = &container.log_path;
     let _renames = node.logs.renames.lock();
     let archived = container_log::log_files(path)
         .iter()
@@ -545,7 +591,8 @@ async fn remove_container(node: &KubeletContext, id: &ContainerId) {
     }
 }
 
-/// Gives the volumes and the devices of a pod back to their drivers. A failure of either does not delay the other.
+/// Gives the volumes and the devices of a pod back to their drivers. A failure of either does not
+/// delay the other.
 pub(crate) async fn release(
     node: &KubeletContext,
     uid: &str,
@@ -557,15 +604,22 @@ pub(crate) async fn release(
     } else {
         Ok(())
     };
-    unmounted.and(unprepared.map_err(|error| ReleaseVolumesError::ResourceClaims(Arc::new(error))))
+
+    unmounted?;
+    unprepared.map_err(|error| ReleaseVolumesError::ResourceClaims(Arc::new(error)))
 }
 
 async fn keep_logs_and_clean_up(node: &KubeletContext, pod: &Pod) -> io::Result<()> {
     // A full disk must not keep the pod from freeing its space.
     if let Err(error) = node.logs.save_end(pod) {
-        tracing::warn!(%error, "cannot save the labels and start errors of a pod for searches in its logs");
+        tracing::warn!(
+            %error,
+            "cannot save the labels and start errors of a pod for searches in its logs"
+        );
     }
-    clean_up_pod(node, pod.uid()).await
+    clean_up_pod(node, pod.uid()).await.inspect_err(|error| {
+        tracing::warn!(%error, "cannot remove the volumes of a pod, will retry");
+    })
 }
 
 /// Removes a pod's volumes and cached data, and archives its logs.
@@ -578,7 +632,9 @@ pub(crate) async fn clean_up_pod(node: &KubeletContext, uid: &str) -> io::Result
     let dir = node.pod_dir(uid);
     let logs = node.logs.clone();
     let uid = uid.to_owned();
+    let span = tracing::Span::current();
     let outcome = tokio::task::spawn_blocking(move || {
+        let _entered = span.enter();
         if let Err(error) = logs.remove_pod(&uid) {
             tracing::warn!(uid, %error, "cannot remove the logs of a pod");
         }
@@ -608,11 +664,10 @@ async fn resize(
         return Ok(());
     }
 
-    let failed = |error: String| ResizeError::Failed(error);
     let spec = pod::find_container(pod, container)
-        .ok_or_else(|| failed("no such container".to_owned()))?;
+        .ok_or_else(|| ResizeError::Failed("no such container".to_owned()))?;
     let mut resources = qos::container_resources(pod, &spec, node.machine.memory_bytes);
-    // The container would not run with invalid options.
+    // The options are valid, because the container could not have been created otherwise.
     limit_resources(
         &container_options::read(pod, container).unwrap_or_default(),
         &mut resources,
@@ -622,7 +677,7 @@ async fn resize(
     node.runtime
         .resize_container(id, resources, pod_resources)
         .await
-        .map_err(|error| failed(error.to_string()))
+        .map_err(|error| ResizeError::Failed(error.to_string()))
 }
 
 fn ignore_not_found(outcome: Result<(), RuntimeError>) -> Result<(), RuntimeError> {

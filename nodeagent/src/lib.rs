@@ -8,6 +8,7 @@ mod container_file;
 mod container_log;
 mod context;
 mod device_manager;
+mod directory;
 mod disk_check;
 mod dra_manager;
 mod endpoint_drain;

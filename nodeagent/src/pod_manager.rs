@@ -1,4 +1,10 @@
-//! Pod manager: starts a worker for each pod of the node, and passes it changes from the API and the container runtime.
+//! Pod manager: starts a worker for each pod of the node, and passes it changes from the API and
+//! the container runtime.
+//!
+//! A *relist* reads the runtime's sandboxes and containers, and sends each worker the part that
+//! belongs to its pod. An *orphan* is a pod that left sandboxes or files on the node, but no longer
+//! exists in the API. Orphans are removed only after a complete list of pods from the API, because
+//! the disk cache may lack recent pods.
 
 mod offline;
 
@@ -21,6 +27,7 @@ use nodeagent_core::lifecycle::{
 use nodeagent_core::{admission, eviction, logs, node_status, pod};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore};
+use tracing::Instrument as _;
 
 use crate::context::{KubeletContext, until_listed};
 use crate::executor::{NodePods, PodActionExecutor, clean_up_pod, empty_runtime_status, release};
@@ -31,6 +38,8 @@ use crate::replication::Replication;
 
 /// Maximum length of a termination message. The rest is cut off.
 const MAX_TERMINATION_MESSAGE_BYTES: u64 = 4096;
+/// Number of bytes at the end of a log from which a missing termination message is taken.
+const TERMINATION_LOG_TAIL_BYTES: u64 = 64 * 1024;
 /// Interval of periodic relists. Events of the runtime cause earlier ones.
 const RELIST_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -49,6 +58,35 @@ pub(crate) struct PodManager {
     /// Pod workers by pod uid.
     workers: Mutex<BTreeMap<String, PodHandle>>,
     weak_self: std::sync::Weak<PodManager>,
+}
+
+/// Sandboxes and containers of one pod in a listing of the runtime.
+#[derive(Default)]
+struct ListedPod {
+    sandboxes: Vec<SandboxStatus>,
+    containers: Vec<ContainerStatus>,
+}
+
+/// Groups a listing of the runtime by pod UID. Containers without a listed sandbox are dropped.
+fn group_by_pod(
+    sandboxes: Vec<SandboxStatus>,
+    containers: Vec<ContainerStatus>,
+) -> BTreeMap<String, ListedPod> {
+    let mut by_pod: BTreeMap<String, ListedPod> = BTreeMap::new();
+    let mut pod_uids = BTreeMap::new();
+    for sandbox in sandboxes {
+        pod_uids.insert(sandbox.id.clone(), sandbox.pod_uid.clone());
+        let listed = by_pod.entry(sandbox.pod_uid.clone()).or_default();
+        listed.sandboxes.push(sandbox);
+    }
+
+    for container in containers {
+        if let Some(uid) = pod_uids.get(&container.sandbox) {
+            let listed = by_pod.entry(uid.clone()).or_default();
+            listed.containers.push(container);
+        }
+    }
+    by_pod
 }
 
 /// Whether a pod comes from the disk cache, and not from the API.
@@ -75,7 +113,8 @@ impl PodManager {
         self.workers.lock()
     }
 
-    /// Returns the pods of the node. Those of an external kubelet have no workers.
+    /// Returns the pods that are bound to the node. With an external kubelet there are no workers,
+    /// so the pods come from the informer.
     pub(crate) fn bound(&self) -> Vec<Arc<Pod>> {
         if self.node.config.has_external_kubelet {
             return self.informer().store().iter_shared().collect();
@@ -126,7 +165,7 @@ impl PodManager {
         let mut runtime_events = self.node.runtime.events();
         let mut sandbox_uids = self.sandbox_uids().await;
         let mut server_returns = self.node.client.server_returns();
-        // Whether the pods of the API are known. Those of the disk cache do not count.
+        // Whether the pods were listed from the API. A list from the disk cache does not count.
         let mut synced = false;
         let mut relist_timer = tokio::time::interval(RELIST_INTERVAL);
         relist_timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -153,7 +192,8 @@ impl PodManager {
                             self.apply(change, &sandbox_uids, &mut new_uids, &mut is_complete).await;
                         }
                         synced = true;
-                        // Orphaned pods can be detected only after the first complete list from the API.
+                        // Orphaned pods can be detected only after the first complete list from the
+                        // API.
                         if let Some(uids) = self.relist(None, synced).await {
                             sandbox_uids = uids;
                         }
@@ -170,7 +210,9 @@ impl PodManager {
                     self.relist(Some(changed_uids), synced).await;
                 }
                 () = server_returns.next() => {
-                    self.workers().values().for_each(|handle| handle.send(PodEvent::ServerReturned));
+                    for handle in self.workers().values() {
+                        handle.send(PodEvent::ServerReturned);
+                    }
                 }
                 _ = relist_timer.tick() => {
                     if let Some(uids) = self.relist(None, synced).await {
@@ -181,11 +223,17 @@ impl PodManager {
         }
     }
 
+    /// Returns the UIDs of the pods that have a sandbox.
     async fn sandbox_uids(&self) -> BTreeSet<String> {
         let sandboxes = until_listed(|| self.node.runtime.list_sandboxes()).await;
-        sandboxes.into_iter().map(|it| it.pod_uid).collect()
+        sandboxes
+            .into_iter()
+            .map(|sandbox| sandbox.pod_uid)
+            .collect()
     }
 
+    /// Passes a change of a pod to its worker, or starts a worker. Adds the pod to `new_uids` if it
+    /// needs a relist, and sets `is_complete` if the change marks the end of a list.
     async fn apply(
         &self,
         change: CacheChange<Pod>,
@@ -247,7 +295,7 @@ impl PodManager {
         }
 
         self.workers().insert(uid.to_owned(), handle.clone());
-        // Check this after the insertion: `stop_all` then sees the pod, or this does.
+        // Check this after the insertion, so that a concurrent `stop_all` cannot miss the pod.
         if let Some(reason) = self.node.stop_reason() {
             handle.send(PodEvent::NodeStopping {
                 reason,
@@ -275,7 +323,8 @@ impl PodManager {
             return Ok(());
         };
 
-        // A rejection is final, and the scheduler may have seen a label before this agent. The kubelet reads again too.
+        // A rejection is final, and the scheduler may have seen a label before this agent. The
+        // kubelet reads again too.
         let affinity = component::required_node_affinity(pod::spec(new));
         if !affinity.matches(own_node.name(), &own_node.metadata.labels) {
             match stored_node(&self.node).await {
@@ -291,7 +340,8 @@ impl PodManager {
         admission::admit(new, &own_node, &allocatable, others.iter().map(Arc::as_ref))
     }
 
-    /// Returns the pods that hold resources and ports. The informer can know before a worker that its pod has ended.
+    /// Returns the pods that hold resources and ports. The informer can know before a worker that
+    /// its pod has ended.
     fn active_pods(&self) -> Vec<Arc<Pod>> {
         let informer = self.informer();
         let mut pods: Vec<_> = self.workers().values().map(PodHandle::pod).collect();
@@ -299,18 +349,18 @@ impl PodManager {
         pods.retain(|known| {
             let watched = informer
                 .find(&known.key())
-                .filter(|it| it.uid() == known.uid());
-            !pod::is_terminal(known) && !watched.is_some_and(|it| pod::is_terminal(&it))
+                .filter(|pod| pod.uid() == known.uid());
+            !pod::is_terminal(known) && !watched.is_some_and(|pod| pod::is_terminal(&pod))
         });
         pods
     }
 
-    /// Lists the runtime's sandboxes and containers and informs the workers of the pods `only`, or of all pods.
-    /// Returns the uids of all pods that have sandboxes; `None` if the runtime has failed. If `synced`, a complete
-    /// relist also removes pods that do not exist in the API.
+    /// Lists the runtime's sandboxes and containers and informs the workers of the pods `only`, or
+    /// of all pods. Returns the uids of all pods that have sandboxes; `None` if the runtime has
+    /// failed. If `synced`, a complete relist also removes pods that do not exist in the API.
     async fn relist(
         &self,
-        only: Option<BTreeSet<String>>,
+        only_uids: Option<BTreeSet<String>>,
         synced: bool,
     ) -> Option<BTreeSet<String>> {
         let began = Timestamp::now();
@@ -322,42 +372,30 @@ impl PodManager {
             }
         };
 
-        if only.is_none() {
+        if only_uids.is_none() {
             self.node.watchdog.relisted();
         }
 
-        // Group the sandboxes and containers by pod.
-        let mut by_pod: BTreeMap<String, (Vec<SandboxStatus>, Vec<ContainerStatus>)> =
-            BTreeMap::new();
-        let pod_uids: BTreeMap<_, _> = sandboxes
-            .iter()
-            .map(|it| (it.id.clone(), it.pod_uid.clone()))
-            .collect();
-        for sandbox in sandboxes {
-            by_pod
-                .entry(sandbox.pod_uid.clone())
-                .or_default()
-                .0
-                .push(sandbox);
-        }
-        for container in containers {
-            if let Some(uid) = pod_uids.get(&container.sandbox) {
-                by_pod.entry(uid.clone()).or_default().1.push(container);
-            }
-        }
+        let mut by_pod = group_by_pod(sandboxes, containers);
         let uids: BTreeSet<String> = by_pod.keys().cloned().collect();
 
         // Pass each worker its part.
         let workers = self.workers().clone();
         for (uid, handle) in &workers {
-            if only.as_ref().is_some_and(|only| !only.contains(uid)) {
+            if only_uids
+                .as_ref()
+                .is_some_and(|only_uids| !only_uids.contains(uid))
+            {
                 continue;
             }
-            let (sandboxes, mut containers) = by_pod.remove(uid).unwrap_or_default();
+            let ListedPod {
+                sandboxes,
+                mut containers,
+            } = by_pod.remove(uid).unwrap_or_default();
             if let Some(current) = sandboxes
                 .iter()
-                .filter(|it| it.ready)
-                .max_by_key(|it| it.attempt)
+                .filter(|sandbox| sandbox.ready)
+                .max_by_key(|sandbox| sandbox.attempt)
             {
                 let mut ips = self.node.pod_ips.lock();
                 ips.insert(uid.clone(), current.ips.clone());
@@ -373,34 +411,31 @@ impl PodManager {
         }
 
         // What no worker has taken belongs to orphaned pods.
-        if synced && only.is_none() {
+        if synced && only_uids.is_none() {
             // A pod can have volumes without a sandbox.
-            for entry in std::fs::read_dir(self.node.pods_dir())
-                .into_iter()
-                .flatten()
-                .flatten()
-            {
-                by_pod
-                    .entry(entry.file_name().to_string_lossy().into_owned())
-                    .or_default();
-            }
-            let with_drivers = self
-                .node
-                .volumes
-                .pod_uids()
-                .into_iter()
-                .chain(self.node.dra.pod_uids());
-            for uid in with_drivers.chain(self.node.objects.saved.pod_uids()) {
+            for uid in self.uids_with_local_state() {
                 by_pod.entry(uid).or_default();
             }
-            for (uid, (sandboxes, _)) in by_pod
-                .into_iter()
-                .filter(|(uid, _)| !workers.contains_key(uid))
-            {
-                self.remove_orphan(&uid, sandboxes);
+            for (uid, listed) in by_pod {
+                if !workers.contains_key(&uid) {
+                    self.remove_orphan(&uid, listed.sandboxes);
+                }
             }
         }
         Some(uids)
+    }
+
+    /// Returns the UIDs of the pods that have a directory, volumes, claims or saved objects on this
+    /// node.
+    fn uids_with_local_state(&self) -> BTreeSet<String> {
+        let mut uids = BTreeSet::new();
+        for entry in crate::directory::entries(&self.node.pods_dir()) {
+            uids.insert(entry.file_name().to_string_lossy().into_owned());
+        }
+        uids.extend(self.node.volumes.pod_uids());
+        uids.extend(self.node.dra.pod_uids());
+        uids.extend(self.node.objects.saved.pod_uids());
+        uids
     }
 
     async fn list(&self) -> Result<(Vec<SandboxStatus>, Vec<ContainerStatus>), RuntimeError> {
@@ -417,8 +452,10 @@ impl PodManager {
         else {
             return;
         };
-        let Some(spec) = pod::find_container(pod, &status.name).filter(|_| message.is_empty())
-        else {
+        if !message.is_empty() {
+            return;
+        }
+        let Some(spec) = pod::find_container(pod, &status.name) else {
             return;
         };
 
@@ -426,17 +463,21 @@ impl PodManager {
             .node
             .termination_message_path(pod, &status.name, status.attempt);
         // Limit the read, because the container controls the file's size.
-        if let Ok(content) = crate::container_file::read(&path, MAX_TERMINATION_MESSAGE_BYTES) {
-            *message = String::from_utf8_lossy(&content).into_owned();
+        match crate::container_file::read(&path, MAX_TERMINATION_MESSAGE_BYTES) {
+            Ok(content) => *message = String::from_utf8_lossy(&content).into_owned(),
+            Err(error) => tracing::debug!(?path, %error, "cannot read a termination message"),
         }
 
         let falls_back =
             spec.termination_message_policy.as_deref() == Some("FallbackToLogsOnError");
         if message.is_empty() && falls_back && *exit_code != 0 {
             let log = self.node.logs.path(pod, &status.name, status.attempt);
-            *message = crate::container_log::read_tail(&log, 64 * 1024)
-                .map(|(_, end)| logs::termination_message_from_logs(&end))
-                .unwrap_or_default();
+            match crate::container_log::read_tail(&log, TERMINATION_LOG_TAIL_BYTES) {
+                Ok((_, tail)) => *message = logs::termination_message_from_logs(&tail),
+                Err(error) => {
+                    tracing::debug!(?log, %error, "cannot read a log; no termination message");
+                }
+            }
         }
     }
 
@@ -445,11 +486,17 @@ impl PodManager {
         tracing::info!(uid, "removing a pod that does not exist in the API");
         let node = self.node.clone();
         let uid = uid.to_owned();
-        tokio::spawn(hostfs::blocking::may_block(async move {
+        let span = tracing::error_span!("pod", %uid);
+        let remove = async move {
             for sandbox in &sandboxes {
                 if let Err(error) = node.runtime.stop_sandbox(&sandbox.id).await {
-                    // Its containers may still use the volumes and the user ids. The next relist tries again.
-                    tracing::warn!(sandbox = sandbox.id.0, %error, "cannot stop the sandbox of an orphaned pod");
+                    // Its containers may still use the volumes and the user ids. The next relist
+                    // tries again.
+                    tracing::warn!(
+                        sandbox = sandbox.id.0,
+                        %error,
+                        "cannot stop the sandbox of an orphaned pod"
+                    );
                     return;
                 }
             }
@@ -457,7 +504,8 @@ impl PodManager {
             let clean_up = async {
                 let has_claims = node.dra.pod_uids().contains(&uid);
                 release(&node, &uid, has_claims).await?;
-                Ok::<_, Box<dyn std::error::Error + Send + Sync>>(clean_up_pod(&node, &uid).await?)
+                clean_up_pod(&node, &uid).await?;
+                Ok::<_, Box<dyn std::error::Error + Send + Sync>>(())
             };
             if let Err(error) = clean_up.await {
                 // The sandboxes stay, so that the next relist finds the pod again.
@@ -467,10 +515,15 @@ impl PodManager {
 
             for sandbox in sandboxes {
                 if let Err(error) = node.runtime.remove_sandbox(&sandbox.id).await {
-                    tracing::warn!(sandbox = sandbox.id.0, %error, "cannot remove the sandbox of an orphaned pod");
+                    tracing::warn!(
+                        sandbox = sandbox.id.0,
+                        %error,
+                        "cannot remove the sandbox of an orphaned pod"
+                    );
                 }
             }
-        }));
+        };
+        tokio::spawn(hostfs::blocking::may_block(remove.instrument(span)));
     }
 }
 
@@ -485,7 +538,7 @@ impl NodePods for PodManager {
         let others = active
             .iter()
             .map(Arc::as_ref)
-            .filter(|it| it.uid() != pod.uid());
+            .filter(|active_pod| active_pod.uid() != pod.uid());
         admission::can_resize(pod, &node_status::allocatable(&self.node.machine), others)
     }
 

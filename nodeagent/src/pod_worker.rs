@@ -1,4 +1,5 @@
-//! Pod worker: a task per pod that passes events to the pod's state machine, starts its actions, and runs its timer.
+//! Pod worker: a task per pod that passes events to the pod's state machine, starts its actions,
+//! and runs its timer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,13 +14,15 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tracing::Instrument as _;
 
-/// Executes the actions that a pod state machine requests. The results are sent to the pod's event queue.
+/// Executes the actions that a pod state machine requests. The results are sent to the pod's event
+/// queue.
 pub(crate) trait ActionExecutor: Send + Sync + 'static {
     /// Starts an action. Must not block.
     fn perform(&self, pod: &Arc<Pod>, action: PodAction, events: &EventQueue);
 }
 
-/// Queue of events for one pod state machine. Clones share the queue. An empty queue uses no heap memory for events.
+/// Queue of events for one pod state machine. Clones share the queue. An empty queue uses no heap
+/// memory for events.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EventQueue(Arc<EventQueueInner>);
 
@@ -78,11 +81,17 @@ impl PodHandle {
         on_removed: impl FnOnce() + Send + 'static,
     ) -> Self {
         let pod = state_machine.pod();
-        let span = tracing::error_span!("pod", namespace = %pod.namespace(), pod = %pod.name(), uid = %pod.uid());
+        let span = tracing::error_span!(
+            "pod",
+            namespace = %pod.namespace(),
+            pod = %pod.name(),
+            uid = %pod.uid()
+        );
         let handle = Self {
             state_machine: Arc::new(Mutex::new(state_machine)),
             events: EventQueue::default(),
         };
+
         let worker = handle.clone();
         let run = async move {
             worker.run(&*executor).await;
@@ -112,20 +121,21 @@ impl PodHandle {
         loop {
             let events = match next_tick {
                 None => self.events.next().await,
-                Some(pause) => {
-                    let next = tokio::time::timeout(pause, self.events.next()).await;
-                    next.unwrap_or_else(|_| vec![PodEvent::Tick])
-                }
+                Some(delay) => match tokio::time::timeout(delay, self.events.next()).await {
+                    Ok(events) => events,
+                    Err(_elapsed) => vec![PodEvent::Tick],
+                },
             };
-            let (state, pause) = TokioPodWorker {
+
+            let worker = TokioPodWorker {
                 handle: self,
                 executor,
-            }
-            .sync_pod(events);
+            };
+            let (state, delay) = worker.sync_pod(events);
             if state == PodWorkerState::Removed {
                 return;
             }
-            next_tick = pause;
+            next_tick = delay;
         }
     }
 }

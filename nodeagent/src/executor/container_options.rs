@@ -1,4 +1,4 @@
-//! Gives a container what the annotation `orlop.dev/container-options` of its pod asks for.
+//! Applies the pod annotation `orlop.dev/container-options` to the configuration of a container.
 
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,8 @@ pub(super) fn read(pod: &Pod, container: &str) -> Result<ContainerOptions, Creat
 /// Adds the options to the configuration of a container, and fills its empty volumes.
 pub(super) async fn apply(
     node: &KubeletContext,
-    (pod, container): (&Pod, &Container),
+    pod: &Pod,
+    container: &Container,
     options: &ContainerOptions,
     config: &mut ContainerConfig,
 ) -> Result<(), CreateContainerError> {
@@ -44,7 +45,11 @@ pub(super) async fn apply(
 
     let fs_group = |volume: &str| {
         let published = node.volumes.published(pod.uid(), volume);
-        pod::fs_group(pod).filter(|_| published.is_none_or(|it| it.belongs_to_fs_group()))
+        if published.is_none_or(|volume| volume.belongs_to_fs_group()) {
+            pod::fs_group(pod)
+        } else {
+            None
+        }
     };
     for (volume, seed) in container_options::seeds((pod, container), options, config, fs_group) {
         let path = seed.path.display().to_string();
@@ -62,31 +67,33 @@ pub(super) async fn apply(
     Ok(())
 }
 
-/// Returns the devices for one path in the container. The runtime allows them in the container's cgroup.
+/// Returns the devices for one path in the container. The runtime allows them in the container's
+/// cgroup.
 fn devices(
     node: &KubeletContext,
     pod: &Pod,
     target: &str,
     device: &HostDevice,
 ) -> Result<Vec<Device>, CreateContainerError> {
-    // Pod Security has judged only the volume, so nothing else may lead to a device.
+    // Pod Security admission checks volumes but not the annotation, so the path of the device must
+    // come from a hostPath volume.
     let volume = pod::spec(pod)
         .volumes
         .iter()
         .flatten()
         .find(|volume| volume.name == device.volume);
     let path = volume
-        .and_then(|it| it.host_path.as_ref())
-        .map(|it| Path::new(&it.path));
-    let source = path.ok_or_else(|| io::Error::other("it has no hostPath volume"));
-    let found = source
-        .and_then(|path| fs::canonicalize(node.config.host_path(path)))
-        .and_then(|source| {
+        .and_then(|volume| volume.host_path.as_ref())
+        .map(|source| Path::new(&source.path));
+    let lookup = match path {
+        Some(path) => fs::canonicalize(node.config.host_path(path)).and_then(|source| {
             devices_at(source, target.into(), &device.permissions, MAX_DEVICE_DEPTH)
-        });
+        }),
+        None => Err(io::Error::other("it has no hostPath volume")),
+    };
 
-    let cause = match found {
-        Ok(found) if !found.is_empty() => return Ok(found),
+    let cause = match lookup {
+        Ok(devices) if !devices.is_empty() => return Ok(devices),
         Ok(_) => "it is no device".to_owned(),
         Err(error) => error.to_string(),
     };
@@ -111,11 +118,11 @@ fn devices_at(
         }]);
     }
 
-    let mut found = Vec::new();
+    let mut devices = Vec::new();
     if kind.is_dir() && depth > 0 {
         for entry in fs::read_dir(&source)? {
             let entry = entry?;
-            found.extend(devices_at(
+            devices.extend(devices_at(
                 entry.path(),
                 target.join(entry.file_name()),
                 access,
@@ -123,5 +130,5 @@ fn devices_at(
             )?);
         }
     }
-    Ok(found)
+    Ok(devices)
 }

@@ -1,4 +1,5 @@
-//! Creates the sandbox of a pod, once its RuntimeClass, its network and its ResourceClaims are ready.
+//! Creates the sandbox of a pod, once its RuntimeClass, its network and its ResourceClaims are
+//! ready.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -17,13 +18,15 @@ use super::{NodePods, has_selinux};
 use crate::context::KubeletContext;
 use crate::{network_attachments, userns_manager};
 
-/// Wait before a missing pod network is reported as an event. A new node gets its pod CIDR shortly after registration.
+/// Wait before a missing pod network is reported as an event. A new node gets its pod CIDR shortly
+/// after registration.
 const NETWORK_READY_TIMEOUT: Duration = Duration::from_secs(2);
 /// First interval at which the network is checked. It doubles up to the maximum.
 const NETWORK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_NETWORK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns the handler of the pod's RuntimeClass; empty for the default one. Fails if the node does not have it.
+/// Returns the handler of the pod's RuntimeClass, or an empty string if the pod names no class.
+/// Fails if the class cannot be read, or if the node does not support its handler.
 pub(super) async fn runtime_handler(
     node: &KubeletContext,
     pod: &Pod,
@@ -37,11 +40,8 @@ pub(super) async fn runtime_handler(
     };
 
     let request = async {
-        Ok(node
-            .client
-            .get_opt::<RuntimeClass>(None, name)
-            .await?
-            .map(Arc::new))
+        let class = node.client.get_opt::<RuntimeClass>(None, name).await?;
+        Ok(class.map(Arc::new))
     };
     let class = node
         .objects
@@ -110,6 +110,7 @@ pub(super) async fn run_sandbox(
         .await
         .map_err(|error| RunSandboxError::ResourceClaims(Arc::new(error)))?;
     let status = node.runtime.run_sandbox(config).await?;
+
     network_attachments::report(node, pod).await;
     let mut ips = node.pod_ips.lock();
     ips.insert(pod.uid().to_owned(), status.ips.clone());

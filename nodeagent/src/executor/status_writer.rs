@@ -25,6 +25,7 @@ pub(crate) async fn patch_status(
     struct Meta {
         resource_version: String,
     }
+
     let path = ObjectRef::to(pod).path(Some("status"));
     let request = Client::new_request_with_body(
         http::Method::PATCH,
@@ -32,25 +33,43 @@ pub(crate) async fn patch_status(
         PatchType::Strategic.content_type(),
         body,
     )
-    .map_err(|_| StatusPatchError::Transient)?;
+    .map_err(|error| {
+        tracing::warn!(%error, "cannot build the request for a pod status, will retry");
+        StatusPatchError::Transient
+    })?;
+
     match client.request::<PatchResponse>(request).await {
-        Ok(response) => Ok(response
-            .metadata
-            .resource_version
-            .parse()
-            .unwrap_or(u64::MAX)),
+        Ok(response) => match response.metadata.resource_version.parse::<u64>() {
+            Ok(revision) => Ok(revision),
+            Err(error) => {
+                tracing::warn!(%error, "invalid resourceVersion; treating it as the latest");
+                Ok(u64::MAX)
+            }
+        },
         Err(error) if error.is_not_found() => {
-            tracing::debug!(pod = pod::full_name(pod), %error, "cannot update the status of a deleted pod");
+            tracing::debug!(
+                pod = pod::full_name(pod),
+                %error,
+                "cannot update the status of a deleted pod"
+            );
             Err(StatusPatchError::Gone)
         }
         Err(error) if error.is_conflict() => {
-            // Either the pod was re-created with another uid, which the watch will report, or many clients write to it
-            // right now. `Gone` would stop its containers.
-            tracing::debug!(pod = pod::full_name(pod), %error, "cannot update the pod status, will retry");
+            // Either the pod was re-created with another uid, which the watch will report, or many
+            // clients write to it right now. `Gone` would stop its containers.
+            tracing::debug!(
+                pod = pod::full_name(pod),
+                %error,
+                "cannot update the pod status, will retry"
+            );
             Err(StatusPatchError::Transient)
         }
         Err(error) => {
-            tracing::warn!(pod = pod::full_name(pod), %error, "cannot update the pod status, will retry");
+            tracing::warn!(
+                pod = pod::full_name(pod),
+                %error,
+                "cannot update the pod status, will retry"
+            );
             Err(StatusPatchError::Transient)
         }
     }
@@ -68,8 +87,12 @@ pub(crate) async fn delete_pod(client: &Client, pod: &Pod, uid: String) -> Resul
     };
     match client.delete_object(&ObjectRef::to(pod), &options).await {
         Ok(_) => Ok(()),
+        // The pod is gone already. A conflict means that another pod has taken its name.
         Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
-        Err(error) => Err(Arc::new(error)),
+        Err(error) => {
+            tracing::debug!(%error, "cannot delete a terminated pod, will retry");
+            Err(Arc::new(error))
+        }
     }
 }
 

@@ -1,4 +1,5 @@
-//! Runs the pods from the disk cache while no API server is available, and keeps their saved endpoints up to date.
+//! Runs the pods from the disk cache while no API server is available, and keeps their saved
+//! endpoints up to date.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,9 +26,11 @@ impl PodManager {
         let saved = pods.store().iter_shared().collect::<Vec<_>>();
         for pod in saved {
             let plan = offline::plan_saved_pod(&pod, &sandboxes, &self.saved_volumes(&pod).await);
+            // A server may have answered meanwhile. Its pods then replace the saved pods.
             if !pods.is_restored() {
                 break;
             }
+
             let uid = pod.uid().to_owned();
             let has_worker = self.workers().contains_key(&uid);
             match plan {
@@ -44,6 +47,7 @@ impl PodManager {
                 }
             }
         }
+
         tracing::warn!(
             pods = uids.len(),
             "running pods from the disk cache until an API server is available"
@@ -71,13 +75,15 @@ impl PodManager {
         volumes
     }
 
-    /// Does the work of the EndpointSlice controller for this node's pods, until a server is available. Proxy, DNS and
-    /// gateway get the result from the informer that they share with the node agent.
+    /// Does the work of the EndpointSlice controller for this node's pods, until a server is
+    /// available. Proxy, DNS and gateway get the result from the informer that they share with the
+    /// node agent.
     pub(super) async fn amend_saved_endpoints(&self, pods: &SharedInformer<Pod>) {
         let slices = self.node.informers.get::<EndpointSlice>(ListScope::all());
         let services = self.node.informers.get::<Service>(ListScope::all());
         slices.synced().await;
         services.synced().await;
+
         let mut applied = None;
         while pods.is_restored() || slices.is_restored() {
             let local = self.local_pods().await;
@@ -107,15 +113,18 @@ impl PodManager {
     async fn local_pods(&self) -> BTreeMap<String, LocalPod> {
         let sandboxes = until_listed(|| self.node.runtime.list_sandboxes()).await;
         let workers = self.workers().clone();
-        let unknown = sandboxes
-            .into_iter()
-            .filter(|it| it.ready && !workers.contains_key(&it.pod_uid));
-        let known = workers
-            .iter()
-            .filter_map(|(uid, it)| Some((uid.clone(), it.state_machine().local_pod()?)));
-        unknown
-            .map(|sandbox| (sandbox.pod_uid, LocalPod::Unknown))
-            .chain(known)
-            .collect()
+
+        let mut local_pods = BTreeMap::new();
+        for sandbox in sandboxes {
+            if sandbox.ready && !workers.contains_key(&sandbox.pod_uid) {
+                local_pods.insert(sandbox.pod_uid, LocalPod::Unknown);
+            }
+        }
+        for (uid, handle) in &workers {
+            if let Some(local_pod) = handle.state_machine().local_pod() {
+                local_pods.insert(uid.clone(), local_pod);
+            }
+        }
+        local_pods
     }
 }
