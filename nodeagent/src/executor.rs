@@ -1,6 +1,7 @@
 //! Executes the actions of pod state machines with the container runtime, the disk and the API.
 
 mod container_options;
+mod notice_log;
 mod sandbox;
 mod status_writer;
 
@@ -362,6 +363,10 @@ pub(crate) struct PodActionExecutor {
 
 impl ActionExecutor for PodActionExecutor {
     fn perform(&self, pod: &Arc<Pod>, action: PodAction, events: &EventQueue) {
+        if let PodAction::Log(notice) = &action {
+            notice_log::log(notice);
+            return;
+        }
         if let PodAction::RecordEvent(event_info) = action {
             return record_event(&self.node.recorder, pod, event_info);
         }
@@ -514,8 +519,8 @@ async fn execute(
             PodEvent::StatusPatched(patch_status(&node.client, pod, body.to_string()).await)
         }
         PodAction::DeletePod { uid } => PodEvent::Deleted(delete_pod(&node.client, pod, uid).await),
-        // `perform` has recorded it, without a task.
-        PodAction::RecordEvent(_) => return None,
+        // `perform` handles these actions itself, without a task.
+        PodAction::RecordEvent(_) | PodAction::Log(_) => return None,
     };
     Some(event)
 }

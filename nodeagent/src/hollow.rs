@@ -310,7 +310,9 @@ impl ActionExecutor for HollowExecutor {
                 id,
                 outcome: Ok(()),
             },
-            PodAction::RemoveContainer { .. } | PodAction::RecordEvent(_) => return,
+            PodAction::RemoveContainer { .. } | PodAction::RecordEvent(_) | PodAction::Log(_) => {
+                return;
+            }
             PodAction::RunHook { id, hook, .. } => PodEvent::HookFinished {
                 id,
                 hook,

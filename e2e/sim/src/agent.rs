@@ -383,7 +383,7 @@ impl SimKubelet {
             PodAction::DeletePod { uid } => {
                 self.in_process(delete_pod(self.clone(), target.clone(), uid))
             }
-            PodAction::RecordEvent(_) => {}
+            PodAction::RecordEvent(_) | PodAction::Log(_) => {}
             PodAction::MountVolumes if pod_claims(target).next().is_some() => {
                 self.in_process(volumes::mount(self.clone(), target.clone()));
             }
@@ -505,7 +505,10 @@ impl SimKubelet {
                 outcome: Ok(()),
             },
             PodAction::WaitForEndpointDrain => PodEvent::EndpointsDrained,
-            PodAction::PatchStatus(_) | PodAction::DeletePod { .. } | PodAction::RecordEvent(_) => {
+            PodAction::PatchStatus(_)
+            | PodAction::DeletePod { .. }
+            | PodAction::RecordEvent(_)
+            | PodAction::Log(_) => {
                 return None;
             }
         })

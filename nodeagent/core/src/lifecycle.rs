@@ -37,6 +37,7 @@ mod action_errors;
 mod clock_step;
 mod container;
 mod interface;
+mod notice;
 mod offline;
 mod probes;
 mod relist;
@@ -70,6 +71,7 @@ pub use self::interface::{
     LifecycleHook, NodeSettings, NodeStopReason, PodAction, PodEvent, PodEventInfo, PodWorkerState,
     RuntimePodStatus,
 };
+pub use self::notice::PodNotice;
 use self::retry::RetryState;
 pub use self::status_patch::{status_patch, strategic_list};
 use crate::admission::AdmitRejection;

@@ -125,6 +125,10 @@ pub(super) struct ManagedContainer {
     pub(super) shifted_exit: Option<Timestamp>,
     /// Whether the event for the current backoff was recorded.
     pub(super) backoff_event_sent: bool,
+    /// Why the agent stopped the current instance. `None` if it exited on its own or still runs.
+    pub(super) stop_reason: Option<Box<str>>,
+    /// Whether the notice about the restart of the current instance was emitted.
+    pub(super) restart_notice_sent: bool,
     pub(super) probe_workers: Vec<ProbeWorker>,
     pub(super) resize: ResizeState,
     /// User and groups with which the current instance was started.
@@ -338,6 +342,8 @@ impl ManagedContainer {
         self.user = None;
         self.shifted_exit = None;
         self.backoff_event_sent = false;
+        self.stop_reason = None;
+        self.restart_notice_sent = false;
 
         dropped.filter(|instance| !instance.status.id.0.is_empty())
     }

@@ -15,6 +15,7 @@ use super::action_errors::{
     Cause, CreateContainerError, HookError, ImagePullError, MountVolumesError, ReleaseVolumesError,
     RunSandboxError, StatusPatchError,
 };
+use super::notice::PodNotice;
 use crate::admission::{AdmitRejection, ResizeError};
 use crate::eviction::Eviction;
 use crate::probe_worker::{ProbeResult, ProbeType};
@@ -291,6 +292,8 @@ pub enum PodAction {
     },
     /// Record a Kubernetes event. Has no result event.
     RecordEvent(PodEventInfo),
+    /// Write a notice to the agent's log. Has no result event.
+    Log(PodNotice),
 }
 
 /// Kubernetes event about a pod.

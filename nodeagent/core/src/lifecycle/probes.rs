@@ -102,6 +102,9 @@ impl PodStateMachine {
         if needs_restart && self.state == PodWorkerState::Syncing {
             let probe_name = kind.as_str().to_lowercase();
             let message = format!("Container {name} failed {probe_name} probe, will be restarted");
+            if let ProbeResult::Failure(detail) = outcome {
+                self.notify_container_stop(index, format!("{probe_name} probe failed: {detail}"));
+            }
             self.restart(index, grace, message, now);
         }
     }

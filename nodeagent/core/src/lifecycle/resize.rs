@@ -246,6 +246,8 @@ impl PodStateMachine {
             if is_announced {
                 managed.restarts_for_resize = true;
                 let message = format!("Container {} resize requires restart", managed.name);
+                let reason = "resizePolicy requires a restart for the resize".to_owned();
+                self.notify_container_stop(index, reason);
                 self.restart(
                     index,
                     pod::termination_grace_period(&self.pod),

@@ -116,6 +116,7 @@ impl PodStateMachine {
         {
             let message = "Pod sandbox changed, it will be killed and re-created.".to_owned();
             self.record_event(EventType::Normal, "SandboxChanged", message, None);
+            self.notify_sandbox_lost();
         }
 
         self.stop_sandboxes(now);
@@ -164,10 +165,14 @@ impl PodStateMachine {
                 _ => false,
             };
             let reruns_init = managed.role == ContainerType::Init && in_old_sandbox;
-            if !reruns_init && !managed.restarts_for_resize {
-                if !managed.restarts(&self.pod, exit_code) {
-                    return;
-                }
+            let follows_policy = !reruns_init && !managed.restarts_for_resize;
+            if follows_policy && !managed.restarts(&self.pod, exit_code) {
+                return;
+            }
+            self.notify_restart(index, reruns_init);
+
+            if follows_policy {
+                let managed = &self.containers[index];
                 crashed_at = Some(exited_at);
                 if let Some(until) = managed.crash_backoff.backoff_until(exited_at, now) {
                     self.wake_at(until);
@@ -230,6 +235,8 @@ impl PodStateMachine {
                 "Container {} definition changed, will be restarted",
                 managed.name
             );
+            let reason = format!("image changed to {}", image.unwrap_or_default());
+            self.notify_container_stop(index, reason);
             self.image_changed_at = Some(now);
             self.restart(index, pod::termination_grace_period(&pod), message, now);
         }
@@ -668,6 +675,7 @@ impl PodStateMachine {
                     Some(index),
                 );
                 if !self.containers[index].restarting {
+                    self.notify_container_stop(index, format!("postStart hook failed: {error}"));
                     self.restart(
                         index,
                         grace,

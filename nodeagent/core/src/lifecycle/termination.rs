@@ -50,7 +50,8 @@ impl PodStateMachine {
 
         if self.state == PodWorkerState::Syncing {
             self.check_deadline(now);
-            if self.find_restart_all_trigger().is_some() {
+            if let Some(trigger) = self.find_restart_all_trigger() {
+                self.attribute_restart_all(trigger);
                 self.restarting_all = true;
             }
 
@@ -59,6 +60,7 @@ impl PodStateMachine {
             // must stop.
             let finished = self.terminal_phase.is_some() || self.has_completed();
             if deleted || finished || self.failure.is_some() || self.kill_deadline.is_some() {
+                self.notify_pod_stop();
                 self.begin_stop(deleted, now);
             }
         }

@@ -3,6 +3,7 @@
 mod clock_steps;
 mod eviction;
 mod logs;
+mod notices;
 mod offline;
 mod resize;
 mod restart_rules;
@@ -40,6 +41,7 @@ struct TestNode {
     /// Sum of the steps of the wall clock, in seconds. It is part of `second`.
     stepped: i64,
     log: Vec<String>,
+    notices: Vec<PodNotice>,
     pending: Vec<PodAction>,
     containers: BTreeMap<String, ContainerStatus>,
     revision: u64,
@@ -60,6 +62,7 @@ impl TestNode {
             second: 0,
             stepped: 0,
             log: Vec::new(),
+            notices: Vec::new(),
             pending: Vec::new(),
             containers: BTreeMap::new(),
             revision: 1,
@@ -84,6 +87,10 @@ impl TestNode {
             });
         self.machine.handle(event, at(self.second));
         while let Some(action) = self.machine.poll_action() {
+            if let PodAction::Log(notice) = action {
+                self.notices.push(notice);
+                continue;
+            }
             let line = match &action {
                 PodAction::CreateContainer {
                     container,
@@ -174,7 +181,9 @@ impl TestNode {
                 PodEvent::StatusPatched(Ok(self.revision))
             }
             PodAction::DeletePod { .. } => PodEvent::Deleted(Ok(())),
-            PodAction::RemoveContainer { .. } | PodAction::RecordEvent(_) => return,
+            PodAction::RemoveContainer { .. } | PodAction::RecordEvent(_) | PodAction::Log(_) => {
+                return;
+            }
         };
         self.handle(event);
     }
