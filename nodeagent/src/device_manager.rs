@@ -1,7 +1,8 @@
-//! Device manager: knows the device plugins of the node, and asks them for the devices of containers.
+//! Device manager: knows the device plugins of the node, and asks them for the devices of
+//! containers.
 //!
-//! Devices are allocated when a container is created, not when its pod is admitted. So after a reboot, a pod waits for
-//! its plugin instead of failing.
+//! Devices are allocated when a container is created, not when its pod is admitted. So after a
+//! reboot, a pod waits for its plugin instead of failing.
 
 mod registration;
 #[cfg(test)]
@@ -32,8 +33,8 @@ use tonic::transport::Channel;
 
 use crate::unix_grpc;
 
-/// File in the node's state directory with the names of all resources for which a plugin has ever registered. Other
-/// extended resources need no devices.
+/// File in the node's state directory with the names of all resources for which a plugin has ever
+/// registered. Other extended resources need no devices.
 const RESOURCES_FILE: &str = "device-resources.json";
 /// File in a pod's directory with its [`PodDevices`].
 const POD_FILE: &str = "devices.json";
@@ -107,9 +108,9 @@ impl DeviceManager {
 
     /// Returns the number of devices by resource.
     pub(crate) fn counts(&self) -> BTreeMap<String, DeviceCount> {
-        let count = |it: &DeviceResource| DeviceCount {
-            all: it.healthy.len() + it.unhealthy,
-            healthy: it.healthy.len(),
+        let count = |resource: &DeviceResource| DeviceCount {
+            all: resource.healthy.len() + resource.unhealthy,
+            healthy: resource.healthy.len(),
         };
         self.resources
             .borrow()
@@ -123,7 +124,8 @@ impl DeviceManager {
         self.resources.subscribe()
     }
 
-    /// Returns the devices of a container that is about to start in `sandbox`. `sandboxes` lists all of the node.
+    /// Returns the devices of a container that is about to start in `sandbox`. `sandboxes` lists
+    /// all sandboxes of the node, which tells whose devices are still in use.
     pub(crate) async fn allocate<
         F: Future<Output = Result<Vec<SandboxStatus>, cri::RuntimeError>>,
     >(
@@ -139,12 +141,17 @@ impl DeviceManager {
             {
                 continue;
             }
+
             let _allocating = self.allocating.lock().await;
-            let others = sandboxes().await?;
-            let others = others.iter().filter(|it| it.ready && it.id != sandbox.id);
-            let others: Vec<_> = others.map(|it| self.pod_devices(it)).collect();
+            let mut other_pods = Vec::new();
+            for listed in sandboxes().await? {
+                if listed.ready && listed.id != sandbox.id {
+                    other_pods.push(self.pod_devices(&listed));
+                }
+            }
+
             let allocated = self
-                .allocate_resource((pod, container), sandbox, request, &others)
+                .allocate_resource((pod, container), sandbox, request, &other_pods)
                 .await;
             allocations.push(allocated.map_err(|cause| AllocateError::Resource {
                 name: name.to_owned(),
@@ -159,7 +166,7 @@ impl DeviceManager {
         (pod, container): (&Pod, &Container),
         sandbox: &SandboxStatus,
         request @ (name, _): (&str, usize),
-        others: &[PodDevices],
+        other_pods: &[PodDevices],
     ) -> Result<Allocation, DeviceError> {
         let resource = self
             .resources
@@ -168,23 +175,26 @@ impl DeviceManager {
             .cloned()
             .unwrap_or_default();
         let plugin = resource.plugin.ok_or(DeviceError::NoPlugin)?;
-        let mut own = self.pod_devices(sandbox);
-        let allocation = match own.find(&container.name, name) {
+
+        // A restarted container keeps the devices that it had.
+        let mut pod_devices = self.pod_devices(sandbox);
+        let allocation = match pod_devices.find(&container.name, name) {
             Some(allocation) => allocation.clone(),
             None => {
-                let allocation = plugin
-                    .allocate(own.candidates(pod, request, &resource.healthy, others)?)
-                    .await?;
+                let candidates =
+                    pod_devices.candidates(pod, request, &resource.healthy, other_pods)?;
+                let allocation = plugin.allocate(candidates).await?;
                 let allocation = Allocation {
                     container: container.name.clone(),
                     resource: name.to_owned(),
                     ..allocation
                 };
-                own.allocations.push(allocation.clone());
-                write_json(&self.pod_file(sandbox), &own)?;
+                pod_devices.allocations.push(allocation.clone());
+                write_json(&self.pod_file(sandbox), &pod_devices)?;
                 allocation
             }
         };
+
         if plugin.options.pre_start_required {
             let message = PreStartContainerRequest {
                 devices_ids: allocation.ids.clone(),
@@ -205,22 +215,28 @@ impl DeviceManager {
             .join(POD_FILE)
     }
 
+    /// Reads the allocations of a sandbox. A record from an earlier sandbox of the pod is ignored.
     fn pod_devices(&self, sandbox: &SandboxStatus) -> PodDevices {
-        let recorded =
-            read_json(&self.pod_file(sandbox)).filter(|it: &PodDevices| it.sandbox == sandbox.id.0);
-        recorded.unwrap_or_else(|| PodDevices {
-            sandbox: sandbox.id.0.clone(),
-            allocations: Vec::new(),
-        })
+        match read_json::<PodDevices>(&self.pod_file(sandbox)) {
+            Some(recorded) if recorded.sandbox == sandbox.id.0 => recorded,
+            _ => PodDevices {
+                sandbox: sandbox.id.0.clone(),
+                allocations: Vec::new(),
+            },
+        }
     }
 
     fn connect(&self, name: &str, plugin: Arc<Plugin>) {
         self.resources.send_modify(|resources| {
             resources.entry(name.to_owned()).or_default().plugin = Some(plugin);
-            if let Err(error) =
-                write_json(&self.state_dir.join(RESOURCES_FILE), &Vec::from_iter(resources.keys()))
-            {
-                tracing::warn!(resource = name, %error, "cannot record the resource of a device plugin");
+
+            let names: Vec<_> = resources.keys().collect();
+            if let Err(error) = write_json(&self.state_dir.join(RESOURCES_FILE), &names) {
+                tracing::warn!(
+                    resource = name,
+                    %error,
+                    "cannot record the resource of a device plugin"
+                );
             }
         });
     }
@@ -228,14 +244,17 @@ impl DeviceManager {
     /// Changes a resource, unless another plugin has taken it over.
     fn update(&self, name: &str, plugin: &Arc<Plugin>, change: impl FnOnce(&mut DeviceResource)) {
         self.resources.send_if_modified(|resources| {
-            let is_current = |it: &&mut DeviceResource| {
-                it.plugin.as_ref().is_some_and(|it| Arc::ptr_eq(it, plugin))
+            let Some(resource) = resources.get_mut(name) else {
+                return false;
             };
-            resources
-                .get_mut(name)
-                .filter(is_current)
-                .map(change)
-                .is_some()
+            let is_current = resource
+                .plugin
+                .as_ref()
+                .is_some_and(|current| Arc::ptr_eq(current, plugin));
+            if is_current {
+                change(resource);
+            }
+            is_current
         });
     }
 }
@@ -258,7 +277,8 @@ impl Plugin {
         let response = response.await?.container_responses.into_iter().next();
         let response =
             response.ok_or_else(|| tonic::Status::internal("Allocate returned no container"))?;
-        let named = response.cdi_devices.into_iter().map(|it| it.name);
+
+        let named = response.cdi_devices.into_iter().map(|device| device.name);
         let cdi_devices = named
             .chain(devices::annotated_cdi_devices(&response.annotations))
             .collect();
@@ -270,12 +290,12 @@ impl Plugin {
         let mounts = response
             .mounts
             .into_iter()
-            .map(|it| file(it.host_path, it.container_path, it.read_only));
-        let devices = response.devices.into_iter().map(|it| {
+            .map(|mount| file(mount.host_path, mount.container_path, mount.read_only));
+        let devices = response.devices.into_iter().map(|device| {
             file(
-                it.host_path,
-                it.container_path,
-                !it.permissions.contains('w'),
+                device.host_path,
+                device.container_path,
+                !device.permissions.contains('w'),
             )
         });
         Ok(Allocation {
@@ -296,6 +316,7 @@ impl Plugin {
         if !self.options.get_preferred_allocation_available {
             return Ok(Vec::new());
         }
+
         let container = ContainerPreferredAllocationRequest {
             available_device_i_ds: [&candidates.reused[..], &candidates.free].concat(),
             must_include_device_i_ds: candidates.reused.clone(),
@@ -307,13 +328,10 @@ impl Plugin {
         let response = self.call(message, |mut client, request| async move {
             client.get_preferred_allocation(request).await
         });
-        Ok(response
-            .await?
-            .container_responses
-            .into_iter()
-            .next()
-            .unwrap_or_default()
-            .device_i_ds)
+        match response.await?.container_responses.into_iter().next() {
+            Some(preference) => Ok(preference.device_i_ds),
+            None => Ok(Vec::new()),
+        }
     }
 
     async fn call<Q, R, F>(
@@ -331,8 +349,14 @@ impl Plugin {
 
 /// Reads a file. `None` if it does not exist, or if a power failure has damaged it.
 fn read_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
-    let content = serde_json::from_slice(&fs::read(path).ok()?);
-    content
+    let content = match atomic_file::if_exists(fs::read(path)) {
+        Ok(content) => content?,
+        Err(error) => {
+            tracing::warn!(?path, %error, "ignoring a file that cannot be read");
+            return None;
+        }
+    };
+    serde_json::from_slice(&content)
         .inspect_err(|error| tracing::warn!(?path, %error, "ignoring a damaged file"))
         .ok()
 }

@@ -1,4 +1,10 @@
-//! DRA manager: lets the drivers of the node prepare the ResourceClaims of pods, and unprepare them afterwards.
+//! DRA manager: lets the drivers of the node prepare the ResourceClaims of pods, and unprepare them
+//! afterwards.
+//!
+//! DRA is Dynamic Resource Allocation. To *prepare* a claim, a driver sets up its devices on the
+//! node and returns their CDI names. Pods can share a claim, so it is unprepared only after its
+//! last pod. A pod is written to the [`ClaimTable`] on the disk before any driver is called, so
+//! that a restarted agent knows which claims it must unprepare.
 
 mod plugins;
 #[cfg(test)]
@@ -33,7 +39,8 @@ pub(crate) struct DraManager {
     file: PathBuf,
     /// The table as it is on the disk. `None` until it has been read.
     table: Mutex<Option<ClaimTable>>,
-    /// Serializes the calls for each claim, by its uid. A driver that hangs does not delay other claims.
+    /// Serializes the calls for each claim, by its uid. A driver that hangs does not delay other
+    /// claims.
     claim_locks: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
 }
 
@@ -68,7 +75,8 @@ impl DraManager {
         }
     }
 
-    /// Prepares all claims of a pod. After an error, those that are prepared stay so until [`unprepare`](Self::unprepare).
+    /// Prepares all claims of a pod. After an error, the claims that were prepared stay prepared
+    /// until [`unprepare`](Self::unprepare).
     pub(crate) async fn prepare(&self, pod: &Pod) -> Result<(), DraError> {
         let mut claims = Vec::new();
         for needed in dra::needed_claims(pod)? {
@@ -82,6 +90,7 @@ impl DraManager {
             })?;
             claims.push(dra::check_claim(pod, needed, &claim)?);
         }
+
         for claim in &claims {
             self.prepare_claim(claim, pod.uid()).await?;
         }
@@ -89,20 +98,23 @@ impl DraManager {
     }
 
     async fn prepare_claim(&self, claim: &ClaimRecord, pod_uid: &str) -> Result<(), DraError> {
-        // First, because a pod that is in the table cannot be deleted without the drivers.
+        // Wait for the drivers first: once the pod is in the table, it cannot be deleted without
+        // them.
         for driver in &claim.drivers {
             self.plugins.wait_for(driver).await?;
         }
+
         let _lock = self.lock_claim(&claim.uid).await;
         let is_prepared = self.update(|table| -> Result<bool, ClaimError> {
             table.add_pod(claim, pod_uid)?;
             Ok(table
                 .get(&claim.namespace, &claim.name)
-                .is_some_and(|it| it.is_prepared))
+                .is_some_and(|record| record.is_prepared))
         })??;
         if is_prepared {
             return Ok(());
         }
+
         let mut devices = Vec::new();
         for driver in &claim.drivers {
             devices.extend(self.plugins.prepare(driver, claim).await?);
@@ -119,10 +131,12 @@ impl DraManager {
         if !dra::uses_claims(pod) {
             return Ok(Vec::new());
         }
-        if let Ok(names) = self.update(|table| dra::cdi_devices(table, pod, container))? {
-            return Ok(names);
+        match self.update(|table| dra::cdi_devices(table, pod, container))? {
+            Ok(names) => return Ok(names),
+            // This happens if the file of the table was deleted.
+            Err(error) => tracing::warn!(%error, "cannot find prepared devices; preparing again"),
         }
-        // The table was deleted.
+
         self.prepare(pod).await?;
         Ok(self.update(|table| dra::cdi_devices(table, pod, container))??)
     }
@@ -133,9 +147,10 @@ impl DraManager {
             let used = table
                 .records()
                 .iter()
-                .filter(|it| it.pods.contains(pod_uid));
-            used.map(|it| it.uid.clone()).collect()
+                .filter(|record| record.pods.contains(pod_uid));
+            used.map(|record| record.uid.clone()).collect()
         })?;
+
         let mut outcome = Ok(());
         for claim_uid in &claim_uids {
             // A driver that fails does not keep the other claims prepared.
@@ -162,7 +177,7 @@ impl DraManager {
             table
                 .records()
                 .iter()
-                .flat_map(|it| it.pods.iter().cloned())
+                .flat_map(|record| record.pods.iter().cloned())
                 .collect()
         });
         uids.inspect_err(|error| tracing::warn!(%error, "cannot look for unused ResourceClaims"))
@@ -194,6 +209,7 @@ impl DraManager {
             })?,
         };
         let saved = guard.insert(saved);
+
         let mut table = saved.clone();
         let result = change(&mut table);
         if table != *saved {

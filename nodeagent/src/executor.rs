@@ -113,7 +113,7 @@ impl KubeletContext {
 
         // Build the configuration for the runtime, and add what device plugins and DRA drivers
         // provide.
-        let visible_devices = VisibleDevices::of(&env, &image);
+        let visible_devices = VisibleDevices::find(&env, &image);
         let node_memory = self.machine.memory_bytes;
         let options = RunContainerOptions {
             attempt,

@@ -1,9 +1,8 @@
-//! Registers a plugin when its socket appears in `/var/lib/kubelet/plugins_registry`, and removes it when the socket is
-//! gone. CSI drivers and DRA drivers register in this way.
+//! Registers a plugin when its socket appears in `/var/lib/kubelet/plugins_registry`, and removes
+//! it when the socket is gone. CSI drivers and DRA drivers register in this way.
 //! <https://github.com/kubernetes-csi/node-driver-registrar>
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
@@ -28,14 +27,23 @@ use crate::unix_grpc;
 
 /// Maximum duration of a call to a registration socket.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// First delay after a failed registration: a socket appears before its server listens. It doubles up to the maximum.
+/// First delay after a failed registration: a socket appears before its server listens. It doubles
+/// up to the maximum.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
-/// Interval at which the directory is read while it cannot be watched, or a removal cannot be reported.
+/// Interval at which the directory is read while it cannot be watched, or a removal cannot be
+/// reported.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Path, inode and modification time of a socket. A restarted plugin creates a new socket with the same path.
-type Socket = (PathBuf, u64, i64, i64);
+/// Identity of a socket. The path is not enough, because a restarted plugin creates a new socket
+/// with the same path.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Socket {
+    path: PathBuf,
+    inode: u64,
+    mtime: i64,
+    mtime_nsec: i64,
+}
 
 /// Manager of the plugins of one type.
 pub(crate) trait PluginHandler: Sync {
@@ -69,8 +77,8 @@ enum RegisterError {
     Refused(Cause),
 }
 
-/// Follows the plugins of a node, once a pod has used its `/var/lib/kubelet`. `registering` tracks the first attempt for
-/// each socket, and is closed when the directory has been read.
+/// Follows the plugins of a node, once a pod has used its `/var/lib/kubelet`. `registering` tracks
+/// the first attempt for each socket, and is closed when the directory has been read.
 pub(crate) async fn follow(
     dir: &KubeletDir,
     handlers: &[&dyn PluginHandler],
@@ -85,21 +93,22 @@ pub(crate) async fn follow(
     let mut registrations = FuturesUnordered::new();
     // The API may have drivers that were removed while the agent did not run.
     let mut is_outdated = sockets(&dir).is_empty();
+
     loop {
-        let found = sockets(&dir);
-        for ((path, ..), registration) in known.extract_if(.., |socket, _| !found.contains(socket))
-        {
+        // Deregister the plugins whose sockets are gone, and register the new plugins.
+        let present = sockets(&dir);
+        for (socket, registration) in known.extract_if(.., |socket, _| !present.contains(socket)) {
             registration.abort();
             for handler in handlers {
-                handler.deregister(&path);
+                handler.deregister(&socket.path);
             }
             is_outdated = true;
         }
-        for socket in found {
-            known.entry(socket).or_insert_with_key(|(path, ..)| {
+        for socket in present {
+            known.entry(socket).or_insert_with_key(|socket| {
                 let (registration, handle) = abortable(register_until_done(
                     handlers,
-                    path.clone(),
+                    socket.path.clone(),
                     registering.token(),
                 ));
                 registrations.push(registration);
@@ -107,15 +116,17 @@ pub(crate) async fn follow(
             });
         }
         registering.close();
+
+        // Drive the registrations until the directory changes.
         let next_change = async {
             if std::mem::take(&mut is_outdated) {
                 for handler in handlers {
                     is_outdated |= !handler.report_removals().await;
                 }
             }
-            match watcher.as_ref().filter(|_| !is_outdated) {
-                Some(watcher) => changed(watcher).await,
-                None => tokio::time::sleep(POLL_INTERVAL).await,
+            match &watcher {
+                Some(watcher) if !is_outdated => changed(watcher).await,
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         };
         let register = async {
@@ -149,10 +160,14 @@ async fn register_until_done(
 ) {
     let mut outcome = register(handlers, &socket).await;
     drop(first_attempt);
+
     let mut delay = RETRY_DELAY;
     while let Err(error) = outcome {
+        // Early failures are normal while the plugin starts, and a stale socket fails forever.
         if delay > POLL_INTERVAL && delay < MAX_RETRY_DELAY {
             tracing::warn!(?socket, %error, "cannot register a plugin, will retry");
+        } else {
+            tracing::debug!(?socket, %error, "cannot register a plugin, will retry");
         }
         tokio::time::sleep(delay).await;
         delay = (delay * 2).min(MAX_RETRY_DELAY);
@@ -164,6 +179,7 @@ async fn register(handlers: &[&dyn PluginHandler], socket: &Path) -> Result<(), 
     let method =
         |channel, request| async { RegistrationClient::new(channel).get_info(request).await };
     let info = unix_grpc::call(socket, InfoRequest {}, CALL_TIMEOUT, method).await?;
+
     let outcome = match handlers
         .iter()
         .find(|handler| handler.plugin_type() == info.r#type)
@@ -179,11 +195,12 @@ async fn register(handlers: &[&dyn PluginHandler], socket: &Path) -> Result<(), 
             handler.deregister(socket);
         }
     }
-    let error = outcome
-        .as_ref()
-        .err()
-        .map(ToString::to_string)
-        .unwrap_or_default();
+
+    // Tell the plugin the outcome.
+    let error = match &outcome {
+        Ok(()) => String::new(),
+        Err(error) => error.to_string(),
+    };
     let status = RegistrationStatus {
         plugin_registered: outcome.is_ok(),
         error,
@@ -194,20 +211,32 @@ async fn register(handlers: &[&dyn PluginHandler], socket: &Path) -> Result<(), 
             .await
     };
     let notified = unix_grpc::call(socket, status, CALL_TIMEOUT, method).await;
-    outcome.and(notified.map(drop).map_err(RegisterError::Registrar))
+
+    outcome?;
+    notified?;
+    Ok(())
 }
 
 fn sockets(dir: &Path) -> Vec<Socket> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    let visible = entries.filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
-    let sockets = visible.filter_map(|entry| {
-        let file = entry
-            .metadata()
-            .ok()
-            .filter(|file| file.file_type().is_socket())?;
-        Some((entry.path(), file.ino(), file.mtime(), file.mtime_nsec()))
-    });
-    sockets.collect()
+    let mut sockets = Vec::new();
+    for entry in crate::directory::entries(dir) {
+        if entry.file_name().as_encoded_bytes().starts_with(b".") {
+            continue;
+        }
+
+        let path = entry.path();
+        match entry.metadata() {
+            Ok(file) if file.file_type().is_socket() => sockets.push(Socket {
+                path,
+                inode: file.ino(),
+                mtime: file.mtime(),
+                mtime_nsec: file.mtime_nsec(),
+            }),
+            Ok(_) => {}
+            Err(error) => tracing::debug!(?path, %error, "cannot inspect a socket; skipping it"),
+        }
+    }
+    sockets
 }
 
 fn watch(dir: &Path) -> io::Result<AsyncFd<OwnedFd>> {
@@ -223,9 +252,16 @@ fn watch(dir: &Path) -> io::Result<AsyncFd<OwnedFd>> {
 
 /// Waits until the watched directory may have changed.
 async fn changed(watcher: &AsyncFd<OwnedFd>) {
-    let Ok(mut ready) = watcher.readable().await else {
-        return tokio::time::sleep(POLL_INTERVAL).await;
+    let mut ready = match watcher.readable().await {
+        Ok(ready) => ready,
+        Err(error) => {
+            tracing::debug!(%error, "cannot wait for plugins; polling instead");
+            tokio::time::sleep(POLL_INTERVAL).await;
+            return;
+        }
     };
+
+    // Discard the events, because the caller reads the whole directory again.
     let mut buffer = [MaybeUninit::uninit(); 4096];
     let mut events = inotify::Reader::new(watcher.get_ref(), &mut buffer);
     while events.next().is_ok() {}

@@ -30,12 +30,13 @@ pub(crate) async fn connect(socket: &Path) -> Result<Channel, Status> {
 pub(crate) async fn is_listening(socket: &Path) -> bool {
     match dial(socket).await {
         Ok(_) => true,
-        // Its backlog is full.
+        // `WouldBlock` means that a process listens, but that its backlog is full.
         Err(error) => error.kind() == io::ErrorKind::WouldBlock,
     }
 }
 
-/// Connects through a descriptor, because the path may be longer than the 107 bytes of a socket address.
+/// Connects through a descriptor, because the path may be longer than the 107 bytes of a socket
+/// address.
 async fn dial(socket: &Path) -> io::Result<UnixStream> {
     let file = rustix::fs::open(socket, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
     UnixStream::connect(format!("/proc/self/fd/{}", file.as_raw_fd())).await
@@ -56,6 +57,7 @@ where
         request.set_timeout(timeout);
         method(connect(socket).await?, request).await
     };
+
     match tokio::time::timeout(timeout, exchange).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         // Only errors of the connection have a source. The plugin may have got the request.
@@ -102,7 +104,7 @@ mod tests {
         )
         .await;
         assert!(matches!(
-            outcome.err().map(|it| it.code()),
+            outcome.err().map(|status| status.code()),
             Some(Code::DeadlineExceeded | Code::Unavailable)
         ));
     }

@@ -61,7 +61,7 @@ pub struct NodeFile {
     pub read_only: bool,
 }
 
-/// Devices from which those of a container are selected.
+/// Devices that can be allocated to a container.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Candidates {
     /// Devices that the pod's init containers have used. They are always selected.
@@ -89,14 +89,14 @@ pub fn requests(container: &Container) -> impl Iterator<Item = (&str, usize)> {
     limits
         .filter(|(name, _)| name.contains('/'))
         .filter_map(|(name, amount)| {
-            let count =
-                usize::try_from(amount.0.parse::<api::quantity::Quantity>().ok()?.value()).ok()?;
+            let quantity: api::quantity::Quantity = amount.0.parse().ok()?;
+            let count = usize::try_from(quantity.value()).ok()?;
             (count > 0).then_some((name.as_str(), count))
         })
 }
 
-/// Returns the CDI devices in the annotations of a plugin's response. Plugins named them there before the response had
-/// a field for them.
+/// Returns the CDI devices in the annotations of a plugin's response. Plugins named them there
+/// before the response had a field for them.
 pub fn annotated_cdi_devices(
     annotations: &BTreeMap<String, String>,
 ) -> impl Iterator<Item = String> {
@@ -116,13 +116,14 @@ impl PodDevices {
     pub fn find(&self, container: &str, resource: &str) -> Option<&Allocation> {
         self.allocations
             .iter()
-            .find(|it| it.container == container && it.resource == resource)
+            .find(|allocation| allocation.container == container && allocation.resource == resource)
     }
 
-    /// Returns the candidates for the next container of this pod. `others` are the devices of all other pods.
+    /// Returns the candidates for the next container of this pod. `others` are the devices of all
+    /// other pods.
     ///
     /// # Errors
-    /// If there are fewer than `count`.
+    /// If fewer than `count` devices are healthy and not in use.
     pub fn candidates(
         &self,
         pod: &Pod,
@@ -130,30 +131,38 @@ impl PodDevices {
         healthy: &BTreeSet<String>,
         others: &[PodDevices],
     ) -> Result<Candidates, NotEnoughDevices> {
-        let has_exited = |allocation: &&Allocation| {
-            pod::init_containers(pod)
+        let mut in_use = BTreeSet::new();
+        for allocation in others.iter().flat_map(|devices| &devices.allocations) {
+            if allocation.resource == resource {
+                in_use.extend(&allocation.ids);
+            }
+        }
+
+        // An init container has exited when the next container starts, so its devices can be
+        // reused.
+        let mut reusable = BTreeSet::new();
+        for allocation in &self.allocations {
+            if allocation.resource != resource {
+                continue;
+            }
+            let has_exited = pod::init_containers(pod)
                 .iter()
-                .any(|it| it.name == allocation.container && !pod::is_sidecar(it))
-        };
-        let of_resource = |allocation: &&Allocation| allocation.resource == resource;
-        let (exited, running): (Vec<_>, Vec<_>) = self
-            .allocations
-            .iter()
-            .filter(of_resource)
-            .partition(has_exited);
-        let others = others
-            .iter()
-            .flat_map(|it| &it.allocations)
-            .filter(of_resource);
-        let in_use: BTreeSet<_> = others.chain(running).flat_map(|it| &it.ids).collect();
+                .any(|init| init.name == allocation.container && !pod::is_sidecar(init));
+            if has_exited {
+                reusable.extend(&allocation.ids);
+            } else {
+                in_use.extend(&allocation.ids);
+            }
+        }
+
         let unused = healthy.iter().filter(|id| !in_use.contains(id)).cloned();
-        let (mut reused, free): (Vec<_>, Vec<_>) =
-            unused.partition(|id| exited.iter().any(|allocation| allocation.ids.contains(id)));
+        let (mut reused, free): (Vec<_>, Vec<_>) = unused.partition(|id| reusable.contains(&id));
         let available = reused.len() + free.len();
-        reused.truncate(count);
         if available < count {
             return Err(NotEnoughDevices { count, available });
         }
+
+        reused.truncate(count);
         Ok(Candidates {
             reused,
             free,
@@ -169,42 +178,34 @@ impl Allocation {
     pub fn apply(self, config: &mut ContainerConfig) {
         config.cdi_devices.add(nvidia::allocated(&self));
         config.cdi_devices.add(self.cdi_devices);
+
         for (name, value) in self.env {
             if config.env.iter().all(|(existing, _)| *existing != name) {
                 config.env.push((name, value.into()));
             }
         }
-        for NodeFile {
-            host_path,
-            container_path,
-            read_only,
-        } in self.mounts
-        {
-            if config
+
+        for file in self.mounts {
+            let is_taken = config
                 .mounts
                 .iter()
-                .all(|it| it.container_path != container_path)
-            {
-                config
-                    .mounts
-                    .push(Mount::bind(host_path, container_path, read_only));
+                .any(|mount| mount.container_path == file.container_path);
+            if !is_taken {
+                let mount = Mount::bind(file.host_path, file.container_path, file.read_only);
+                config.mounts.push(mount);
             }
         }
-        for NodeFile {
-            host_path,
-            container_path,
-            read_only,
-        } in self.devices
-        {
-            if config
+
+        for file in self.devices {
+            let is_taken = config
                 .devices
                 .iter()
-                .all(|it| it.container_path != container_path)
-            {
-                let permissions = if read_only { "r" } else { "rw" }.to_owned();
+                .any(|device| device.container_path == file.container_path);
+            if !is_taken {
+                let permissions = if file.read_only { "r" } else { "rw" }.to_owned();
                 config.devices.push(Device {
-                    host_path,
-                    container_path,
+                    host_path: file.host_path,
+                    container_path: file.container_path,
                     permissions,
                 });
             }
@@ -215,7 +216,8 @@ impl Allocation {
 // === impl Candidates ===
 
 impl Candidates {
-    /// Selects the devices. Those in `preferred` come first, as far as they are candidates.
+    /// Selects the devices: first the reused devices, then the free devices that are `preferred`,
+    /// then other free devices.
     pub fn select(mut self, preferred: &[String]) -> Vec<String> {
         self.free.sort_by_key(|id| !preferred.contains(id));
         self.reused

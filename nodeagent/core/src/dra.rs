@@ -1,5 +1,5 @@
-//! Dynamic Resource Allocation on a node: which ResourceClaims a pod needs, whether it may use them, and which of their
-//! devices each container gets.
+//! Dynamic Resource Allocation on a node: which ResourceClaims a pod needs, whether it may use
+//! them, and which of their devices each container gets.
 //! <https://kubernetes.io/docs/concepts/scheduling-eviction/dynamic-resource-allocation/>
 
 pub mod claim_table;
@@ -22,10 +22,12 @@ pub struct NeededClaim<'a> {
     is_generated: bool,
 }
 
-/// Reason why a pod cannot use a ResourceClaim. Messages that clients look for are those of the kubelet.
+/// Reason why a pod cannot use a ResourceClaim. Where clients look for a message, it is the same as
+/// in the kubelet.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClaimError {
-    /// The status of the pod does not have the ResourceClaim for this entry of `spec.resourceClaims`.
+    /// The status of the pod does not have the ResourceClaim for this entry of
+    /// `spec.resourceClaims`.
     #[error("the ResourceClaim for {0:?} has not been created from its template yet")]
     NotCreated(String),
     /// A container names a claim that is not in `spec.resourceClaims`.
@@ -47,7 +49,8 @@ pub enum ClaimError {
     NotPrepared(String),
     /// The claim has other devices now, and its earlier ones have not been unprepared yet.
     #[error(
-        "ResourceClaim {0} is still prepared with its previous devices; waiting for their pods to stop"
+        "ResourceClaim {0} is still prepared with its previous devices; waiting for their pods \
+         to stop"
     )]
     Reallocated(String),
     /// An earlier claim with the same name has not been unprepared yet.
@@ -74,8 +77,9 @@ fn entries(pod: &Pod) -> &[PodResourceClaim] {
         .unwrap_or_default()
 }
 
-/// Returns the claim of an entry of `spec.resourceClaims`. `None` if the status says that none is needed.
-fn claim_of<'a>(
+/// Returns the claim of an entry of `spec.resourceClaims`. `None` if the status says that none is
+/// needed.
+fn resolve_claim<'a>(
     pod: &'a Pod,
     entry: &'a PodResourceClaim,
 ) -> Result<Option<NeededClaim<'a>>, ClaimError> {
@@ -85,8 +89,9 @@ fn claim_of<'a>(
             is_generated: false,
         }));
     }
+
     let mut statuses = pod::status(pod).resource_claim_statuses.iter().flatten();
-    let status = statuses.find(|it| it.name == entry.name);
+    let status = statuses.find(|status| status.name == entry.name);
     let status = status.ok_or_else(|| ClaimError::NotCreated(entry.name.clone()))?;
     Ok(status
         .resource_claim_name
@@ -104,17 +109,21 @@ fn claim_of<'a>(
 pub fn needed_claims(pod: &Pod) -> Result<Vec<NeededClaim<'_>>, ClaimError> {
     let mut claims = Vec::new();
     for entry in entries(pod) {
-        claims.extend(claim_of(pod, entry)?);
+        if let Some(claim) = resolve_claim(pod, entry)? {
+            claims.push(claim);
+        }
     }
-    let extended = pod::status(pod).extended_resource_claim_status.as_ref();
-    claims.extend(extended.map(|it| NeededClaim {
-        name: &it.resource_claim_name,
-        is_generated: false,
-    }));
+    if let Some(extended) = &pod::status(pod).extended_resource_claim_status {
+        claims.push(NeededClaim {
+            name: &extended.resource_claim_name,
+            is_generated: false,
+        });
+    }
     Ok(claims)
 }
 
-/// Checks that a pod may use a claim, and returns the record of the claim, without pods and devices.
+/// Checks that a pod may use a claim, and returns the record of the claim, without pods and
+/// devices.
 ///
 /// # Errors
 /// If the claim belongs to another pod, is not reserved for this one, or is not allocated.
@@ -127,42 +136,48 @@ pub fn check_claim(
     if needed.is_generated && !claim.is_controlled_by(pod.uid()) {
         return Err(ClaimError::NotOwned(name));
     }
+
     let status = claim.status.as_ref();
-    let mut consumers = status
-        .and_then(|it| it.reserved_for.as_ref())
-        .into_iter()
-        .flatten();
-    if !consumers.any(|consumer| consumer.uid == pod.uid()) {
+    let consumers = status
+        .and_then(|status| status.reserved_for.as_deref())
+        .unwrap_or_default();
+    if !consumers.iter().any(|consumer| consumer.uid == pod.uid()) {
         return Err(ClaimError::NotReserved(name));
     }
-    let Some(allocation) = status.and_then(|it| it.allocation.as_ref()) else {
+    let Some(allocation) = status.and_then(|status| status.allocation.as_ref()) else {
         return Err(ClaimError::NotAllocated(name));
     };
+
     let results = allocation
         .devices
         .iter()
-        .flat_map(|it| it.results.iter().flatten());
+        .flat_map(|devices| devices.results.iter().flatten());
     Ok(ClaimRecord {
         namespace: pod.namespace().to_owned(),
         name,
         uid: claim.uid().to_owned(),
         allocated: results
             .clone()
-            .map(|it| format!("{}/{}/{}", it.driver, it.pool, it.device))
+            .map(|result| format!("{}/{}/{}", result.driver, result.pool, result.device))
             .collect(),
-        drivers: results.map(|it| it.driver.clone()).collect(),
+        drivers: results.map(|result| result.driver.clone()).collect(),
         ..ClaimRecord::default()
     })
 }
 
-/// Returns whether a ResourceClaim, and not a device plugin, provides an extended resource of a container (KEP-5004).
+/// Returns whether a ResourceClaim, and not a device plugin, provides an extended resource of a
+/// container (KEP-5004).
 pub fn provides_extended_resource(pod: &Pod, container: &str, resource: &str) -> bool {
-    let status = pod::status(pod).extended_resource_claim_status.iter();
-    let mut mappings = status.flat_map(|it| &it.request_mappings);
-    mappings.any(|it| it.container_name == container && it.resource_name == resource)
+    let Some(status) = &pod::status(pod).extended_resource_claim_status else {
+        return false;
+    };
+    status
+        .request_mappings
+        .iter()
+        .any(|mapping| mapping.container_name == container && mapping.resource_name == resource)
 }
 
-/// Returns the CDI devices of a container: those of its `resources.claims`, and of its extended resources.
+/// Returns the CDI devices for a container's `resources.claims` and for its extended resources.
 ///
 /// # Errors
 /// If one of its claims is not prepared for the pod.
@@ -171,35 +186,35 @@ pub fn cdi_devices(
     pod: &Pod,
     container: &Container,
 ) -> Result<Vec<String>, ClaimError> {
+    // Collect the names of the claims, each with the request to use. `None` means all requests.
     let mut requests = Vec::new();
     for used in container
         .resources
         .iter()
-        .flat_map(|it| it.claims.iter().flatten())
+        .flat_map(|resources| resources.claims.iter().flatten())
     {
-        let entry = entries(pod).iter().find(|it| it.name == used.name);
+        let entry = entries(pod).iter().find(|entry| entry.name == used.name);
         let entry = entry.ok_or_else(|| ClaimError::Unknown(used.name.clone()))?;
-        let request = used.request.as_deref().filter(|it| !it.is_empty());
-        requests.extend(claim_of(pod, entry)?.map(|claim| (claim.name, request)));
+        let request = used.request.as_deref().filter(|name| !name.is_empty());
+        if let Some(claim) = resolve_claim(pod, entry)? {
+            requests.push((claim.name, request));
+        }
     }
     if let Some(status) = &pod::status(pod).extended_resource_claim_status {
-        let own = status
-            .request_mappings
-            .iter()
-            .filter(|it| it.container_name == container.name);
-        requests.extend(own.map(|it| {
-            (
-                status.resource_claim_name.as_str(),
-                Some(it.request_name.as_str()),
-            )
-        }));
+        let claim = status.resource_claim_name.as_str();
+        for mapping in &status.request_mappings {
+            if mapping.container_name == container.name {
+                requests.push((claim, Some(mapping.request_name.as_str())));
+            }
+        }
     }
+
     let mut names = Vec::new();
     for (claim, request) in requests {
         let record = table
             .get(pod.namespace(), claim)
-            .filter(|it| it.pods.contains(pod.uid()));
-        let devices = record.and_then(|it| it.devices.as_ref());
+            .filter(|record| record.pods.contains(pod.uid()));
+        let devices = record.and_then(|record| record.devices.as_ref());
         let devices = devices.ok_or_else(|| ClaimError::NotPrepared(claim.to_owned()))?;
         let selected = devices
             .iter()

@@ -36,7 +36,13 @@ const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const CONNECT_ATTEMPTS: u32 = 20;
 const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Length of the header of an HTTP/2 frame: length (3), type, flags and stream ID (4). RFC 9113, section 4.1.
+/// Length of the preface with which a client opens an HTTP/2 connection.
+const PREFACE_BYTES: usize = 24;
+/// Offsets in the header of a frame.
+const TYPE_OFFSET: usize = 3;
+const STREAM_ID_OFFSET: usize = 5;
+/// Length of the header of an HTTP/2 frame: length (3), type, flags and stream ID (4). RFC 9113,
+/// section 4.1.
 const FRAME_HEADER_BYTES: usize = 9;
 /// Type of the frame that starts a request.
 const HEADERS: u8 = 1;
@@ -68,7 +74,8 @@ impl Registration for RegistrationService {
     }
 }
 
-/// Accepts the registrations of plugins with sockets in `dir`, and follows their devices. Returns only with an error.
+/// Accepts the registrations of plugins with sockets in `dir`, and follows their devices. Returns
+/// only with an error.
 pub(super) async fn serve(manager: &Arc<DeviceManager>, dir: &Path) -> io::Result<Infallible> {
     let listener = listen(dir).await?;
     let (sender, mut registered) = mpsc::unbounded_channel();
@@ -80,15 +87,20 @@ pub(super) async fn serve(manager: &Arc<DeviceManager>, dir: &Path) -> io::Resul
                 tasks.spawn(follow(manager.clone(), resource_name, dir.join(endpoint)));
             }
             accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => drop(tasks.spawn(serve_connection(stream, sender.clone()))),
-                // For example, the process has too many open files.
-                Err(_) => tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await,
+                Ok((stream, _)) => {
+                    tasks.spawn(serve_connection(stream, sender.clone()));
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a device plugin, will retry");
+                    tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
+                }
             },
         }
     }
 }
 
-/// Removes all sockets, which tells running plugins to register again, and creates the agent's.
+/// Removes all sockets, which tells running plugins to register again, and creates the agent's
+/// socket.
 async fn listen(dir: &Path) -> io::Result<UnixListener> {
     // The real path may be longer than the 107 bytes of a socket address.
     let handle = File::open(dir)?;
@@ -99,6 +111,7 @@ async fn listen(dir: &Path) -> io::Result<UnixListener> {
             "another kubelet runs on this host",
         ));
     }
+
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         if entry.file_type()?.is_socket() {
@@ -112,11 +125,12 @@ async fn serve_connection(stream: UnixStream, registered: mpsc::UnboundedSender<
     let service =
         TowerToHyperService::new(RegistrationServer::new(RegistrationService(registered)));
 
-    // Frames follow the connection preface.
+    // Split the stream after its preface into frames, so that their headers can be replaced.
     let (mut reader, writer) = stream.into_split();
-    let mut preface = [0; 24];
+    let mut preface = [0; PREFACE_BYTES];
     if let Err(error) = reader.read_exact(&mut preface).await {
-        return tracing::debug!(%error, "a device plugin has sent no request");
+        tracing::debug!(%error, "a device plugin has sent no request");
+        return;
     }
     let mut codec = LengthDelimitedCodec::builder();
     codec
@@ -134,24 +148,25 @@ async fn serve_connection(stream: UnixStream, registered: mpsc::UnboundedSender<
     }
 }
 
-/// Replaces the headers of a request. gRPC for Go sends the path of the socket as `:authority`, which hyper rejects.
+/// Replaces the headers of a request. gRPC for Go sends the path of the socket as `:authority`,
+/// which hyper rejects.
 fn replace_headers(mut frame: BytesMut) -> BytesMut {
     const END_HEADERS: u8 = 4;
-    if frame[3] == HEADERS {
-        frame[..5].copy_from_slice(&[0, 0, REGISTER_HEADERS.len() as u8, HEADERS, END_HEADERS]);
+    if frame[TYPE_OFFSET] == HEADERS {
+        let length = REGISTER_HEADERS.len() as u8;
+        frame[..STREAM_ID_OFFSET].copy_from_slice(&[0, 0, length, HEADERS, END_HEADERS]);
         frame.truncate(FRAME_HEADER_BYTES);
         frame.extend_from_slice(REGISTER_HEADERS);
     }
     frame
 }
 
-fn validate(
-    RegisterRequest {
+fn validate(request: &RegisterRequest) -> Result<(), InvalidRegistration> {
+    let RegisterRequest {
         version,
         endpoint,
         resource_name,
-    }: &RegisterRequest,
-) -> Result<(), InvalidRegistration> {
+    } = request;
     if version != VERSION {
         return Err(InvalidRegistration::Version(version.clone()));
     }
@@ -164,8 +179,8 @@ fn validate(
     }
 }
 
-/// Follows the devices of a plugin until its connection ends. A plugin that registers later for the same resource
-/// replaces it.
+/// Follows the devices of a plugin until its connection ends. A plugin that registers later for the
+/// same resource replaces it.
 async fn follow(manager: Arc<DeviceManager>, resource: String, socket: PathBuf) {
     let plugin = match connect(socket).await {
         Ok(plugin) => Arc::new(plugin),
@@ -178,21 +193,23 @@ async fn follow(manager: Arc<DeviceManager>, resource: String, socket: PathBuf) 
         }
     };
     manager.connect(&resource, plugin.clone());
+
     let watch = async {
         let mut client = DevicePluginClient::new(unix_grpc::connect(&plugin.socket).await?);
         let mut lists = client.list_and_watch(Empty {}).await?.into_inner();
         while let Some(ListAndWatchResponse { devices }) = lists.message().await? {
             let (healthy, unhealthy) = devices
                 .into_iter()
-                .partition::<Vec<_>, _>(|it| it.health == "Healthy");
+                .partition::<Vec<_>, _>(|device| device.health == "Healthy");
             manager.update(&resource, &plugin, |known| {
-                known.healthy = healthy.into_iter().map(|it| it.id).collect();
+                known.healthy = healthy.into_iter().map(|device| device.id).collect();
                 known.unhealthy = unhealthy.len();
             });
         }
         Ok::<_, Status>(())
     };
     let error = watch.await.err().map(|status| unix_grpc::describe(&status));
+
     tracing::info!(resource, error, "a device plugin has disconnected");
     manager.update(&resource, &plugin, |known| {
         *known = super::DeviceResource::default()

@@ -137,7 +137,8 @@ async fn wait_for(manager: &DeviceManager, expected: DeviceCount) {
     }
 }
 
-/// Allocates one device for the pod `uid`, while the pods `running` have ready sandboxes. Returns its path or the error.
+/// Allocates one device for the pod `uid`, while the pods `running` have ready sandboxes. Returns
+/// its path or the error.
 async fn allocate(manager: &DeviceManager, uid: &str, running: &[&str]) -> String {
     let sandbox = |uid: &&str| SandboxStatus {
         id: cri::SandboxId((*uid).to_owned()),

@@ -1,4 +1,5 @@
-//! Plugins of DRA drivers: their registration, the calls to them, and the ResourceSlices of those that are gone.
+//! Registers and calls the plugins of DRA drivers, and deletes the ResourceSlices of drivers that
+//! are gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -23,15 +24,18 @@ use crate::config::KubeletConfig;
 use crate::plugin_registry::{self, PluginHandler};
 use crate::unix_grpc;
 
-/// File in the node's state directory with the names of the drivers that may have ResourceSlices for this node.
+/// File in the node's state directory with the names of the drivers that may have ResourceSlices
+/// for this node.
 const DRIVERS_FILE: &str = "dra-drivers.json";
 /// Maximum duration of a call, as in the kubelet.
 const CALL_TIMEOUT: Duration = Duration::from_secs(45);
 /// Maximum time to wait for a driver that may be registering.
 const REGISTRATION_WAIT: Duration = Duration::from_secs(3);
-/// Time for which the ResourceSlices of a missing driver stay, so that they outlast its update. As in the kubelet.
+/// Time for which the ResourceSlices of a missing driver stay, so that they outlast its update. As
+/// in the kubelet.
 const WIPING_DELAY: Duration = Duration::from_secs(30);
-/// Interval at which the sockets of drivers are checked: a plugin that is killed leaves them behind.
+/// Interval at which the sockets of drivers are checked: a plugin that is killed leaves them
+/// behind.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Registered plugins of a node.
@@ -66,7 +70,8 @@ pub(crate) enum DriverError {
     #[error("{0:?} is not a valid name for a DRA driver")]
     InvalidName(String),
     #[error(
-        "DRA driver {driver} supports neither v1.DRAPlugin nor v1beta1.DRAPlugin, but only {versions:?}"
+        "DRA driver {driver} supports neither v1.DRAPlugin nor v1beta1.DRAPlugin, but only \
+         {versions:?}"
     )]
     UnsupportedVersions {
         driver: String,
@@ -100,7 +105,10 @@ impl PluginHandler for DraPlugins {
 
     fn deregister(&self, socket: &Path) {
         self.registered.send_if_modified(|plugins| {
-            plugins.extract_if(.., |it| it.socket == socket).count() > 0
+            plugins
+                .extract_if(.., |plugin| plugin.socket == socket)
+                .count()
+                > 0
         });
     }
 }
@@ -123,21 +131,23 @@ impl DraPlugins {
             supported_versions: versions,
             ..
         } = plugin;
-        // The name becomes a part of a field selector.
+
+        // The name becomes part of a field selector, so it must not contain separators.
         if driver.is_empty()
             || !driver
                 .chars()
-                .all(|it| it.is_ascii_alphanumeric() || ".-".contains(it))
+                .all(|character| character.is_ascii_alphanumeric() || ".-".contains(character))
         {
             return Err(DriverError::InvalidName(driver));
         }
         let Some(service) = DraService::select(&versions) else {
             return Err(DriverError::UnsupportedVersions { driver, versions });
         };
+
         tracing::info!(driver, "registered a DRA driver");
         let endpoint = plugin_registry::endpoint(&self.config, socket, &endpoint);
         self.registered.send_modify(|plugins| {
-            plugins.retain(|it| it.socket != socket);
+            plugins.retain(|plugin| plugin.socket != socket);
             plugins.push(Plugin {
                 driver,
                 socket: socket.to_owned(),
@@ -149,42 +159,42 @@ impl DraPlugins {
     }
 
     /// Returns the plugins of a driver, the latest first.
-    fn of_driver(&self, driver: &str) -> Vec<Plugin> {
+    fn driver_plugins(&self, driver: &str) -> Vec<Plugin> {
         self.registered
             .borrow()
             .iter()
             .rev()
-            .filter(|it| it.driver == driver)
+            .filter(|plugin| plugin.driver == driver)
             .cloned()
             .collect()
     }
 
-    /// Waits briefly until a driver is registered: a restarted agent may know its pods before their drivers.
+    /// Waits briefly until a driver is registered: a restarted agent may know its pods before their
+    /// drivers.
     pub(super) async fn wait_for(&self, driver: &str) -> Result<(), DriverError> {
         let mut changes = self.registered.subscribe();
         let deadline = Instant::now() + REGISTRATION_WAIT;
-        while self.of_driver(driver).is_empty() {
-            if !matches!(
-                tokio::time::timeout_at(deadline, changes.changed()).await,
-                Ok(Ok(()))
-            ) {
+        while self.driver_plugins(driver).is_empty() {
+            let change = tokio::time::timeout_at(deadline, changes.changed()).await;
+            if !matches!(change, Ok(Ok(()))) {
                 return Err(DriverError::NotRegistered(driver.to_owned()));
             }
         }
         Ok(())
     }
 
-    /// Returns the latest plugin of a driver that accepts connections. If none does, the call reports why.
+    /// Returns the latest plugin of a driver that accepts connections. If none does, the call
+    /// reports why.
     async fn select(&self, driver: &str) -> Result<Plugin, DriverError> {
         self.wait_for(driver).await?;
-        let plugins = self.of_driver(driver);
-        let listening = if plugins.len() > 1 {
-            first_listening(&plugins).await
-        } else {
-            None
-        };
-        listening
-            .or(plugins.first())
+        let plugins = self.driver_plugins(driver);
+        if plugins.len() > 1
+            && let Some(plugin) = first_listening(&plugins).await
+        {
+            return Ok(plugin.clone());
+        }
+        plugins
+            .first()
             .cloned()
             .ok_or_else(|| DriverError::NotRegistered(driver.to_owned()))
     }
@@ -203,16 +213,18 @@ impl DraPlugins {
         };
         let method = move |channel, request| service.prepare(channel, request);
         let response = unix_grpc::call(&endpoint, message, CALL_TIMEOUT, method).await;
-        let result = response.map(|mut all| {
-            all.claims
+
+        let result = response.map(|mut response| {
+            response
+                .claims
                 .remove(&claim.uid)
-                .map(|it| (it.devices, it.error))
+                .map(|result| (result.devices, result.error))
         });
         let devices = check_result("NodePrepareResources", driver, claim, result)?.into_iter();
         Ok(devices
-            .map(|it| PreparedDevice {
-                requests: it.request_names,
-                cdi_devices: it.cdi_device_ids,
+            .map(|device| PreparedDevice {
+                requests: device.request_names,
+                cdi_devices: device.cdi_device_ids,
             })
             .collect())
     }
@@ -231,12 +243,17 @@ impl DraPlugins {
         };
         let method = move |channel, request| service.unprepare(channel, request);
         let response = unix_grpc::call(&endpoint, message, CALL_TIMEOUT, method).await;
-        let result = response.map(|mut all| all.claims.remove(&claim.uid).map(|it| ((), it.error)));
+        let result = response.map(|mut response| {
+            response
+                .claims
+                .remove(&claim.uid)
+                .map(|result| ((), result.error))
+        });
         check_result("NodeUnprepareResources", driver, claim, result)
     }
 
-    /// Deletes the node's ResourceSlices of drivers that are gone, so that no more pods are scheduled to their devices.
-    /// It has no timer while there is no driver.
+    /// Deletes the node's ResourceSlices of drivers that are gone, so that no more pods are
+    /// scheduled to their devices. It has no timer while there is no driver.
     pub(crate) async fn wipe_slices_of_missing_drivers(&self) {
         let file = self.config.data_dir.join(DRIVERS_FILE);
         let mut saved: BTreeSet<String> = super::read_json(&file).unwrap_or_else(|error| {
@@ -248,6 +265,7 @@ impl DraPlugins {
             .map(|name| (name.clone(), Presence::Running))
             .collect();
         let mut changes = self.registered.subscribe();
+
         loop {
             for plugin in changes.borrow_and_update().iter() {
                 drivers
@@ -258,8 +276,10 @@ impl DraPlugins {
                 *presence = self.check_driver(driver, *presence).await;
             }
             drivers.retain(|driver, presence| {
-                *presence != Presence::Wiped || !self.of_driver(driver).is_empty()
+                *presence != Presence::Wiped || !self.driver_plugins(driver).is_empty()
             });
+
+            // Save the names, so that a restarted agent notices drivers that never come back.
             let names: BTreeSet<String> = drivers.keys().cloned().collect();
             if names != saved {
                 match write_drivers(&file, &names) {
@@ -269,6 +289,7 @@ impl DraPlugins {
                     }
                 }
             }
+
             tokio::select! {
                 // Does not fail: `self` has the sender.
                 _ = changes.changed() => {}
@@ -278,10 +299,11 @@ impl DraPlugins {
     }
 
     async fn check_driver(&self, driver: &str, presence: Presence) -> Presence {
-        let plugins = self.of_driver(driver);
+        let plugins = self.driver_plugins(driver);
         if first_listening(&plugins).await.is_some() {
             return Presence::Running;
         }
+
         match presence {
             Presence::Running => Presence::MissingSince(Instant::now()),
             Presence::MissingSince(since) if since.elapsed() >= WIPING_DELAY => {
@@ -294,7 +316,11 @@ impl DraPlugins {
                         Presence::Wiped
                     }
                     Err(error) => {
-                        tracing::warn!(driver, %error, "cannot delete the ResourceSlices of a DRA driver, will retry");
+                        tracing::warn!(
+                            driver,
+                            %error,
+                            "cannot delete the ResourceSlices of a DRA driver, will retry"
+                        );
                         presence
                     }
                 }
@@ -312,8 +338,8 @@ impl DraPlugins {
         let params = ListParams::all().fields(selector);
         self.client
             .delete_collection(&slices, None, &params, &DeleteOptions::default())
-            .await
-            .map(drop)
+            .await?;
+        Ok(())
     }
 }
 

@@ -78,7 +78,8 @@ impl FakeDriver {
     }
 }
 
-/// Starts an agent whose driver supports one version. Its API server has a claim for the pods `a` and `b`.
+/// Starts an agent whose driver supports one version. Its API server has a claim for the pods `a`
+/// and `b`.
 async fn start(dir: &Path, version: &str) -> DraManager {
     let service = tower::service_fn(|_: http::Request<Body>| async {
         let consumers = ["a", "b"].map(|uid| json!({"resource": "pods", "name": uid, "uid": uid}));

@@ -1,7 +1,8 @@
-//! Turns `NVIDIA_VISIBLE_DEVICES` into CDI devices, which NVIDIA's container runtime does on other clusters.
+//! Turns `NVIDIA_VISIBLE_DEVICES` into CDI devices, which NVIDIA's container runtime does on other
+//! clusters.
 //!
-//! The value of a device plugin is always obeyed. That of a pod or an image is obeyed only for a container that could
-//! take the devices anyway: most CUDA images ask for all GPUs.
+//! The value from a device plugin is always obeyed. The value from a pod or an image is obeyed only
+//! for a container that could take the devices anyway: most CUDA images ask for all GPUs.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -14,7 +15,8 @@ use super::Allocation;
 use crate::pod;
 
 const VARIABLE: &str = "NVIDIA_VISIBLE_DEVICES";
-/// Value of the variable if the plugin names the GPUs by mounts in this directory (the strategy `volume-mounts`).
+/// Value of the variable if the plugin names the GPUs by mounts in this directory (the strategy
+/// `volume-mounts`).
 const DEVICE_MOUNTS: &str = "/var/run/nvidia-container-devices";
 /// Directory in which device plugins register.
 const DEVICE_PLUGINS: &str = "/var/lib/kubelet/device-plugins";
@@ -23,16 +25,17 @@ const DEVICE_PLUGINS: &str = "/var/lib/kubelet/device-plugins";
 #[derive(Debug)]
 pub struct VisibleDevices {
     value: String,
-    is_of_image: bool,
+    is_from_image: bool,
 }
 
-/// Returns the CDI devices for the variable in the response of a device plugin, unless that names CDI devices itself.
+/// Returns the CDI devices for the variable in the response of a device plugin, unless that names
+/// CDI devices itself.
 pub(super) fn allocated(allocation: &Allocation) -> Vec<String> {
-    match allocation
-        .env
-        .get(VARIABLE)
-        .filter(|_| allocation.cdi_devices.is_empty())
-    {
+    if !allocation.cdi_devices.is_empty() {
+        return Vec::new();
+    }
+
+    match allocation.env.get(VARIABLE) {
         Some(value) if value == DEVICE_MOUNTS => {
             let paths = allocation.mounts.iter().map(|mount| &mount.container_path);
             let paths = paths.filter(|path| path.parent() == Some(Path::new(DEVICE_MOUNTS)));
@@ -65,12 +68,13 @@ fn cdi_names(value: &str) -> Vec<String> {
 // === impl VisibleDevices ===
 
 impl VisibleDevices {
-    /// Returns the value in the environment from a container's spec, otherwise that of its image.
-    pub fn of(env: &[(String, OsString)], image: &Image) -> Option<Self> {
+    /// Returns the variable from a container's environment, or else from its image. `None` if
+    /// neither sets it.
+    pub fn find(env: &[(String, OsString)], image: &Image) -> Option<Self> {
         if let Some((_, value)) = env.iter().rfind(|(name, _)| name == VARIABLE) {
             return Some(Self {
                 value: value.to_string_lossy().into_owned(),
-                is_of_image: false,
+                is_from_image: false,
             });
         }
 
@@ -81,12 +85,13 @@ impl VisibleDevices {
             .find_map(|pair| pair.strip_prefix(VARIABLE)?.strip_prefix('='))?;
         Some(Self {
             value: value.to_owned(),
-            is_of_image: true,
+            is_from_image: true,
         })
     }
 
-    /// Gives a container the GPUs, if it may choose them. `config` already has those that are allocated to it, and
-    /// `handler` is that of the pod's RuntimeClass. Returns a warning if the container seems to expect other GPUs.
+    /// Gives a container the GPUs, if it may choose them. `config` must already contain the
+    /// allocated GPUs, and `handler` is the handler of the pod's RuntimeClass. Returns a warning if
+    /// the container seems to expect other GPUs.
     pub fn apply(&self, pod: &Pod, handler: &str, config: &mut ContainerConfig) -> Option<String> {
         let names = cdi_names(&self.value);
         let has_gpus = config
@@ -94,18 +99,20 @@ impl VisibleDevices {
             .names
             .iter()
             .any(|name| name.contains("nvidia.com/"));
-        if names.is_empty() || (has_gpus && (self.is_of_image || self.value == "all")) {
+        if names.is_empty() || (has_gpus && (self.is_from_image || self.value == "all")) {
             return None;
         }
 
-        // NVIDIA's plugin is not privileged. But whoever can register a plugin can give any device to a container.
+        // NVIDIA's plugin is not privileged. But whoever can register a plugin can give any device
+        // to a container.
         let spec = pod::spec(pod);
         let mut host_paths = spec
             .volumes
             .iter()
             .flatten()
             .filter_map(|volume| volume.host_path.as_ref());
-        let is_plugin = host_paths.any(|it| Path::new(&it.path) == Path::new(DEVICE_PLUGINS));
+        let is_plugin =
+            host_paths.any(|source| Path::new(&source.path) == Path::new(DEVICE_PLUGINS));
         // In a user namespace, a privileged container does not get the devices of the host.
         let may_choose =
             is_plugin || (config.security.privileged && spec.host_users != Some(false));
@@ -115,16 +122,20 @@ impl VisibleDevices {
             return None;
         }
 
+        // CUDA images also run without a GPU, so the image's value alone causes no warning.
+        if self.is_from_image && !has_handler && !is_plugin {
+            return None;
+        }
+
         let advice = if has_gpus {
             "the container gets only the GPUs that are allocated to it; remove the variable"
         } else if may_choose {
             "the container gets no GPU driver; set runtimeClassName: nvidia"
         } else {
-            "the container gets no GPU; add nvidia.com/gpu: 1 to its resources.limits, or gpus in a Compose file"
+            "the container gets no GPU; add nvidia.com/gpu: 1 to its resources.limits, or gpus \
+             in a Compose file"
         };
-        // CUDA images also run without a GPU.
-        let is_expected = !self.is_of_image || has_handler || is_plugin;
-        is_expected.then(|| format!("{VARIABLE} is ignored, so {advice}"))
+        Some(format!("{VARIABLE} is ignored, so {advice}"))
     }
 }
 
@@ -142,8 +153,9 @@ mod tests {
         }
     }
 
-    /// Checks the GPUs and the end of the warning of a container. `words` has the values of `image`, `pod` and `plugin`,
-    /// the `handler`, a `hostPath` volume, a device from `dra`, and the flags `privileged` and `userns`.
+    /// Checks the GPUs and the end of the warning of a container. `words` has the values of
+    /// `image`, `pod` and `plugin`, the `handler`, a `hostPath` volume, a device from `dra`, and
+    /// the flags `privileged` and `userns`.
     #[track_caller]
     fn check(words: &str, gpus: &str, advice: &str) {
         let get = |key: &str| words.split(' ').find_map(|word| word.strip_prefix(key));
@@ -165,14 +177,14 @@ mod tests {
         };
         config.security.privileged = get("privileged").is_some();
 
-        let visible = VisibleDevices::of(&config.env, &image);
+        let visible = VisibleDevices::find(&config.env, &image);
         if let Some(value) = get("plugin=") {
             allocation(value).apply(&mut config);
         }
         config.cdi_devices.add(get("dra=").map(str::to_owned));
         let handler = get("handler=").unwrap_or_default();
         let warning = visible
-            .and_then(|it| it.apply(&pod, handler, &mut config))
+            .and_then(|visible| visible.apply(&pod, handler, &mut config))
             .unwrap_or_default();
 
         assert_eq!(

@@ -1,7 +1,7 @@
 //! ResourceClaims that drivers may have prepared on this node, and the pods that use them.
 //!
-//! A claim is in the saved table before its drivers are called, and until all have unprepared it. So no crash leaves a
-//! device prepared that nobody unprepares.
+//! A claim is in the saved table before its drivers are called, and until all have unprepared it.
+//! So no crash leaves a device prepared that nobody unprepares.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +32,8 @@ pub struct ClaimRecord {
     pub pods: BTreeSet<String>,
     /// Devices, once all drivers have prepared it.
     pub devices: Option<Vec<PreparedDevice>>,
-    /// Whether this process has seen it prepared. It is not saved, because a reboot undoes what drivers have done.
+    /// Whether this process has seen it prepared. It is not saved, because a reboot undoes what
+    /// drivers have done.
     #[serde(skip)]
     pub is_prepared: bool,
 }
@@ -40,7 +41,8 @@ pub struct ClaimRecord {
 /// Device that a driver has prepared.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PreparedDevice {
-    /// Requests of the claim that it belongs to, as `request` or `request/subrequest`. Empty for all.
+    /// Requests of the claim that the device belongs to, as `request` or `request/subrequest`. If
+    /// the list is empty, it belongs to all requests.
     pub requests: Vec<String>,
     /// Fully qualified names of its CDI devices.
     pub cdi_devices: Vec<String>,
@@ -52,7 +54,7 @@ impl PreparedDevice {
             || self
                 .requests
                 .iter()
-                .any(|it| it.split('/').next() == Some(request))
+                .any(|name| name.split('/').next() == Some(request))
     }
 }
 
@@ -63,7 +65,7 @@ impl ClaimTable {
     pub fn get(&self, namespace: &str, name: &str) -> Option<&ClaimRecord> {
         self.claims
             .iter()
-            .find(|it| it.namespace == namespace && it.name == name)
+            .find(|record| record.namespace == namespace && record.name == name)
     }
 
     /// Returns all claims.
@@ -74,58 +76,62 @@ impl ClaimTable {
     /// Records that a pod uses a claim.
     ///
     /// # Errors
-    /// If an earlier claim with this name is still there, or an earlier allocation of this claim. Its pod was
-    /// force-deleted, and may still use the devices.
+    /// If an earlier claim with this name is still there, or an earlier allocation of this claim.
+    /// Its pod was force-deleted, and may still use the devices.
     pub fn add_pod(&mut self, claim: &ClaimRecord, pod_uid: &str) -> Result<(), ClaimError> {
         match self.get(&claim.namespace, &claim.name) {
-            Some(known) if known.uid != claim.uid => {
+            Some(record) if record.uid != claim.uid => {
                 return Err(ClaimError::Replaced {
-                    name: known.name.clone(),
-                    uid: known.uid.clone(),
+                    name: record.name.clone(),
+                    uid: record.uid.clone(),
                 });
             }
-            Some(known) if known.allocated != claim.allocated => {
-                return Err(ClaimError::Reallocated(known.name.clone()));
+            Some(record) if record.allocated != claim.allocated => {
+                return Err(ClaimError::Reallocated(record.name.clone()));
             }
             Some(_) => {}
             None => self.claims.push(claim.clone()),
         }
-        if let Some(known) = self.by_uid(&claim.uid) {
-            known.pods.insert(pod_uid.to_owned());
+
+        if let Some(record) = self.by_uid(&claim.uid) {
+            record.pods.insert(pod_uid.to_owned());
         }
         Ok(())
     }
 
     /// Records that all drivers have prepared a claim.
     pub fn set_prepared(&mut self, claim_uid: &str, devices: Vec<PreparedDevice>) {
-        if let Some(known) = self.by_uid(claim_uid) {
-            known.devices = Some(devices);
-            known.is_prepared = true;
+        if let Some(record) = self.by_uid(claim_uid) {
+            record.devices = Some(devices);
+            record.is_prepared = true;
         }
     }
 
-    /// Ends a pod's use of a claim. For its last pod, returns the claim: it must be unprepared, then
-    /// [removed](Self::remove).
+    /// Ends a pod's use of a claim. For its last pod, returns the claim: it must be unprepared,
+    /// then [removed](Self::remove).
     pub fn release(&mut self, claim_uid: &str, pod_uid: &str) -> Option<ClaimRecord> {
-        let known = self
+        let record = self
             .by_uid(claim_uid)
-            .filter(|it| it.pods.contains(pod_uid))?;
-        if known.pods.len() > 1 {
-            known.pods.remove(pod_uid);
+            .filter(|record| record.pods.contains(pod_uid))?;
+        if record.pods.len() > 1 {
+            record.pods.remove(pod_uid);
             return None;
         }
+
         // If only some of its drivers unprepare it, the next pod must have it prepared again.
-        known.devices = None;
-        known.is_prepared = false;
-        Some(known.clone())
+        record.devices = None;
+        record.is_prepared = false;
+        Some(record.clone())
     }
 
     /// Removes a claim that all drivers have unprepared.
     pub fn remove(&mut self, claim_uid: &str) {
-        self.claims.retain(|it| it.uid != claim_uid);
+        self.claims.retain(|record| record.uid != claim_uid);
     }
 
     fn by_uid(&mut self, claim_uid: &str) -> Option<&mut ClaimRecord> {
-        self.claims.iter_mut().find(|it| it.uid == claim_uid)
+        self.claims
+            .iter_mut()
+            .find(|record| record.uid == claim_uid)
     }
 }

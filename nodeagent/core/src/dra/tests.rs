@@ -36,7 +36,7 @@ fn pod_needs_claims_that_are_allocated_and_reserved_for_it() {
     let mut pod = test_pod();
     let needed = needed_claims(&pod).unwrap();
     assert_eq!(
-        needed.iter().map(|it| it.name).collect::<Vec<_>>(),
+        needed.iter().map(|claim| claim.name).collect::<Vec<_>>(),
         ["gpus", "p-own", "gpus"]
     );
     let check = |index: usize, consumer: &str, allocation: Value| {
@@ -71,7 +71,10 @@ fn container_gets_the_devices_of_its_requests() {
     let mut table = ClaimTable::default();
     table.add_pod(&record("1"), "p").unwrap();
     let device = |requests: &[&str], name: &str| PreparedDevice {
-        requests: requests.iter().map(|it| (*it).to_owned()).collect(),
+        requests: requests
+            .iter()
+            .map(|request| (*request).to_owned())
+            .collect(),
         cdi_devices: vec![name.to_owned()],
     };
     table.set_prepared(
