@@ -31,7 +31,8 @@ impl NodeHistory {
         }
     }
 
-    /// Records the usage that was just read, with all else that the node knows, if a sample is due.
+    /// Records a sample if one is due. It consists of `stats`, the usage of the disk and the
+    /// volumes, and the metrics of the gateway.
     pub(crate) async fn record(
         &self,
         node: &KubeletContext,
@@ -42,13 +43,17 @@ impl NodeHistory {
         if !self.recorder.lock().is_due(now) {
             return;
         }
+
         let instances = pods.iter().flat_map(instances).collect();
         // The socket of the gateway is in the data directory, whose disk can stall.
         let metrics = may_block((node.config.gateway_metrics)(node.config.data_dir.clone()));
-        // Error ignored: after a timeout, the sample has no values of the gateway, rather than zeros.
-        let gateway = tokio::time::timeout(GATEWAY_TIMEOUT, metrics).await.ok();
+        let gateway = tokio::time::timeout(GATEWAY_TIMEOUT, metrics)
+            .await
+            .inspect_err(|error| tracing::debug!(%error, "omitting the gateway from a sample"))
+            .ok();
         let volumes = node.volumes.claim_usage();
         let disk = node.volumes.local_disk.last_measured();
+
         let sample = Sample {
             node: node.config.node_name.clone(),
             stats,
@@ -73,15 +78,20 @@ impl NodeHistory {
             .shortages(self.started.elapsed(), disk, reserve, &volumes)
     }
 
-    /// Returns the report for the query string of a request, as JSON. `None` if that is invalid.
+    /// Returns the report for the query string of a request as JSON, or `None` if the query is
+    /// invalid.
     pub(crate) fn report(&self, query: &str) -> Option<String> {
-        // Error ignored: the caller refuses an invalid query.
-        let query: Query = serde_json::from_str(&api::url_encoding::decode_segment(query)?).ok()?;
+        let json = api::url_encoding::decode_segment(query)?;
+        let query: Query = serde_json::from_str(&json)
+            .inspect_err(|error| tracing::debug!(%error, "refusing an invalid history query"))
+            .ok()?;
+
         let report = self.recorder.lock().query(self.started.elapsed(), &query);
         serde_json::to_string(&report).ok()
     }
 }
 
+/// Returns the latest instance of each container of a pod.
 fn instances(handle: &PodHandle) -> Vec<Instance> {
     let machine = handle.state_machine();
     let pod = machine.pod();

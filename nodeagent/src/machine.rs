@@ -10,8 +10,11 @@ use nodeagent_core::node_status::MachineInfo;
 
 use crate::config::KubeletConfig;
 
+/// Reads a file that describes the host. Not every host has each file, so an error gives an empty
+/// text.
 fn read_trimmed(path: &str) -> String {
     std::fs::read_to_string(path)
+        .inspect_err(|error| tracing::debug!(path, %error, "cannot read a property of the host"))
         .unwrap_or_default()
         .trim()
         .to_owned()
@@ -20,16 +23,21 @@ fn read_trimmed(path: &str) -> String {
 /// Sets the capacity in a configuration that has none, if the node may use only a part of the host.
 pub(crate) fn apply_limits(config: &mut KubeletConfig, limits: &NodeLimits) {
     config.cpu_milli = config.cpu_milli.or(limits.cpu_milli);
-    // With lxcfs, /proc/meminfo also shows limits of cgroups that are not visible.
-    let memory = limits
-        .memory_bytes
-        .map(|limit| meminfo("MemTotal:").map_or(limit, |total| total.min(limit)));
-    config.memory_bytes = config.memory_bytes.or(memory);
+
+    if config.memory_bytes.is_none()
+        && let Some(limit) = limits.memory_bytes
+    {
+        // With lxcfs, /proc/meminfo also shows limits of cgroups that are not visible.
+        let total = meminfo("MemTotal:").unwrap_or(limit);
+        config.memory_bytes = Some(total.min(limit));
+    }
 }
 
 /// Detects CPU, memory, disk and operating system of the host.
 pub(crate) fn machine_info(config: &KubeletConfig, runtime_version: &str) -> MachineInfo {
-    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    let cores = std::thread::available_parallelism()
+        .inspect_err(|error| tracing::warn!(%error, "cannot count the CPUs; assuming one"))
+        .map_or(1, std::num::NonZero::get);
     let memory = config
         .memory_bytes
         .or_else(|| meminfo("MemTotal:"))
@@ -39,14 +47,19 @@ pub(crate) fn machine_info(config: &KubeletConfig, runtime_version: &str) -> Mac
         .hard
         .amount(Signal::MemoryAvailable, memory.unsigned_abs());
     let bytes = disk(&config.data_dir).map_or(0, |disk| disk.capacity);
+
     let release = read_trimmed("/etc/os-release");
     let name = release
         .lines()
         .find_map(|line| line.strip_prefix("PRETTY_NAME="));
-    let uname = nix::sys::utsname::uname().ok();
-    let kernel = uname
-        .as_ref()
-        .map(|it| it.release().to_string_lossy().into_owned());
+    let kernel_version = match nix::sys::utsname::uname() {
+        Ok(uname) => uname.release().to_string_lossy().into_owned(),
+        Err(error) => {
+            tracing::warn!(%error, "cannot read the kernel version; reporting none");
+            String::new()
+        }
+    };
+
     MachineInfo {
         name: config.node_name.clone(),
         cpu_milli: config
@@ -68,7 +81,7 @@ pub(crate) fn machine_info(config: &KubeletConfig, runtime_version: &str) -> Mac
             architecture: api::component::platform::go_arch(std::env::consts::ARCH).to_owned(),
             boot_id: read_trimmed("/proc/sys/kernel/random/boot_id"),
             container_runtime_version: runtime_version.to_owned(),
-            kernel_version: kernel.unwrap_or_default(),
+            kernel_version,
             kube_proxy_version: String::new(),
             kubelet_version: format!("v1.37.0+orlop.{}", env!("CARGO_PKG_VERSION")),
             machine_id: read_trimmed("/etc/machine-id"),
@@ -80,8 +93,9 @@ pub(crate) fn machine_info(config: &KubeletConfig, runtime_version: &str) -> Mac
     }
 }
 
+/// Returns a field of `/proc/meminfo` in bytes.
 fn meminfo(field: &str) -> Option<i64> {
-    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    let text = read_trimmed("/proc/meminfo");
     let line = text.lines().find_map(|line| line.strip_prefix(field))?;
     line.trim()
         .trim_end_matches("kB")
@@ -91,39 +105,16 @@ fn meminfo(field: &str) -> Option<i64> {
         .map(|kib| kib * 1024)
 }
 
-/// Observes the resources that can run out. Leaves out those that cannot be read. `below_limits` is the memory in
-/// bytes that is left below the limits of the node and its pods.
+/// Observes the resources that can run out. Leaves out those that cannot be read. `below_limits` is
+/// the memory in bytes that is left below the limits of the node and its pods.
 pub(crate) fn observe(
     config: &KubeletConfig,
     below_limits: Option<u64>,
 ) -> BTreeMap<Signal, Observation> {
-    let memory = || {
-        let capacity = config
-            .memory_bytes
-            .or_else(|| meminfo("MemTotal:"))?
-            .unsigned_abs();
-        let available = meminfo("MemAvailable:")?
-            .unsigned_abs()
-            .min(below_limits.unwrap_or(u64::MAX));
-        Some(Observation {
-            capacity,
-            available,
-        })
-    };
-    // Btrfs has no fixed number of inodes, and reports 0.
-    let inodes = nix::sys::statvfs::statvfs(&config.data_dir)
-        .ok()
-        .filter(|found| found.files() > 0);
     let observed = [
-        (Signal::MemoryAvailable, memory()),
+        (Signal::MemoryAvailable, memory(config, below_limits)),
         (Signal::NodeFsAvailable, disk(&config.data_dir)),
-        (
-            Signal::NodeFsInodesFree,
-            inodes.map(|it| Observation {
-                capacity: it.files(),
-                available: it.files_available(),
-            }),
-        ),
+        (Signal::NodeFsInodesFree, inodes(&config.data_dir)),
         (Signal::PidAvailable, process_ids()),
     ];
     observed
@@ -132,29 +123,60 @@ pub(crate) fn observe(
         .collect()
 }
 
+fn memory(config: &KubeletConfig, below_limits: Option<u64>) -> Option<Observation> {
+    let capacity = config.memory_bytes.or_else(|| meminfo("MemTotal:"))?;
+    let available_on_host = meminfo("MemAvailable:")?.unsigned_abs();
+    Some(Observation {
+        capacity: capacity.unsigned_abs(),
+        available: available_on_host.min(below_limits.unwrap_or(u64::MAX)),
+    })
+}
+
+fn inodes(dir: &Path) -> Option<Observation> {
+    let stats = file_system_stats(dir)?;
+    // Btrfs has no fixed number of inodes, and reports 0.
+    if stats.files() == 0 {
+        return None;
+    }
+    Some(Observation {
+        capacity: stats.files(),
+        available: stats.files_available(),
+    })
+}
+
+fn file_system_stats(dir: &Path) -> Option<nix::sys::statvfs::Statvfs> {
+    match nix::sys::statvfs::statvfs(dir) {
+        Ok(stats) => Some(stats),
+        // The log archive, for example, does not exist before the first pod.
+        Err(nix::errno::Errno::ENOENT) => None,
+        Err(error) => {
+            tracing::warn!(?dir, %error, "cannot measure a disk; its usage is not checked");
+            None
+        }
+    }
+}
+
 fn process_ids() -> Option<Observation> {
     let limits = ["/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max"].map(read_trimmed);
     let capacity: u64 = limits.iter().filter_map(|limit| limit.parse().ok()).min()?;
+
     // The fourth field is `RUNNABLE/ALL`.
-    let used = read_trimmed("/proc/loadavg")
-        .split_whitespace()
-        .nth(3)?
-        .split_once('/')?
-        .1
-        .parse()
-        .ok()?;
+    let load = read_trimmed("/proc/loadavg");
+    let (_runnable, threads) = load.split_whitespace().nth(3)?.split_once('/')?;
+    let used = threads.parse().ok()?;
     Some(Observation {
         capacity,
         available: capacity.saturating_sub(used),
     })
 }
 
-/// Returns capacity and free space of the file system with a directory, in bytes. `None` if unknown.
+/// Returns capacity and free space of the file system with a directory, in bytes. `None` if
+/// unknown.
 pub(crate) fn disk(dir: &Path) -> Option<Observation> {
-    let found = nix::sys::statvfs::statvfs(dir).ok()?;
-    let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
+    let stats = file_system_stats(dir)?;
+    let bytes = |blocks: u64| blocks.saturating_mul(stats.fragment_size());
     Some(Observation {
-        capacity: bytes(found.blocks()),
-        available: bytes(found.blocks_available()),
+        capacity: bytes(stats.blocks()),
+        available: bytes(stats.blocks_available()),
     })
 }

@@ -1,4 +1,5 @@
-//! Metrics of the kubelet API, which are read at the time of a scrape. Each function returns the Prometheus text format.
+//! Metrics of the kubelet API, which are read at the time of a scrape. Each function returns the
+//! Prometheus text format.
 
 pub(crate) mod cadvisor;
 pub(crate) mod pod_starts;

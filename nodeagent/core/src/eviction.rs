@@ -1,5 +1,11 @@
-//! Node-pressure eviction and limits of ephemeral storage: decides when a node is under pressure, and which pods it
-//! evicts. <https://kubernetes.io/docs/concepts/scheduling-eviction/node-pressure-eviction/>
+//! Node-pressure eviction and limits of ephemeral storage: decides when a node is under pressure,
+//! and which pods it evicts.
+//! <https://kubernetes.io/docs/concepts/scheduling-eviction/node-pressure-eviction/>
+//!
+//! A [`Signal`] is the available amount of a resource. Its threshold is *met* when less than the
+//! threshold is available. The node then evicts pods, and reports a [`NodePressure`] condition,
+//! which keeps new pods away. The condition outlasts the shortage by a transition period, so that
+//! it does not flap.
 
 mod limits;
 mod rank;
@@ -25,7 +31,8 @@ use crate::{node_shutdown, pod, qos};
 
 /// `status.reason` of an evicted pod.
 pub const REASON: &str = "Evicted";
-/// Time for which a node tries to relieve pressure by evicting builds, before it gets the condition.
+/// Time for which a node tries to relieve pressure by evicting builds, before it gets the
+/// condition.
 const BUILD_EVICTION_PERIOD: Duration = Duration::from_secs(60);
 
 /// Settings of eviction, as in the kubelet's configuration.
@@ -33,7 +40,8 @@ const BUILD_EVICTION_PERIOD: Duration = Duration::from_secs(60);
 pub struct EvictionConfig {
     /// Thresholds at which pods are evicted without their grace period (`evictionHard`).
     pub hard: Thresholds,
-    /// Time for which a condition stays after its threshold was last met (`evictionPressureTransitionPeriod`).
+    /// Time for which a condition stays after its threshold was last met
+    /// (`evictionPressureTransitionPeriod`).
     pub transition_period: Duration,
 }
 
@@ -42,8 +50,8 @@ pub struct EvictionConfig {
 pub struct Eviction {
     /// Message of the event and of the pod's status.
     pub message: String,
-    /// Whether the cause is node pressure, and not a limit of the pod. The pod then gets the condition
-    /// `DisruptionTarget`.
+    /// Whether the cause is node pressure, and not a limit of the pod. The pod then gets the
+    /// condition `DisruptionTarget`.
     pub is_disruption: bool,
 }
 
@@ -58,7 +66,8 @@ pub struct MetThreshold {
     pub available: u64,
 }
 
-/// Pressure conditions of a node, from the observations so far. Times are those of a monotonic clock.
+/// Derives the pressure conditions of a node from its observations. Times come from a monotonic
+/// clock.
 #[derive(Clone, Debug)]
 pub struct PressureTracker {
     config: EvictionConfig,
@@ -88,40 +97,44 @@ impl PressureTracker {
         }
     }
 
-    /// Records the current observations. Returns the met thresholds, in the order in which to reclaim their resources.
+    /// Records the current observations. Returns the met thresholds, in the order in which to
+    /// reclaim their resources.
     ///
-    /// A condition keeps the pods of applications away for minutes. So none is set at first if the node `has_builds` to evict.
+    /// A condition keeps the pods of applications away for minutes. So none is set at first if the
+    /// node `has_builds` to evict.
     pub fn observe(
         &mut self,
         observed: &BTreeMap<Signal, Observation>,
         now: Duration,
         has_builds: &dyn Fn() -> bool,
     ) -> Vec<MetThreshold> {
-        let check = |(
-            &signal,
-            &Observation {
-                capacity,
-                available,
-            },
-        ): (&Signal, &Observation)| {
-            let threshold = self.config.hard.amount(signal, capacity);
-            (available < threshold).then_some(MetThreshold {
-                signal,
-                threshold,
-                available,
-            })
-        };
-        let met: Vec<_> = observed.iter().filter_map(check).collect();
+        let mut met = Vec::new();
+        for (&signal, observation) in observed {
+            let threshold = self.config.hard.amount(signal, observation.capacity);
+            if observation.available < threshold {
+                met.push(MetThreshold {
+                    signal,
+                    threshold,
+                    available: observation.available,
+                });
+            }
+        }
+
         self.last_met
             .retain(|_, at| now.saturating_sub(*at) < self.config.transition_period);
 
-        self.met_since = (!met.is_empty()).then_some(self.met_since.unwrap_or(now));
-        let is_recent = self
-            .met_since
-            .is_some_and(|since| now.saturating_sub(since) < BUILD_EVICTION_PERIOD);
-        if !(is_recent && has_builds()) {
-            self.last_met
-                .extend(met.iter().map(|it| (it.signal.pressure(), now)));
+        if met.is_empty() {
+            self.met_since = None;
+            return met;
+        }
+
+        let met_since = *self.met_since.get_or_insert(now);
+        let evicts_builds_first =
+            now.saturating_sub(met_since) < BUILD_EVICTION_PERIOD && has_builds();
+        if !evicts_builds_first {
+            for threshold in &met {
+                self.last_met.insert(threshold.signal.pressure(), now);
+            }
         }
         met
     }
@@ -135,7 +148,8 @@ impl PressureTracker {
 /// Checks whether a node with these conditions accepts a new pod.
 ///
 /// # Errors
-/// Under pressure, unless the pod is critical. Memory pressure only excludes BestEffort pods that do not tolerate it.
+/// Under pressure, unless the pod is critical. Memory pressure only excludes BestEffort pods that
+/// do not tolerate it.
 pub fn admit(pod: &Pod, pressure: &BTreeSet<NodePressure>) -> Result<(), AdmitRejection> {
     let taint = Taint {
         key: "node.kubernetes.io/memory-pressure",
@@ -144,15 +158,19 @@ pub fn admit(pod: &Pod, pressure: &BTreeSet<NodePressure>) -> Result<(), AdmitRe
     };
     let mut tolerations = pod::spec(pod).tolerations.iter().flatten();
     let accepts_memory_pressure = qos::qos_class(pod) != QosClass::BestEffort
-        || tolerations.any(|it| component::toleration(it).tolerates(&taint));
+        || tolerations.any(|toleration| component::toleration(toleration).tolerates(&taint));
     if node_shutdown::is_critical(pod)
         || pressure
             .iter()
-            .all(|it| *it == NodePressure::Memory && accepts_memory_pressure)
+            .all(|condition| *condition == NodePressure::Memory && accepts_memory_pressure)
     {
         return Ok(());
     }
-    let conditions: Vec<_> = pressure.iter().map(|it| it.condition_type()).collect();
+
+    let conditions: Vec<_> = pressure
+        .iter()
+        .map(|condition| condition.condition_type())
+        .collect();
     let message = format!("The node had condition: [{}]. ", conditions.join(" "));
     Err(AdmitRejection {
         reason: REASON.to_owned(),

@@ -1,4 +1,8 @@
 //! Turns the samples of a node into its history (docs/adr/046-history.md).
+//!
+//! A *subject* is what is measured: the node, a container, a workload, a volume or a route. A
+//! *series* holds the values of one metric of one subject. Samples contain cumulative counters, so
+//! the [`Recorder`] keeps the previous counters and records their increase.
 
 mod routes;
 mod shortage;
@@ -22,7 +26,8 @@ use crate::eviction::Observation;
 use crate::stats::StatsSample;
 use crate::volume::usage::VolumeUsage;
 
-/// Memory of the series after each sample. The rest of 8 MiB is for the growth by one sample, and the counters.
+/// Size to which the series are trimmed after each sample. The budget is 8 MiB, which leaves 1 MiB
+/// for the next sample and the counters.
 const MAX_BYTES: usize = 7 << 20;
 /// Maximum time from the schedule of a CronJob's Job to the creation of its pod, in minutes.
 const MAX_JOB_MINUTES: i64 = 30 * 24 * 60;
@@ -63,9 +68,9 @@ pub struct Recorder {
     history: History,
     /// Wall-clock time of the first sample.
     started_at: Option<Timestamp>,
-    /// Monotonic time, and CPU time of the node.
+    /// Monotonic time of the last sample, and the cumulative CPU time of the node at that time.
     last: Option<(Duration, Duration)>,
-    /// CPU time and throttled time.
+    /// Cumulative CPU time and throttled time of each container at the last sample.
     containers: BTreeMap<ContainerId, (Duration, Duration)>,
     /// Restarts by pod uid and container.
     attempts: BTreeMap<(String, String), u32>,
@@ -74,7 +79,7 @@ pub struct Recorder {
     reported: BTreeMap<Subject, Reported>,
 }
 
-/// Values of one sample. Those of one series are added up.
+/// Values of one sample. Values for the same series, such as the pods of a workload, are added up.
 #[derive(Default)]
 struct Values(BTreeMap<(Subject, Metric), f64>);
 
@@ -103,9 +108,9 @@ impl Recorder {
             Metric::MemoryBytes,
             usage.memory_working_set_bytes as f64,
         );
-        if let Some((used, window)) = last
-            .and_then(|it| usage.cpu_usage.checked_sub(it.1))
-            .zip(window)
+        if let Some(window) = window
+            && let Some((_, last_cpu)) = last
+            && let Some(used) = usage.cpu_usage.checked_sub(last_cpu)
         {
             values.add(&node, Metric::CpuCores, used.as_secs_f64() / window);
         }
@@ -153,13 +158,14 @@ impl Recorder {
             .stats
             .containers
             .iter()
-            .map(|it| (&it.id, it))
+            .map(|stats| (&stats.id, stats))
             .collect();
         for instance in &sample.instances {
             let Some(stats) = running.get(&instance.id) else {
                 continue;
             };
-            // A container that has started since the last sample has used all its time in the window.
+            // A container that has started since the last sample has used all its time in the
+            // window.
             let (cpu, throttled) = self
                 .containers
                 .get(&instance.id)
@@ -169,6 +175,7 @@ impl Recorder {
             let Some(used) = stats.cpu_usage.checked_sub(cpu) else {
                 continue;
             };
+
             for subject in subjects(instance) {
                 values.add(
                     &subject,
@@ -199,15 +206,16 @@ impl Recorder {
 
         for instance in &sample.instances {
             let key = (instance.pod.uid().to_owned(), instance.container.clone());
-            // It is unknown when a pod from before the agent's start has had its restarts.
-            let first = if instance.pod.creation_timestamp() > started_at {
+            // The earlier restarts of a pod that is older than this agent are not counted, because
+            // their times are unknown.
+            let baseline = if instance.pod.creation_timestamp() > started_at {
                 0
             } else {
                 instance.attempt
             };
             let restarts = instance
                 .attempt
-                .saturating_sub(previous.get(&key).copied().unwrap_or(first));
+                .saturating_sub(previous.get(&key).copied().unwrap_or(baseline));
             self.attempts.insert(key, instance.attempt);
 
             if restarts > 0 {
@@ -255,8 +263,8 @@ fn subjects(instance: &Instance) -> [Subject; 2] {
     ]
 }
 
-/// Returns the kind and name of a pod's workload. Nodes may not read ReplicaSets and Jobs, so their owners are derived
-/// from the names that the controllers give them.
+/// Returns the kind and name of a pod's workload. Nodes may not read ReplicaSets and Jobs, so their
+/// owners are derived from the names that the controllers give them.
 fn workload(pod: &Pod) -> (&str, &str) {
     use k8s_openapi::Resource as _;
     use k8s_openapi::api::apps::v1::ReplicaSet;
@@ -265,6 +273,8 @@ fn workload(pod: &Pod) -> (&str, &str) {
     let Some(owner) = pod.controller() else {
         return ("Pod", pod.name());
     };
+
+    // The name of a CronJob's Job ends in its scheduled time, in minutes since 1970.
     let is_schedule = |suffix: &str| {
         let now = pod.creation_timestamp().as_second() / 60;
         suffix

@@ -22,7 +22,9 @@ const MIN_RATE_WINDOW: Duration = Duration::from_secs(1);
 pub struct StatsCollector {
     /// Time between the last two samples.
     window: Duration,
+    /// Latest sample, with its monotonic time.
     last: Option<(Duration, StatsSample)>,
+    /// CPU usage in nanocores. The key `None` stands for the whole node.
     rates: BTreeMap<Option<ContainerId>, u64>,
     throttling: Throttling,
 }
@@ -59,27 +61,15 @@ pub type ContainerRefs = BTreeMap<ContainerId, ContainerRef>;
 impl StatsCollector {
     /// Adds a sample. `uptime` is a monotonic clock.
     pub fn add_sample(&mut self, uptime: Duration, sample: StatsSample) {
-        let rates = match &self.last {
-            Some((before, last)) => {
-                let window = uptime.saturating_sub(*before);
-                if window < MIN_RATE_WINDOW {
-                    return;
-                }
-                self.window = window;
-                let previous: BTreeMap<_, _> = totals(last).collect();
-                totals(&sample)
-                    .filter_map(|(id, total)| {
-                        // A lower total belongs to a new container or a restarted counter.
-                        let used = total.checked_sub(*previous.get(&id)?)?;
-                        let rate = used.as_nanos().saturating_mul(1_000_000_000)
-                            / window.as_nanos().max(1);
-                        Some((id.cloned(), u64::try_from(rate).unwrap_or(u64::MAX)))
-                    })
-                    .collect()
+        if let Some((last_uptime, last)) = &self.last {
+            let window = uptime.saturating_sub(*last_uptime);
+            if window < MIN_RATE_WINDOW {
+                return;
             }
-            None => BTreeMap::new(),
-        };
-        self.rates = rates;
+            self.window = window;
+            self.rates = cpu_rates(last, &sample, window);
+        }
+
         self.throttling.add_sample(uptime, &sample.containers);
         self.last = Some((uptime, sample));
     }
@@ -89,18 +79,26 @@ impl StatsCollector {
         let Some((_, sample)) = &self.last else {
             return json!({"node": {"nodeName": node}, "pods": []});
         };
+
         let at = sample.at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-        let stats = |id: Option<&ContainerId>,
-                     cpu: Duration,
-                     [working_set, usage, rss]: [u64; 3]| {
-            let total = u64::try_from(cpu.as_nanos()).unwrap_or(u64::MAX);
-            let mut stats = json!({"cpu": {"time": at, "usageCoreNanoSeconds": total},
-                "memory": {"time": at, "workingSetBytes": working_set, "usageBytes": usage, "rssBytes": rss}});
-            if let Some(rate) = self.rates.get(&id.cloned()) {
-                stats["cpu"]["usageNanoCores"] = (*rate).into();
-            }
-            stats
-        };
+        let stats =
+            |id: Option<&ContainerId>, cpu: Duration, [working_set, usage, rss]: [u64; 3]| {
+                let total = u64::try_from(cpu.as_nanos()).unwrap_or(u64::MAX);
+                let mut stats = json!({
+                    "cpu": {"time": at, "usageCoreNanoSeconds": total},
+                    "memory": {
+                        "time": at,
+                        "workingSetBytes": working_set,
+                        "usageBytes": usage,
+                        "rssBytes": rss,
+                    },
+                });
+                if let Some(rate) = self.rates.get(&id.cloned()) {
+                    stats["cpu"]["usageNanoCores"] = (*rate).into();
+                }
+                stats
+            };
+
         let host = &sample.node;
         let memory = [
             host.memory_working_set_bytes,
@@ -109,14 +107,17 @@ impl StatsCollector {
         ];
         let mut node_stats = stats(None, host.cpu_usage, memory);
         node_stats["nodeName"] = node.into();
+
         let mut pods: BTreeMap<&str, Value> = BTreeMap::new();
         for container in &sample.containers {
             let Some(owner) = owners.get(&container.id) else {
                 continue;
             };
             let pod = pods.entry(&owner.uid).or_insert_with(|| {
-                json!({"podRef": {"name": owner.pod, "namespace": owner.namespace, "uid": owner.uid},
-                    "containers": []})
+                json!({
+                    "podRef": {"name": owner.pod, "namespace": owner.namespace, "uid": owner.uid},
+                    "containers": [],
+                })
             });
             let memory = [
                 container.memory_working_set_bytes,
@@ -129,8 +130,9 @@ impl StatsCollector {
                 containers.push(entry);
             }
         }
-        json!({"windowSeconds": self.window.as_secs_f64(), "node": node_stats,
-            "pods": pods.into_values().collect::<Vec<_>>()})
+
+        let pods: Vec<_> = pods.into_values().collect();
+        json!({"windowSeconds": self.window.as_secs_f64(), "node": node_stats, "pods": pods})
     }
 
     /// Returns the usage of the container `name`, given its current metrics.
@@ -140,6 +142,9 @@ impl StatsCollector {
             total: limit.periods,
             throttled: limit.throttled_periods,
         });
+        // The counters of a cgroup that cannot be read are zero, and must not be reported.
+        let is_measured = metrics.memory_usage > 0;
+
         ContainerUsage {
             name: name.to_owned(),
             cpu_millis: self
@@ -147,9 +152,8 @@ impl StatsCollector {
                 .get(&Some(id.clone()))
                 .map(|nanocores| nanocores / 1_000_000),
             throttled_percent: periods.and_then(|periods| self.throttling.percent(id, periods)),
-            // The counters of a cgroup that cannot be read are zero.
-            working_set_bytes: (metrics.memory_usage > 0).then_some(metrics.memory_working_set),
-            oom_kills: (metrics.memory_usage > 0).then_some(metrics.oom_kills),
+            working_set_bytes: is_measured.then_some(metrics.memory_working_set),
+            oom_kills: is_measured.then_some(metrics.oom_kills),
         }
     }
 
@@ -159,12 +163,32 @@ impl StatsCollector {
     }
 }
 
+/// Returns the CPU usage in nanocores between two samples that are `window` apart.
+fn cpu_rates(
+    previous: &StatsSample,
+    current: &StatsSample,
+    window: Duration,
+) -> BTreeMap<Option<ContainerId>, u64> {
+    let previous_totals: BTreeMap<_, _> = totals(previous).collect();
+    let mut rates = BTreeMap::new();
+    for (id, total) in totals(current) {
+        // A new container has no rate yet, and neither has a counter that was reset.
+        if let Some(previous_total) = previous_totals.get(&id)
+            && let Some(used) = total.checked_sub(*previous_total)
+        {
+            let rate = used.as_nanos().saturating_mul(1_000_000_000) / window.as_nanos().max(1);
+            rates.insert(id.cloned(), u64::try_from(rate).unwrap_or(u64::MAX));
+        }
+    }
+    rates
+}
+
 /// Returns the cumulative CPU time of the node (`None`) and of each container.
 fn totals(sample: &StatsSample) -> impl Iterator<Item = (Option<&ContainerId>, Duration)> {
     let containers = sample
         .containers
         .iter()
-        .map(|it| (Some(&it.id), it.cpu_usage));
+        .map(|stats| (Some(&stats.id), stats.cpu_usage));
     std::iter::once((None, sample.node.cpu_usage)).chain(containers)
 }
 

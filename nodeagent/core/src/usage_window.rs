@@ -14,19 +14,23 @@ const INTERVALS: usize = 2;
 /// Latest samples of a node's usage, with their monotonic times.
 #[derive(Debug, Default)]
 pub struct UsageWindow {
+    /// Time of each sample, and the node's cumulative CPU time at that time. Oldest first.
     cpu_times: VecDeque<(Duration, Duration)>,
 }
 
 impl UsageWindow {
-    /// Adds a sample, and returns the usage. `None` for the first sample, and if the CPU time has decreased.
+    /// Adds a sample, and returns the usage. `None` for the first sample, and if the CPU time has
+    /// decreased.
     pub fn add_sample(&mut self, now: Duration, sample: NodeStats) -> Option<NodeUsage> {
         self.cpu_times.retain(|(_, time)| *time <= sample.cpu_usage);
         if self.cpu_times.len() > INTERVALS {
             self.cpu_times.pop_front();
         }
         self.cpu_times.push_back((now, sample.cpu_usage));
-        let &(start, before) = self.cpu_times.front()?;
-        let cpu = (sample.cpu_usage - before)
+
+        // Microseconds of CPU time per millisecond are millicores.
+        let &(start, cpu_at_start) = self.cpu_times.front()?;
+        let cpu = (sample.cpu_usage - cpu_at_start)
             .as_micros()
             .checked_div(now.saturating_sub(start).as_millis())?;
         Some(NodeUsage {

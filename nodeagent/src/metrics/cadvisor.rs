@@ -1,4 +1,5 @@
-//! `/metrics/cadvisor`: resource usage with the metric names and labels of cAdvisor, which dashboards and alerts use.
+//! `/metrics/cadvisor`: resource usage with the metric names and labels of cAdvisor, which
+//! dashboards and alerts use.
 
 use cri::metrics::{CgroupMetrics, CpuLimitMetrics, DiskMetrics, TrafficMetrics};
 use cri::{ContainerState, ContainerStatus, SandboxStatus};
@@ -13,97 +14,106 @@ const CGROUP: &[Metric<CgroupMetrics>] = &[
     (
         "memory_usage_bytes",
         "Used memory, including the page cache",
-        |it| it.memory_usage as f64,
+        |cgroup| cgroup.memory_usage as f64,
     ),
-    ("memory_working_set_bytes", "Working set", |it| {
-        it.memory_working_set as f64
+    ("memory_working_set_bytes", "Working set", |cgroup| {
+        cgroup.memory_working_set as f64
     }),
-    ("memory_rss", "Anonymous memory in bytes", |it| {
-        it.memory_rss as f64
+    ("memory_rss", "Anonymous memory in bytes", |cgroup| {
+        cgroup.memory_rss as f64
     }),
-    ("memory_cache", "Page cache in bytes", |it| {
-        it.memory_cache as f64
+    ("memory_cache", "Page cache in bytes", |cgroup| {
+        cgroup.memory_cache as f64
     }),
-    ("memory_swap", "Used swap space in bytes", |it| {
-        it.memory_swap as f64
+    ("memory_swap", "Used swap space in bytes", |cgroup| {
+        cgroup.memory_swap as f64
     }),
-    ("spec_memory_limit_bytes", "Memory limit, or 0", |it| {
-        it.memory_limit as f64
+    ("spec_memory_limit_bytes", "Memory limit, or 0", |cgroup| {
+        cgroup.memory_limit as f64
     }),
     (
         "oom_events_total",
         "Processes killed for lack of memory",
-        |it| it.oom_kills as f64,
+        |cgroup| cgroup.oom_kills as f64,
     ),
-    ("threads", "Number of threads", |it| it.threads as f64),
+    ("threads", "Number of threads", |cgroup| {
+        cgroup.threads as f64
+    }),
 ];
 
-const CPU: &[Metric<CgroupMetrics>] = &[("usage_seconds_total", "Used CPU time", |it| {
-    it.cpu_usage.as_secs_f64()
+const CPU: &[Metric<CgroupMetrics>] = &[("usage_seconds_total", "Used CPU time", |cgroup| {
+    cgroup.cpu_usage.as_secs_f64()
 })];
 
 const CPU_LIMIT: &[Metric<CpuLimitMetrics>] = &[
     (
         "spec_cpu_quota",
         "CPU time per period in microseconds",
-        |it| it.quota_us as f64,
+        |limit| limit.quota_us as f64,
     ),
     (
         "spec_cpu_period",
         "Length of a period in microseconds",
-        |it| it.period_us as f64,
+        |limit| limit.period_us as f64,
     ),
-    ("cpu_cfs_periods_total", "Elapsed periods", |it| {
-        it.periods as f64
+    ("cpu_cfs_periods_total", "Elapsed periods", |limit| {
+        limit.periods as f64
     }),
     (
         "cpu_cfs_throttled_periods_total",
         "Throttled periods",
-        |it| it.throttled_periods as f64,
+        |limit| limit.throttled_periods as f64,
     ),
-    ("cpu_cfs_throttled_seconds_total", "Throttled time", |it| {
-        it.throttled.as_secs_f64()
-    }),
+    (
+        "cpu_cfs_throttled_seconds_total",
+        "Throttled time",
+        |limit| limit.throttled.as_secs_f64(),
+    ),
 ];
 
 const DISK: &[Metric<DiskMetrics>] = &[
-    ("reads_total", "Completed reads", |it| it.reads as f64),
-    ("reads_bytes_total", "Bytes read", |it| it.read_bytes as f64),
-    ("writes_total", "Completed writes", |it| it.writes as f64),
-    ("writes_bytes_total", "Bytes written", |it| {
-        it.written_bytes as f64
+    ("reads_total", "Completed reads", |disk| disk.reads as f64),
+    ("reads_bytes_total", "Bytes read", |disk| {
+        disk.read_bytes as f64
+    }),
+    ("writes_total", "Completed writes", |disk| {
+        disk.writes as f64
+    }),
+    ("writes_bytes_total", "Bytes written", |disk| {
+        disk.written_bytes as f64
     }),
 ];
 
 const TRAFFIC: &[Metric<TrafficMetrics>] = &[
-    ("bytes_total", "Bytes", |it| it.bytes as f64),
-    ("packets_total", "Packets", |it| it.packets as f64),
-    ("errors_total", "Errors", |it| it.errors as f64),
-    ("packets_dropped_total", "Dropped packets", |it| {
-        it.dropped as f64
+    ("bytes_total", "Bytes", |traffic| traffic.bytes as f64),
+    ("packets_total", "Packets", |traffic| traffic.packets as f64),
+    ("errors_total", "Errors", |traffic| traffic.errors as f64),
+    ("packets_dropped_total", "Dropped packets", |traffic| {
+        traffic.dropped as f64
     }),
 ];
 
 const MACHINE: &[Metric<MachineInfo>] = &[
-    ("cpu_cores", "Number of logical CPU cores", |it| {
-        it.cpu_milli as f64 / 1000.0
+    ("cpu_cores", "Number of logical CPU cores", |machine| {
+        machine.cpu_milli as f64 / 1000.0
     }),
-    ("memory_bytes", "Installed memory", |it| {
-        it.memory_bytes as f64
+    ("memory_bytes", "Installed memory", |machine| {
+        machine.memory_bytes as f64
     }),
 ];
 
-const START: &[Metric<Timestamp>] = &[("start_time_seconds", "Unix time of the start", |it| {
-    it.as_second() as f64
+const START: &[Metric<Timestamp>] = &[("start_time_seconds", "Unix time of the start", |time| {
+    time.as_second() as f64
 })];
-const LAST_SEEN: &[Metric<Timestamp>] = &[("last_seen", "Unix time of the sample", |it| {
-    it.as_second() as f64
+const LAST_SEEN: &[Metric<Timestamp>] = &[("last_seen", "Unix time of the sample", |time| {
+    time.as_second() as f64
 })];
 
 /// Returns the metrics in the Prometheus text format.
 ///
-/// Series of a whole pod have no `container` and no `image`, and those of the node have `id="/"`: queries rely on this to
-/// count nothing twice. Cgroups of unknown containers are left out.
+/// The series of a whole pod have no `container` and no `image`, and the series of the node have
+/// `id="/"`: queries rely on this to count nothing twice. Cgroups of unknown containers are left
+/// out.
 pub(crate) fn render(
     machine: &MachineInfo,
     sandboxes: &[SandboxStatus],
@@ -118,29 +128,25 @@ pub(crate) fn render(
     let mut disks = Vec::new();
     let mut received = Vec::new();
     let mut transmitted = Vec::new();
+
     for cgroup in metrics {
-        let container = containers.iter().find(|it| it.id.0 == cgroup.id);
+        let container = containers.iter().find(|status| status.id.0 == cgroup.id);
         let Some(labels) = labels(cgroup, container, sandboxes) else {
             continue;
         };
         cpus.push((labels.with("cpu", "total"), cgroup));
-        limits.extend(
-            cgroup
-                .cpu_limit
-                .as_ref()
-                .map(|limit| (labels.clone(), limit)),
-        );
-        disks.extend(
-            cgroup
-                .disks
-                .iter()
-                .map(|(device, disk)| (labels.with("device", device), disk)),
-        );
+        if let Some(limit) = &cgroup.cpu_limit {
+            limits.push((labels.clone(), limit));
+        }
+        for (device, disk) in &cgroup.disks {
+            disks.push((labels.with("device", device), disk));
+        }
         for (name, interface) in &cgroup.interfaces {
             received.push((labels.with("interface", name), &interface.received));
             transmitted.push((labels.with("interface", name), &interface.transmitted));
         }
-        if let Some(ContainerState::Running { started_at }) = container.map(|it| &it.state) {
+        if let Some(ContainerState::Running { started_at }) = container.map(|status| &status.state)
+        {
             starts.push((labels.clone(), started_at));
         }
         cgroups.push((labels, cgroup));
@@ -149,6 +155,7 @@ pub(crate) fn render(
         .iter()
         .map(|(labels, _)| (labels.clone(), &now))
         .collect();
+
     let mut out = Snapshot::default();
     add_families(&mut out, "container", CGROUP, &cgroups);
     add_families(&mut out, "container", CPU_LIMIT, &limits);
@@ -172,18 +179,27 @@ pub(crate) fn render(
     out.text()
 }
 
+/// Returns the labels for the cgroup of a container, a pod or the node, or `None` if its pod is
+/// unknown.
 fn labels(
     cgroup: &CgroupMetrics,
     container: Option<&ContainerStatus>,
     sandboxes: &[SandboxStatus],
 ) -> Option<Labels> {
-    let sandbox_id = container.map_or(&cgroup.id, |it| &it.sandbox.0);
-    let [id, namespace, pod] = match sandboxes.iter().find(|it| it.id.0 == *sandbox_id) {
+    let sandbox_id = match container {
+        Some(status) => &status.sandbox.0,
+        None => &cgroup.id,
+    };
+    let [id, namespace, pod] = match sandboxes.iter().find(|sandbox| sandbox.id.0 == *sandbox_id) {
         Some(sandbox) => [&*cgroup.cgroup, &sandbox.pod_namespace, &sandbox.pod_name],
         None if cgroup.id.is_empty() => ["/", "", ""],
         None => return None,
     };
-    let [container, image, name] = container.map_or([""; 3], |it| [&*it.name, &it.image, &it.id.0]);
+    let [container, image, name] = match container {
+        Some(status) => [status.name.as_str(), &status.image, &status.id.0],
+        None => ["", "", ""],
+    };
+
     Some(Labels::new([
         ("container", container),
         ("id", id),

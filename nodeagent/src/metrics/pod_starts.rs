@@ -17,27 +17,28 @@ pub(crate) struct PodStartMetrics {
 impl PodStartMetrics {
     /// Counts the result of an action.
     pub(crate) fn count(&mut self, pod: &Pod, event: &PodEvent) {
-        let (is_sandbox, is_error) = match event {
-            PodEvent::SandboxStarted(outcome) => (true, outcome.is_err()),
-            PodEvent::Created {
-                outcome: Err(_), ..
-            }
-            | PodEvent::Started {
-                outcome: Err(_), ..
-            } => (false, true),
+        let is_sandbox = matches!(event, PodEvent::SandboxStarted(_));
+        let is_error = match event {
+            PodEvent::SandboxStarted(outcome) => outcome.is_err(),
+            PodEvent::Created { outcome, .. } => outcome.is_err(),
+            PodEvent::Started { outcome, .. } => outcome.is_err(),
             _ => return,
         };
-        let has_user_namespace = pod::spec(pod).host_users == Some(false);
-        for (counter, applies) in [
-            (&mut self.started, is_sandbox),
-            (&mut self.sandbox_errors, is_sandbox && is_error),
-            (&mut self.user_namespaced, has_user_namespace && is_sandbox),
-            (
-                &mut self.user_namespaced_errors,
-                has_user_namespace && is_error,
-            ),
-        ] {
-            *counter = counter.wrapping_add(u32::from(applies));
+
+        if is_sandbox {
+            self.started = self.started.wrapping_add(1);
+            if is_error {
+                self.sandbox_errors = self.sandbox_errors.wrapping_add(1);
+            }
+        }
+
+        if pod::spec(pod).host_users == Some(false) {
+            if is_sandbox {
+                self.user_namespaced = self.user_namespaced.wrapping_add(1);
+            }
+            if is_error {
+                self.user_namespaced_errors = self.user_namespaced_errors.wrapping_add(1);
+            }
         }
     }
 

@@ -34,12 +34,9 @@ impl ProbeMetrics {
             ("probe_type", kind.as_str()),
             ("result", result),
         ]);
-        *self
-            .0
-            .entry(uid.to_owned())
-            .or_default()
-            .entry(labels)
-            .or_default() += 1;
+
+        let pod_counters = self.0.entry(uid.to_owned()).or_default();
+        *pod_counters.entry(labels).or_default() += 1;
     }
 
     /// Drops the counters of all pods for whose uid `exists` returns false.

@@ -1,13 +1,13 @@
 //! `/metrics/resource`: CPU and memory of the node and its containers, for metrics-server.
 
-use cri::ContainerStats;
 use metrics::{Labels, Snapshot};
-use nodeagent_core::stats::{ContainerRef, ContainerRefs, StatsSample};
+use nodeagent_core::stats::{ContainerRefs, StatsSample};
 
 const CPU: &str = "Cumulative cpu time consumed in core-seconds";
 const MEMORY: &str = "Current working set in bytes";
 
-/// Returns a sample with the kubelet's metric names. metrics-server needs the timestamps to compute rates.
+/// Returns a sample with the kubelet's metric names. metrics-server needs the timestamps to compute
+/// rates.
 pub(crate) fn render(sample: Option<&StatsSample>, owners: &ContainerRefs) -> String {
     let Some(StatsSample {
         at,
@@ -17,35 +17,25 @@ pub(crate) fn render(sample: Option<&StatsSample>, owners: &ContainerRefs) -> St
     else {
         return String::new();
     };
-    let series = |value: fn(&ContainerStats) -> f64| {
-        containers.iter().filter_map(move |stats| {
-            let ContainerRef {
-                namespace,
-                pod,
-                container,
-                ..
-            } = owners.get(&stats.id)?;
-            Some((
-                Labels::new([
-                    ("container", container),
-                    ("namespace", namespace),
-                    ("pod", pod),
-                ]),
-                value(stats),
-            ))
-        })
-    };
+
+    let mut cpu = Vec::new();
+    let mut memory = Vec::new();
+    for stats in containers {
+        let Some(owner) = owners.get(&stats.id) else {
+            continue;
+        };
+        let labels = Labels::new([
+            ("container", &owner.container),
+            ("namespace", &owner.namespace),
+            ("pod", &owner.pod),
+        ]);
+        cpu.push((labels.clone(), stats.cpu_usage.as_secs_f64()));
+        memory.push((labels, stats.memory_working_set_bytes as f64));
+    }
+
     let mut snapshot = Snapshot::default();
-    snapshot.add(
-        "container_cpu_usage_seconds_total",
-        CPU,
-        series(|it| it.cpu_usage.as_secs_f64()),
-    );
-    snapshot.add(
-        "container_memory_working_set_bytes",
-        MEMORY,
-        series(|it| it.memory_working_set_bytes as f64),
-    );
+    snapshot.add("container_cpu_usage_seconds_total", CPU, cpu);
+    snapshot.add("container_memory_working_set_bytes", MEMORY, memory);
     snapshot.add_value(
         "node_cpu_usage_seconds_total",
         CPU,
@@ -61,6 +51,8 @@ pub(crate) fn render(sample: Option<&StatsSample>, owners: &ContainerRefs) -> St
 
 #[cfg(test)]
 mod tests {
+    use cri::ContainerStats;
+    use nodeagent_core::stats::ContainerRef;
     use std::time::Duration;
 
     use cri::{ContainerId, NodeStats};

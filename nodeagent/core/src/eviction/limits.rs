@@ -1,4 +1,5 @@
-//! Limits of ephemeral storage. The kernel does not enforce them, so a pod that exceeds one is evicted.
+//! Limits of ephemeral storage. The kernel does not enforce them, so a pod that exceeds one is
+//! evicted.
 //! <https://kubernetes.io/docs/concepts/storage/ephemeral-storage/>
 
 use api::component::resources::ResourceKind;
@@ -22,18 +23,27 @@ enum Scope<'a> {
 
 /// Returns whether a pod has a limit, so that its disk usage must be measured.
 pub fn has_limits(pod: &Pod) -> bool {
-    limits(pod).next().is_some()
+    !limits(pod).is_empty()
 }
 
 /// Returns the eviction of a pod that exceeds a limit. Critical pods are never evicted.
 pub fn exceeded_limit(pod: &Pod, usage: &PodUsage) -> Option<Eviction> {
+    if node_shutdown::is_critical(pod) {
+        return None;
+    }
+
     let used = |scope: &Scope<'_>| match *scope {
-        Scope::EmptyDir(name) => usage.volumes.get(name).map_or(0, |it| it.bytes),
-        Scope::Pod => usage.of(Signal::NodeFsAvailable),
-        Scope::Container(name) => usage.containers.get(name).map_or(0, |it| it.disk.bytes),
+        Scope::EmptyDir(name) => usage.volumes.get(name).map_or(0, |volume| volume.bytes),
+        Scope::Pod => usage.amount(Signal::NodeFsAvailable),
+        Scope::Container(name) => usage
+            .containers
+            .get(name)
+            .map_or(0, |container| container.disk.bytes),
     };
-    let (scope, limit) =
-        limits(pod).find(|(scope, limit)| used(scope) > limit.value().unsigned_abs())?;
+    let (scope, limit) = limits(pod)
+        .into_iter()
+        .find(|(scope, limit)| used(scope) > limit.value().unsigned_abs())?;
+
     let message = match scope {
         Scope::EmptyDir(name) => {
             format!("Usage of EmptyDir volume {name:?} exceeds the limit \"{limit}\". ")
@@ -47,44 +57,42 @@ pub fn exceeded_limit(pod: &Pod, usage: &PodUsage) -> Option<Eviction> {
             format!("Container {name} exceeded its local ephemeral storage limit \"{limit}\". ")
         }
     };
-    (!node_shutdown::is_critical(pod)).then_some(Eviction {
+    Some(Eviction {
         message,
         is_disruption: false,
     })
 }
 
 /// Returns the limits of a pod, in the order in which the kubelet checks them.
-fn limits(pod: &Pod) -> impl Iterator<Item = (Scope<'_>, Quantity)> {
-    let volumes = pod::spec(pod)
-        .volumes
-        .iter()
-        .flatten()
-        .filter_map(|volume| {
-            // The kernel limits the size of a tmpfs.
-            let source = volume
-                .empty_dir
-                .as_ref()
-                .filter(|it| it.medium.as_deref() != Some("Memory"))?;
-            Some((
-                Scope::EmptyDir(&volume.name),
-                source.size_limit.as_ref()?.0.parse().ok()?,
-            ))
-        });
-    let total = component::pod_resources(pod, ResourceKind::Limits)
-        .desired()
-        .get(RESOURCE)
-        .copied();
+fn limits(pod: &Pod) -> Vec<(Scope<'_>, Quantity)> {
+    let mut limits = Vec::new();
+    for volume in pod::spec(pod).volumes.iter().flatten() {
+        // A volume in memory needs no check, because the kernel limits the size of a tmpfs.
+        if let Some(source) = &volume.empty_dir
+            && source.medium.as_deref() != Some("Memory")
+            && let Some(size_limit) = &source.size_limit
+            && let Ok(limit) = size_limit.0.parse::<Quantity>()
+        {
+            limits.push((Scope::EmptyDir(&volume.name), limit));
+        }
+    }
+
+    let pod_limits = component::pod_resources(pod, ResourceKind::Limits).desired();
+    if let Some(limit) = pod_limits.get(RESOURCE) {
+        limits.push((Scope::Pod, *limit));
+    }
+
     let sidecars = pod::init_containers(pod)
         .iter()
-        .filter(|it| pod::is_sidecar(it));
-    let containers = sidecars
-        .chain(&pod::spec(pod).containers)
-        .filter_map(|container| {
-            let limit = qos::resource_quantity(&container.resources.as_ref()?.limits, RESOURCE)?;
-            Some((Scope::Container(&container.name), limit))
-        });
-    let all = volumes
-        .chain(total.map(|limit| (Scope::Pod, limit)))
-        .chain(containers);
-    all.filter(|(_, limit)| limit.value() > 0)
+        .filter(|container| pod::is_sidecar(container));
+    for container in sidecars.chain(&pod::spec(pod).containers) {
+        if let Some(resources) = &container.resources
+            && let Some(limit) = qos::resource_quantity(&resources.limits, RESOURCE)
+        {
+            limits.push((Scope::Container(&container.name), limit));
+        }
+    }
+
+    limits.retain(|(_, limit)| limit.value() > 0);
+    limits
 }

@@ -51,11 +51,11 @@ fn condition_stays_for_the_transition_period() {
             available: available * MI,
         };
         let observed =
-            [Signal::NodeFsAvailable, Signal::MemoryAvailable].map(|it| (it, observation));
+            [Signal::NodeFsAvailable, Signal::MemoryAvailable].map(|signal| (signal, observation));
         let met = tracker.observe(&observed.into(), Duration::from_secs(seconds), &|| false);
         (
             met.iter()
-                .map(|it| it.signal.resource())
+                .map(|met| met.signal.resource())
                 .collect::<Vec<_>>()
                 .join(" "),
             tracker.pressure().len(),
@@ -127,7 +127,8 @@ fn build_is_evicted_first_even_within_its_request() {
     }
 }
 
-/// Returns the order of eviction of pods with a priority, a request and a usage (in MiB or as a count).
+/// Returns the order of eviction of pods with a priority, a request and a usage (in MiB or as a
+/// count).
 fn eviction_order(signal: Signal, shared_host: bool, pods: &[(i32, u64, u64)]) -> Vec<usize> {
     let build = |&(priority, request, used): &(i32, u64, u64)| {
         let request = format!("{request}Mi");
@@ -245,7 +246,7 @@ fn pod_above_a_limit_is_evicted() {
             ..PodUsage::default()
         };
         exceeded_limit(pod, &usage)
-            .map(|it| it.message)
+            .map(|eviction| eviction.message)
             .unwrap_or_default()
     };
     assert_eq!(check(&limited, 10, 10), "");

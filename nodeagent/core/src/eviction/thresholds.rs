@@ -51,7 +51,8 @@ enum Threshold {
 pub enum ThresholdsError {
     /// An item has no `<`, or the text before it is no signal.
     #[error(
-        "{0:?} must begin with memory.available, nodefs.available, nodefs.inodesFree or pid.available, followed by <"
+        "{0:?} must begin with memory.available, nodefs.available, nodefs.inodesFree or \
+         pid.available, followed by <"
     )]
     Signal(String),
     /// The text after `<` is invalid.
@@ -95,7 +96,8 @@ impl Signal {
             Self::MemoryAvailable => 100 << 20,
             Self::NodeFsAvailable => disk_thresholds::eviction(capacity),
             Self::NodeFsInodesFree => capacity / 20,
-            // The runtime lets all containers together have 90%.
+            // The runtime limits all containers together to 90%, so evictions must begin before
+            // that.
             Self::PidAvailable => capacity / 100 * 15,
         }
     }
@@ -131,21 +133,16 @@ impl FromStr for Thresholds {
     type Err = ThresholdsError;
 
     fn from_str(text: &str) -> Result<Self, ThresholdsError> {
-        let parse_item = |item: &str| {
+        let mut thresholds = BTreeMap::new();
+        for item in text.split(',').filter(|item| !item.is_empty()) {
             let unknown = || ThresholdsError::Signal(item.to_owned());
             let (name, amount) = item.split_once('<').ok_or_else(unknown)?;
             let signal = name.trim().parse::<Signal>().map_err(|_| unknown())?;
-            let threshold = parse_threshold(amount.trim());
-            Ok((
-                signal,
-                threshold.ok_or_else(|| ThresholdsError::Amount(amount.to_owned()))?,
-            ))
-        };
-        text.split(',')
-            .filter(|item| !item.is_empty())
-            .map(parse_item)
-            .collect::<Result<_, _>>()
-            .map(Self)
+            let threshold = parse_threshold(amount.trim())
+                .ok_or_else(|| ThresholdsError::Amount(amount.to_owned()))?;
+            thresholds.insert(signal, threshold);
+        }
+        Ok(Self(thresholds))
     }
 }
 
@@ -160,14 +157,15 @@ impl fmt::Display for Thresholds {
 }
 
 fn parse_threshold(text: &str) -> Option<Threshold> {
-    match text.strip_suffix('%') {
-        Some(percent) => percent
-            .parse()
-            .ok()
-            .filter(|it| (0.0..100.0).contains(it))
-            .map(Threshold::Percent),
-        None => u64::try_from(text.parse::<Quantity>().ok()?.value())
-            .ok()
-            .map(Threshold::Amount),
+    if let Some(number) = text.strip_suffix('%') {
+        let percent: f64 = number.parse().ok()?;
+        if !(0.0..100.0).contains(&percent) {
+            return None;
+        }
+        return Some(Threshold::Percent(percent));
     }
+
+    let quantity: Quantity = text.parse().ok()?;
+    let amount = u64::try_from(quantity.value()).ok()?;
+    Some(Threshold::Amount(amount))
 }

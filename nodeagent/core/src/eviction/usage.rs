@@ -58,8 +58,8 @@ impl Sum for DiskUsage {
 
 impl PodUsage {
     /// Returns the pod's usage of the resource of a signal.
-    pub(super) fn of(&self, signal: Signal) -> u64 {
-        let containers = self.containers.values().map(|it| it.disk);
+    pub(super) fn amount(&self, signal: Signal) -> u64 {
+        let containers = self.containers.values().map(|container| container.disk);
         let disk = containers
             .chain(self.volumes.values().copied())
             .chain([self.managed_files]);

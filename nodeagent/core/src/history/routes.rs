@@ -1,4 +1,5 @@
-//! Requests per route, from the metrics of the gateway. These have the same form in all its versions.
+//! Requests per route, from the metrics of the gateway. These have the same form in all its
+//! versions.
 
 use std::collections::BTreeMap;
 
@@ -28,21 +29,23 @@ impl RouteCounters {
             self.0.get_or_insert_default();
             return Vec::new();
         }
+
         let previous = self.0.replace(parse(metrics));
         let (Some(previous), Some(current)) = (previous, &self.0) else {
             return Vec::new();
         };
+
         let mut increases = Vec::new();
         for (route, now) in current {
             let Some(subject) = subject(route) else {
                 continue;
             };
-            // A lower counter is that of a new process, or of a route that was created again.
-            let before = previous
-                .get(route)
-                .copied()
-                .filter(|it| it.requests <= now.requests);
-            let before = before.unwrap_or_default();
+            // If the counter has decreased, the gateway restarted or the route was created again,
+            // so it counts from zero.
+            let before = match previous.get(route) {
+                Some(before) if before.requests <= now.requests => *before,
+                _ => Counters::default(),
+            };
             let requests = now.requests - before.requests;
             let values = [
                 (Metric::Requests, requests),
@@ -52,11 +55,9 @@ impl RouteCounters {
             increases.extend(values.map(|(metric, value)| (subject.clone(), metric, value)));
 
             for (index, (_, metric)) in LATENCY_BUCKETS.into_iter().enumerate() {
-                increases.push((
-                    subject.clone(),
-                    metric,
-                    requests - (now.fast[index] - before.fast[index]),
-                ));
+                let fast_requests = now.fast[index] - before.fast[index];
+                let slow_requests = requests - fast_requests;
+                increases.push((subject.clone(), metric, slow_requests));
             }
         }
         increases
@@ -100,7 +101,8 @@ fn parse(metrics: &str) -> BTreeMap<String, Counters> {
 
 /// Returns the index in [`LATENCY_BUCKETS`] of the bound in the label `le`.
 fn bucket_index(labels: &str) -> Option<usize> {
-    let (text, _) = labels.split_once("le=\"")?.1.split_once('"')?;
+    let (_, rest) = labels.split_once("le=\"")?;
+    let (text, _) = rest.split_once('"')?;
     // Error ignored: such a label is none of the bounds.
     let bound: f64 = text.parse().ok()?;
     LATENCY_BUCKETS
@@ -112,6 +114,7 @@ fn bucket_index(labels: &str) -> Option<usize> {
 fn parse_line(line: &str) -> Option<(&str, &str, &str, f64)> {
     let (name, rest) = line.strip_prefix("orlop_gateway_")?.split_once('{')?;
     let (labels, value) = rest.rsplit_once("} ")?;
-    let (route, _) = labels.split_once("route=\"")?.1.split_once('"')?;
+    let (_, from_route) = labels.split_once("route=\"")?;
+    let (route, _) = from_route.split_once('"')?;
     Some((name, labels, route, value.parse().ok()?))
 }

@@ -1,4 +1,9 @@
-//! Decides whether the disk of a node or a volume is about to be full, from its usage and its history.
+//! Decides whether the disk of a node or a volume is about to be full, from its usage and its
+//! history.
+//!
+//! A file system has a *shortage* if less than a *margin* is available, or if it has grown steadily
+//! during a *window* of the recent past and would, at that rate, be full within the window's
+//! *horizon*. Longer windows have longer horizons.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,21 +16,24 @@ use super::{Recorder, volume_subject};
 use crate::eviction::Observation;
 use crate::volume::usage::VolumeUsage;
 
-/// Number of parts of a window. The slowest one gives the rate, so a burst, such as an image pull, has no effect.
+/// Number of parts of a window. The slowest one gives the rate, so a burst, such as an image pull,
+/// has no effect.
 const PARTS: usize = 4;
-/// Coarse steps in each part of a window, and the seconds for which its growth is assumed to go on. Growth that has
-/// lasted for minutes says nothing about tomorrow.
+/// Coarse steps in each part of a window, and the seconds for which its growth is assumed to go on.
+/// Growth that has lasted for minutes says nothing about tomorrow.
 const WINDOWS: [(usize, u64); 4] = [(1, 15 * 60), (4, 2 * HOUR), (15, 8 * HOUR), (45, DAY)];
 /// Percentage of its space or inodes below which a volume is nearly full.
 const VOLUME_MARGIN_PERCENT: u64 = 5;
-/// Percentage below which a disk is nearly full. It is less than for a volume, so that unused images are removed first.
+/// Percentage below which a disk is nearly full. It is less than for a volume, so that unused
+/// images are removed first.
 const DISK_MARGIN_PERCENT: u64 = 2;
-/// Available space with which nothing is nearly full.
+/// Upper limit of the margin, so that a large disk is not reported while it has much space left.
 const MAX_MARGIN_BYTES: u64 = 1 << 30;
 /// Maximum number of claims in a report.
 const MAX_CLAIMS: usize = 100;
 
-/// Shortage that was reported. It stays for a while, so that usage near a threshold does not make it come and go.
+/// Shortage that was reported. It stays for a while, so that usage near a threshold does not make
+/// it come and go.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reported {
     /// Monotonic time at which it ends.
@@ -38,7 +46,8 @@ pub(super) struct Reported {
 // === impl Recorder ===
 
 impl Recorder {
-    /// Returns a report with the shortages of a node. `reserve` is the part of its disk that must stay free.
+    /// Returns a report with the shortages of a node. `reserve` is the part of its disk that must
+    /// stay free.
     pub fn shortages(
         &mut self,
         now: Duration,
@@ -47,23 +56,6 @@ impl Recorder {
         volumes: &BTreeMap<ObjectKey, VolumeUsage>,
     ) -> NodeStorage {
         let previous = std::mem::take(&mut self.reported);
-        let mut check = |subject: Subject,
-                         usage: &observation::VolumeUsage,
-                         margin_percent: u64| {
-            let usable = usage.used_bytes.saturating_add(usage.available_bytes);
-            let margin = (usable / 100 * margin_percent).min(MAX_MARGIN_BYTES);
-            let lasts = |it: &Reported| now < it.until && usage.available_bytes < it.enough_bytes;
-
-            let current = detect(
-                &self.used_bytes(now, &subject),
-                usage.available_bytes,
-                margin,
-                now,
-            );
-            let reported = current.or(previous.get(&subject).copied().filter(lasts))?;
-            self.reported.insert(subject, reported);
-            Some(reported.growth_bytes_per_hour)
-        };
 
         let usage = observation::VolumeUsage {
             used_bytes: disk.capacity.saturating_sub(disk.available),
@@ -72,7 +64,13 @@ impl Recorder {
             ..observation::VolumeUsage::default()
         };
         // A subject without a name selects this node.
-        let growth = check(Subject::default(), &usage, DISK_MARGIN_PERCENT);
+        let growth = self.check_shortage(
+            &previous,
+            Subject::default(),
+            &usage,
+            DISK_MARGIN_PERCENT,
+            now,
+        );
         let disk = growth.map(|growth_bytes_per_hour| Shortage {
             usage,
             growth_bytes_per_hour,
@@ -84,10 +82,12 @@ impl Recorder {
             let Some(usage) = measured.observed("") else {
                 continue;
             };
-            let growth = check(volume_subject(claim), &usage, VOLUME_MARGIN_PERCENT);
-            let lacks_inodes = measured
-                .inodes
-                .is_some_and(|it| it.available < it.total / 100 * VOLUME_MARGIN_PERCENT);
+            let subject = volume_subject(claim);
+            let growth =
+                self.check_shortage(&previous, subject, &usage, VOLUME_MARGIN_PERCENT, now);
+            let lacks_inodes = measured.inodes.is_some_and(|inodes| {
+                inodes.available < inodes.total / 100 * VOLUME_MARGIN_PERCENT
+            });
 
             if (growth.is_some() || lacks_inodes) && claims.len() < MAX_CLAIMS {
                 let growth_bytes_per_hour = growth.unwrap_or(0);
@@ -101,11 +101,36 @@ impl Recorder {
                 );
             }
         }
+
         NodeStorage {
             disk,
             claims,
             ..NodeStorage::default()
         }
+    }
+
+    /// Records the shortage of a subject, if it has one or if its `previous` shortage still lasts.
+    /// Returns its growth in bytes per hour, or `None` without a shortage.
+    fn check_shortage(
+        &mut self,
+        previous: &BTreeMap<Subject, Reported>,
+        subject: Subject,
+        usage: &observation::VolumeUsage,
+        margin_percent: u64,
+        now: Duration,
+    ) -> Option<u64> {
+        let available = usage.available_bytes;
+        let usable = usage.used_bytes.saturating_add(available);
+        let margin = (usable / 100 * margin_percent).min(MAX_MARGIN_BYTES);
+
+        let detected = detect(&self.used_bytes(now, &subject), available, margin, now);
+        let shortage = match (detected, previous.get(&subject)) {
+            (Some(detected), _) => detected,
+            (None, Some(last)) if now < last.until && available < last.enough_bytes => *last,
+            (None, _) => return None,
+        };
+        self.reported.insert(subject, shortage);
+        Some(shortage.growth_bytes_per_hour)
     }
 
     /// Returns the coarse points of the used space, the newest first.
@@ -125,26 +150,38 @@ impl Recorder {
     }
 }
 
-/// Returns the shortage of a file system that has less than `margin` available, or will use up what it has.
+/// Returns the shortage of a file system that has less than `margin` available, or will use up what
+/// it has.
 fn detect(used: &[Option<Point>], available: u64, margin: u64, now: Duration) -> Option<Reported> {
-    let filling = WINDOWS.into_iter().rev().find_map(|(steps, horizon)| {
-        let growth = steady_growth(used, steps)?;
-        let window = (PARTS * steps) as u64 * COARSE_STEP;
-        (growth.saturating_mul(horizon) / HOUR > available).then_some((growth, window))
-    });
-
-    let (growth_bytes_per_hour, seconds) = filling.or((available < margin).then_some((0, DAY)))?;
     let enough_bytes = available.max(margin).saturating_mul(2);
+
+    for (steps, horizon) in WINDOWS.into_iter().rev() {
+        if let Some(growth) = steady_growth(used, steps)
+            && growth.saturating_mul(horizon) / HOUR > available
+        {
+            let window = Duration::from_secs((PARTS * steps) as u64 * COARSE_STEP);
+            return Some(Reported {
+                until: now + window,
+                enough_bytes,
+                growth_bytes_per_hour: growth,
+            });
+        }
+    }
+
+    if available >= margin {
+        return None;
+    }
     Some(Reported {
-        until: now + Duration::from_secs(seconds),
+        until: now + Duration::from_secs(DAY),
         enough_bytes,
-        growth_bytes_per_hour,
+        growth_bytes_per_hour: 0,
     })
 }
 
-/// Returns the bytes per hour by which all parts of a window have grown at least. `None` if a point is missing.
+/// Returns the bytes per hour by which all parts of a window have grown at least. `None` if a point
+/// is missing.
 fn steady_growth(used: &[Option<Point>], steps: usize) -> Option<u64> {
-    // The newest step is not complete.
+    // The newest step is skipped, because it is not complete.
     let before = |parts: usize| {
         used.get(1 + parts * steps)
             .copied()
@@ -165,7 +202,8 @@ mod tests {
     use crate::history::Sample;
     use crate::volume::usage::Amount;
 
-    /// Returns the minutes at which the shortage of a disk of 100,000 MiB begins or ends. `used` gives the MiB of a minute.
+    /// Returns the minutes at which the shortage of a disk of 100,000 MiB begins or ends. `used`
+    /// gives the MiB of a minute.
     fn changes(minutes: u64, used: impl Fn(u64) -> u64) -> Vec<u64> {
         let mut recorder = Recorder::default();
         let mut changes = Vec::new();
@@ -264,7 +302,7 @@ mod tests {
         let found: Vec<_> = report
             .claims
             .iter()
-            .map(|(name, it)| (name.as_str(), it.lacks_inodes))
+            .map(|(name, shortage)| (name.as_str(), shortage.lacks_inodes))
             .collect();
         assert_eq!(found, [("shop/inodes", true), ("shop/space", false)]);
     }

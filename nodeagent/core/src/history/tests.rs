@@ -48,8 +48,8 @@ fn values(recorder: &Recorder, now: u64, scope: Scope, metric: Metric) -> Vec<Op
     let points = report
         .series
         .into_iter()
-        .find(|it| it.1 == metric)
-        .map(|it| it.2)
+        .find(|series| series.1 == metric)
+        .map(|series| series.2)
         .unwrap_or_default();
     points.into_iter().map(|point| Some(point?.0)).collect()
 }
@@ -102,7 +102,7 @@ fn ten_thousand_short_pods_stay_within_8_mib() {
     for round in 0..100 {
         let name = |index: u64| format!("{:x>60}", round * 100 + index);
         let mut containers: Vec<_> = (0..100)
-            .map(|it| (pod(&name(it), "Job", &name(it)), 1, 1))
+            .map(|number| (pod(&name(number), "Job", &name(number)), 1, 1))
             .collect();
         containers.push((database.clone(), 0, round));
         recorder.record(Duration::from_secs(round * 10), &sample(&containers));

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use cri::{ContainerId, ContainerStats, CpuPeriods};
 
-/// Time between two copies of the counters. The recent periods are those of one to two such intervals.
+/// Time between two copies of the counters. The share is computed against the older copy, so it
+/// covers one to two intervals.
 const INTERVAL: Duration = Duration::from_secs(30);
 /// Minimum number of periods for a share. A program that has run in fewer is idle.
 const MIN_PERIODS: u64 = 10;
@@ -26,19 +27,26 @@ impl Throttling {
         {
             return;
         }
-        let limited = containers.iter().filter(|it| it.cpu_periods.total > 0);
-        let counters = limited.map(|it| (it.id.clone(), it.cpu_periods)).collect();
+
+        let limited = containers
+            .iter()
+            .filter(|stats| stats.cpu_periods.total > 0);
+        let counters = limited
+            .map(|stats| (stats.id.clone(), stats.cpu_periods))
+            .collect();
         self.older = std::mem::replace(&mut self.newer, counters);
         self.copied_at = Some(uptime);
     }
 
-    /// Returns the percentage up to the counters `current`. Without earlier ones, it is that since the container's start.
+    /// Returns the percentage of throttled periods up to the counters `current`, or `None` if the
+    /// container is idle. Without an older copy, it covers the time since the container's start.
     pub(super) fn percent(&self, id: &ContainerId, current: CpuPeriods) -> Option<u8> {
         let before = self.older.get(id).copied().unwrap_or_default();
-        let total = current
-            .total
-            .checked_sub(before.total)
-            .filter(|total| *total >= MIN_PERIODS)?;
+        let total = current.total.checked_sub(before.total)?;
+        if total < MIN_PERIODS {
+            return None;
+        }
+
         let throttled = current
             .throttled
             .saturating_sub(before.throttled)
