@@ -9,6 +9,7 @@ use api_typed::component;
 use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object as _;
 use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use crate::{pod, qos};
 
@@ -52,16 +53,17 @@ pub fn check_os(pod: &Pod) -> Result<(), AdmitRejection> {
 /// Checks a new pod against the node and its other active pods.
 ///
 /// # Errors
-/// The first check that failed.
+/// If the node has no room for the pod, does not match its node affinity, forbids one of its
+/// sysctls, or already uses one of its host ports.
 pub fn admit<'a>(
     pod: &Pod,
     node: &Node,
-    allocatable: &BTreeMap<String, k8s_openapi::apimachinery::pkg::api::resource::Quantity>,
+    allocatable: &BTreeMap<String, Quantity>,
     others: impl Iterator<Item = &'a Pod> + Clone,
 ) -> Result<(), AdmitRejection> {
     let count = i64::try_from(others.clone().count()).unwrap_or(i64::MAX);
     let allocatable = component::amounts(Some(allocatable));
-    if let Some(max_pods) = allocatable.get("pods").map(|it| it.value())
+    if let Some(max_pods) = allocatable.get("pods").map(|quantity| quantity.value())
         && count >= max_pods
     {
         return Err(Shortage {
@@ -72,10 +74,12 @@ pub fn admit<'a>(
         }
         .rejection());
     }
+
     let reserved: Vec<_> = others.clone().map(reserved).collect();
     if let Some(shortage) = find_shortage(pod, &allocatable, &reserved) {
         return Err(shortage.rejection());
     }
+
     let name = node.name();
     if !component::required_node_affinity(pod::spec(pod)).matches(name, &node.metadata.labels) {
         let message =
@@ -85,6 +89,7 @@ pub fn admit<'a>(
             message: message.into(),
         });
     }
+
     let spec = pod::spec(pod);
     let sysctls = spec
         .security_context
@@ -99,11 +104,13 @@ pub fn admit<'a>(
             });
         }
     }
+
     let used_ports: Vec<_> = others
-        .flat_map(|it| component::host_ports(pod::spec(it)))
+        .flat_map(|other_pod| component::host_ports(pod::spec(other_pod)))
         .collect();
-    if component::host_ports(spec).any(|port| used_ports.iter().any(|it| it.conflicts(&port))) {
-        let message = "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports";
+    if component::host_ports(spec).any(|port| used_ports.iter().any(|used| used.conflicts(&port))) {
+        let message = "Predicate NodePorts failed: node(s) didn't have free ports for the \
+             requested pod ports";
         return Err(AdmitRejection {
             reason: "NodePorts".into(),
             message: message.into(),
@@ -112,32 +119,35 @@ pub fn admit<'a>(
     Ok(())
 }
 
-/// Checks whether the node has enough resources for the new requests of a running pod. `others` are the other active
-/// pods.
+/// Checks whether the node has enough resources for the new requests of a running pod. `others` are
+/// the other active pods.
 ///
 /// # Errors
-/// If it does not have enough now, or can never have.
+/// [`ResizeError::Infeasible`] if a request exceeds what the node can allocate at all, and
+/// [`ResizeError::Deferred`] if other pods use the room.
 pub fn can_resize<'a>(
     pod: &Pod,
-    allocatable: &BTreeMap<String, k8s_openapi::apimachinery::pkg::api::resource::Quantity>,
+    allocatable: &BTreeMap<String, Quantity>,
     others: impl Iterator<Item = &'a Pod>,
 ) -> Result<(), ResizeError> {
     let allocatable = component::amounts(Some(allocatable));
     let mut others: Vec<_> = others.collect();
-    others.sort_by_cached_key(|it| resize_order(it));
+    others.sort_by_cached_key(|other_pod| resize_order(other_pod));
     let mut used: Vec<_> = others.iter().copied().chain([pod]).map(reserved).collect();
 
-    // Pods retry independently, so each leaves the room to the pending resizes before it that fit.
-    let earlier = others
-        .iter()
-        .take_while(|it| resize_order(it) < resize_order(pod));
-    for (index, other) in earlier
-        .enumerate()
-        .filter(|(_, it)| it.condition(RESIZE_PENDING).is_some())
-    {
+    // Pods retry independently of each other. To keep their order, count each pending resize that
+    // comes before this pod, and that fits, as if it had happened.
+    for (index, other_pod) in others.iter().enumerate() {
+        if resize_order(other_pod) >= resize_order(pod) {
+            break;
+        }
+        if other_pod.condition(RESIZE_PENDING).is_none() {
+            continue;
+        }
+
         let before = std::mem::take(&mut used[index]);
-        let fits = find_shortage(other, &allocatable, &used).is_none();
-        let with_resize = component::pod_resources(other, ResourceKind::Requests).effective();
+        let fits = find_shortage(other_pod, &allocatable, &used).is_none();
+        let with_resize = component::pod_resources(other_pod, ResourceKind::Requests).effective();
         used[index] = if fits { with_resize } else { before };
     }
 
@@ -155,13 +165,13 @@ pub fn can_resize<'a>(
     }
 }
 
-/// Returns the position of a pod among pending resizes. As in the kubelet, the higher priority comes first, then the
-/// QoS class Guaranteed, then the longer wait.
+/// Returns the position of a pod among pending resizes. As in the kubelet, the higher priority
+/// comes first, then the QoS class Guaranteed, then the longer wait.
 fn resize_order(pod: &Pod) -> impl Ord {
     let priority = pod::spec(pod).priority.unwrap_or(0);
     let since = pod
         .condition(RESIZE_PENDING)
-        .and_then(|it| it.transition_time());
+        .and_then(|pending| pending.transition_time());
     (
         Reverse(priority),
         qos::qos_class(pod) != QosClass::Guaranteed,
@@ -171,7 +181,8 @@ fn resize_order(pod: &Pod) -> impl Ord {
     )
 }
 
-/// Returns the requests that a pod holds on the node. A pending resize holds nothing, or two would block each other.
+/// Returns the requests that a pod holds on the node. A pending resize does not count, or two
+/// pending resizes would block each other.
 fn reserved(pod: &Pod) -> ResourceList<'_> {
     match &pod::status(pod).allocated_resources {
         Some(allocated) if pod.condition(RESIZE_PENDING).is_some() => {
@@ -192,31 +203,37 @@ struct Shortage {
     capacity: i64,
 }
 
-/// Returns the first resource with a known capacity of which the pod requests more than the `others` leave.
+/// Returns the first resource with a known capacity of which the pod requests more than the
+/// `others` leave.
 fn find_shortage(
     pod: &Pod,
     allocatable: &ResourceList<'_>,
     others: &[ResourceList<'_>],
 ) -> Option<Shortage> {
     let requests = component::pod_resources(pod, ResourceKind::Requests).desired();
-    ["cpu", "memory", "ephemeral-storage"]
-        .into_iter()
-        .find_map(|name| {
-            let amount =
-                |list: &ResourceList<'_>| list.get(name).map(|it| qos::in_units(name, *it));
-            let request = amount(&requests).filter(|request| *request > 0)?;
-            let capacity = amount(allocatable)?;
-            let used = others
-                .iter()
-                .filter_map(amount)
-                .fold(0, i64::saturating_add);
-            (used.saturating_add(request) > capacity).then_some(Shortage {
+    for name in ["cpu", "memory", "ephemeral-storage"] {
+        let amount = |list: &ResourceList<'_>| {
+            list.get(name)
+                .map(|quantity| qos::in_units(name, *quantity))
+        };
+        let (Some(request), Some(capacity)) = (amount(&requests), amount(allocatable)) else {
+            continue;
+        };
+
+        let used = others
+            .iter()
+            .filter_map(amount)
+            .fold(0, i64::saturating_add);
+        if request > 0 && used.saturating_add(request) > capacity {
+            return Some(Shortage {
                 name,
                 request,
                 used,
                 capacity,
-            })
-        })
+            });
+        }
+    }
+    None
 }
 
 // === impl Shortage ===
@@ -232,7 +249,8 @@ impl Shortage {
         AdmitRejection {
             reason: format!("OutOf{name}"),
             message: format!(
-                "Node didn't have enough resource: {name}, requested: {request}, used: {used}, capacity: {capacity}"
+                "Node didn't have enough resource: {name}, requested: {request}, used: {used}, \
+                 capacity: {capacity}"
             ),
         }
     }
@@ -259,8 +277,14 @@ mod tests {
     #[track_caller]
     fn check(pods: &[Pod], expected: &str) {
         let allocatable = serde_json::from_value(json!({"cpu": "10"})).unwrap();
-        let fits =
-            |pod: &&Pod| can_resize(pod, &allocatable, pods.iter().filter(|it| it != pod)).is_ok();
+        let fits = |pod: &&Pod| {
+            can_resize(
+                pod,
+                &allocatable,
+                pods.iter().filter(|other_pod| other_pod != pod),
+            )
+            .is_ok()
+        };
         assert_eq!(
             pods.iter()
                 .filter(fits)

@@ -6,7 +6,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 /// Returns the ready endpoints as sorted `HOST:PORT`.
 pub fn addresses<'a>(slices: impl Iterator<Item = &'a EndpointSlice>) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut servers = Vec::new();
     for slice in slices {
         let port = slice
             .ports
@@ -14,22 +14,26 @@ pub fn addresses<'a>(slices: impl Iterator<Item = &'a EndpointSlice>) -> Vec<Str
             .flatten()
             .find_map(|port| u16::try_from(port.port?).ok());
         let Some(port) = port else { continue };
+
         for endpoint in slice.endpoints.iter().flatten() {
             let ready = endpoint
                 .conditions
                 .as_ref()
                 .and_then(|conditions| conditions.ready)
                 .unwrap_or(true);
-            let ips = endpoint
-                .addresses
-                .iter()
-                .filter(|_| ready)
-                .filter_map(|address| address.parse().ok());
-            found.extend(ips.map(|ip| SocketAddr::new(ip, port).to_string()));
+            if !ready {
+                continue;
+            }
+            for address in &endpoint.addresses {
+                if let Ok(ip) = address.parse() {
+                    servers.push(SocketAddr::new(ip, port).to_string());
+                }
+            }
         }
     }
-    found.sort_unstable();
-    found
+
+    servers.sort_unstable();
+    servers
 }
 
 #[cfg(test)]

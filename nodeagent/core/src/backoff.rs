@@ -1,5 +1,5 @@
-//! Backoff of crashing containers (CrashLoopBackOff) and failing image pulls (ImagePullBackOff): 10 s, doubling to
-//! 300 s, as in the kubelet.
+//! Backoff of crashing containers (CrashLoopBackOff) and failing image pulls (ImagePullBackOff): 10
+//! s, doubling to 300 s, as in the kubelet.
 
 use std::time::Duration;
 
@@ -24,12 +24,14 @@ pub struct CrashLoopBackoff {
 // === impl CrashLoopBackoff ===
 
 impl CrashLoopBackoff {
-    /// Returns until when a container that exited at `finished` must wait, or `None` if it can start now.
+    /// Returns until when a container that exited at `finished` must wait, or `None` if it can
+    /// start now.
     pub fn backoff_until(&self, finished: Timestamp, now: Timestamp) -> Option<Timestamp> {
-        let (delay, updated) = self.entry?;
-        if saturating_time::saturating_since(updated, finished) > RESET_AFTER {
+        let (delay, restarted_at) = self.entry?;
+        if saturating_time::saturating_since(restarted_at, finished) > RESET_AFTER {
             return None;
         }
+
         let until = saturating_time::saturating_add(finished, delay);
         saturating_time::is_plausible_deadline(until, now, LIMIT).then_some(until)
     }
@@ -41,16 +43,16 @@ impl CrashLoopBackoff {
 
     /// Keeps the time since the last restart after a step of the clock.
     pub fn shift(&mut self, step: ClockStep) {
-        self.entry
-            .iter_mut()
-            .for_each(|(_, restarted)| step.shift(restarted));
+        if let Some((_, restarted_at)) = &mut self.entry {
+            step.shift(restarted_at);
+        }
     }
 
     /// Records the restart of a container that exited at `finished`.
     pub fn record_restart(&mut self, finished: Timestamp, now: Timestamp) {
         let delay = match self.entry {
-            Some((delay, updated))
-                if saturating_time::saturating_since(updated, finished) <= RESET_AFTER =>
+            Some((delay, restarted_at))
+                if saturating_time::saturating_since(restarted_at, finished) <= RESET_AFTER =>
             {
                 (delay * 2).min(LIMIT)
             }
@@ -62,9 +64,8 @@ impl CrashLoopBackoff {
 
 /// Returns the delay after `failures` consecutive failed pulls (at least 1).
 pub fn pull_delay(failures: u32) -> Duration {
-    INITIAL
-        .saturating_mul(1_u32 << failures.saturating_sub(1).min(6))
-        .min(LIMIT)
+    let factor = 2_u32.saturating_pow(failures.saturating_sub(1));
+    INITIAL.saturating_mul(factor).min(LIMIT)
 }
 
 #[cfg(test)]

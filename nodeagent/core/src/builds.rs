@@ -1,4 +1,4 @@
-//! Memory that the builds of a node get.
+//! Computes how much memory the builds of a node may use.
 
 use api::component::resources::ResourceKind;
 use k8s_openapi::api::core::v1::Pod;
@@ -6,7 +6,8 @@ use k8s_openapi::api::core::v1::Pod;
 use crate::eviction::{Observation, Signal, Thresholds};
 use crate::qos;
 
-/// Memory above the eviction threshold that builds leave free, so that a build at its limit causes no node pressure.
+/// Memory above the eviction threshold that builds leave free, so that a build at its limit causes
+/// no node pressure.
 const MARGIN_BYTES: u64 = 32 << 20;
 
 /// Returns the bytes that the builds of a node may use in addition to what they use now.
@@ -18,8 +19,8 @@ pub fn spare_memory(memory: Observation, thresholds: &Thresholds) -> u64 {
         .saturating_sub(MARGIN_BYTES)
 }
 
-/// Returns which limit has killed a command of a build, and what to do. `shared_limit` is that of all builds of the node
-/// in bytes, or 0 if they have none.
+/// Returns which limit has killed a command of a build, and what to do. `shared_limit` is the joint
+/// limit of all builds of the node in bytes, or 0 if they have none.
 pub fn memory_advice(pod: &Pod, node: &str, shared_limit: u64) -> String {
     let own_limit = qos::pod_total(pod, ResourceKind::Limits, "memory").unsigned_abs();
     if own_limit > 0 && (shared_limit == 0 || own_limit <= shared_limit) {
@@ -32,7 +33,8 @@ pub fn memory_advice(pod: &Pod, node: &str, shared_limit: u64) -> String {
         "too little".into()
     };
     format!(
-        "node {node} has {amount} free for builds; free memory there, or choose another node with --node"
+        "node {node} has {amount} free for builds; free memory there, or choose another node \
+         with --node"
     )
 }
 

@@ -1,6 +1,7 @@
 //! Decides when a node's client certificate is renewed.
 //!
-//! Only the servers check the certificate, so their clocks decide, not that of the node.
+//! Only the servers check the certificate, so the decision uses their clocks and not the node's
+//! clock.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,8 @@ use jiff::{SignedDuration, Timestamp};
 
 /// Age at which a certificate is renewed.
 const RENEW_AFTER: SignedDuration = SignedDuration::from_hours(24);
-/// Smallest step of a server's clock that is reported. Servers send whole seconds, and responses are delayed.
+/// Smallest step of a server's clock that is reported. Servers send whole seconds, and responses
+/// are delayed.
 const MIN_SERVER_STEP: SignedDuration = SignedDuration::from_secs(30);
 
 /// Period in which a certificate is valid.
@@ -28,18 +30,23 @@ pub struct ServerClocks(BTreeMap<String, StepDetector>);
 // === impl Validity ===
 
 impl Validity {
-    /// Returns whether the certificate is to be renewed: it is old, or was issued by a clock that was ahead.
+    /// Returns whether the certificate is to be renewed: it is old, or was issued by a clock that
+    /// was ahead.
     pub fn is_due(&self, now: Timestamp) -> bool {
         now < self.not_before || self.is_old(now)
     }
 
-    /// Returns whether the certificate is to be renewed, given the time of each server (`None`: it has not answered).
+    /// Returns whether the certificate is to be renewed, given the time of each server (`None`: it
+    /// has not answered).
     ///
-    /// The clock that is furthest ahead decides: only the certificates of that server have not expired for any server.
+    /// The clock that is furthest ahead decides, because the certificate expires there first.
     pub fn is_due_for(&self, times: &[Option<Timestamp>]) -> bool {
         let Some(&latest) = times.iter().flatten().max() else {
             return false;
         };
+
+        // A server that has not answered may be further ahead, so a start in the future proves
+        // nothing.
         if times.contains(&None) {
             self.is_old(latest)
         } else {
@@ -57,7 +64,8 @@ impl Validity {
 // === impl ServerClocks ===
 
 impl ServerClocks {
-    /// Records the time of a server, with the monotonic time of the node. Returns whether the server's clock was set.
+    /// Records the time of a server, with the monotonic time of the node. Returns whether the
+    /// server's clock was set.
     pub fn observe(&mut self, server: &str, now: ClockReading) -> bool {
         let step = self.0.entry(server.to_owned()).or_default().observe(now);
         step.is_some_and(|step| step.size.abs() >= MIN_SERVER_STEP)
@@ -94,7 +102,7 @@ mod tests {
         };
         let check = |hours: [Option<i64>; 3], expected: bool| {
             assert_eq!(
-                validity.is_due_for(&hours.map(|it| it.map(hour))),
+                validity.is_due_for(&hours.map(|time| time.map(hour))),
                 expected,
                 "{hours:?}"
             );

@@ -1,5 +1,6 @@
 //! Applies the annotations that give a pod Docker's behaviour, within the limits of the node.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use api_typed::annotations::DOCKER_DNS;
@@ -18,20 +19,24 @@ const MAX_PIDS: i64 = 1 << 22;
 pub enum DockerDnsError {
     /// The pod has no network namespace of its own.
     #[error(
-        "127.0.0.11 does not answer DNS queries in a pod with hostNetwork; use the servers in /etc/resolv.conf"
+        "127.0.0.11 does not answer DNS queries in a pod with hostNetwork; use the servers in \
+         /etc/resolv.conf"
     )]
     HostNetwork,
     /// NAT cannot change the IP family.
     #[error(
-        "127.0.0.11 does not answer DNS queries in a cluster without IPv4; use the servers in /etc/resolv.conf"
+        "127.0.0.11 does not answer DNS queries in a cluster without IPv4; use the servers in \
+         /etc/resolv.conf"
     )]
     NoIpv4,
 }
 
-/// Returns the server to which the pod's queries to 127.0.0.11 go. `None` if the pod does not ask for that.
+/// Returns the server to which the pod's queries to 127.0.0.11 go. `None` if the pod does not ask
+/// for that.
 ///
 /// # Errors
-/// If it cannot have that. It runs nevertheless.
+/// If the pod uses the node's network, or the cluster DNS has no IPv4 address. The pod can run
+/// nevertheless.
 pub fn docker_dns(pod: &Pod, cluster_dns: &[IpAddr]) -> Result<Option<Ipv4Addr>, DockerDnsError> {
     if pod.annotation(DOCKER_DNS) != Some("true") {
         return Ok(None);
@@ -39,50 +44,60 @@ pub fn docker_dns(pod: &Pod, cluster_dns: &[IpAddr]) -> Result<Option<Ipv4Addr>,
     if pod::host_network(pod) {
         return Err(DockerDnsError::HostNetwork);
     }
-    let ipv4 = cluster_dns.iter().find_map(|ip| {
-        if let IpAddr::V4(ip) = ip {
-            Some(*ip)
-        } else {
-            None
+
+    for server in cluster_dns {
+        if let IpAddr::V4(server) = server {
+            return Ok(Some(*server));
         }
-    });
-    ipv4.map(Some).ok_or(DockerDnsError::NoIpv4)
+    }
+    Err(DockerDnsError::NoIpv4)
 }
 
-/// Adds the options to the configuration of a container. `hard_limit` returns a resource limit of the node by its name.
-/// Returns a message for each value that the node does not grant.
+/// Adds the options to the configuration of a container. `hard_limit` returns a resource limit of
+/// the node by its name. Returns a message for each value that the node does not grant.
 pub fn apply(
     options: &ContainerOptions,
     config: &mut ContainerConfig,
     hard_limit: impl Fn(&str) -> Option<u64>,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
-    let rlimits = options.ulimits.iter().map(|(name, limit)| {
+    let mut rlimits = BTreeMap::new();
+    for (name, limit) in &options.ulimits {
         let (soft, hard) = limit.values();
         let max = hard_limit(name).unwrap_or(u64::MAX);
         if hard > max {
             warnings.push(format!(
-                "The ulimit {name} is lowered from {} to {max}, the limit of the node's agent; raise that to get more",
+                "The ulimit {name} is lowered from {} to {max}, the limit of the node's agent; \
+                 raise that to get more",
                 limit.hard
             ));
         }
-        (name.clone(), Rlimit { soft: soft.min(max), hard: hard.min(max) })
-    });
+        rlimits.insert(
+            name.clone(),
+            Rlimit {
+                soft: soft.min(max),
+                hard: hard.min(max),
+            },
+        );
+    }
+
     config.process = ProcessOptions {
         user: options.user.clone(),
         groups: options.groups.clone(),
-        rlimits: rlimits.collect(),
+        rlimits,
         stop_signal: options.stop_signal.as_deref().and_then(signal_number),
         init: options.init,
         foreground: options.foreground,
     };
+
     limit_resources(options, &mut config.resources);
-    if let Some((wanted, score)) = options.oom_score_adj.zip(config.resources.oom_score_adj)
+    if let Some(wanted) = options.oom_score_adj
+        && let Some(score) = config.resources.oom_score_adj
         && wanted < score
     {
         warnings.push(format!(
-            "The OOM score adjustment is {score}, not {wanted}, because of the pod's QoS class; request memory to \
-             lower it"
+            "The OOM score adjustment is {score}, not {wanted}, because of the pod's QoS class; \
+             request memory to lower it"
         ));
     }
     warnings
@@ -94,8 +109,8 @@ pub fn limit_resources(options: &ContainerOptions, resources: &mut CgroupResourc
     resources.oom_score_adj = resources.oom_score_adj.max(options.oom_score_adj);
 }
 
-/// Returns the mounts of a container to fill, each with the name of its volume. `fs_group` returns the group that owns the
-/// files of a volume.
+/// Returns the mounts of a container that are to be filled with files from an image, each with the
+/// name of its volume. `fs_group` returns the group that owns the files of a volume.
 pub fn seeds<'a>(
     (pod, container): (&Pod, &'a Container),
     options: &ContainerOptions,
@@ -111,7 +126,9 @@ pub fn seeds<'a>(
             let target = config
                 .mounts
                 .iter()
-                .find(|it| it.container_path.as_os_str() == &*mount.mount_path)?;
+                .find(|bound| bound.container_path.as_os_str() == &*mount.mount_path)?;
+
+            // The files come from an `image` volume, or else from the container's own image.
             let (image, default_path) = match &seed.volume {
                 Some(name) => (image_volume(pod, name)?.reference.clone()?, "/"),
                 None => (config.image_id.clone(), &*mount.mount_path),
@@ -163,7 +180,7 @@ mod tests {
                 .process
                 .rlimits
                 .values()
-                .map(|it| (it.soft, it.hard))
+                .map(|limit| (limit.soft, limit.hard))
                 .collect();
             assert_eq!(
                 (limits, config.process.stop_signal),
@@ -214,9 +231,12 @@ mod tests {
             &config,
             |_| None,
         );
-        let found = found
-            .iter()
-            .map(|(_, it)| format!("{} {:?} {} {:?}", it.image, it.path, it.required, it.target));
+        let found = found.iter().map(|(_, seed)| {
+            format!(
+                "{} {:?} {} {:?}",
+                seed.image, seed.path, seed.required, seed.target
+            )
+        });
         assert_eq!(
             Vec::from_iter(found),
             [
@@ -236,7 +256,10 @@ mod tests {
                     .unwrap();
             docker_dns(
                 &pod,
-                &Vec::from_iter(servers.iter().map(|it| it.parse().unwrap())),
+                &servers
+                    .iter()
+                    .map(|ip| ip.parse().unwrap())
+                    .collect::<Vec<_>>(),
             )
         };
         assert_eq!(

@@ -11,7 +11,8 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 
 use crate::{env, network_files, pod, qos};
 
-/// Returns the sandbox configuration of a pod. `pids_limit` is the maximum number of its processes and threads.
+/// Returns the sandbox configuration of a pod. `pids_limit` is the maximum number of its processes
+/// and threads.
 pub fn sandbox_config(
     pod: &Pod,
     attempt: u32,
@@ -23,8 +24,9 @@ pub fn sandbox_config(
     let sysctls = spec
         .security_context
         .iter()
-        .flat_map(|it| it.sysctls.iter().flatten());
+        .flat_map(|context| context.sysctls.iter().flatten());
     let host_network = pod::host_network(pod);
+
     SandboxConfig {
         pod_uid: pod.uid().to_owned(),
         pod_name: pod.name().to_owned(),
@@ -41,19 +43,19 @@ pub fn sandbox_config(
             .pod_ips
             .iter()
             .flatten()
-            .filter_map(|it| it.ip.parse().ok())
+            .filter_map(|pod_ip| pod_ip.ip.parse().ok())
             .collect(),
-        // The node agent reads their definitions.
+        // The caller sets this field, because it must read the definitions from the API.
         attachments: Vec::new(),
         host_pid: spec.host_pid.unwrap_or(false),
         host_ipc: spec.host_ipc.unwrap_or(false),
         share_process_namespace: spec.share_process_namespace.unwrap_or(false),
-        // The node agent assigns the ids.
+        // The caller sets this field, because it assigns the IDs.
         user_namespace: None,
         sysctls: sysctls
-            .map(|it| (it.name.clone(), it.value.clone()))
+            .map(|sysctl| (sysctl.name.clone(), sysctl.value.clone()))
             .collect(),
-        // It depends on the settings of the node.
+        // The caller sets this field from the DNS settings of the node.
         docker_dns: None,
         cgroup_parent: cgroup_parent(pod),
         resources: qos::pod_resources(pod, pids_limit),
@@ -62,8 +64,10 @@ pub fn sandbox_config(
 }
 
 fn cgroup_parent(pod: &Pod) -> CgroupParent {
+    if pod::is_build(pod) {
+        return CgroupParent::Builds;
+    }
     match qos::qos_class(pod) {
-        _ if pod::is_build(pod) => CgroupParent::Builds,
         QosClass::Guaranteed => CgroupParent::Kubepods,
         QosClass::Burstable => CgroupParent::Burstable,
         QosClass::BestEffort => CgroupParent::BestEffort,
@@ -107,6 +111,7 @@ pub fn container_config(
     spec: &Container,
     options: RunContainerOptions,
 ) -> ContainerConfig {
+    // Expand the references `$(NAME)` in the command and its arguments.
     let env: BTreeMap<&str, &OsStr> = options
         .env
         .iter()
@@ -115,17 +120,23 @@ pub fn container_config(
     let expand = |arguments: &Option<Vec<String>>| -> Vec<OsString> {
         let arguments = arguments.iter().flatten();
         arguments
-            .map(|argument| env::expand(argument, |name| env.get(name).map(|it| (*it).to_owned())))
+            .map(|argument| {
+                env::expand(argument, |name| {
+                    env.get(name).map(|value| (*value).to_owned())
+                })
+            })
             .collect()
     };
     let command = expand(&spec.command);
     let args = expand(&spec.args);
+
     let mut labels = labels(pod);
     labels.insert(pod::LABEL_CONTAINER_NAME.to_owned(), spec.name.clone());
     labels.insert(
         pod::LABEL_IMAGE.to_owned(),
         spec.image.clone().unwrap_or_default(),
     );
+
     ContainerConfig {
         name: spec.name.clone(),
         attempt: options.attempt,

@@ -1,4 +1,7 @@
-//! Default thresholds of the disk with a node's data. As the disk fills, they are met in the order of this file.
+//! Default thresholds of the disk with a node's data. As the disk fills, they are met in the order
+//! of this file.
+
+const GIB: u64 = 1 << 30;
 
 /// Disk usage in percent that image garbage collection tries to reach.
 pub const IMAGE_GC_LOW_PERCENT: u64 = 80;
@@ -7,18 +10,19 @@ pub const IMAGE_GC_HIGH_PERCENT: u64 = 85;
 
 /// Returns the bytes that local volumes leave free, for the cluster's store, images and logs.
 pub fn volume_reserve(capacity: u64) -> u64 {
-    (capacity / 10).min(10 << 30)
+    (capacity / 10).min(10 * GIB)
 }
 
-/// Returns the bytes that snapshots and the temporary copies of backups leave free. They may use a part of
-/// [`volume_reserve`], so that they work when volumes have taken all that they can get.
+/// Returns the bytes that snapshots and the temporary copies of backups leave free. They may use a
+/// part of [`volume_reserve`], so that they work when volumes have taken all that they can get.
 pub fn copy_reserve(capacity: u64) -> u64 {
     eviction(capacity) / 10 * 11
 }
 
-/// Returns the free bytes below which pods are evicted. The kubelet's 10% would leave much of a large disk unused.
+/// Returns the free bytes below which pods are evicted. The kubelet's 10% would leave much of a
+/// large disk unused.
 pub fn eviction(capacity: u64) -> u64 {
-    (capacity / 20).min(2 << 30)
+    (capacity / 20).min(2 * GIB)
 }
 
 #[cfg(test)]

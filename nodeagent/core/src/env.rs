@@ -1,4 +1,5 @@
-//! Environment variables of a container: its own, those from ConfigMaps, Secrets and fields, and those for services.
+//! Builds the environment of a container from its spec, ConfigMaps, Secrets, files, the downward
+//! API and Services.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -12,7 +13,8 @@ use k8s_openapi::api::core::v1::{
 use crate::fieldpath::{self, FieldContext};
 use crate::{env_file, pod};
 
-/// ConfigMaps, Secrets and files used by a container's environment, by name. `None` means that it does not exist.
+/// ConfigMaps, Secrets and files used by a container's environment, by name. `None` means that it
+/// does not exist.
 #[derive(Clone, Debug, Default)]
 pub struct EnvSources {
     /// ConfigMaps of the pod's namespace.
@@ -68,17 +70,24 @@ pub fn referenced_objects(container: &Container) -> (Vec<&str>, Vec<&str>) {
     let mut maps = Vec::new();
     let mut secrets = Vec::new();
     for from in container.env_from.iter().flatten() {
-        maps.extend(from.config_map_ref.iter().map(|it| it.name.as_str()));
-        secrets.extend(from.secret_ref.iter().map(|it| it.name.as_str()));
+        if let Some(reference) = &from.config_map_ref {
+            maps.push(reference.name.as_str());
+        }
+        if let Some(reference) = &from.secret_ref {
+            secrets.push(reference.name.as_str());
+        }
     }
-    for source in container
-        .env
-        .iter()
-        .flatten()
-        .filter_map(|it| it.value_from.as_ref())
-    {
-        maps.extend(source.config_map_key_ref.iter().map(|it| it.name.as_str()));
-        secrets.extend(source.secret_key_ref.iter().map(|it| it.name.as_str()));
+
+    for variable in container.env.iter().flatten() {
+        let Some(source) = &variable.value_from else {
+            continue;
+        };
+        if let Some(reference) = &source.config_map_key_ref {
+            maps.push(reference.name.as_str());
+        }
+        if let Some(reference) = &source.secret_key_ref {
+            secrets.push(reference.name.as_str());
+        }
     }
     (maps, secrets)
 }
@@ -89,10 +98,11 @@ pub fn referenced_files(container: &Container) -> impl Iterator<Item = &FileKeyS
         .env
         .iter()
         .flatten()
-        .filter_map(|it| it.value_from.as_ref()?.file_key_ref.as_ref())
+        .filter_map(|variable| variable.value_from.as_ref()?.file_key_ref.as_ref())
 }
 
-/// Returns all environment variables in order. Later definitions override earlier ones with the same name.
+/// Returns all environment variables in order. Later definitions override earlier ones with the
+/// same name.
 ///
 /// # Errors
 /// If a required object, key or field is missing.
@@ -106,15 +116,11 @@ pub fn container_env(
         .iter()
         .map(|(name, value)| (name.clone(), value.into()))
         .collect();
-    let mut order: Vec<String> = Vec::new();
-    let mut insert = |variables: &mut BTreeMap<String, OsString>, name: String, value: OsString| {
-        if !order.contains(&name) {
-            order.push(name.clone());
-        }
-        variables.insert(name, value);
-    };
+
+    let mut order = Vec::new();
     for (name, value) in from_objects(container, sources)? {
-        insert(&mut variables, name, value);
+        order.push(name.clone());
+        variables.insert(name, value);
     }
     for var in container.env.iter().flatten() {
         let value = match (&var.value, &var.value_from) {
@@ -123,9 +129,12 @@ pub fn container_env(
             (None, None) => Some(OsString::new()),
         };
         if let Some(value) = value {
-            insert(&mut variables, var.name.clone(), value);
+            order.push(var.name.clone());
+            variables.insert(var.name.clone(), value);
         }
     }
+
+    // The variables of Services come first, then the others in the order of their first definition.
     let ordered: Vec<_> = order
         .into_iter()
         .filter_map(|name| variables.remove_entry(&name))
@@ -133,11 +142,12 @@ pub fn container_env(
     Ok(variables.into_iter().chain(ordered).collect())
 }
 
+/// Returns the variables of `envFrom`.
 fn from_objects(
     container: &Container,
     sources: &EnvSources,
 ) -> Result<Vec<(String, OsString)>, EnvError> {
-    let mut all = Vec::new();
+    let mut variables = Vec::new();
     for from in container.env_from.iter().flatten() {
         let prefix = from.prefix.as_deref().unwrap_or_default();
         if let Some(reference) = &from.config_map_ref {
@@ -147,10 +157,11 @@ fn from_objects(
                 &reference.name,
                 reference.optional,
             )?;
-            for (key, value) in map.and_then(|it| it.data.as_ref()).into_iter().flatten() {
-                all.push((format!("{prefix}{key}"), OsString::from(value)));
+            for (key, value) in map.and_then(|map| map.data.as_ref()).into_iter().flatten() {
+                variables.push((format!("{prefix}{key}"), OsString::from(value)));
             }
         }
+
         if let Some(reference) = &from.secret_ref {
             let secret = find_object(
                 &sources.secrets,
@@ -158,17 +169,22 @@ fn from_objects(
                 &reference.name,
                 reference.optional,
             )?;
-            for (key, value) in secret.and_then(|it| it.data.as_ref()).into_iter().flatten() {
-                all.push((
+            for (key, value) in secret
+                .and_then(|secret| secret.data.as_ref())
+                .into_iter()
+                .flatten()
+            {
+                variables.push((
                     format!("{prefix}{key}"),
                     OsString::from_vec(value.0.clone()),
                 ));
             }
         }
     }
-    Ok(all)
+    Ok(variables)
 }
 
+/// Resolves `valueFrom`. Returns `None` if an optional object or key is missing.
 fn value_from(
     context: &FieldContext<'_>,
     container: &Container,
@@ -176,14 +192,12 @@ fn value_from(
     sources: &EnvSources,
 ) -> Result<Option<OsString>, EnvError> {
     if let Some(field) = &source.field_ref {
-        return Ok(Some(
-            fieldpath::field_value(context, &field.field_path)?.into(),
-        ));
+        let value = fieldpath::field_value(context, &field.field_path)?;
+        return Ok(Some(value.into()));
     }
     if let Some(reference) = &source.resource_field_ref {
-        return Ok(Some(
-            fieldpath::resource_field_value(context, Some(container), reference)?.into(),
-        ));
+        let value = fieldpath::resource_field_value(context, Some(container), reference)?;
+        return Ok(Some(value.into()));
     }
     if let Some(reference) = &source.file_key_ref {
         return value_from_file(reference, sources);
@@ -205,13 +219,14 @@ fn value_from(
             &reference.name,
             reference.optional,
         )?;
-        return match map.and_then(|it| it.data.as_ref()?.get(&reference.key)) {
+        return match map.and_then(|map| map.data.as_ref()?.get(&reference.key)) {
             None if reference.optional != Some(true) => {
                 Err(no_key("ConfigMap", &reference.name, &reference.key))
             }
             value => Ok(value.map(OsString::from)),
         };
     }
+
     if let Some(reference) = &source.secret_key_ref {
         let secret = find_object(
             &sources.secrets,
@@ -219,7 +234,7 @@ fn value_from(
             &reference.name,
             reference.optional,
         )?;
-        return match secret.and_then(|it| it.data.as_ref()?.get(&reference.key)) {
+        return match secret.and_then(|secret| secret.data.as_ref()?.get(&reference.key)) {
             None if reference.optional != Some(true) => {
                 Err(no_key("Secret", &reference.name, &reference.key))
             }
@@ -241,7 +256,7 @@ fn find_object<'a, T>(
             kind,
             name: name.to_owned(),
         }),
-        found => Ok(found),
+        object => Ok(object),
     }
 }
 
@@ -261,6 +276,7 @@ fn value_from_file(
         volume: volume.clone(),
         problem,
     };
+
     let file = sources
         .files
         .get(&(volume.clone(), path.clone()))
@@ -295,7 +311,8 @@ pub fn expand_required(
         }
         value
     });
-    let missing = Vec::from_iter(missing.into_inner());
+
+    let missing: Vec<_> = missing.into_inner().into_iter().collect();
     if missing.is_empty() {
         Ok(expanded)
     } else {
@@ -310,12 +327,12 @@ pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<OsString>) -> OsString
     while let Some(at) = rest.find('$') {
         out.push(&rest[..at]);
         rest = &rest[at + 1..];
-        if let Some(after) = rest.strip_prefix('$') {
+        if let Some(remainder) = rest.strip_prefix('$') {
             out.push("$");
-            rest = after;
-        } else if let Some((name, after)) = rest
+            rest = remainder;
+        } else if let Some((name, remainder)) = rest
             .strip_prefix('(')
-            .and_then(|after| after.split_once(')'))
+            .and_then(|remainder| remainder.split_once(')'))
         {
             match lookup(name) {
                 Some(value) => out.push(&value),
@@ -325,7 +342,7 @@ pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<OsString>) -> OsString
                     out.push(")");
                 }
             }
-            rest = after;
+            rest = remainder;
         } else {
             out.push("$");
         }
@@ -334,19 +351,20 @@ pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<OsString>) -> OsString
     out
 }
 
-/// Returns the service environment variables (`*_SERVICE_HOST` …) of a pod: for the `kubernetes` service, and with
-/// `enableServiceLinks` for all services of its namespace.
+/// Returns the service environment variables (`*_SERVICE_HOST` …) of a pod: for the `kubernetes`
+/// service, and with `enableServiceLinks` for all services of its namespace.
 pub fn service_env_vars<'a>(
     pod: &Pod,
-    all: impl Iterator<Item = &'a Service>,
+    services: impl Iterator<Item = &'a Service>,
 ) -> BTreeMap<String, String> {
     let links = pod::spec(pod).enable_service_links.unwrap_or(true);
     let mut variables = BTreeMap::new();
-    for service in all {
+    for service in services {
         let name = service.name();
         let namespace = service.namespace();
         let is_kubernetes_service = namespace == "default" && name == "kubernetes";
-        if !(is_kubernetes_service || links && namespace == pod.namespace()) {
+        let is_linked = links && namespace == pod.namespace();
+        if !is_kubernetes_service && !is_linked {
             continue;
         }
         let Some(spec) = &service.spec else { continue };
@@ -357,6 +375,7 @@ pub fn service_env_vars<'a>(
         else {
             continue;
         };
+
         let prefix = name.to_uppercase().replace('-', "_");
         let host = if ip.contains(':') {
             format!("[{ip}]")
@@ -364,6 +383,7 @@ pub fn service_env_vars<'a>(
             ip.to_owned()
         };
         variables.insert(format!("{prefix}_SERVICE_HOST"), ip.to_owned());
+
         for (index, port) in spec.ports.iter().flatten().enumerate() {
             let protocol = port.protocol.as_deref().unwrap_or("TCP");
             let number = port.port;
@@ -382,6 +402,8 @@ pub fn service_env_vars<'a>(
                     number.to_string(),
                 );
             }
+
+            // These variables have the form of Docker's links, such as `DB_PORT_5432_TCP_ADDR`.
             let base = format!("{prefix}_PORT_{number}_{}", protocol.to_uppercase());
             variables.insert(base.clone(), format!("{lower_protocol}://{host}:{number}"));
             variables.insert(format!("{base}_PROTO"), lower_protocol);

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use api::quantity::Quantity;
-use k8s_openapi::api::core::v1::{Container, Pod, ResourceFieldSelector};
+use k8s_openapi::api::core::v1::{Container, Pod, ResourceFieldSelector, ResourceRequirements};
 
 use crate::{pod, qos};
 
@@ -60,6 +60,7 @@ pub fn field_value(context: &FieldContext<'_>, path: &str) -> Result<String, Fie
     } else {
         context.pod_ips
     };
+
     if let Some((map, key)) = subscript(path) {
         let values = match map {
             "metadata.labels" => &meta.labels,
@@ -72,7 +73,8 @@ pub fn field_value(context: &FieldContext<'_>, path: &str) -> Result<String, Fie
             .cloned()
             .unwrap_or_default());
     }
-    Ok(match path {
+
+    let value = match path {
         "metadata.name" => string(&meta.name),
         "metadata.namespace" => string(&meta.namespace),
         "metadata.uid" => string(&meta.uid),
@@ -85,14 +87,17 @@ pub fn field_value(context: &FieldContext<'_>, path: &str) -> Result<String, Fie
         "status.podIP" => first(pod_ips),
         "status.podIPs" => joined(pod_ips),
         _ => return Err(FieldPathError::Path(path.to_owned())),
-    })
+    };
+    Ok(value)
 }
 
+/// Splits a path such as `metadata.labels['app']` into the map and the key.
 fn subscript(path: &str) -> Option<(&str, &str)> {
     let (map, rest) = path.split_once("['")?;
     Some((map, rest.strip_suffix("']")?))
 }
 
+/// Formats a map with one line `key="value"` for each entry.
 fn lines<'a>(entries: impl Iterator<Item = (&'a String, &'a String)>) -> String {
     let lines: Vec<_> = entries
         .map(|(key, value)| format!("{key}={}", quoted(value)))
@@ -119,14 +124,15 @@ fn quoted(text: &str) -> String {
     out
 }
 
-/// Returns a request or limit, divided by the divisor and rounded up. `own` is the container if the selector names
-/// none. A missing limit defaults to that of the pod, then to what the node can allocate.
+/// Returns a request or limit, divided by the divisor and rounded up. `default_container` is used
+/// if the selector names no container. A missing limit defaults to the pod's limit, and then to
+/// what the node can allocate.
 ///
 /// # Errors
 /// If the container or resource does not exist.
 pub fn resource_field_value(
     context: &FieldContext<'_>,
-    own: Option<&Container>,
+    default_container: Option<&Container>,
     selector: &ResourceFieldSelector,
 ) -> Result<String, FieldPathError> {
     let named = selector
@@ -135,26 +141,21 @@ pub fn resource_field_value(
         .filter(|name| !name.is_empty());
     let container = match named {
         Some(name) => pod::container(context.pod, name),
-        None => own,
+        None => default_container,
     }
     .ok_or_else(|| FieldPathError::Container(named.unwrap_or_default().to_owned()))?;
+
     let unknown = || FieldPathError::Resource(selector.resource.clone());
     let (list, name) = selector.resource.split_once('.').ok_or_else(unknown)?;
     let resources = container.resources.as_ref();
-    let limits = resources.map_or(&None, |it| &it.limits);
-    let requests = resources.map_or(&None, |it| &it.requests);
     let quantity = match list {
         "limits" => {
-            let of_pod = pod::spec(context.pod)
-                .resources
-                .as_ref()
-                .map_or(&None, |it| &it.limits);
-            let mut found = [limits, of_pod]
-                .into_iter()
-                .filter_map(|it| qos::resource_quantity(it, name));
-            found.find(|it| !it.is_zero())
+            let pod_resources = pod::spec(context.pod).resources.as_ref();
+            nonzero_limit(resources, name).or_else(|| nonzero_limit(pod_resources, name))
         }
-        "requests" => qos::resource_quantity(requests, name),
+        "requests" => {
+            resources.and_then(|resources| qos::resource_quantity(&resources.requests, name))
+        }
         _ => return Err(unknown()),
     };
     let default = match (list, name) {
@@ -163,13 +164,24 @@ pub fn resource_field_value(
         ("limits", "ephemeral-storage") => context.node_disk,
         _ => 0,
     };
-    let amount = quantity.map_or(default, |it| qos::in_units(name, it));
+    let amount = quantity.map_or(default, |quantity| qos::in_units(name, quantity));
 
-    let divisor: Option<Quantity> = selector.divisor.as_ref().and_then(|it| it.0.parse().ok());
-    let divisor = divisor.filter(|it: &Quantity| !it.is_zero());
-    let unit = if name == "cpu" { 1000 } else { 1 };
-    let divisor_value = divisor.map_or(unit, |it| qos::in_units(name, it)).max(1);
-    Ok((amount / divisor_value + i64::from(amount % divisor_value > 0)).to_string())
+    let divisor: Option<Quantity> = selector
+        .divisor
+        .as_ref()
+        .and_then(|text| text.0.parse().ok());
+    let divisor = match divisor {
+        Some(divisor) if !divisor.is_zero() => qos::in_units(name, divisor).max(1),
+        // The default divisor is one core, and CPU is counted in millicores.
+        _ if name == "cpu" => 1000,
+        _ => 1,
+    };
+    let rounded_up = amount / divisor + i64::from(amount % divisor > 0);
+    Ok(rounded_up.to_string())
+}
+
+fn nonzero_limit(resources: Option<&ResourceRequirements>, name: &str) -> Option<Quantity> {
+    qos::resource_quantity(&resources?.limits, name).filter(|limit| !limit.is_zero())
 }
 
 #[cfg(test)]

@@ -10,12 +10,14 @@ use crate::node_status;
 /// Type of the condition.
 const CONDITION: &str = "GatewayUnavailable";
 
-/// Returns a strategic merge patch for the status of `node`, or `None` if its condition needs no change. `failures` has a
-/// message for each listener that is not served. A node gets the condition with its first failure.
+/// Returns a strategic merge patch for the status of `node`, or `None` if its condition needs no
+/// change. `failures` has a message for each listener that is not served. A node gets the condition
+/// with its first failure.
 pub fn patch(node: &Node, failures: &[String], now: Timestamp) -> Option<Value> {
     if failures.is_empty() && node.condition(CONDITION).is_none() {
         return None;
     }
+
     let (status, reason, message) = if failures.is_empty() {
         ("False", "Listening", "all listeners are served".to_owned())
     } else {

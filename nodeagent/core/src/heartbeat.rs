@@ -1,4 +1,9 @@
-//! Acknowledgements of a node's heartbeats, and the renewals of its Lease that follow from them (ADR 029).
+//! Acknowledgements of a node's heartbeats, and the renewals of its Lease that follow from them
+//! (ADR 029).
+//!
+//! A server *hears* the node while it acknowledges the node's heartbeats. The *reach* says whether
+//! all, some or no servers hear the node. While all servers do, the Lease is renewed only every few
+//! minutes. Otherwise it is renewed as often as a kubelet renews it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -64,8 +69,9 @@ impl Acks {
         true
     }
 
-    /// Returns which servers hear the node. The servers tell their number, because the node's list of addresses leaves
-    /// out those that the leader cannot reach, and several addresses can lead to one server.
+    /// Returns which servers hear the node. The servers tell their number, because the node's list
+    /// of addresses leaves out those that the leader cannot reach, and several addresses can lead
+    /// to one server.
     pub fn reach(&self) -> HeartbeatReach {
         let hearing = self.servers().len() as u64;
         if hearing == 0 {
@@ -99,16 +105,20 @@ impl Acks {
 // === impl LeaseSchedule ===
 
 impl LeaseSchedule {
-    /// Processes the current acknowledgements. A renewal is due at once if the reach has changed, or if a server has
-    /// stopped hearing the node: the controllers may run there. Returns whether a server has.
+    /// Processes the current acknowledgements. A renewal is due at once if the reach has changed,
+    /// or if a server has stopped hearing the node, because the controllers may run on that server.
+    /// Returns whether a server has stopped hearing the node.
     pub fn observe(&mut self, acks: &Acks) -> bool {
         let reach = acks.reach();
         let servers = acks.servers();
         let has_lost_server = !self.servers.is_subset(&servers);
         if reach != self.reach || has_lost_server {
-            (self.due_at, self.backoff) = (Duration::ZERO, Duration::ZERO);
+            self.due_at = Duration::ZERO;
+            self.backoff = Duration::ZERO;
         }
-        (self.reach, self.servers) = (reach, servers);
+
+        self.reach = reach;
+        self.servers = servers;
         has_lost_server
     }
 
@@ -124,17 +134,18 @@ impl LeaseSchedule {
 
     /// Processes the result of a renewal.
     pub fn complete(&mut self, is_renewed: bool, now: Duration) {
-        self.backoff = if is_renewed {
-            Duration::ZERO
-        } else {
-            (self.backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF)
+        if !is_renewed {
+            self.backoff = (self.backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
+            self.due_at = now + self.backoff;
+            return;
+        }
+
+        let interval = match self.reach {
+            HeartbeatReach::AllServers => LONG_LEASE_RENEW_INTERVAL,
+            HeartbeatReach::SomeServers | HeartbeatReach::NoServer => LEASE_RENEW_INTERVAL,
         };
-        self.due_at = now
-            + match self.reach {
-                _ if !is_renewed => self.backoff,
-                HeartbeatReach::AllServers => LONG_LEASE_RENEW_INTERVAL,
-                HeartbeatReach::SomeServers | HeartbeatReach::NoServer => LEASE_RENEW_INTERVAL,
-            };
+        self.backoff = Duration::ZERO;
+        self.due_at = now + interval;
     }
 }
 
@@ -146,7 +157,7 @@ pub fn lease_patch(node: &str, reach: HeartbeatReach, now: Timestamp) -> Value {
     })
 }
 
-/// Returns the Lease of a node that has none. `uid` is that of the Node, which owns the Lease.
+/// Returns the first Lease of a node. `uid` is the UID of the Node, which owns the Lease.
 pub fn new_lease(node: &str, uid: Option<&str>, reach: HeartbeatReach, now: Timestamp) -> Value {
     let owners =
         uid.map(|uid| json!([{"apiVersion": "v1", "kind": "Node", "name": node, "uid": uid}]));
@@ -156,7 +167,12 @@ pub fn new_lease(node: &str, uid: Option<&str>, reach: HeartbeatReach, now: Time
     json!({
         "apiVersion": "coordination.k8s.io/v1",
         "kind": "Lease",
-        "metadata": {"name": node, "namespace": LEASE_NAMESPACE, "annotations": annotations, "ownerReferences": owners},
+        "metadata": {
+            "name": node,
+            "namespace": LEASE_NAMESPACE,
+            "annotations": annotations,
+            "ownerReferences": owners,
+        },
         "spec": lease_spec(node, reach, now),
     })
 }

@@ -10,7 +10,8 @@ use crate::disk_thresholds::{IMAGE_GC_HIGH_PERCENT, IMAGE_GC_LOW_PERCENT};
 use crate::eviction::Observation;
 use crate::saturating_time;
 
-/// Number of unused images that a node keeps of each repository of the cluster, which can send the others again.
+/// Number of unused images that a node keeps for each repository in the cluster's registry. Older
+/// images can be pulled again.
 const KEPT_RELEASES: usize = 3;
 /// Minimum time since the last use of an image.
 const MIN_AGE: Duration = Duration::from_secs(120);
@@ -25,6 +26,7 @@ pub fn plan(
     if disk.capacity == 0 {
         return Vec::new();
     }
+
     let used = disk.capacity.saturating_sub(disk.available);
     let is_full = used * 100 / disk.capacity >= IMAGE_GC_HIGH_PERCENT;
     let target = disk.capacity / 100 * IMAGE_GC_LOW_PERCENT;
@@ -33,6 +35,7 @@ pub fn plan(
     } else {
         0
     };
+
     let mut unused: Vec<_> = images
         .iter()
         .filter(|image| !image.pinned && !in_use.contains(&image.id))
@@ -49,13 +52,14 @@ pub fn plan(
         *releases.entry(repository).or_default() += 1;
     }
 
+    // Surplus releases are always removed. Other images are removed only until enough is free.
     let mut selected = Vec::new();
     for image in unused {
         let count = cluster_repository(image).and_then(|repository| releases.get_mut(repository));
-        match count.filter(|count| **count > KEPT_RELEASES) {
-            Some(count) => *count -= 1,
-            None if bytes_to_free == 0 => continue,
-            None => {}
+        match count {
+            Some(count) if *count > KEPT_RELEASES => *count -= 1,
+            _ if bytes_to_free == 0 => continue,
+            _ => {}
         }
         bytes_to_free = bytes_to_free.saturating_sub(image.size_bytes);
         selected.push(image.id.clone());
@@ -63,6 +67,7 @@ pub fn plan(
     selected
 }
 
+/// Returns the repository of an image, if it is in the cluster's registry.
 fn cluster_repository(image: &Image) -> Option<&str> {
     let (repository, _) = image.digests.first()?.split_once('@')?;
     oci::name::is_in_cluster(repository).then_some(repository)

@@ -29,7 +29,8 @@ impl<'a> ImageRequest<'a> {
         }
     }
 
-    /// Returns the images of the volumes that the container mounts, or with which its mounts are filled.
+    /// Returns the images of the volumes that the container mounts, or with which its mounts are
+    /// filled.
     pub fn of_volumes(pod: &'a Pod, container: &Container) -> Vec<Self> {
         // Invalid options are reported when the container is created.
         let seeds = container_options::of_container(pod, &container.name)
@@ -41,30 +42,39 @@ impl<'a> ImageRequest<'a> {
             .flatten()
             .map(|mount| &mount.name);
         let names: Vec<&String> = mounted
-            .chain(seeds.values().filter_map(|it| it.volume.as_ref()))
+            .chain(seeds.values().filter_map(|seed| seed.volume.as_ref()))
             .collect();
+
         let volumes = pod::spec(pod).volumes.iter().flatten();
         volumes
             .filter(|volume| names.contains(&&volume.name))
             .filter_map(|volume| volume.image.as_ref())
-            .map(|it| Self {
-                name: it.reference.as_deref().unwrap_or_default(),
-                policy: it.pull_policy.as_deref(),
+            .map(|source| Self {
+                name: source.reference.as_deref().unwrap_or_default(),
+                policy: source.pull_policy.as_deref(),
             })
             .collect()
     }
 
-    /// Returns whether the node's copy of a tag of the cluster counts as absent if the tag has moved. It does not for a
-    /// pod that has run the image: a crash must not start another release.
+    /// Returns whether the image is pulled again if its tag has moved in the cluster's registry.
+    /// That does not apply to a pod that has already run the image, because a crash must not start
+    /// another release.
     pub fn follows_tag(&self, pod: &Pod) -> bool {
-        let containers =
-            || pod::all_containers(pod).filter(|it| it.image.as_deref() == Some(self.name));
-        let mut started = container_statuses(pod).filter(|status| !status.image_id.is_empty());
-        !matches!(self.policy, Some("Always" | "Never"))
-            && !started.any(|status| containers().any(|container| container.name == status.name))
+        if matches!(self.policy, Some("Always" | "Never")) {
+            return false;
+        }
+
+        let has_run = pod::all_containers(pod)
+            .filter(|container| container.image.as_deref() == Some(self.name))
+            .any(|container| {
+                container_statuses(pod)
+                    .any(|status| status.name == container.name && !status.image_id.is_empty())
+            });
+        !has_run
     }
 
-    /// Returns the result if the pull policy decides it without a pull. `present` is the image that the node has.
+    /// Returns the result if the pull policy decides it without a pull. `present` is the image that
+    /// the node has.
     pub fn without_pull(&self, present: Option<&Image>) -> Option<Result<Image, ImagePullError>> {
         match self.policy {
             Some("Always") => None,
@@ -76,26 +86,31 @@ impl<'a> ImageRequest<'a> {
 
 /// Returns the result after the pull has failed with all credentials.
 ///
-/// Unlike the kubelet, the node uses an image that an administrator has imported if it cannot reach the registry, so
-/// that manifests with `Always` work offline. Pulled images are never used in this way: they may need credentials.
-/// The exception is a pod that `has_run` with the image, and starts again while no API server is available.
+/// Unlike the kubelet, the node uses an image that an administrator has imported if it cannot reach
+/// the registry, so that manifests with `Always` work offline. Pulled images are never used in this
+/// way: they may need credentials. The exception is a pod that `has_run` with the image, and starts
+/// again while no API server is available.
 ///
 /// # Errors
-/// In all other cases.
+/// [`ImagePullError::Pull`] with the messages of all `errors`, if no stored image may be used.
 pub fn after_failed_pull(
     errors: &[RuntimeError],
     present: Option<Image>,
     has_run: bool,
 ) -> Result<Image, ImagePullError> {
-    let mut details: Vec<String> = errors.iter().map(detail).collect();
-    details.dedup();
     let is_unreachable = errors
         .iter()
         .all(|error| matches!(error, RuntimeError::RegistryUnavailable { .. }));
     let is_imported = present.as_ref().is_some_and(|image| image.imported);
-    if let Some(image) = present.filter(|_| is_unreachable && (is_imported || has_run)) {
+    if is_unreachable
+        && (is_imported || has_run)
+        && let Some(image) = present
+    {
         return Ok(image);
     }
+
+    let mut details: Vec<String> = errors.iter().map(detail).collect();
+    details.dedup();
     if is_imported {
         details.push(
             "to use the image that was loaded into the node, set the pull policy to IfNotPresent"
@@ -138,8 +153,11 @@ mod tests {
                 name: "a",
                 policy: Some(policy),
             };
-            let outcomes = [image(true), None]
-                .map(|it| request.without_pull(it.as_ref()).map(|it| it.is_ok()));
+            let outcomes = [image(true), None].map(|present| {
+                request
+                    .without_pull(present.as_ref())
+                    .map(|outcome| outcome.is_ok())
+            });
             assert_eq!(outcomes, [present, missing], "{policy}");
         }
     }

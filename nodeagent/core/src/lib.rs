@@ -1,5 +1,5 @@
-//! Pod lifecycle of one node as a state machine. Also computes what containers get: environment, volumes, network files,
-//! security context and cgroup settings.
+//! Pod lifecycle of one node as a state machine. Also computes what containers get: environment,
+//! volumes, network files, security context and cgroup settings.
 
 pub mod admission;
 pub mod api_servers;

@@ -28,10 +28,17 @@ pub struct ArchivedFile {
     pub bytes: u64,
 }
 
-/// Returns the size that an archive of `bytes` may have. It shrinks before pods are evicted, and on a small disk before
-/// images are removed.
+/// Remaining files of one namespace, newest first, and their total size.
+struct NamespaceUsage {
+    files: Vec<ArchivedFile>,
+    bytes: u64,
+}
+
+/// Returns the size that an archive of `bytes` may have. It shrinks before pods are evicted, and on
+/// a small disk before images are removed.
 pub fn max_bytes(disk: Observation, bytes: u64) -> u64 {
     let percent = disk.capacity / 100;
+    // Stay one percent below the usage at which images are removed.
     let wanted_free = (percent * (101 - IMAGE_GC_HIGH_PERCENT)).min(ENOUGH_FREE_BYTES);
     let excess = wanted_free.saturating_sub(disk.available);
     bytes
@@ -40,8 +47,8 @@ pub fn max_bytes(disk: Observation, bytes: u64) -> u64 {
         .min(MAX_BYTES)
 }
 
-/// Returns the files to remove, given those of each namespace: the expired ones, and beyond a limit the oldest of the
-/// namespace that uses most.
+/// Returns the files to remove, given the files of each namespace. All expired files are removed.
+/// While a limit is still exceeded, the namespace that uses the most loses its oldest file.
 pub fn plan(
     namespaces: Vec<Vec<ArchivedFile>>,
     max_bytes: u64,
@@ -52,24 +59,30 @@ pub fn plan(
     for mut files in namespaces {
         removed.extend(files.extract_if(.., |file| now.duration_since(file.modified) > RETENTION));
         files.sort_by_key(|file| Reverse(file.modified));
-        usage.push((files.iter().map(|file| file.bytes).sum::<u64>(), files));
+        let bytes = files.iter().map(|file| file.bytes).sum();
+        usage.push(NamespaceUsage { files, bytes });
     }
 
     loop {
-        let largest = if usage.iter().map(|(bytes, _)| bytes).sum::<u64>() > max_bytes {
-            usage.iter_mut().max_by_key(|(bytes, _)| *bytes)
-        } else if usage.iter().map(|(_, files)| files.len()).sum::<usize>() > MAX_FILES {
-            usage.iter_mut().max_by_key(|(_, files)| files.len())
+        let total_bytes: u64 = usage.iter().map(|namespace| namespace.bytes).sum();
+        let total_files: usize = usage.iter().map(|namespace| namespace.files.len()).sum();
+        let largest = if total_bytes > max_bytes {
+            usage.iter_mut().max_by_key(|namespace| namespace.bytes)
+        } else if total_files > MAX_FILES {
+            usage
+                .iter_mut()
+                .max_by_key(|namespace| namespace.files.len())
         } else {
             None
         };
-        let Some((bytes, files)) = largest else {
+
+        let Some(largest) = largest else {
             return removed;
         };
-        let Some(oldest) = files.pop() else {
+        let Some(oldest) = largest.files.pop() else {
             return removed;
         };
-        *bytes -= oldest.bytes;
+        largest.bytes -= oldest.bytes;
         removed.push(oldest);
     }
 }
@@ -95,7 +108,7 @@ mod tests {
         assert_eq!(
             removed
                 .iter()
-                .map(|it| it.path.to_str().unwrap())
+                .map(|file| file.path.to_str().unwrap())
                 .collect::<Vec<_>>(),
             expected
         );

@@ -1,6 +1,11 @@
-//! Parses container logs in CRI format (`time stream P|F content`) and applies the options of `kubectl logs`.
+//! Parses container logs in CRI format (`time stream P|F content`) and applies the options of
+//! `kubectl logs`.
 
 use jiff::Timestamp;
+
+/// Limits of a termination message that is taken from a log.
+const TERMINATION_MESSAGE_LINES: u64 = 80;
+const TERMINATION_MESSAGE_BYTES: usize = 2048;
 
 /// Options of a log request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,8 +41,8 @@ pub fn parse(line: &[u8]) -> Option<CriLogLine<'_>> {
     let partial = match parts.next()? {
         b"P" => true,
         b"F" => false,
-        other if other.starts_with(b"P:") => true,
-        other if other.starts_with(b"F:") => false,
+        tags if tags.starts_with(b"P:") => true,
+        tags if tags.starts_with(b"F:") => false,
         _ => return None,
     };
     Some(CriLogLine {
@@ -85,6 +90,7 @@ impl LogFormatter {
         {
             return;
         }
+
         if self.options.timestamps && !self.continues {
             self.write(line.time.as_bytes(), out);
             self.write(b" ", out);
@@ -96,21 +102,24 @@ impl LogFormatter {
         self.continues = line.partial;
     }
 
-    /// Appends a line to `out` that tells the reader of lost entries. It has no timestamp, unlike those of the container.
+    /// Appends a line to `out` that tells the reader of lost entries. Unlike the container's lines,
+    /// it never has a timestamp.
     pub fn print_gap(&mut self, out: &mut Vec<u8>) {
         if std::mem::take(&mut self.continues) {
             self.write(b"\n", out);
         }
         self.write(
-            b"orlop: lines may be missing here, because the log was rotated faster than it was read\n",
+            b"orlop: lines may be missing here, because the log was rotated faster than it was \
+             read\n",
             out,
         );
     }
 
     fn write(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
-        let max_bytes = self.remaining.map_or(usize::MAX, |remaining| {
-            usize::try_from(remaining).unwrap_or(usize::MAX)
-        });
+        let max_bytes = match self.remaining {
+            Some(remaining) => usize::try_from(remaining).unwrap_or(usize::MAX),
+            None => usize::MAX,
+        };
         let written = &bytes[..bytes.len().min(max_bytes)];
         out.extend_from_slice(written);
         if let Some(remaining) = &mut self.remaining {
@@ -119,34 +128,37 @@ impl LogFormatter {
     }
 }
 
-/// Returns the offset of the last `lines` complete lines in `end`, the end of a log file, or `None` if it has fewer.
+/// Returns the offset of the last `lines` complete lines in `end`, the end of a log file, or `None`
+/// if it has fewer.
 pub fn tail_start(end: &[u8], lines: u64) -> Option<usize> {
     if lines == 0 {
         return Some(end.len());
     }
+
     let mut count = 0;
-    let mut at = end.len();
+    let mut offset = end.len();
     for line in end.split_inclusive(|byte| *byte == b'\n').rev() {
         if parse(line).is_none_or(|line| !line.partial) {
             if count == lines {
-                return Some(at);
+                return Some(offset);
             }
             count += 1;
         }
-        at -= line.len();
+        offset -= line.len();
     }
     None
 }
 
-/// Returns the end of a container's output as termination message: the last 80 lines, at most 2048 bytes.
+/// Returns the end of a container's output as termination message: the last 80 lines, at most 2048
+/// bytes.
 pub fn termination_message_from_logs(log: &[u8]) -> String {
-    let out = tail(log, 80);
-    let cut = out.len().saturating_sub(2048);
+    let out = tail(log, TERMINATION_MESSAGE_LINES);
+    let cut = out.len().saturating_sub(TERMINATION_MESSAGE_BYTES);
     String::from_utf8_lossy(&out[cut..]).into_owned()
 }
 
-/// Returns the last `lines` of a container's output, as far as they fit into `max_bytes`. No line is cut: a part of a
-/// Secret would not be masked.
+/// Returns the last `lines` of a container's output, as far as they fit into `max_bytes`. No line
+/// is cut: a part of a Secret would not be masked.
 pub fn last_lines(log: &[u8], lines: u64, max_bytes: usize) -> Vec<u8> {
     let out = tail(log, lines);
     let mut rest = out.as_slice();

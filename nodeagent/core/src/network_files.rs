@@ -22,6 +22,9 @@ pub struct DnsConfig {
 const MAX_NAMESERVERS: usize = 3;
 /// Maximum length of a host name in Linux.
 const MAX_HOSTNAME: usize = 64;
+/// Maximum length of a DNS label.
+const MAX_LABEL: usize = 63;
+/// Maximum number of search domains.
 const MAX_SEARCH: usize = 32;
 
 /// Returns the pod's host name.
@@ -29,6 +32,7 @@ pub fn hostname(pod: &Pod, node_name: &str) -> String {
     if pod::host_network(pod) {
         return node_name.to_owned();
     }
+
     let spec = pod::spec(pod);
     let name = spec
         .hostname_override
@@ -36,17 +40,18 @@ pub fn hostname(pod: &Pod, node_name: &str) -> String {
         .or(spec.hostname.as_deref())
         .filter(|name| !name.is_empty());
     let name = name.unwrap_or_else(|| pod.name());
-    let short: String = name.chars().take(63).collect();
+    let short: String = name.chars().take(MAX_LABEL).collect();
     short.trim_end_matches(['-', '.']).to_owned()
 }
 
 /// Returns the pod's fully qualified domain name, if it has a subdomain and no `hostnameOverride`.
 pub fn fqdn(pod: &Pod, node_name: &str, cluster_domain: &str) -> Option<String> {
     let spec = pod::spec(pod);
-    let subdomain = spec
-        .subdomain
-        .as_deref()
-        .filter(|it| !it.is_empty() && spec.hostname_override.is_none())?;
+    let subdomain = spec.subdomain.as_deref()?;
+    if subdomain.is_empty() || spec.hostname_override.is_some() {
+        return None;
+    }
+
     Some(format!(
         "{}.{subdomain}.{}.svc.{cluster_domain}",
         hostname(pod, node_name),
@@ -92,7 +97,8 @@ pub fn check_uts_hostname(
     Err(HostnameTooLong(name))
 }
 
-/// Returns the pod's `/etc/hosts`. With `hostNetwork`, this is the node's file plus the pod's `hostAliases`.
+/// Returns the pod's `/etc/hosts`. With `hostNetwork`, this is the node's file plus the pod's
+/// `hostAliases`.
 pub fn hosts_file(
     pod: &Pod,
     ips: &[IpAddr],
@@ -105,8 +111,15 @@ pub fn hosts_file(
         text.push_str("# Kubernetes-managed hosts file (host network).\n");
         text.push_str(node_hosts);
     } else {
-        text.push_str("# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n");
-        text.push_str("fe00::0\tip6-localnet\nfe00::0\tip6-mcastprefix\nfe00::1\tip6-allnodes\nfe00::2\tip6-allrouters\n");
+        text.push_str(
+            "# Kubernetes-managed hosts file.\n\
+             127.0.0.1\tlocalhost\n\
+             ::1\tlocalhost ip6-localhost ip6-loopback\n\
+             fe00::0\tip6-localnet\n\
+             fe00::0\tip6-mcastprefix\n\
+             fe00::1\tip6-allnodes\n\
+             fe00::2\tip6-allrouters\n",
+        );
         let host = hostname(pod, node_name);
         for ip in ips {
             match fqdn(pod, node_name, cluster_domain) {
@@ -115,6 +128,7 @@ pub fn hosts_file(
             }
         }
     }
+
     let aliases = pod::spec(pod).host_aliases.as_deref().unwrap_or_default();
     if !aliases.is_empty() {
         text.push_str("\n# Entries added by HostAliases.\n");
@@ -134,7 +148,8 @@ pub fn host_gateway_lines(pod: &Pod, node_addresses: &[IpAddr]) -> String {
     let Some(names) = pod.annotation(HOST_GATEWAY) else {
         return String::new();
     };
-    let names = Vec::from_iter(names.split(',').map(str::trim)).join("\t");
+    let names: Vec<_> = names.split(',').map(str::trim).collect();
+    let names = names.join("\t");
     node_addresses
         .iter()
         .map(|address| format!("\n{address}\t{names}\n"))
@@ -167,6 +182,8 @@ pub fn resolv_conf(pod: &Pod, settings: &DnsConfig) -> String {
         "ClusterFirstWithHostNet" => true,
         _ => false,
     };
+
+    // Start with the settings of the policy.
     let node = parse(&settings.node_resolv_conf);
     let mut resolver = if policy == "None" {
         ResolvConf::default()
@@ -194,6 +211,8 @@ pub fn resolv_conf(pod: &Pod, settings: &DnsConfig) -> String {
     } else {
         node
     };
+
+    // Merge `dnsConfig` into them. Its options replace options with the same name.
     if let Some(config) = &spec.dns_config {
         append_missing(
             &mut resolver.nameservers,
@@ -204,17 +223,16 @@ pub fn resolv_conf(pod: &Pod, settings: &DnsConfig) -> String {
             let name = option.name.clone().unwrap_or_default();
             resolver
                 .options
-                .retain(|it| it.split(':').next() != Some(name.as_str()));
-            resolver.options.push(
-                option
-                    .value
-                    .as_ref()
-                    .map_or(name.clone(), |value| format!("{name}:{value}")),
-            );
+                .retain(|existing| existing.split(':').next() != Some(name.as_str()));
+            match &option.value {
+                Some(value) => resolver.options.push(format!("{name}:{value}")),
+                None => resolver.options.push(name),
+            }
         }
     }
     resolver.nameservers.truncate(MAX_NAMESERVERS);
     resolver.search.truncate(MAX_SEARCH);
+
     let mut text = String::new();
     if !resolver.search.is_empty() {
         text.push_str(&format!("search {}\n", resolver.search.join(" ")));
@@ -228,9 +246,10 @@ pub fn resolv_conf(pod: &Pod, settings: &DnsConfig) -> String {
     text
 }
 
-/// Returns the host's `resolv.conf` as pods can use it. Name servers that only the host itself reaches are replaced by
-/// `node_dns`, the node's own DNS server, which forwards queries to them: those on a loopback or link-local address, and
-/// those of another IP family than `node_dns`, which pods may lack.
+/// Returns the host's `resolv.conf` as pods can use it. Name servers that only the host itself
+/// reaches are replaced by `node_dns`, the node's own DNS server, which forwards queries to them.
+/// That applies to loopback and link-local addresses, and to addresses of another IP family than
+/// `node_dns`, because pods may lack that family.
 pub fn pod_reachable_resolv_conf(host: &str, node_dns: IpAddr) -> String {
     let mut text = String::new();
     let mut replaced = false;
@@ -244,20 +263,22 @@ pub fn pod_reachable_resolv_conf(host: &str, node_dns: IpAddr) -> String {
         if server.is_none_or(|server| is_reachable_from_pods(server, node_dns)) {
             text.push_str(line);
             text.push('\n');
-        } else if !std::mem::replace(&mut replaced, true) {
+        } else if !replaced {
+            replaced = true;
             text.push_str(&format!("nameserver {node_dns}\n"));
         }
     }
     text
 }
 
-/// Whether a `resolv.conf` has only the local addresses of systemd-resolved, which then knows the real name servers.
+/// Whether a `resolv.conf` has only the local addresses of systemd-resolved, which then knows the
+/// real name servers.
 pub fn names_only_systemd_resolved(resolv_conf: &str) -> bool {
     let servers = parse(resolv_conf).nameservers;
     !servers.is_empty()
         && servers
             .iter()
-            .all(|server| ["127.0.0.53", "127.0.0.54"].contains(&&**server))
+            .all(|server| server == "127.0.0.53" || server == "127.0.0.54")
 }
 
 fn is_reachable_from_pods(server: &str, node_dns: IpAddr) -> bool {

@@ -1,7 +1,14 @@
 //! Decides which of several machines with the identity of one node runs its pods.
 //!
-//! A machine that is not the holder of the Node's claim writes a challenge. After a reboot or a change of address, nobody
-//! answers, and it becomes the holder. Only an answer makes it a duplicate. Times are monotonic.
+//! That happens when a disk or a virtual machine is cloned. The Node carries a *claim*, which names
+//! one machine as its *holder*. Any other machine adds a *challenge* to the claim:
+//!
+//! - If the holder still runs, it refuses the challenge. The challenger is then a *duplicate*, and
+//!   runs no pods.
+//! - If nobody answers within [`ANSWER_TIMEOUT`], as after a reboot or a change of address, the
+//!   challenger becomes the holder.
+//!
+//! All times come from a monotonic clock.
 
 use std::time::Duration;
 
@@ -9,7 +16,8 @@ use api_typed::node_machine::{Challenge, Claim, Machine};
 
 /// Time for the holder to refuse a challenge.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval at which a duplicate shows that it still runs, and the time without that after which the holder forgets it.
+/// Interval at which a duplicate shows that it still runs, and the time without that after which
+/// the holder forgets it.
 const RENEW_INTERVAL: Duration = Duration::from_secs(20);
 const FORGET_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -20,14 +28,15 @@ pub enum Role {
     Waiting,
     /// It runs the pods.
     Running,
-    /// It runs no pods. That lasts until its agent restarts, so that it does not take over during a reboot of the holder.
+    /// It runs no pods. That lasts until its agent restarts, so that it does not take over during a
+    /// reboot of the holder.
     Duplicate,
 }
 
 /// State of one machine.
 #[derive(Debug)]
 pub struct Contender {
-    own: Machine,
+    machine: Machine,
     /// What this machine may do.
     pub role: Role,
     /// Round of the last challenge of this process.
@@ -39,9 +48,9 @@ pub struct Contender {
 
 impl Contender {
     /// Returns the state of an agent that has just started.
-    pub fn new(own: Machine) -> Contender {
+    pub fn new(machine: Machine) -> Contender {
         Contender {
-            own,
+            machine,
             role: Role::Waiting,
             round: None,
             seen: None,
@@ -49,7 +58,8 @@ impl Contender {
         }
     }
 
-    /// Processes the claim of the Node, and whether that is ready. Returns a claim to write if the Node is still unchanged.
+    /// Processes the current claim and the readiness of the Node. Returns a new claim, which the
+    /// caller must write only if the Node has not changed meanwhile.
     pub fn observe(
         &mut self,
         claim: Option<&Claim>,
@@ -64,7 +74,7 @@ impl Contender {
 
         match claim {
             Some(claim) if self.role == Role::Duplicate => self.renew(claim, age),
-            Some(claim) if claim.holder == self.own => self.answer(claim, age),
+            Some(claim) if claim.holder == self.machine => self.answer(claim, age),
             Some(claim) => self.challenge(claim, is_ready, age),
             None if self.role == Role::Duplicate => None,
             None => {
@@ -74,57 +84,82 @@ impl Contender {
         }
     }
 
+    /// Acts as the holder: refuses a new challenge, and removes the challenge of a duplicate that
+    /// is gone.
     fn answer(&mut self, claim: &Claim, age: Duration) -> Option<Claim> {
         self.role = Role::Running;
         self.round = None;
 
         let challenge = claim.challenge.as_ref()?;
-        if challenge.is_refused {
-            return (age >= FORGET_TIMEOUT).then(|| self.own_claim(None));
+        if !challenge.is_refused {
+            let refused = Challenge {
+                is_refused: true,
+                ..challenge.clone()
+            };
+            return Some(self.own_claim(Some(refused)));
         }
-        Some(self.own_claim(Some(Challenge {
-            is_refused: true,
-            ..challenge.clone()
-        })))
+        if age >= FORGET_TIMEOUT {
+            return Some(self.own_claim(None));
+        }
+        None
     }
 
+    /// Acts as a machine that is not the holder: writes a challenge, and waits for its outcome.
     fn challenge(&mut self, claim: &Claim, is_ready: bool, age: Duration) -> Option<Claim> {
-        let own = claim.challenge.as_ref().filter(|it| it.machine == self.own);
-        if let Some(own) = own.filter(|it| Some(it.round) == self.round) {
-            if own.is_refused {
+        let own_challenge = claim
+            .challenge
+            .as_ref()
+            .filter(|challenge| challenge.machine == self.machine);
+        if let Some(challenge) = own_challenge
+            && Some(challenge.round) == self.round
+        {
+            if challenge.is_refused {
                 self.role = Role::Duplicate;
                 return None;
             }
-            return (age >= ANSWER_TIMEOUT).then(|| self.own_claim(None));
+            if age < ANSWER_TIMEOUT {
+                return None;
+            }
+            return Some(self.own_claim(None));
         }
 
-        // Pods need not wait if there is no sign of another machine. A copy behind another NAT can have the same
-        // address, so the challenge is still needed.
+        // Pods need not wait if there is no sign of another machine. A copy behind another NAT can
+        // have the same address, so the challenge is still needed.
         let is_same_host =
-            claim.holder.id == self.own.id || claim.holder.address == self.own.address;
-        let has_duplicate = claim.challenge.as_ref().is_some_and(|it| it.is_refused);
+            claim.holder.id == self.machine.id || claim.holder.address == self.machine.address;
+        let has_duplicate = claim
+            .challenge
+            .as_ref()
+            .is_some_and(|challenge| challenge.is_refused);
         if !has_duplicate && (is_same_host || !is_ready) {
             self.role = Role::Running;
         }
 
         // Two machines must not keep replacing each other's challenge.
-        let is_pending = claim.challenge.as_ref().is_some_and(|it| !it.is_refused);
-        if own.is_none() && is_pending && age < 2 * ANSWER_TIMEOUT {
+        let is_pending = claim
+            .challenge
+            .as_ref()
+            .is_some_and(|challenge| !challenge.is_refused);
+        if own_challenge.is_none() && is_pending && age < 2 * ANSWER_TIMEOUT {
             return None;
         }
+
         let next = self.with_challenge(claim, false);
-        self.round = next.challenge.as_ref().map(|it| it.round);
+        self.round = next.challenge.as_ref().map(|challenge| challenge.round);
         Some(next)
     }
 
+    /// Acts as a duplicate: shows from time to time that it still runs.
     fn renew(&self, claim: &Claim, age: Duration) -> Option<Claim> {
-        (age >= RENEW_INTERVAL || claim.challenge.is_none())
-            .then(|| self.with_challenge(claim, true))
+        if age < RENEW_INTERVAL && claim.challenge.is_some() {
+            return None;
+        }
+        Some(self.with_challenge(claim, true))
     }
 
     fn own_claim(&self, challenge: Option<Challenge>) -> Claim {
         Claim {
-            holder: self.own.clone(),
+            holder: self.machine.clone(),
             challenge,
         }
     }
@@ -133,9 +168,9 @@ impl Contender {
         let round = claim
             .challenge
             .as_ref()
-            .map_or(0, |it| it.round.wrapping_add(1));
+            .map_or(0, |challenge| challenge.round.wrapping_add(1));
         let challenge = Challenge {
-            machine: self.own.clone(),
+            machine: self.machine.clone(),
             round,
             is_refused,
         };
@@ -174,7 +209,7 @@ mod tests {
                 }
             }
         }
-        machines.iter().map(|it| it.role).collect()
+        machines.iter().map(|machine| machine.role).collect()
     }
 
     #[test]

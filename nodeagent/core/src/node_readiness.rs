@@ -2,7 +2,8 @@
 
 use k8s_openapi::api::core::v1::Node;
 
-/// Taints of nodes that are new or were unreachable. They are removed shortly after the node reports Ready.
+/// Taints of nodes that are new or were unreachable. They are removed shortly after the node
+/// reports Ready.
 const NOT_READY_TAINTS: [&str; 2] = [
     "node.kubernetes.io/not-ready",
     "node.kubernetes.io/unreachable",
@@ -13,7 +14,8 @@ pub fn is_ready(node: &Node) -> bool {
     is_ready_since(node, 0)
 }
 
-/// Whether a node accepts pods and is Ready, with a heartbeat at `since` (Unix time in seconds) or later.
+/// Whether a node accepts pods and is Ready, with a heartbeat at `since` (Unix time in seconds) or
+/// later.
 pub fn is_ready_since(node: &Node, since: i64) -> bool {
     let mut taints = node
         .spec
@@ -22,11 +24,12 @@ pub fn is_ready_since(node: &Node, since: i64) -> bool {
     if taints.any(|taint| NOT_READY_TAINTS.contains(&taint.key.as_str())) {
         return false;
     }
-    let conditions = node
+
+    let mut conditions = node
         .status
         .iter()
         .flat_map(|status| status.conditions.iter().flatten());
-    conditions.into_iter().any(|condition| {
+    conditions.any(|condition| {
         let heartbeat = condition
             .last_heartbeat_time
             .as_ref()

@@ -1,6 +1,8 @@
-//! Labels and taints that a node has from the flags of its agent, and how a later start changes them.
+//! Labels and taints that a node has from the flags of its agent, and how a later start changes
+//! them.
 //!
-//! Annotations of the Node record which came from flags, so that those of administrators are never touched.
+//! Annotations of the Node record which labels and taints came from flags, so that the agent never
+//! touches what an administrator has set.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,52 +61,57 @@ impl Registration<'_> {
         let annotation = |key: &str| node.metadata.annotations.as_ref()?.get(key);
         let recorded = |key: &str| annotation(key).map_or("", String::as_str).split(',');
         let mut update = NodeUpdate::default();
-        update
-            .labels
-            .extend(recorded(LABELS_ANNOTATION).map(|key| (key.to_owned(), None)));
-        update.labels.extend(
-            self.all_labels()
-                .into_iter()
-                .map(|(key, value)| (key, Some(value))),
-        );
+
+        // Remove the labels of earlier flags, unless they are set again.
+        for key in recorded(LABELS_ANNOTATION) {
+            update.labels.insert(key.to_owned(), None);
+        }
+        for (key, value) in self.all_labels() {
+            update.labels.insert(key, Some(value));
+        }
         update
             .labels
             .retain(|key, value| label(key) != value.as_ref());
 
+        // A node may not change its own taints, so differences only cause warnings.
         let name = node.metadata.name.as_deref().unwrap_or_default();
         let present = node
             .spec
             .as_ref()
             .and_then(|spec| spec.taints.as_deref())
             .unwrap_or_default();
-        let wanted = self.taints.iter().map(text);
-        for taint in wanted.filter(|taint| !present.iter().any(|has| text(has) == *taint)) {
+        for taint in self.taints.iter().map(taint_text) {
+            if present.iter().any(|existing| taint_text(existing) == taint) {
+                continue;
+            }
             update.warnings.push(format!(
-                "--node-taint {taint} is not applied: a registered node may not change its taints; run `orlop taint node {name} {taint} --overwrite`"
+                "--node-taint {taint} is not applied: a registered node may not change its \
+                 taints; run `orlop taint node {name} {taint} --overwrite`"
             ));
         }
-        let mut dropped: BTreeSet<String> = present.iter().map(id).collect();
+
+        let mut dropped: BTreeSet<String> = present.iter().map(taint_id).collect();
         dropped.retain(|taint| recorded(TAINTS_ANNOTATION).any(|recorded| recorded == taint));
-        dropped.retain(|taint| !self.taints.iter().any(|wanted| id(wanted) == *taint));
+        dropped.retain(|taint| !self.taints.iter().any(|wanted| taint_id(wanted) == *taint));
         for taint in &dropped {
             update.warnings.push(format!(
-                "the taint {taint} of an earlier --node-taint remains: a registered node may not change its taints; run `orlop taint node {name} {taint}-`"
+                "the taint {taint} of an earlier --node-taint remains: a registered node may not \
+                 change its taints; run `orlop taint node {name} {taint}-`"
             ));
         }
-        let changed = self
-            .records(dropped)
-            .into_iter()
-            .filter(|(key, value)| annotation(key) != value.as_ref());
-        update
-            .annotations
-            .extend(changed.map(|(key, value)| (key.to_owned(), value)));
+
+        for (key, value) in self.records(dropped) {
+            if annotation(key) != value.as_ref() {
+                update.annotations.insert(key.to_owned(), value);
+            }
+        }
         update
     }
 
-    /// Returns the values of both annotations. `taints` are those of earlier flags that the Node still has.
+    /// Returns the values of both annotations. `taints` contains the taints from earlier flags that
+    /// the Node still has.
     fn records(&self, mut taints: BTreeSet<String>) -> [(&'static str, Option<String>); 2] {
-        taints.extend(self.taints.iter().map(id));
-        let joined = |items: Vec<String>| (!items.is_empty()).then(|| items.join(","));
+        taints.extend(self.taints.iter().map(taint_id));
         [
             (
                 LABELS_ANNOTATION,
@@ -115,15 +122,23 @@ impl Registration<'_> {
     }
 }
 
+/// Joins items with commas. Returns `None` if there are no items.
+fn joined(items: Vec<String>) -> Option<String> {
+    if items.is_empty() {
+        return None;
+    }
+    Some(items.join(","))
+}
+
 /// Returns `KEY:EFFECT`, which is unique among the taints of a node.
-fn id(taint: &Taint) -> String {
+fn taint_id(taint: &Taint) -> String {
     format!("{}:{}", taint.key, taint.effect)
 }
 
 /// Returns a taint in the syntax of `kubectl taint`.
-fn text(taint: &Taint) -> String {
+fn taint_text(taint: &Taint) -> String {
     match taint.value.as_deref() {
-        None | Some("") => id(taint),
+        None | Some("") => taint_id(taint),
         Some(value) => format!("{}={value}:{}", taint.key, taint.effect),
     }
 }

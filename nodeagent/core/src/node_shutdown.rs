@@ -7,7 +7,8 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::pod;
 
-/// Priority of the class `system-cluster-critical`. Pods with this or a higher priority are critical.
+/// Priority of the class `system-cluster-critical`. Pods with this or a higher priority are
+/// critical.
 const SYSTEM_CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
 /// Time that the pods of a node have when the node stops, as in the kubelet's configuration.
@@ -28,16 +29,16 @@ impl Default for ShutdownGracePeriods {
     }
 }
 
-/// Divides pods into groups that are stopped one after the other: regular pods, then critical ones. Each group has the
-/// maximum time for its pods. Groups without pods are left out.
+/// Divides pods into groups that are stopped one after the other: regular pods, then critical ones.
+/// Each group has the maximum time for its pods. Groups without pods are left out.
 pub fn shutdown_groups<T>(
     pods: Vec<T>,
-    of: impl Fn(&T) -> i32,
+    priority: impl Fn(&T) -> i32,
     periods: ShutdownGracePeriods,
 ) -> Vec<(Duration, Vec<T>)> {
     let (critical, regular): (Vec<T>, Vec<T>) = pods
         .into_iter()
-        .partition(|pod| of(pod) >= SYSTEM_CRITICAL_PRIORITY);
+        .partition(|pod| priority(pod) >= SYSTEM_CRITICAL_PRIORITY);
     let groups = [
         (periods.total.saturating_sub(periods.critical), regular),
         (periods.critical.min(periods.total), critical),
@@ -48,16 +49,16 @@ pub fn shutdown_groups<T>(
         .collect()
 }
 
-/// Returns the priority by which a pod is stopped. A pod that registers a plugin stops with the critical ones, because
-/// the others need it to release their volumes.
+/// Returns the priority by which a pod is stopped. A pod that registers a plugin stops with the
+/// critical ones, because the others need it to release their volumes.
 pub fn shutdown_priority(pod: &Pod) -> i32 {
     let mut host_paths = pod::spec(pod)
         .volumes
         .iter()
         .flatten()
         .filter_map(|volume| volume.host_path.as_ref());
-    let is_plugin =
-        host_paths.any(|it| it.path.trim_end_matches('/') == "/var/lib/kubelet/plugins_registry");
+    let is_plugin = host_paths
+        .any(|source| source.path.trim_end_matches('/') == "/var/lib/kubelet/plugins_registry");
     if is_plugin {
         SYSTEM_CRITICAL_PRIORITY
     } else {
@@ -65,7 +66,8 @@ pub fn shutdown_priority(pod: &Pod) -> i32 {
     }
 }
 
-/// Returns whether a pod is critical. Such a pod is never evicted, and is admitted under node pressure.
+/// Returns whether a pod is critical. Such a pod is never evicted, and is admitted under node
+/// pressure.
 pub fn is_critical(pod: &Pod) -> bool {
     priority(pod) >= SYSTEM_CRITICAL_PRIORITY
 }

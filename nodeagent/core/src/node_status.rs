@@ -17,15 +17,22 @@ use serde_json::{Value, json};
 
 use crate::devices::DeviceCount;
 use crate::eviction::NodePressure;
+use crate::qos::resource_quantity;
 
-/// Handlers of RuntimeClasses that a node has, besides the default. The container runtime behaves like runc.
+/// Handlers of RuntimeClasses that a node has, besides the default. The container runtime behaves
+/// like runc.
 pub const RUNTIME_HANDLERS: &[&str] = &["runc", nvidia::HANDLERS[0], nvidia::HANDLERS[1]];
 
-/// Features that the API server requires of a node before it accepts a resize that needs them (KEP-5328). Sorted.
+/// Features that the API server requires of a node before it accepts a resize that needs them
+/// (KEP-5328). Sorted.
 const DECLARED_FEATURES: [&str; 2] = [
     "InPlacePodLevelResourcesVerticalScaling",
     "InPlacePodVerticalScalingInitContainers",
 ];
+
+/// Maximum number of images in the status, and of names for each image.
+const MAX_IMAGES: usize = 50;
+const MAX_IMAGE_NAMES: usize = 5;
 
 /// Properties of the host and settings of the agent.
 #[derive(Clone, Debug, Default)]
@@ -133,29 +140,29 @@ pub fn status(
 ) -> NodeStatus {
     let conditions = conditions(
         health,
-        old.and_then(|it| it.conditions.as_deref())
+        old.and_then(|status| status.conditions.as_deref())
             .unwrap_or_default(),
         now,
     );
-    let address = |ip: &IpAddr, kind: &str| NodeAddress {
-        address: ip.to_string(),
-        type_: kind.to_owned(),
-    };
-    let mut addresses: Vec<_> = machine
-        .addresses
-        .iter()
-        .map(|ip| address(ip, "InternalIP"))
-        .collect();
-    addresses.extend(
-        machine
-            .external_addresses
-            .iter()
-            .map(|ip| address(ip, "ExternalIP")),
-    );
+
+    let mut addresses = Vec::new();
+    for ip in &machine.addresses {
+        addresses.push(NodeAddress {
+            address: ip.to_string(),
+            type_: "InternalIP".into(),
+        });
+    }
+    for ip in &machine.external_addresses {
+        addresses.push(NodeAddress {
+            address: ip.to_string(),
+            type_: "ExternalIP".into(),
+        });
+    }
     addresses.push(NodeAddress {
         address: machine.name.clone(),
         type_: "Hostname".into(),
     });
+
     NodeStatus {
         addresses: Some(addresses),
         allocatable: Some(allocatable(machine)),
@@ -182,6 +189,7 @@ fn runtime_handlers() -> Vec<NodeRuntimeHandler> {
         recursive_read_only_mounts: Some(true),
         user_namespaces: Some(true),
     };
+    // The default handler has an empty name.
     let handlers = std::iter::once(&"").chain(RUNTIME_HANDLERS);
     handlers
         .map(|name| NodeRuntimeHandler {
@@ -191,24 +199,20 @@ fn runtime_handlers() -> Vec<NodeRuntimeHandler> {
         .collect()
 }
 
-/// Returns the 50 largest images, with up to 5 names each.
+/// Returns the largest images, for `status.images`.
 fn image_list(images: &[Image]) -> Vec<ContainerImage> {
     let mut sorted: Vec<_> = images.iter().collect();
-    sorted.sort_by(|a, b| {
-        b.size_bytes
-            .cmp(&a.size_bytes)
-            .then_with(|| a.id.cmp(&b.id))
-    });
+    sorted.sort_by_key(|image| (std::cmp::Reverse(image.size_bytes), &image.id));
     sorted
         .into_iter()
-        .take(50)
+        .take(MAX_IMAGES)
         .map(|image| ContainerImage {
             names: Some(
                 image
                     .digests
                     .iter()
                     .chain(&image.tags)
-                    .take(5)
+                    .take(MAX_IMAGE_NAMES)
                     .cloned()
                     .collect(),
             ),
@@ -217,14 +221,17 @@ fn image_list(images: &[Image]) -> Vec<ContainerImage> {
         .collect()
 }
 
-/// Returns a strategic merge patch that sets a condition of `node`, or `None` if its status and message are current.
+/// Returns a strategic merge patch that sets a condition of `node`, or `None` if its status and
+/// message are current.
 pub(crate) fn condition_patch(
     node: &Node,
     condition: NodeCondition,
     now: Timestamp,
 ) -> Option<Value> {
     let previous = node.condition(&condition.type_);
-    if previous.is_some_and(|it| it.status == condition.status && it.message == condition.message) {
+    if previous
+        .is_some_and(|old| old.status == condition.status && old.message == condition.message)
+    {
         return None;
     }
     Some(json!({"status": {"conditions": [condition.replacing(previous, now)]}}))
@@ -258,6 +265,7 @@ fn conditions(health: &NodeHealth, old: &[NodeCondition], now: Timestamp) -> Vec
         let (reason, message) = if is_true { if_true } else { if_false };
         condition(kind.condition_type(), is_true, reason, message)
     };
+
     vec![
         pressure(
             NodePressure::Memory,
@@ -298,43 +306,38 @@ fn conditions(health: &NodeHealth, old: &[NodeCondition], now: Timestamp) -> Vec
     ]
 }
 
-/// Returns the status as a merge patch for the extended resources, or `None` if they are up to date.
+/// Returns the status as a merge patch for the extended resources, or `None` if they are up to
+/// date.
 ///
-/// Those of device plugins get the number of `devices`. The others are allocatable as far as someone has put them into
-/// `capacity`, as with the kubelet.
+/// The resources of device plugins are set to the number of `devices`. Other resources are
+/// allocatable as far as someone has put them into `capacity`, as with the kubelet.
 pub fn extended_resources_patch(
     status: &NodeStatus,
     devices: &BTreeMap<String, DeviceCount>,
 ) -> Option<Value> {
-    let amount = |list: &Option<BTreeMap<String, Quantity>>, name: &str| {
-        list.as_ref()?
-            .get(name)?
-            .0
-            .parse::<api::quantity::Quantity>()
-            .ok()
-    };
     let names = status
         .capacity
         .iter()
         .chain(&status.allocatable)
         .flat_map(BTreeMap::keys)
         .chain(devices.keys());
+
     let mut patch = Value::Null;
     for name in names.filter(|name| has_domain(name)) {
         let [capacity, allocatable] = match devices.get(name) {
             Some(count) => [count.all, count.healthy].map(|count| count.to_string().parse().ok()),
-            None => [amount(&status.capacity, name); 2],
+            None => [resource_quantity(&status.capacity, name); 2],
         };
         for (field, list, wanted) in [
             ("capacity", &status.capacity, capacity),
             ("allocatable", &status.allocatable, allocatable),
         ] {
-            if amount(list, name) != wanted {
-                patch[field][name] = wanted.map(|it| it.to_string()).into();
+            if resource_quantity(list, name) != wanted {
+                patch[field][name] = wanted.map(|quantity| quantity.to_string()).into();
             }
         }
     }
-    Some(patch).filter(|patch| !patch.is_null())
+    if patch.is_null() { None } else { Some(patch) }
 }
 
 /// Returns whether a resource name has a domain prefix. The agent's own resources have none.
@@ -342,36 +345,47 @@ fn has_domain(resource: &str) -> bool {
     resource.contains('/')
 }
 
-/// Returns whether the status `b` differs from the stored status `a` in more than heartbeat times, extended resources,
-/// and conditions that others write.
-pub fn status_changed(a: &NodeStatus, b: &NodeStatus) -> bool {
-    let without_heartbeats = |status: &NodeStatus| {
-        let mut status = status.clone();
-        if let Some(conditions) = &mut status.conditions {
-            let own = b.conditions.as_deref().unwrap_or_default();
-            conditions.retain(|it| condition::find(own, &it.type_).is_some());
-            conditions.sort_by(|one, other| one.type_.cmp(&other.type_));
-            conditions
-                .iter_mut()
-                .for_each(|it| it.last_heartbeat_time = None);
-        }
-        status.addresses.take_if(|_| b.addresses.is_none());
-        // The API server omits an empty list.
-        status.images.take_if(|images| images.is_empty());
-        for list in status.capacity.iter_mut().chain(&mut status.allocatable) {
-            list.retain(|name, _| !has_domain(name));
-        }
-        status
-    };
-    without_heartbeats(a) != without_heartbeats(b)
+/// Returns whether the `desired` status differs from the `stored` status in more than heartbeat
+/// times, extended resources, and conditions that other components write.
+pub fn status_changed(stored: &NodeStatus, desired: &NodeStatus) -> bool {
+    comparable_part(stored, desired) != comparable_part(desired, desired)
 }
 
-/// Returns whether a stored status has all addresses of the node's `own` one. Others may have added further ones.
-pub fn has_addresses(stored: &NodeStatus, own: &NodeStatus) -> bool {
-    own.addresses
-        .iter()
-        .flatten()
-        .all(|address| stored.addresses.iter().flatten().any(|it| it == address))
+/// Returns `status` without the parts that [`status_changed`] ignores.
+fn comparable_part(status: &NodeStatus, desired: &NodeStatus) -> NodeStatus {
+    let mut status = status.clone();
+    if let Some(conditions) = &mut status.conditions {
+        let agent_conditions = desired.conditions.as_deref().unwrap_or_default();
+        conditions.retain(|entry| condition::find(agent_conditions, &entry.type_).is_some());
+        conditions.sort_by(|left, right| left.type_.cmp(&right.type_));
+        for condition in conditions {
+            condition.last_heartbeat_time = None;
+        }
+    }
+
+    if desired.addresses.is_none() {
+        status.addresses = None;
+    }
+    // The API server omits an empty list.
+    if status.images.as_ref().is_some_and(Vec::is_empty) {
+        status.images = None;
+    }
+    for list in status.capacity.iter_mut().chain(&mut status.allocatable) {
+        list.retain(|name, _| !has_domain(name));
+    }
+    status
+}
+
+/// Returns whether the `stored` status contains all addresses of the `desired` status. It may
+/// contain further addresses.
+pub fn has_addresses(stored: &NodeStatus, desired: &NodeStatus) -> bool {
+    desired.addresses.iter().flatten().all(|address| {
+        stored
+            .addresses
+            .iter()
+            .flatten()
+            .any(|listed| listed == address)
+    })
 }
 
 #[cfg(test)]

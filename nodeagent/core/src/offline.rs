@@ -37,21 +37,21 @@ pub enum LocalPod {
     },
 }
 
-/// Decides on a saved pod. `sandboxes` are those of the node. `volumes` has the saved volumes of the pod's claims, by the
-/// name of the claim.
+/// Decides whether a saved pod may run. `sandboxes` lists all sandboxes of the node. `volumes` has
+/// the saved volumes of the pod's claims, by the name of the claim.
 pub fn plan_saved_pod(
     pod: &Pod,
     sandboxes: &[SandboxStatus],
     volumes: &BTreeMap<String, PersistentVolume>,
 ) -> SavedPodPlan {
-    let mut own = sandboxes
+    let mut pod_sandboxes = sandboxes
         .iter()
         .filter(|sandbox| sandbox.pod_uid == pod.uid());
-    if own.clone().any(|sandbox| sandbox.ready) {
+    if pod_sandboxes.clone().any(|sandbox| sandbox.ready) {
         SavedPodPlan::Run
     } else if !api_typed::pod::is_active(pod) {
         SavedPodPlan::Ignore
-    } else if own.next().is_none() || pod::status(pod).start_time.is_none() {
+    } else if pod_sandboxes.next().is_none() || pod::status(pod).start_time.is_none() {
         // The sandboxes of a deleted or evicted pod are removed at once, the saved pod later.
         SavedPodPlan::Wait("it has not run on this node, or was removed from it")
     } else if pod::restart_policy(pod) != RestartPolicy::Always {
@@ -73,6 +73,7 @@ fn is_replaceable(pod: &Pod, volumes: &BTreeMap<String, PersistentVolume>) -> bo
     if local_claims.iter().any(|claim| !claim.is_ephemeral) {
         return false;
     }
+
     let is_shared = |volume: &Volume| {
         !local_claims
             .iter()
@@ -88,7 +89,8 @@ fn is_replaceable(pod: &Pod, volumes: &BTreeMap<String, PersistentVolume>) -> bo
     }
 }
 
-/// Whether the data of a volume is on a single host. The node affinity of a shared local volume admits others too.
+/// Whether the data of a volume is on a single host. The node affinity of a shared local volume
+/// admits others too.
 fn is_on_one_node(volume: &PersistentVolume) -> bool {
     if api_typed::local_volume::node_of(volume).is_some() {
         return true;
@@ -108,23 +110,29 @@ fn is_on_one_node(volume: &PersistentVolume) -> bool {
         .spec
         .as_ref()
         .and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
-    required.is_some_and(|it| matches!(&it.node_selector_terms[..], [term] if names_one_host(term)))
+    let Some(required) = required else {
+        return false;
+    };
+    matches!(&required.node_selector_terms[..], [term] if names_one_host(term))
 }
 
-/// Returns a saved slice with the current addresses and readiness of the pods on `node`, as the EndpointSlice controller
-/// would write it; `None` if it has them already. `pods` are by uid; one that is missing there does not run.
+/// Returns a saved slice with the current addresses and readiness of the pods on `node`, as the
+/// EndpointSlice controller would write it, or `None` if the slice needs no change. `pods` contains
+/// the running pods by UID.
 pub fn with_local_endpoints(
     slice: &EndpointSlice,
     service: Option<&Service>,
     node: &str,
     pods: &BTreeMap<String, LocalPod>,
 ) -> Option<EndpointSlice> {
-    let publishes_all =
-        service.and_then(|it| it.spec.as_ref()?.publish_not_ready_addresses) == Some(true);
+    let publishes_all = service
+        .and_then(|service| service.spec.as_ref()?.publish_not_ready_addresses)
+        == Some(true);
     let is_local = |endpoint: &Endpoint| endpoint.node_name.as_deref() == Some(node);
     if !slice.endpoints.iter().flatten().any(is_local) {
         return None;
     }
+
     let mut amended = slice.clone();
     for endpoint in amended
         .endpoints
@@ -147,12 +155,18 @@ pub fn with_local_endpoints(
             }
             None => (false, false),
         };
+
         let conditions = endpoint.conditions.get_or_insert_default();
         conditions.serving = Some(is_ready);
-        conditions.ready =
-            Some(is_running && publishes_all || is_ready && conditions.terminating != Some(true));
+        let is_terminating = conditions.terminating == Some(true);
+        conditions.ready = Some((is_running && publishes_all) || (is_ready && !is_terminating));
     }
-    (amended != *slice).then_some(amended)
+
+    if amended == *slice {
+        None
+    } else {
+        Some(amended)
+    }
 }
 
 #[cfg(test)]
@@ -267,13 +281,14 @@ mod tests {
             let amended = with_local_endpoints(&slice, service, "n", &pods).expect("a change");
             assert_eq!(with_local_endpoints(&amended, service, "n", &pods), None);
             let ready = amended.endpoints.into_iter().flatten();
-            let ready = ready.filter(|it| {
-                it.conditions
+            let ready = ready.filter(|endpoint| {
+                endpoint
+                    .conditions
                     .as_ref()
-                    .is_some_and(|it| it.ready == Some(true))
+                    .is_some_and(|state| state.ready == Some(true))
             });
             ready
-                .flat_map(|it| it.addresses)
+                .flat_map(|endpoint| endpoint.addresses)
                 .collect::<Vec<_>>()
                 .join(" ")
         };

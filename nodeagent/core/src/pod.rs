@@ -14,6 +14,8 @@ use k8s_openapi::api::core::v1::{
 static NO_SPEC: LazyLock<PodSpec> = LazyLock::new(PodSpec::default);
 static NO_STATUS: LazyLock<PodStatus> = LazyLock::new(PodStatus::default);
 
+const DEFAULT_GRACE_PERIOD_SECONDS: i64 = 30;
+
 /// Label of a sandbox or container with the pod's name.
 pub const LABEL_POD_NAME: &str = "io.kubernetes.pod.name";
 /// Label of a sandbox or container with the pod's namespace.
@@ -46,7 +48,7 @@ pub fn status(pod: &Pod) -> &PodStatus {
     pod.status.as_ref().unwrap_or(&NO_STATUS)
 }
 
-/// Returns whether the pod is that of a build.
+/// Returns whether the pod was created to run a build.
 pub fn is_build(pod: &Pod) -> bool {
     spec(pod)
         .containers
@@ -119,14 +121,13 @@ pub fn as_container(ephemeral: &EphemeralContainer) -> Container {
 
 /// Returns the regular, init or ephemeral container with this name.
 pub fn find_container<'a>(pod: &'a Pod, name: &str) -> Option<Cow<'a, Container>> {
-    let ephemeral = || {
-        ephemeral_containers(pod)
-            .iter()
-            .find(|container| container.name == name)
-    };
-    container(pod, name)
-        .map(Cow::Borrowed)
-        .or_else(|| ephemeral().map(as_container).map(Cow::Owned))
+    if let Some(container) = container(pod, name) {
+        return Some(Cow::Borrowed(container));
+    }
+    let ephemeral = ephemeral_containers(pod)
+        .iter()
+        .find(|container| container.name == name)?;
+    Some(Cow::Owned(as_container(ephemeral)))
 }
 
 /// Returns the target container of the ephemeral container `name`, whose processes it sees.
@@ -145,7 +146,8 @@ pub fn container<'a>(pod: &'a Pod, name: &str) -> Option<&'a Container> {
     all_containers(pod).find(|container| container.name == name)
 }
 
-/// Returns a copy of the pod in which the container `name` has the requests and limits of `resources`.
+/// Returns a copy of the pod in which the container `name` has the requests and limits of
+/// `resources`.
 pub fn with_resources(pod: &Pod, name: &str, resources: &ResourceRequirements) -> Pod {
     let mut pod = pod.clone();
     let spec = pod.spec.get_or_insert_default();
@@ -154,9 +156,9 @@ pub fn with_resources(pod: &Pod, name: &str, resources: &ResourceRequirements) -
         .iter_mut()
         .chain(spec.init_containers.iter_mut().flatten());
     if let Some(container) = containers.find(|container| container.name == name) {
-        let own = container.resources.get_or_insert_default();
-        own.requests.clone_from(&resources.requests);
-        own.limits.clone_from(&resources.limits);
+        let target = container.resources.get_or_insert_default();
+        target.requests.clone_from(&resources.requests);
+        target.limits.clone_from(&resources.limits);
     }
     pod
 }
@@ -166,27 +168,29 @@ pub fn restart_policy(pod: &Pod) -> RestartPolicy {
     parse_policy(spec(pod).restart_policy.as_deref()).unwrap_or(RestartPolicy::Always)
 }
 
-/// Returns the restart policy of a container. Default: that of the pod.
+/// Returns the restart policy of a container, which defaults to the pod's policy.
 pub fn container_restart_policy(pod: &Pod, container: &Container) -> RestartPolicy {
     parse_policy(container.restart_policy.as_deref()).unwrap_or_else(|| restart_policy(pod))
 }
 
-/// Returns the action of the container's first restart rule that matches this exit code. It takes precedence over the
-/// restart policy.
+/// Returns the action of the container's first restart rule that matches this exit code. It takes
+/// precedence over the restart policy.
 pub fn restart_rule_action(container: &Container, exit_code: i32) -> Option<&str> {
-    container
-        .restart_policy_rules
-        .iter()
-        .flatten()
-        .find_map(|rule| {
-            let condition = rule.exit_codes.as_ref()?;
-            let listed = condition
-                .values
-                .iter()
-                .flatten()
-                .any(|value| *value == exit_code);
-            (listed == (condition.operator == "In")).then_some(rule.action.as_str())
-        })
+    for rule in container.restart_policy_rules.iter().flatten() {
+        let Some(condition) = &rule.exit_codes else {
+            continue;
+        };
+        let codes = condition.values.as_deref().unwrap_or_default();
+        let is_match = if condition.operator == "In" {
+            codes.contains(&exit_code)
+        } else {
+            !codes.contains(&exit_code)
+        };
+        if is_match {
+            return Some(&rule.action);
+        }
+    }
+    None
 }
 
 fn parse_policy(text: Option<&str>) -> Option<RestartPolicy> {
@@ -195,7 +199,8 @@ fn parse_policy(text: Option<&str>) -> Option<RestartPolicy> {
 
 /// Returns `spec.terminationGracePeriodSeconds`.
 pub fn termination_grace_period(pod: &Pod) -> Duration {
-    seconds(spec(pod).termination_grace_period_seconds.unwrap_or(30))
+    let grace = spec(pod).termination_grace_period_seconds;
+    seconds(grace.unwrap_or(DEFAULT_GRACE_PERIOD_SECONDS))
 }
 
 /// Returns whether the pod uses the node's network namespace.

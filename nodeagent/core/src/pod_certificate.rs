@@ -1,5 +1,5 @@
-//! State of a `podCertificate` source of a projected volume (KEP-4317): when to request a certificate, and which key
-//! and certificate the volume has.
+//! State of a `podCertificate` source of a projected volume (KEP-4317): when to request a
+//! certificate, and which key and certificate the volume has.
 
 use std::time::Duration;
 
@@ -9,11 +9,12 @@ use k8s_openapi::api::certificates::v1::PodCertificateRequest;
 use crate::saturating_time::saturating_add;
 use crate::trust_bundle::certificates;
 
-/// Maximum random delay of a refresh, so that pods that started together do not all refresh together.
+/// Maximum random delay of a refresh, so that pods that started together do not all refresh
+/// together.
 pub const MAX_REFRESH_JITTER: Duration = Duration::from_secs(300);
-/// Age from which on a request that is not in the cache counts as deleted.
+/// Age after which a request that is not in the cache counts as deleted.
 const ASSUME_DELETED_AFTER: Duration = Duration::from_secs(600);
-/// Delay of a refresh from which on the pod gets a warning.
+/// Time by which a refresh may be late before the pod receives a warning.
 const REFRESH_OVERDUE_AFTER: Duration = Duration::from_secs(600);
 
 /// State of one source. It has no `Debug`, because it contains private keys.
@@ -42,7 +43,8 @@ pub enum CredentialsError {
     Refused(String),
     /// The first certificate is not issued yet.
     #[error(
-        "credential bundle is not issued yet: PodCertificateRequest {request:?} waits for the signer {signer}"
+        "credential bundle is not issued yet: PodCertificateRequest {request:?} waits for the \
+         signer {signer}"
     )]
     Pending {
         /// Name of the PodCertificateRequest.
@@ -71,7 +73,10 @@ impl PodCertificate {
     pub fn needs_request(&self, now: Timestamp) -> bool {
         self.refusal.is_none()
             && self.pending.is_none()
-            && self.issued.as_ref().is_none_or(|it| it.refresh_at <= now)
+            && self
+                .issued
+                .as_ref()
+                .is_none_or(|issued| issued.refresh_at <= now)
     }
 
     /// Records the name of a created request, and its private key.
@@ -98,8 +103,11 @@ impl PodCertificate {
         now: Timestamp,
     ) {
         let Some(request) = request else {
-            self.pending
-                .take_if(|pending| saturating_add(pending.created_at, ASSUME_DELETED_AFTER) <= now);
+            if let Some(pending) = &self.pending
+                && saturating_add(pending.created_at, ASSUME_DELETED_AFTER) <= now
+            {
+                self.pending = None;
+            }
             return;
         };
         let Some(status) = &request.status else {
@@ -112,15 +120,18 @@ impl PodCertificate {
         let Some(Pending { key, .. }) = self.pending.take() else {
             return;
         };
+
         if condition.type_ != "Issued" {
             let outcome = condition.type_.to_lowercase();
             let reason = &condition.reason;
             let message = &condition.message;
             self.refusal = Some(format!(
-                "PodCertificateRequest was permanently {outcome}: reason={reason:?} message={message:?}"
+                "PodCertificateRequest was permanently {outcome}: reason={reason:?} \
+                 message={message:?}"
             ));
             return;
         }
+
         let chain = certificates(status.certificate_chain.as_deref().unwrap_or_default()).collect();
         self.issued = Some(Issued {
             credentials: Credentials { key, chain },
@@ -133,7 +144,8 @@ impl PodCertificate {
         });
     }
 
-    /// Returns reason and message of a warning for the pod, once, if the certificate was not refreshed in time.
+    /// Returns reason and message of a warning for the pod, once, if the certificate was not
+    /// refreshed in time.
     pub fn poll_warning(&mut self, now: Timestamp) -> Option<(&'static str, &'static str)> {
         let issued = self.issued.as_mut()?;
         let (reason, message) = if issued.expires_at < now {
@@ -146,7 +158,12 @@ impl PodCertificate {
         } else {
             return None;
         };
-        (issued.warned.replace(reason) != Some(reason)).then_some((reason, message))
+
+        if issued.warned == Some(reason) {
+            return None;
+        }
+        issued.warned = Some(reason);
+        Some((reason, message))
     }
 
     /// Returns the current credentials.
@@ -190,7 +207,7 @@ mod tests {
     fn key(state: &PodCertificate) -> String {
         state
             .credentials("s")
-            .map_or_else(|error| error.to_string(), |it| it.key.clone())
+            .map_or_else(|error| error.to_string(), |issued| issued.key.clone())
     }
 
     #[test]
@@ -205,7 +222,8 @@ mod tests {
             [false, true]
         );
         state.requested("r2".into(), "k2".into(), at(30));
-        let warnings = [39, 41, 42, 61].map(|minute| state.poll_warning(at(minute)).map(|it| it.0));
+        let warnings =
+            [39, 41, 42, 61].map(|minute| state.poll_warning(at(minute)).map(|(reason, _)| reason));
         assert_eq!(
             warnings,
             [

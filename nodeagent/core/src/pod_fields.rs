@@ -1,4 +1,5 @@
-//! Refuses pods with fields that this node cannot obey. The table of all fields is `pod_fields.txt`.
+//! Refuses pods with fields that this node cannot obey. The table of all fields is
+//! `pod_fields.txt`.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -38,18 +39,19 @@ pub type FieldTable = BTreeMap<&'static str, BTreeMap<&'static str, FieldSupport
 pub fn table() -> &'static FieldTable {
     static TABLE: LazyLock<FieldTable> = LazyLock::new(|| {
         let mut table = FieldTable::new();
-        let mut current = "";
+        let mut type_name = "";
         for line in include_str!("pod_fields.txt")
             .lines()
             .filter(|line| !line.starts_with('#'))
         {
+            // A single word names a type. The lines below it have the form `FIELD SUPPORT`.
             match line.trim_start().split_once(' ') {
                 Some((field, support)) => {
                     if let Some(support) = parse(support) {
-                        table.entry(current).or_default().insert(field, support);
+                        table.entry(type_name).or_default().insert(field, support);
                     }
                 }
-                None => current = line,
+                None => type_name = line,
             }
         }
         table
@@ -72,7 +74,10 @@ fn parse(support: &'static str) -> Option<FieldSupport> {
             let (condition, reason) = rest.split_once(": ")?;
             let except = condition.strip_prefix("except ");
             let selinux_only = condition == "on SELinux";
-            (except.is_some() || selinux_only).then_some(FieldSupport::Refused {
+            if except.is_none() && !selinux_only {
+                return None;
+            }
+            Some(FieldSupport::Refused {
                 except,
                 selinux_only,
                 reason,
@@ -82,8 +87,8 @@ fn parse(support: &'static str) -> Option<FieldSupport> {
     }
 }
 
-/// Returns why this node cannot run a pod, with the path of the field. Ephemeral containers are checked separately,
-/// because they are added to a running pod.
+/// Returns why this node cannot run a pod, with the path of the field. Ephemeral containers are
+/// checked separately, because they are added to a running pod.
 pub fn refused_pod_field(pod: &Pod, has_selinux: bool) -> Option<String> {
     let spec = PodSpec {
         ephemeral_containers: None,
@@ -105,30 +110,47 @@ pub fn refused_container_field(container: &Container, has_selinux: bool) -> Opti
 
 fn find_refused(type_name: &str, path: &str, value: &Value, has_selinux: bool) -> Option<String> {
     let fields = table().get(type_name)?;
-    value
-        .as_object()?
-        .iter()
-        .filter(|(_, value)| is_set(value))
-        .find_map(|(name, value)| {
-            let path = format!("{path}.{name}");
-            match fields.get(name.as_str())? {
-                FieldSupport::Refused {
-                    selinux_only: true, ..
-                } if !has_selinux => None,
-                FieldSupport::Refused {
-                    except: Some(supported),
-                    ..
-                } if is_text(value, supported) => None,
-                FieldSupport::Refused { reason, .. } => Some(format!("{path}: {reason}")),
-                FieldSupport::See(inner) => match value {
-                    Value::Array(items) => (0..).zip(items).find_map(|(index, item)| {
-                        find_refused(inner, &format!("{path}[{index}]"), item, has_selinux)
-                    }),
-                    value => find_refused(inner, &path, value, has_selinux),
-                },
-                FieldSupport::Obeyed(_) | FieldSupport::Harmless(_) => None,
+    for (name, value) in value.as_object()? {
+        if is_set(value)
+            && let Some(support) = fields.get(name.as_str())
+            && let Some(refusal) =
+                check_field(support, &format!("{path}.{name}"), value, has_selinux)
+        {
+            return Some(refusal);
+        }
+    }
+    None
+}
+
+/// Returns why the node refuses a field that is set, or one of the fields inside it.
+fn check_field(
+    support: &FieldSupport,
+    path: &str,
+    value: &Value,
+    has_selinux: bool,
+) -> Option<String> {
+    match support {
+        FieldSupport::Obeyed(_) | FieldSupport::Harmless(_) => None,
+        FieldSupport::Refused {
+            except,
+            selinux_only,
+            reason,
+        } => {
+            if *selinux_only && !has_selinux {
+                return None;
             }
-        })
+            if except.is_some_and(|supported| is_text(value, supported)) {
+                return None;
+            }
+            Some(format!("{path}: {reason}"))
+        }
+        FieldSupport::See(type_name) => match value {
+            Value::Array(items) => items.iter().enumerate().find_map(|(index, item)| {
+                find_refused(type_name, &format!("{path}[{index}]"), item, has_selinux)
+            }),
+            value => find_refused(type_name, path, value, has_selinux),
+        },
+    }
 }
 
 fn is_set(value: &Value) -> bool {

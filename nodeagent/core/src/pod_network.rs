@@ -1,4 +1,5 @@
-//! Reads from Node objects what the pod network needs. Its core decides which of these claims count.
+//! Reads the pod CIDRs and addresses that Node objects claim. [`pod_network_core`] decides which of
+//! these claims count.
 
 pub mod probes;
 
@@ -16,6 +17,7 @@ pub fn node_claim(node: &Node) -> NodeClaim {
         .iter()
         .flat_map(|status| status.addresses.iter().flatten());
     let internal = addresses.filter(|address| address.type_ == "InternalIP");
+
     NodeClaim {
         name: node.metadata.name.clone().unwrap_or_default(),
         created_at: node.metadata.creation_timestamp.as_ref().map(|time| time.0),

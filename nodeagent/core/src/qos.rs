@@ -1,7 +1,7 @@
 //! cgroup settings of pods and containers, computed from requests and limits like in the kubelet.
 //!
-//! Pod-level resources (`spec.resources`) replace the sum of the containers. A container without a limit of its own is
-//! limited by that of its pod.
+//! Pod-level resources (`spec.resources`) replace the sum of the containers. A container without a
+//! limit of its own is limited by the pod's limit.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +18,12 @@ use crate::pod;
 const PERIOD_US: u64 = 100_000;
 const MIN_QUOTA_US: i64 = 1_000;
 const MAX_SHARES: u64 = 262_144;
+
+/// `oom_score_adj` by QoS class. The kernel kills the processes with the highest score first.
+const GUARANTEED_OOM_SCORE: i32 = -997;
+const MIN_BURSTABLE_OOM_SCORE: i32 = 3;
+const MAX_BURSTABLE_OOM_SCORE: i32 = 999;
+const BEST_EFFORT_OOM_SCORE: i32 = 1000;
 
 type ResourceList = Option<BTreeMap<String, ApiQuantity>>;
 
@@ -43,17 +49,18 @@ fn amount(resources: &Option<ResourceRequirements>, kind: ResourceKind, name: &s
         ResourceKind::Limits => &resources.limits,
     };
     resource_quantity(list, name)
-        .filter(|it| !it.is_zero())
-        .map(|it| in_units(name, it))
+        .filter(|quantity| !quantity.is_zero())
+        .map(|quantity| in_units(name, quantity))
 }
 
-/// Returns the limit of a container. Default: that of its pod.
+/// Returns the limit of a container, which defaults to the pod's limit.
 fn container_limit(pod: &Pod, container: &Container, name: &str) -> Option<i64> {
     amount(&container.resources, ResourceKind::Limits, name)
         .or_else(|| amount(&pod::spec(pod).resources, ResourceKind::Limits, name))
 }
 
-/// Returns the requests or limits of a whole pod with its overhead, in the units of [`in_units`]. Zero if there are none.
+/// Returns the requests or limits of a whole pod with its overhead, in the units of [`in_units`].
+/// Zero if there are none.
 pub(crate) fn pod_total(pod: &Pod, kind: ResourceKind, name: &str) -> i64 {
     let total = component::pod_resources(pod, kind).desired();
     total.get(name).map_or(0, |amount| in_units(name, *amount))
@@ -61,35 +68,54 @@ pub(crate) fn pod_total(pod: &Pod, kind: ResourceKind, name: &str) -> i64 {
 
 /// Returns whether the pod as a whole has a limit: a pod-level one, or one in each container.
 fn is_limited(pod: &Pod, name: &str) -> bool {
-    pod::all_containers(pod).all(|it| container_limit(pod, it, name).is_some())
+    pod::all_containers(pod).all(|container| container_limit(pod, container, name).is_some())
 }
 
-/// Returns an amount as the API server stores it, which parses and prints it again: 500Mi and 100M become 624288k.
-/// With another text, the status would differ from the stored one forever.
+/// Returns an amount as the API server stores it, which parses and prints it again: 500Mi and 100M
+/// become 624288k. With another text, the status would differ from the stored one forever.
 fn as_stored(amount: Quantity) -> ApiQuantity {
     // Error ignored: a printed quantity can be parsed.
     ApiQuantity(amount.to_string().parse().unwrap_or(amount).to_string())
 }
 
-/// Returns the requests and limits of a whole pod with its overhead, in the form of `status.resources`.
+/// Returns the requests or limits of a whole pod, or `None` if it has none.
+fn pod_resource_list(pod: &Pod, kind: ResourceKind) -> ResourceList {
+    let mut total = component::pod_resources(pod, kind).desired();
+    if kind == ResourceKind::Limits {
+        total.retain(|name, _| is_limited(pod, name));
+    }
+    if total.is_empty() {
+        return None;
+    }
+
+    let amounts = total
+        .iter()
+        .map(|(name, amount)| ((*name).to_owned(), as_stored(*amount)));
+    Some(amounts.collect())
+}
+
+/// Returns the limit of the pod's cgroup, in the units of [`in_units`].
+fn pod_limit(pod: &Pod, name: &str) -> Option<i64> {
+    let limit = pod_total(pod, ResourceKind::Limits, name);
+    if limit > 0 && is_limited(pod, name) {
+        Some(limit)
+    } else {
+        None
+    }
+}
+
+/// Returns the requests and limits of a whole pod with its overhead, in the form of
+/// `status.resources`.
 pub(crate) fn pod_requirements(pod: &Pod) -> ResourceRequirements {
-    let list = |kind| {
-        let mut total = component::pod_resources(pod, kind).desired();
-        total.retain(|name, _| kind == ResourceKind::Requests || is_limited(pod, name));
-        let amounts = total
-            .iter()
-            .map(|(name, amount)| ((*name).to_owned(), as_stored(*amount)));
-        (!total.is_empty()).then(|| amounts.collect())
-    };
     ResourceRequirements {
-        requests: list(ResourceKind::Requests),
-        limits: list(ResourceKind::Limits),
+        requests: pod_resource_list(pod, ResourceKind::Requests),
+        limits: pod_resource_list(pod, ResourceKind::Limits),
         claims: None,
     }
 }
 
-/// Returns the QoS class of a pod: the one that the API server has stored, because it does not change when the pod is
-/// resized.
+/// Returns the QoS class of a pod: the one that the API server has stored, because it does not
+/// change when the pod is resized.
 pub fn qos_class(pod: &Pod) -> QosClass {
     let stored = pod::status(pod)
         .qos_class
@@ -127,8 +153,9 @@ pub fn container_resources(
     }
 }
 
-/// Returns the cgroup settings of the whole pod. Without pod-level limits, a limit is set only if all containers have
-/// one. `pids_limit` is the maximum number of processes and threads, which is a setting of the node.
+/// Returns the cgroup settings of the whole pod. Without pod-level limits, a limit is set only if
+/// all containers have one. `pids_limit` is the maximum number of processes and threads, which is a
+/// setting of the node.
 pub fn pod_resources(pod: &Pod, pids_limit: Option<i64>) -> CgroupResources {
     if qos_class(pod) == QosClass::BestEffort {
         return CgroupResources {
@@ -137,60 +164,61 @@ pub fn pod_resources(pod: &Pod, pids_limit: Option<i64>) -> CgroupResources {
             ..CgroupResources::default()
         };
     }
-    let limit = |name: &str| {
-        Some(pod_total(pod, ResourceKind::Limits, name))
-            .filter(|limit| *limit > 0 && is_limited(pod, name))
-    };
-    let cpu_limit = limit("cpu");
+
+    let cpu_limit = pod_limit(pod, "cpu");
     CgroupResources {
         cpu_shares: Some(cpu_shares(pod_total(pod, ResourceKind::Requests, "cpu"))),
         cpu_quota_us: cpu_limit.map(cpu_quota_us),
         cpu_period_us: cpu_limit.map(|_| PERIOD_US),
-        memory_limit_bytes: limit("memory"),
+        memory_limit_bytes: pod_limit(pod, "memory"),
         pids_limit,
         oom_score_adj: None,
     }
 }
 
-/// Returns `oom_score_adj` of a container: the less memory it requests, the earlier it is killed when the node runs out
-/// of memory.
+/// Returns `oom_score_adj` of a container: the less memory it requests, the earlier it is killed
+/// when the node runs out of memory.
 pub fn oom_score_adj(pod: &Pod, container: &Container, memory_capacity: i64) -> i32 {
     if pod::spec(pod).priority_class_name.as_deref() == Some("system-node-critical") {
-        return -997;
+        return GUARANTEED_OOM_SCORE;
     }
     match qos_class(pod) {
-        QosClass::Guaranteed => return -997,
-        QosClass::BestEffort => return 1000,
+        QosClass::Guaranteed => return GUARANTEED_OOM_SCORE,
+        QosClass::BestEffort => return BEST_EFFORT_OOM_SCORE,
         QosClass::Burstable => {}
     }
-    let request =
-        |it: &Container| amount(&it.resources, ResourceKind::Requests, "memory").unwrap_or(0);
+
+    let request = |container: &Container| {
+        amount(&container.resources, ResourceKind::Requests, "memory").unwrap_or(0)
+    };
     let mut requested = request(container);
     if pod::is_sidecar(container) {
         // A sidecar is not killed before the containers that need it.
-        requested = requested.max(
-            pod::spec(pod)
-                .containers
-                .iter()
-                .map(request)
-                .min()
-                .unwrap_or(0),
-        );
+        let smallest_request = pod::spec(pod).containers.iter().map(request).min();
+        requested = requested.max(smallest_request.unwrap_or(0));
     }
-    // What only the pod requests is divided among its containers.
-    let of_pod = amount(&pod::spec(pod).resources, ResourceKind::Requests, "memory").unwrap_or(0);
-    let of_containers =
+
+    // Memory that the pod requests beyond the sum of its containers is divided among them.
+    let pod_request =
+        amount(&pod::spec(pod).resources, ResourceKind::Requests, "memory").unwrap_or(0);
+    let container_requests =
         component::pod_resources(pod, ResourceKind::Requests).desired_by_containers();
-    let of_containers = of_containers
+    let container_requests = container_requests
         .get("memory")
         .map_or(0, |amount| amount.value());
-    let rest = of_pod.saturating_sub(of_containers).max(0);
+    let rest = pod_request.saturating_sub(container_requests).max(0);
     let containers = i64::try_from(pod::all_containers(pod).count())
         .unwrap_or(1)
         .max(1);
+
+    // Each thousandth of the node's memory that is requested lowers the score by one.
     let share = i128::from(requested.saturating_add(rest / containers)) * 1000;
     let score = 1000 - share / i128::from(memory_capacity.max(1));
-    i32::try_from(score.clamp(3, 999)).unwrap_or(999)
+    let score = score.clamp(
+        MIN_BURSTABLE_OOM_SCORE.into(),
+        MAX_BURSTABLE_OOM_SCORE.into(),
+    );
+    i32::try_from(score).unwrap_or(MAX_BURSTABLE_OOM_SCORE)
 }
 
 #[cfg(test)]
@@ -320,12 +348,12 @@ mod tests {
         let pod = pod(spec);
         let settings = |index: usize| {
             let container = &pod::spec(&pod).containers[index];
-            let it = container_resources(&pod, container, 1_000_000_000);
+            let resources = container_resources(&pod, container, 1_000_000_000);
             (
-                it.cpu_shares,
-                it.cpu_quota_us,
-                it.memory_limit_bytes,
-                it.oom_score_adj,
+                resources.cpu_shares,
+                resources.cpu_quota_us,
+                resources.memory_limit_bytes,
+                resources.oom_score_adj,
             )
         };
         assert_eq!(

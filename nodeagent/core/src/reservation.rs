@@ -1,4 +1,5 @@
-//! Resources of a node that pods cannot have: `--system-reserved` and `--kube-reserved`, in the kubelet's syntax.
+//! Resources of a node that pods cannot have: `--system-reserved` and `--kube-reserved`, in the
+//! kubelet's syntax.
 //! <https://kubernetes.io/docs/tasks/administer-cluster/reserve-compute-resources/>
 
 use std::fmt;
@@ -9,9 +10,6 @@ use cri::{CgroupResources, NodeLimits};
 
 use crate::node_status::MachineInfo;
 use crate::qos;
-
-/// Names of the resources that can be reserved, in the order of [`Reserved::amounts`].
-const NAMES: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "pid"];
 
 /// Reserved amounts, such as `cpu=500m,memory=1Gi`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,7 +38,8 @@ pub enum ParseReservedError {
 /// The reservations leave nothing of a resource for pods.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "cannot reserve {resource}: nothing of the node's {capacity} would be left for pods; lower --system-reserved or --kube-reserved"
+    "cannot reserve {resource}: nothing of the node's {capacity} would be left for pods; lower \
+     --system-reserved or --kube-reserved"
 )]
 pub struct ReservationTooLarge {
     resource: &'static str,
@@ -52,15 +51,16 @@ pub struct ReservationTooLarge {
 impl Reserved {
     /// Returns the sum of two reservations.
     pub fn plus(self, other: Self) -> Self {
-        let own = self.amounts();
-        let other = other.amounts();
-        Self::of_amounts(std::array::from_fn(|index| {
-            own[index].saturating_add(other[index])
-        }))
+        Self {
+            cpu_milli: self.cpu_milli.saturating_add(other.cpu_milli),
+            memory_bytes: self.memory_bytes.saturating_add(other.memory_bytes),
+            disk_bytes: self.disk_bytes.saturating_add(other.disk_bytes),
+            pids: self.pids.saturating_add(other.pids),
+        }
     }
 
-    /// Returns the limits of the cgroup that contains all pods: the capacity without the reservations. A resource has
-    /// none if pods may use all that the host has.
+    /// Returns the limits of the cgroup that contains all pods: the capacity without the
+    /// reservations. A resource has none if pods may use all that the host has.
     ///
     /// # Errors
     /// If nothing of a reserved resource is allocatable.
@@ -69,64 +69,40 @@ impl Reserved {
         machine: &MachineInfo,
         limits: &NodeLimits,
     ) -> Result<CgroupResources, ReservationTooLarge> {
-        let check = |resource, reserved: i64, allocatable: i64, capacity: String| {
-            if reserved > 0 && allocatable <= 0 {
-                Err(ReservationTooLarge { resource, capacity })
-            } else {
-                Ok(())
-            }
-        };
+        let too_large = |resource, capacity| ReservationTooLarge { resource, capacity };
         let mebibytes = |bytes: i64| format!("{}Mi", bytes >> 20);
+
         let (cpu, memory, disk) = machine.allocatable();
         let pids = limits.pids.unwrap_or(i64::MAX);
-        check(
-            "cpu",
-            self.cpu_milli,
-            cpu,
-            format!("{}m", machine.cpu_milli),
-        )?;
-        check(
-            "memory",
-            self.memory_bytes,
-            memory,
-            mebibytes(machine.memory_bytes),
-        )?;
-        check(
-            "ephemeral-storage",
-            self.disk_bytes,
-            disk,
-            mebibytes(machine.disk_bytes),
-        )?;
-        check("pid", self.pids, pids - self.pids, pids.to_string())?;
-        let limits_memory = self.memory_bytes > 0 || limits.memory_bytes.is_some();
-        Ok(CgroupResources {
-            cpu_shares: (self.cpu_milli > 0).then(|| qos::cpu_shares(cpu)),
-            // The eviction threshold is not subtracted, so that pods are evicted before the kernel kills one.
-            memory_limit_bytes: limits_memory.then_some(machine.memory_bytes - self.memory_bytes),
-            pids_limit: limits
-                .pids
-                .filter(|_| self.pids > 0)
-                .map(|all| all - self.pids),
-            ..CgroupResources::default()
-        })
-    }
-
-    fn amounts(&self) -> [i64; 4] {
-        [
-            self.cpu_milli,
-            self.memory_bytes,
-            self.disk_bytes,
-            self.pids,
-        ]
-    }
-
-    fn of_amounts([cpu_milli, memory_bytes, disk_bytes, pids]: [i64; 4]) -> Self {
-        Self {
-            cpu_milli,
-            memory_bytes,
-            disk_bytes,
-            pids,
+        if self.cpu_milli > 0 && cpu <= 0 {
+            return Err(too_large("cpu", format!("{}m", machine.cpu_milli)));
         }
+        if self.memory_bytes > 0 && memory <= 0 {
+            return Err(too_large("memory", mebibytes(machine.memory_bytes)));
+        }
+        if self.disk_bytes > 0 && disk <= 0 {
+            return Err(too_large(
+                "ephemeral-storage",
+                mebibytes(machine.disk_bytes),
+            ));
+        }
+        if self.pids > 0 && pids <= self.pids {
+            return Err(too_large("pid", pids.to_string()));
+        }
+
+        let mut cgroup = CgroupResources::default();
+        if self.cpu_milli > 0 {
+            cgroup.cpu_shares = Some(qos::cpu_shares(cpu));
+        }
+        if self.memory_bytes > 0 || limits.memory_bytes.is_some() {
+            // The eviction threshold is not subtracted, so that pods are evicted before the kernel
+            // kills one.
+            cgroup.memory_limit_bytes = Some(machine.memory_bytes - self.memory_bytes);
+        }
+        if self.pids > 0 {
+            cgroup.pids_limit = limits.pids.map(|capacity| capacity - self.pids);
+        }
+        Ok(cgroup)
     }
 }
 
@@ -134,33 +110,37 @@ impl FromStr for Reserved {
     type Err = ParseReservedError;
 
     fn from_str(text: &str) -> Result<Self, ParseReservedError> {
-        let mut amounts = [0; 4];
+        let mut reserved = Self::default();
         for item in text.split(',').filter(|item| !item.is_empty()) {
             let unknown = || ParseReservedError::Resource(item.to_owned());
             let (name, amount) = item.split_once('=').ok_or_else(unknown)?;
-            let index = NAMES
-                .iter()
-                .position(|it| *it == name.trim())
-                .ok_or_else(unknown)?;
-            let parsed = amount
-                .trim()
-                .parse::<Quantity>()
-                .ok()
-                .map(|it| qos::in_units(NAMES[index], it));
-            amounts[index] = parsed
-                .filter(|it| *it >= 0)
-                .ok_or_else(|| ParseReservedError::Amount(amount.to_owned()))?;
+            let name = name.trim();
+            let field = match name {
+                "cpu" => &mut reserved.cpu_milli,
+                "memory" => &mut reserved.memory_bytes,
+                "ephemeral-storage" => &mut reserved.disk_bytes,
+                "pid" => &mut reserved.pids,
+                _ => return Err(unknown()),
+            };
+
+            let invalid = || ParseReservedError::Amount(amount.to_owned());
+            let quantity: Quantity = amount.trim().parse().map_err(|_| invalid())?;
+            let value = qos::in_units(name, quantity);
+            if value < 0 {
+                return Err(invalid());
+            }
+            *field = value;
         }
-        Ok(Self::of_amounts(amounts))
+        Ok(reserved)
     }
 }
 
 impl fmt::Display for Reserved {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [cpu, memory, disk, pids] = self.amounts();
         write!(
             f,
-            "cpu={cpu}m,memory={memory},ephemeral-storage={disk},pid={pids}"
+            "cpu={}m,memory={},ephemeral-storage={},pid={}",
+            self.cpu_milli, self.memory_bytes, self.disk_bytes, self.pids
         )
     }
 }
@@ -174,7 +154,13 @@ mod tests {
         let parsed: Reserved = "cpu=0.5, memory=1Ki,ephemeral-storage=2k,pid=100"
             .parse()
             .unwrap();
-        assert_eq!(parsed.amounts(), [500, 1024, 2000, 100]);
+        let amounts = [
+            parsed.cpu_milli,
+            parsed.memory_bytes,
+            parsed.disk_bytes,
+            parsed.pids,
+        ];
+        assert_eq!(amounts, [500, 1024, 2000, 100]);
         assert_eq!(parsed.to_string().parse(), Ok(parsed));
         assert_eq!("".parse(), Ok(Reserved::default()));
         for invalid in ["cpu", "gpu=1", "memory=-1", "memory=10%", "cpu="] {

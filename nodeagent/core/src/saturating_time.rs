@@ -15,15 +15,18 @@ pub fn saturating_since(from: Timestamp, to: Timestamp) -> Duration {
     Duration::try_from(to.duration_since(from)).unwrap_or(Duration::ZERO)
 }
 
-/// Returns whether the deadline `at` is still in the future. A deadline more than `longest` ahead was computed before
-/// the clock was set back, so it counts as expired.
+/// Returns whether the deadline `at` is still in the future. A deadline more than `longest` ahead
+/// was computed before the clock was set back, so it counts as expired.
 pub fn is_plausible_deadline(at: Timestamp, now: Timestamp, longest: Duration) -> bool {
     at > now && at <= saturating_add(now, longest)
 }
 
 /// Returns the earlier of two timestamps, where `None` means never.
 pub fn earliest(a: Option<Timestamp>, b: Option<Timestamp>) -> Option<Timestamp> {
-    a.into_iter().chain(b).min()
+    match (a, b) {
+        (Some(a), Some(b)) => Some(a.min(b)),
+        _ => a.or(b),
+    }
 }
 
 #[cfg(test)]

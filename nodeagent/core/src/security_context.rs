@@ -26,7 +26,8 @@ pub enum SecurityContextError {
 }
 
 /// Returns the merged settings. `profiles` is the directory of `Localhost` seccomp profiles. With
-/// `has_named_user`, the container's options replace the user of the image, and the runtime checks `runAsNonRoot`.
+/// `has_named_user`, the container's options replace the user of the image, and the runtime checks
+/// `runAsNonRoot`.
 ///
 /// # Errors
 /// If the settings violate `runAsNonRoot`, or the seccomp profile path is invalid.
@@ -41,6 +42,7 @@ pub fn effective_security_context(
     let container_context = container.security_context.clone().unwrap_or_default();
     let privileged = container_context.privileged.unwrap_or(false);
     let capabilities = container_context.capabilities.unwrap_or_default();
+
     let run_as_user = container_context.run_as_user.or(pod_context.run_as_user);
     let non_root = container_context
         .run_as_non_root
@@ -57,19 +59,16 @@ pub fn effective_security_context(
             container,
         });
     }
+
     let profile = container_context
         .seccomp_profile
         .as_ref()
         .or(pod_context.seccomp_profile.as_ref());
     let mut groups: Vec<i64> = pod_context.supplemental_groups.unwrap_or_default();
-    groups.extend(pod_context.fs_group);
-    let without_prefix = |names: Option<Vec<String>>| -> Vec<String> {
-        names
-            .into_iter()
-            .flatten()
-            .map(|name| name.trim_start_matches("CAP_").to_owned())
-            .collect()
-    };
+    if let Some(fs_group) = pod_context.fs_group {
+        groups.push(fs_group);
+    }
+
     Ok(SecurityContext {
         run_as_user,
         run_as_group: container_context.run_as_group.or(pod_context.run_as_group),
@@ -90,6 +89,15 @@ pub fn effective_security_context(
     })
 }
 
+/// Removes the optional prefix `CAP_` from the names of capabilities.
+fn without_prefix(names: Option<Vec<String>>) -> Vec<String> {
+    names
+        .unwrap_or_default()
+        .iter()
+        .map(|name| name.trim_start_matches("CAP_").to_owned())
+        .collect()
+}
+
 fn seccomp(
     profile: Option<&SeccompProfile>,
     profiles: &Path,
@@ -104,7 +112,7 @@ fn seccomp(
             let path = PathBuf::from(&name);
             let is_relative = path
                 .components()
-                .all(|it| matches!(it, std::path::Component::Normal(_)));
+                .all(|component| matches!(component, std::path::Component::Normal(_)));
             if name.is_empty() || !is_relative {
                 return Err(SecurityContextError::Profile(name));
             }
@@ -116,8 +124,10 @@ fn seccomp(
 
 /// Returns why `runAsNonRoot` forbids this `runAsUser`, or else the user of the image.
 fn non_root_violation(user: Option<i64>, image: &Image) -> Option<String> {
-    if let Some(user) = user {
-        return (user == 0).then(|| "container's runAsUser breaks non-root policy".to_owned());
+    match user {
+        Some(0) => return Some("container's runAsUser breaks non-root policy".to_owned()),
+        Some(_) => return None,
+        None => {}
     }
 
     let name = image.user.split(':').next().unwrap_or_default();

@@ -6,12 +6,14 @@ use api_typed::observation::ListeningSocket;
 
 use crate::probe_worker::ProbeResult;
 
-/// Files with sockets, relative to `/proc/net`. Those of protocols that the kernel lacks do not exist.
+/// Files with sockets, relative to `/proc/net`. A file is missing if the kernel lacks its
+/// protocol.
 pub const TABLES: [&str; 5] = ["tcp", "tcp6", "udp", "udp6", "sctp/eps"];
 /// Maximum number of lines that are read from one table.
 const MAX_LINES: usize = 4096;
 /// Maximum number of listening sockets in one table.
 const MAX_SOCKETS: usize = 512;
+/// States of sockets, as the tables print them.
 const TCP_LISTEN: &str = "0A";
 const UDP_UNCONNECTED: &str = "07";
 const SCTP_LISTEN: &str = "10";
@@ -22,6 +24,9 @@ const SCTP_LISTEN: &str = "10";
 pub struct TooManySockets;
 
 /// Returns the listening sockets in the lines of one of the [`TABLES`].
+///
+/// # Errors
+/// If the table has too many lines or too many listening sockets.
 pub fn listening(
     table: &str,
     lines: &mut dyn Iterator<Item = String>,
@@ -29,7 +34,7 @@ pub fn listening(
     let mut sockets = Vec::new();
     for (index, line) in lines.skip(1).enumerate() {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        let found: Vec<ListeningSocket> = match (table, fields.as_slice()) {
+        let listeners: Vec<ListeningSocket> = match (table, fields.as_slice()) {
             ("tcp" | "tcp6", [_, local, _, TCP_LISTEN, ..]) => {
                 socket("TCP", local).into_iter().collect()
             }
@@ -44,8 +49,9 @@ pub fn listening(
                 .collect(),
             _ => Vec::new(),
         };
-        for socket in found {
-            // With `SO_REUSEPORT`, each worker of a program has its own.
+
+        for socket in listeners {
+            // With `SO_REUSEPORT`, each worker of a program has a socket on the same port.
             if !sockets.contains(&socket) {
                 sockets.push(socket);
             }
@@ -58,7 +64,8 @@ pub fn listening(
     Ok(sockets)
 }
 
-/// Returns whether other pods can reach one of these TCP ports. A warning means that they can reach only another port.
+/// Returns whether other pods can reach one of these TCP ports. A warning means that they can reach
+/// only another port.
 pub fn probe_ports(sockets: &[ListeningSocket], ports: &[u16]) -> ProbeResult {
     // Databases listen on the loopback address while they initialize their files.
     let reachable = || {
@@ -75,17 +82,16 @@ pub fn probe_ports(sockets: &[ListeningSocket], ports: &[u16]) -> ProbeResult {
     }
 }
 
-/// Parses `ADDRESS:PORT` in hexadecimal. The address consists of words of 32 bits in the byte order of the host.
+/// Parses `ADDRESS:PORT` in hexadecimal. The address consists of words of 32 bits in the byte order
+/// of the host.
 fn socket(protocol: &str, local: &str) -> Option<ListeningSocket> {
     let (words, port) = local.split_once(':')?;
     let mut bytes: Vec<u8> = Vec::new();
     for start in (0..words.len()).step_by(8) {
-        bytes.extend(
-            u32::from_str_radix(words.get(start..start + 8)?, 16)
-                .ok()?
-                .to_ne_bytes(),
-        );
+        let word = u32::from_str_radix(words.get(start..start + 8)?, 16).ok()?;
+        bytes.extend(word.to_ne_bytes());
     }
+
     let address = match <[u8; 4]>::try_from(bytes.as_slice()) {
         Ok(octets) => IpAddr::from(octets),
         Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes.as_slice()).ok()?).to_canonical(),
@@ -117,7 +123,7 @@ mod tests {
         let sockets = listening(table, &mut lines).unwrap();
         let shown: Vec<_> = sockets
             .iter()
-            .map(|it| format!("{} {} {}", it.protocol, it.address, it.port))
+            .map(|socket| format!("{} {} {}", socket.protocol, socket.address, socket.port))
             .collect();
         assert_eq!(shown, expected);
     }

@@ -34,20 +34,23 @@ pub fn trust_anchors<'a>(
                 && selector.matches(&bundle.metadata.labels.as_ref())
         }
     };
+
     let anchors: BTreeSet<String> = bundles
         .filter(is_selected)
-        .flat_map(|it| certificates(&it.spec.trust_bundle))
+        .flat_map(|bundle| certificates(&bundle.spec.trust_bundle))
         .collect();
     if !anchors.is_empty() || source.optional == Some(true) {
         return Ok(anchors.into_iter().collect());
     }
-    Err(match &source.name {
-        Some(name) => TrustBundleError::NotFound(name.clone()),
-        None => TrustBundleError::NoMatch,
-    })
+
+    match &source.name {
+        Some(name) => Err(TrustBundleError::NotFound(name.clone())),
+        None => Err(TrustBundleError::NoMatch),
+    }
 }
 
-/// Returns the certificates of a PEM document that the API server has validated, without headers and comments.
+/// Returns the certificates of a PEM document that the API server has validated, without headers
+/// and comments.
 pub(crate) fn certificates(text: &str) -> impl Iterator<Item = String> {
     let format = EncodeConfig::new().set_line_ending(LineEnding::LF);
     // Error ignored: the API server has validated the document.
@@ -64,7 +67,9 @@ mod tests {
     use super::*;
 
     fn pem(contents: &[&str]) -> String {
-        let block = |it| format!("-----BEGIN CERTIFICATE-----\n{it}\n-----END CERTIFICATE-----\n");
+        let block = |content| {
+            format!("-----BEGIN CERTIFICATE-----\n{content}\n-----END CERTIFICATE-----\n")
+        };
         contents.iter().map(block).collect()
     }
 

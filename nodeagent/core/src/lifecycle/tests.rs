@@ -240,7 +240,7 @@ impl TestNode {
         let state = &self.status["containerStatuses"][container]["state"];
         let (kind, body) = state
             .as_object()
-            .and_then(|it| it.iter().next())
+            .and_then(|states| states.iter().next())
             .expect("a state");
         format!("{kind} {}", body["reason"].as_str().unwrap_or_default())
             .trim_end()
@@ -326,7 +326,7 @@ fn finished_pod_reports_whether_it_was_initialized() {
         let (_, status) = node.machine.acknowledged.as_ref().expect("a status");
         let mut conditions = status.conditions.iter().flatten();
         let condition = conditions
-            .find(|it| it.type_ == "Initialized")
+            .find(|condition| condition.type_ == "Initialized")
             .expect("a condition");
         let text = format!(
             "{} {}",
@@ -466,7 +466,7 @@ fn any_order_of_results_converges() {
                 .machine
                 .container_instances("i")
                 .and_then(|(current, _)| current.cloned());
-            if init.is_some_and(|it| matches!(it.state, ContainerState::Running { .. }))
+            if init.is_some_and(|instance| matches!(instance.state, ContainerState::Running { .. }))
                 && rng.random_bool(0.5)
             {
                 let (current, _) = node.machine.container_instances("i").expect("a container");
@@ -565,10 +565,10 @@ impl TestNode {
             .conditions
             .iter()
             .flatten()
-            .find(|it| it.type_ == kind);
+            .find(|condition| condition.type_ == kind);
         condition.map_or_else(
             || "none".to_owned(),
-            |it| it.reason.clone().unwrap_or_default(),
+            |condition| condition.reason.clone().unwrap_or_default(),
         )
     }
 }
@@ -753,7 +753,7 @@ fn host_shutdown_fails_the_pod_after_its_hooks() {
     assert!(
         conditions
             .iter()
-            .any(|it| it.type_ == "DisruptionTarget" && it.status == "True")
+            .any(|condition| condition.type_ == "DisruptionTarget" && condition.status == "True")
     );
 }
 

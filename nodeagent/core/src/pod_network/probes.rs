@@ -1,4 +1,5 @@
-//! Connects the probes between nodes with API objects: whom to probe, when to answer, and the Node's condition.
+//! Connects the probes between nodes with API objects: whom to probe, when to answer, and the
+//! Node's condition.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,37 +23,41 @@ const PROBES_BLOCKED: &str = "ProbesBlocked";
 /// Maximum number of peers that the message names.
 const MAX_NAMES: usize = 10;
 
-/// Returns the peers that the node `own_name` probes. Only nodes with the condition answer probes: hollow nodes do
-/// not have it.
+/// Returns the peers that the node `own_name` probes. Only nodes with the condition answer probes:
+/// hollow nodes do not have it.
 pub fn peers<'a>(
     own_name: &str,
     plan: &PeerPlan,
     nodes: impl Iterator<Item = &'a Node>,
 ) -> BTreeMap<String, Peer> {
-    let peer = |node: &Node| {
-        node.condition(CONDITION)
-            .filter(|it| it.reason.as_deref() != Some(PROBES_BLOCKED))?;
-        let address = probe_address(*plan.peer_cidrs.get(node.name())?);
-        Some((
-            node.name().to_owned(),
-            Peer {
-                address,
+    let mut candidates = BTreeMap::new();
+    for node in nodes {
+        let answers_probes = node
+            .condition(CONDITION)
+            .is_some_and(|condition| condition.reason.as_deref() != Some(PROBES_BLOCKED));
+        if answers_probes && let Some(cidr) = plan.peer_cidrs.get(node.name()) {
+            let peer = Peer {
+                address: probe_address(*cidr),
                 is_ready: is_node_ready(node),
-            },
-        ))
-    };
-    select_peers(own_name, nodes.filter_map(peer).collect())
+            };
+            candidates.insert(node.name().to_owned(), peer);
+        }
+    }
+    select_peers(own_name, candidates)
 }
 
-/// Returns whether a node may begin to answer probes: the API shows none of its `pods` as ready with a container that
-/// does not run. After a reboot it does, and other nodes would send traffic to these pods again. The containers of an
-/// external kubelet are not known, and do not count.
+/// Returns whether a node may begin to answer probes.
+///
+/// After a reboot, the API still shows `pods` as ready whose containers no longer run. The node
+/// must not answer until that is corrected, or other nodes would send traffic to these pods again.
+/// The containers of an external kubelet are not known, and do not count.
 pub fn may_answer<'a>(pods: impl Iterator<Item = &'a Pod>, containers: &[ContainerStatus]) -> bool {
     let running = containers
         .iter()
-        .filter(|it| matches!(it.state, ContainerState::Running { .. }));
+        .filter(|container| matches!(container.state, ContainerState::Running { .. }));
     let running: BTreeSet<&str> = running.map(|container| container.id.0.as_str()).collect();
-    pods.filter(|it| pod::is_ready(it))
+
+    pods.filter(|pod| pod::is_ready(pod))
         .flat_map(pod::container_statuses)
         .filter(|status| {
             status
@@ -64,7 +69,8 @@ pub fn may_answer<'a>(pods: impl Iterator<Item = &'a Pod>, containers: &[Contain
         .all(|id| running.contains(id))
 }
 
-/// Returns a strategic merge patch for the status of `node`, or `None` if its condition needs no change.
+/// Returns a strategic merge patch for the status of `node`, or `None` if its condition needs no
+/// change.
 pub fn condition_patch(node: &Node, health: &NetworkHealth, now: Timestamp) -> Option<Value> {
     let (status, reason, message) = match health {
         NetworkHealth::Pending => return None,
@@ -75,8 +81,8 @@ pub fn condition_patch(node: &Node, health: &NetworkHealth, now: Timestamp) -> O
         ),
         NetworkHealth::Broken(peers) => ("True", "PeersUnreachable", unreachable_message(peers)),
         NetworkHealth::ProbesBlocked => {
-            let message = "the pod network is not probed, because this host does not answer ICMP echo requests; \
-                           check its firewall and the sysctl net.ipv4.icmp_echo_ignore_all";
+            let message = "the pod network is not probed, because this host does not answer ICMP \
+                 echo requests; check its firewall and the sysctl net.ipv4.icmp_echo_ignore_all";
             ("Unknown", PROBES_BLOCKED, message.to_owned())
         }
     };
@@ -95,8 +101,8 @@ fn unreachable_message(peers: &BTreeSet<String>) -> String {
         names = format!("{names} and {} more", peers.len() - MAX_NAMES);
     }
     format!(
-        "no answer over the pod network from {names}; `orlop status` shows the paths between the nodes, and their \
-         firewalls must allow packets with pod addresses, including ICMP"
+        "no answer over the pod network from {names}; `orlop status` shows the paths between the \
+         nodes, and their firewalls must allow packets with pod addresses, including ICMP"
     )
 }
 

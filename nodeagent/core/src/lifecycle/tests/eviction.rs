@@ -23,7 +23,9 @@ fn evicted_pod_fails_at_once_and_releases_its_disk_space() {
         );
         let conditions = node.machine.status(at(0)).conditions.expect("conditions");
         assert_eq!(
-            conditions.iter().any(|it| it.type_ == "DisruptionTarget"),
+            conditions
+                .iter()
+                .any(|condition| condition.type_ == "DisruptionTarget"),
             is_disruption
         );
     }

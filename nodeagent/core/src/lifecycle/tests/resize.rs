@@ -176,7 +176,8 @@ fn restart_does_not_actuate_an_infeasible_resize() {
     assert_eq!(json!(resources), cpu_resources("1"));
 }
 
-/// Runs a pod with one CPU at the pod level. The container `a` has resources of its own, `b` has `resources`.
+/// Runs a pod with one CPU at the pod level. The container `a` has resources of its own, `b` has
+/// `resources`.
 fn run_pod_with_pod_level_resources(resources: serde_json::Value, policy: &str) -> TestNode {
     let policy = json!([{"resourceName": "cpu", "restartPolicy": policy}]);
     let mut node = TestNode::new(pod(json!({"resources": cpu_resources("1"), "containers": [

@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Returns a running pod whose container `a` restarts alone after exit code 1, and with all others after code 2.
+/// Returns a running pod whose container `a` restarts alone after exit code 1, and with all others
+/// after code 2.
 fn running_pod() -> TestNode {
     let mut node = TestNode::new(pod(json!({
         "restartPolicy": "Never",

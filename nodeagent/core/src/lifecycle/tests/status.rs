@@ -16,7 +16,7 @@ fn all_conditions_have_the_observed_generation() {
     assert!(
         conditions
             .iter()
-            .all(|it| it.observed_generation == Some(2)),
+            .all(|condition| condition.observed_generation == Some(2)),
         "{conditions:?}"
     );
 }
