@@ -1,7 +1,7 @@
 //! Reads and writes files that containers can open as well.
 //!
-//! The owner of a file can take a lease on it, which makes `open` in other processes wait for 45 seconds (fcntl(2),
-//! `F_SETLEASE`). These functions fail with `WouldBlock` instead.
+//! The owner of a file can take a lease on it, which makes `open` in other processes wait for 45
+//! seconds (fcntl(2), `F_SETLEASE`). These functions fail with `WouldBlock` instead.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -11,25 +11,27 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 
-/// File or directory that was found below another directory. It is not opened yet, because it can be a device or FIFO.
+/// File or directory that was found below another directory. It is not opened yet, because it can
+/// be a device or FIFO.
 pub(crate) struct Located(File);
 
 impl Located {
-    /// Finds `path` below `root`. `resolve` must have `BENEATH` or `IN_ROOT`, so that symlinks cannot lead outside.
+    /// Finds `path` below `root`. `resolve` must have `BENEATH` or `IN_ROOT`, so that symlinks
+    /// cannot lead outside.
     pub(crate) fn find(root: &Path, path: &Path, resolve: ResolveFlags) -> io::Result<Self> {
         let flags = OFlags::PATH | OFlags::CLOEXEC;
         let resolve = resolve | ResolveFlags::NO_MAGICLINKS;
-        Ok(Self(
-            openat2(File::open(root)?, path, flags, Mode::empty(), resolve)?.into(),
-        ))
+        let descriptor = openat2(File::open(root)?, path, flags, Mode::empty(), resolve)?;
+        Ok(Self(descriptor.into()))
     }
 
-    /// Returns a path that leads to it while this value exists, even if a container renames it.
+    /// Returns a path that leads to the file while this value exists, even if a container renames
+    /// the file.
     pub(crate) fn path(&self) -> PathBuf {
         format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
     }
 
-    /// Opens it for reading, if it is a regular file.
+    /// Opens the file for reading. Fails unless it is a regular file.
     pub(crate) fn open(&self) -> io::Result<File> {
         if !self.0.metadata()?.is_file() {
             return Err(io::Error::new(
@@ -52,7 +54,8 @@ pub(crate) fn read(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
-/// Creates a file or replaces its content. The file stays the same, so that its bind mounts show the content.
+/// Creates a file or replaces its content. The inode stays the same, so that bind mounts of the
+/// file show the new content.
 pub(crate) fn write(path: &Path, content: &[u8]) -> io::Result<()> {
     options()
         .write(true)
@@ -77,8 +80,8 @@ mod tests {
     #[test]
     fn lease_does_not_block() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        // SAFETY: the descriptor is open, and both commands take an integer. Without an owner, the kernel sends no
-        // SIGIO when it breaks the lease.
+        // SAFETY: the descriptor is open, and both commands take an integer. Without an owner, the
+        // kernel sends no SIGIO when it breaks the lease.
         unsafe {
             assert_eq!(
                 libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_WRLCK),

@@ -14,28 +14,31 @@ pub(crate) const MAX_BYTES: u64 = 10 << 20;
 pub(crate) const MAX_FILES: usize = 5;
 
 const CHUNK_BYTES: usize = 32 * 1024;
-/// First interval at which a followed log is checked for new lines. It doubles up to the maximum while nothing is
-/// written.
+/// First interval at which a followed log is checked for new lines. It doubles up to the maximum
+/// while nothing is written.
 const FOLLOW_POLL_INTERVAL: Duration = Duration::from_millis(25);
 const MAX_FOLLOW_POLL_INTERVAL: Duration = Duration::from_millis(400);
 
-/// Reads the last `bytes` of a file, from the start of a line. Returns their offset in the file, and the content.
+/// Reads the last `bytes` of a file, from the start of a line. Returns their offset in the file,
+/// and the content.
 pub(crate) fn read_tail(path: &Path, bytes: u64) -> io::Result<(u64, Vec<u8>)> {
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();
     let mut start = length.saturating_sub(bytes);
     file.seek(SeekFrom::Start(start))?;
-    let mut end = Vec::new();
-    file.take(bytes).read_to_end(&mut end)?;
+    let mut tail = Vec::new();
+    file.take(bytes).read_to_end(&mut tail)?;
+
+    // Drop the first line, which may be incomplete.
     if start > 0 {
-        let first = end
+        let skipped = tail
             .iter()
             .position(|byte| *byte == b'\n')
-            .map_or(end.len(), |at| at + 1);
-        end.drain(..first);
-        start += first as u64;
+            .map_or(tail.len(), |at| at + 1);
+        tail.drain(..skipped);
+        start += skipped as u64;
     }
-    Ok((start, end))
+    Ok((start, tail))
 }
 
 /// Returns the rotated files of a log, oldest first, and then the current file.
@@ -45,42 +48,46 @@ pub(crate) fn log_files(path: &Path) -> Vec<PathBuf> {
         .unwrap_or_default()
         .to_string_lossy()
         .into_owned();
-    let entries = path
-        .parent()
-        .and_then(|dir| fs::read_dir(dir).ok())
-        .into_iter()
-        .flatten()
-        .flatten();
-    let mut all: Vec<_> = entries
-        .map(|entry| entry.path())
-        .filter(|it| {
-            it.file_name()
-                .is_some_and(|it| it.to_string_lossy().starts_with(&format!("{name}.")))
-        })
-        .collect();
-    all.sort();
-    all.push(path.to_owned());
-    all
+    let rotated_prefix = format!("{name}.");
+
+    let mut files = Vec::new();
+    if let Some(dir) = path.parent() {
+        for entry in crate::directory::entries(dir) {
+            if entry
+                .file_name()
+                .to_string_lossy()
+                .starts_with(&rotated_prefix)
+            {
+                files.push(entry.path());
+            }
+        }
+    }
+    files.sort();
+    files.push(path.to_owned());
+    files
 }
 
-/// Finds the start of the last `lines` lines, which may be in several files. Returns the file's index and the offset.
+/// Finds the start of the last `lines` lines, which may be in several files. Returns the file's
+/// index and the offset.
 fn find_tail_start(log_files: &[PathBuf], lines: u64) -> io::Result<(usize, u64)> {
-    let mut wanted = lines;
+    let mut missing_lines = lines;
     for (index, file) in log_files.iter().enumerate().rev() {
+        // Read a growing part of the file's end, until it has enough lines or is the whole file.
         let mut window: u64 = 64 * 1024;
         loop {
             // The file is missing if the log was rotated and nothing was written since.
-            let (start, end) = atomic_file::if_exists(read_tail(file, window))?.unwrap_or_default();
-            if let Some(at) = logs::tail_start(&end, wanted) {
+            let (start, tail) =
+                atomic_file::if_exists(read_tail(file, window))?.unwrap_or_default();
+            if let Some(at) = logs::tail_start(&tail, missing_lines) {
                 return Ok((index, start + at as u64));
             }
             if start == 0 {
-                let whole = |line: &&[u8]| logs::parse(line).is_none_or(|line| !line.partial);
-                let found = end
+                let ends_line = |line: &&[u8]| logs::parse(line).is_none_or(|line| !line.partial);
+                let line_count = tail
                     .split_inclusive(|byte| *byte == b'\n')
-                    .filter(whole)
+                    .filter(ends_line)
                     .count();
-                wanted = wanted.saturating_sub(found as u64);
+                missing_lines = missing_lines.saturating_sub(line_count as u64);
                 break;
             }
             window *= 4;
@@ -143,6 +150,8 @@ pub(crate) fn read(
             formatter.print(&line, &mut chunk);
             line.clear();
         }
+
+        // Sending fails if the client has disconnected.
         let at_end = read == 0;
         if (at_end || chunk.len() >= CHUNK_BYTES || formatter.limit_reached())
             && !chunk.is_empty()
@@ -158,7 +167,8 @@ pub(crate) fn read(
             continue;
         }
 
-        // Without `follow`, the response must end also if the container writes faster than the client reads.
+        // Without `follow`, the response must end also if the container writes faster than the
+        // client reads.
         if out.is_closed() || (!follow && later_files == 0) {
             return Ok(());
         }
@@ -185,8 +195,8 @@ pub(crate) fn read(
     }
 }
 
-/// Opens the file of a log that comes after `current`, if there is one. Also returns whether files between them may have
-/// been removed.
+/// Opens the file of a log that comes after `current`, if there is one. Also returns whether files
+/// between them may have been removed.
 fn next_file(path: &Path, current: &File) -> io::Result<Option<(File, bool)>> {
     use std::os::unix::fs::MetadataExt;
     let inode = current.metadata()?.ino();
@@ -206,30 +216,37 @@ fn next_file(path: &Path, current: &File) -> io::Result<Option<(File, bool)>> {
     Ok(None)
 }
 
-/// Renames a log that is larger than [`MAX_BYTES`], and passes surplus files to `archive`. Returns whether the shim must
-/// open a new file.
+/// Renames a log that is larger than [`MAX_BYTES`], and passes surplus files to `archive`. Returns
+/// whether the shim must open a new file.
 pub(crate) fn rotate(
     path: &Path,
     now: jiff::Timestamp,
     archive: impl Fn(&Path) -> io::Result<()>,
 ) -> io::Result<bool> {
     match fs::metadata(path) {
-        Ok(meta) if meta.len() > MAX_BYTES => {}
-        _ => return Ok(false),
+        Ok(metadata) if metadata.len() > MAX_BYTES => {}
+        Ok(_) => return Ok(false),
+        Err(error) => {
+            tracing::debug!(?path, %error, "cannot read the size of a log; not rotating it");
+            return Ok(false);
+        }
     }
-    let mut old = log_files(path);
-    old.pop();
-    let suffix = rotation_suffix(old.last(), now);
-    while old.len() + 2 > MAX_FILES {
-        archive(&old.remove(0))?;
+
+    let mut rotated = log_files(path);
+    rotated.pop();
+    let suffix = rotation_suffix(rotated.last(), now);
+    // Leave room for two files: the log that is rotated now, and the new current log.
+    while rotated.len() + 2 > MAX_FILES {
+        archive(&rotated.remove(0))?;
     }
+
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     fs::rename(path, path.with_file_name(format!("{name}.{suffix}")))?;
     Ok(true)
 }
 
-/// Returns the suffix of a rotated file: the time, but later than that of the `newest` file. The names give the order
-/// of the files, also after the clock was set back.
+/// Returns the suffix of a rotated file: the current time, but at least a second after the suffix
+/// of the `newest` file. The names give the order of the files, also after the clock was set back.
 fn rotation_suffix(newest: Option<&PathBuf>, now: jiff::Timestamp) -> String {
     const FORMAT: &str = "%Y%m%d-%H%M%S";
     let after_newest = newest.and_then(|path| {
@@ -237,10 +254,11 @@ fn rotation_suffix(newest: Option<&PathBuf>, now: jiff::Timestamp) -> String {
         time.checked_add(jiff::SignedDuration::from_secs(1)).ok()
     });
     let now = jiff::tz::Offset::UTC.to_datetime(now);
-    after_newest
-        .map_or(now, |time| time.max(now))
-        .strftime(FORMAT)
-        .to_string()
+    let time = match after_newest {
+        Some(earliest) => earliest.max(now),
+        None => now,
+    };
+    time.strftime(FORMAT).to_string()
 }
 
 #[cfg(test)]

@@ -1,7 +1,13 @@
-//! Logs of ended pods, of earlier runs and of builds, and rotated files (docs/adr/078-log-search.md). All methods block.
+//! Archive of the logs that have left `/var/log/pods`: the logs of deleted pods, earlier runs and
+//! builds, and old rotated files (docs/adr/078-log-search.md). All methods block.
 //!
-//! A pod has the directory `NAMESPACE/UID` with its metadata, and with the files of each container in a directory, named
-//! as in `/var/log/pods`.
+//! A *run* is one instance of a container, numbered by its restart count. The layout is:
+//!
+//! ```text
+//! NAMESPACE/UID/pod.json            metadata of the pod
+//! NAMESPACE/UID/removed             marks up to which time lines were removed
+//! NAMESPACE/UID/CONTAINER/RUN.log   named as in /var/log/pods
+//! ```
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -28,7 +34,7 @@ use crate::{container_log, machine};
 pub(crate) const SECRET_SUFFIX: &str = ".secret";
 /// File with name, labels and creation time of a pod.
 const METADATA: &str = "pod.json";
-/// Empty file of a pod. Its time is that of the last line that was removed.
+/// Empty file in a pod's directory. Its modification time is the time of the last removed line.
 const REMOVED: &str = "removed";
 /// Maximum number and size of the lines in the explanation of a failed revision.
 const LAST_LINES: u64 = 20;
@@ -69,6 +75,7 @@ impl PodLogs {
             creation_timestamp,
             ..ObjectMeta::default()
         };
+
         let dir = self.archive_dir(pod);
         create_dir(&dir)?;
         let json = serde_json::to_vec(&metadata)?;
@@ -80,7 +87,8 @@ impl PodLogs {
         )
     }
 
-    /// Saves the last labels of a pod, and as their log the errors of containers that could not start.
+    /// Saves the final labels of a pod. If a container could not start and has no log, its error is
+    /// saved as its log.
     pub(crate) fn save_end(&self, pod: &Pod) -> io::Result<()> {
         self.save_metadata(pod)?;
         for status in container_statuses(pod) {
@@ -119,11 +127,14 @@ impl PodLogs {
         file.write_all(entries.concat().as_bytes())
     }
 
-    /// Moves a file from `/var/log/pods` to the archive. If that fails, as on a full disk, it is removed.
+    /// Moves a file from `/var/log/pods` to the archive. If that fails, as on a full disk, it is
+    /// removed.
     pub(crate) fn archive_file(&self, path: &Path) -> io::Result<()> {
         let Some(metadata) = if_exists(fs::symlink_metadata(path))? else {
             return Ok(());
         };
+
+        // The path ends in `NAMESPACE_POD_UID/CONTAINER/FILE`.
         let names: Vec<_> = path
             .iter()
             .rev()
@@ -133,7 +144,8 @@ impl PodLogs {
         let [name, container, pod] = names[..] else {
             return fs::remove_file(path);
         };
-        let Some(((namespace, _), (_, uid))) = pod.split_once('_').zip(pod.rsplit_once('_')) else {
+        let pod_parts: Vec<_> = pod.split('_').collect();
+        let [namespace, .., uid] = pod_parts[..] else {
             return fs::remove_file(path);
         };
         if metadata.len() == 0 {
@@ -201,22 +213,28 @@ impl PodLogs {
         let mut files = log_files(&self.archive_dir(pod).join(container))?;
         files.extend(log_files(&self.pod_dir(pod).join(container))?);
         files.sort_by_cached_key(|file| {
+            // Within a run, the rotated files come before the current file.
             let name = file_name(&file.path);
-            (file.run, !name.contains(".log."), name.to_owned())
+            let is_current = !name.contains(".log.");
+            (file.run, is_current, name.to_owned())
         });
         Ok(files)
     }
 
-    /// Returns the last lines of a run, or of the first later one (docs/adr/068-failed-revisions.md).
+    /// Returns the last lines of a run, or, if that run has no log, of the next run that has a log
+    /// (docs/adr/068-failed-revisions.md).
     pub(crate) fn last_lines(&self, run: &ContainerRun) -> io::Result<Vec<String>> {
         let pods = self.archived_pods(&run.namespace)?;
         let pod = pods
             .iter()
             .find(|pod| pod.uid() == run.uid && pod.name() == run.pod);
-        // A dot could name another directory, or a build that had secrets.
-        let Some(pod) = pod.filter(|_| !run.container.contains(['.', '/'])) else {
+        let Some(pod) = pod else {
             return Ok(Vec::new());
         };
+        // A dot or slash could name another directory, or a build that had secrets.
+        if run.container.contains(['.', '/']) {
+            return Ok(Vec::new());
+        }
 
         let files = self.files(pod, &run.container)?;
         let later = files
@@ -235,7 +253,8 @@ impl PodLogs {
             .collect())
     }
 
-    /// Removes what is beyond the limits, or all logs if the disk of `full_dir` is that of the archive. `bound` has the
+    /// Removes the logs that exceed the limits of age and size. `full_dir` is a directory whose
+    /// disk is full: if the archive is on the same disk, all logs are removed. `bound` contains the
     /// UIDs of the node's pods.
     pub(crate) fn prune(
         &self,
@@ -247,29 +266,24 @@ impl PodLogs {
         };
         let now = Timestamp::now();
 
+        // List for each namespace its log files, and the deleted pods that have no logs left.
         let mut logs = Vec::new();
         let mut empty_pods = Vec::new();
         for namespace in subdirs(&self.archive)? {
             let mut files = Vec::new();
             let mut pods = Vec::new();
             for pod in subdirs(&namespace)? {
-                let before = files.len();
+                let count_before = files.len();
                 for container in subdirs(&pod)? {
-                    for LogFile {
-                        path,
-                        modified,
-                        bytes,
-                        ..
-                    } in log_files(&container)?
-                    {
+                    for file in log_files(&container)? {
                         files.push(ArchivedFile {
-                            path,
-                            modified,
-                            bytes,
+                            path: file.path,
+                            modified: file.modified,
+                            bytes: file.bytes,
                         });
                     }
                 }
-                if files.len() == before && !bound.contains(file_name(&pod)) {
+                if files.len() == count_before && !bound.contains(file_name(&pod)) {
                     let Some(metadata) = if_exists(fs::metadata(&pod))? else {
                         continue;
                     };
@@ -288,10 +302,10 @@ impl PodLogs {
         }
 
         let device = fs::metadata(&self.archive)?.dev();
-        let is_full = full_dir
-            .map(fs::metadata)
-            .transpose()?
-            .is_some_and(|dir| dir.dev() == device);
+        let is_full = match full_dir {
+            Some(dir) => fs::metadata(dir)?.dev() == device,
+            None => false,
+        };
         let bytes = logs.iter().flatten().map(|file| file.bytes).sum();
         let max_bytes = if is_full {
             0
@@ -300,14 +314,13 @@ impl PodLogs {
         };
         for file in log_retention::plan(logs, max_bytes, now) {
             ignore_not_found(fs::remove_file(&file.path))?;
-            file.path
-                .ancestors()
-                .nth(2)
-                .into_iter()
-                .for_each(|pod| mark_removed(pod, file.modified));
+            if let Some(pod_dir) = file.path.parent().and_then(Path::parent) {
+                mark_removed(pod_dir, file.modified);
+            }
         }
 
-        // The metadata outlives the logs, so that a search can name the pod whose lines are missing.
+        // The metadata outlives the logs, so that a search can name the pod whose lines are
+        // missing.
         for pod in log_retention::plan(empty_pods, 0, now) {
             ignore_not_found(fs::remove_dir_all(&pod.path))?;
         }
@@ -317,22 +330,21 @@ impl PodLogs {
 
 /// Returns the time of the last line that was removed from the directory of a pod.
 pub(crate) fn removed_until(dir: &Path) -> io::Result<Option<Timestamp>> {
-    Ok(if_exists(fs::metadata(dir.join(REMOVED)))?
-        .as_ref()
-        .map(modified))
+    let marker = if_exists(fs::metadata(dir.join(REMOVED)))?;
+    Ok(marker.as_ref().map(modified))
 }
 
 fn mark_removed(dir: &Path, time: Timestamp) {
     let marked = removed_until(dir).and_then(|earlier| {
-        File::create(dir.join(REMOVED))?
-            .set_modified(SystemTime::from(earlier.map_or(time, |it| it.max(time))))
+        let latest = time.max(earlier.unwrap_or(Timestamp::MIN));
+        File::create(dir.join(REMOVED))?.set_modified(SystemTime::from(latest))
     });
     if let Err(error) = marked {
         tracing::warn!(?dir, %error, "cannot record that a log was removed");
     }
 }
 
-/// Returns why a container that has written nothing could not start. Events have that only for an hour.
+/// Returns why a container could not start. The events with that error expire after an hour.
 fn start_error(status: &ContainerStatus) -> Option<&str> {
     match exits(status).pop() {
         Some((_, exit)) if exit.reason.as_deref() == Some("StartError") => exit.message.as_deref(),
@@ -352,13 +364,16 @@ fn log_files(dir: &Path) -> io::Result<Vec<LogFile>> {
         else {
             continue;
         };
-        if let Some(it) = if_exists(entry.metadata())?.filter(|it| it.is_file() && it.len() > 0) {
+        if let Some(metadata) = if_exists(entry.metadata())?
+            && metadata.is_file()
+            && metadata.len() > 0
+        {
             files.push(LogFile {
                 path,
                 run,
-                inode: it.ino(),
-                bytes: it.len(),
-                modified: modified(&it),
+                inode: metadata.ino(),
+                bytes: metadata.len(),
+                modified: modified(&metadata),
             });
         }
     }
@@ -369,8 +384,8 @@ fn log_files(dir: &Path) -> io::Result<Vec<LogFile>> {
 fn subdirs(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = atomic_file::entries(dir)?.into_iter();
     Ok(entries
-        .filter(|it| it.file_type().is_ok_and(|it| it.is_dir()))
-        .map(|it| it.path())
+        .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
+        .map(|entry| entry.path())
         .collect())
 }
 
@@ -384,7 +399,8 @@ fn file_name(path: &Path) -> &str {
         .unwrap_or("")
 }
 
-/// Rounds up, because the time of a file can be slightly before that of its last line.
+/// Returns the modification time, rounded up to a second, because it can be slightly earlier than
+/// the timestamp of the file's last line.
 fn modified(metadata: &fs::Metadata) -> Timestamp {
     let second = metadata
         .mtime()

@@ -1,4 +1,9 @@
-//! Search in the logs of a namespace on this node (docs/adr/078-log-search.md). Everything here blocks.
+//! Search in the logs of a namespace on this node (docs/adr/078-log-search.md). Everything here
+//! blocks.
+//!
+//! Each selected container has a [`Cursor`], which reads its files in order and stops at the next
+//! matching line. A heap merges the cursors by the time of that line. If the query asks only for
+//! the last lines, they are collected in a [`Tail`] and sent at the end.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -64,7 +69,8 @@ struct Tail {
     has_dropped: bool,
 }
 
-/// Sends the matching lines in the order of their times, as chunks of records. `bound` are the node's pods.
+/// Sends the matching lines in the order of their times, as chunks of records. `bound` are the
+/// node's pods.
 pub(crate) fn run(
     logs: &PodLogs,
     request: &NodeSearch,
@@ -81,17 +87,18 @@ pub(crate) fn run(
     };
     let mut cursors = search.select(request, bound)?;
 
-    // A cursor waits at its first line without an open file, so only containers that ran at the same time hold one.
+    // A cursor waits at its first line without an open file, so only containers that ran at the
+    // same time hold one.
     let mut heap = BinaryHeap::new();
     for (index, cursor) in cursors.iter().enumerate() {
         let Some(file) = cursor.files.last() else {
             continue;
         };
-        let first = cursor
-            .open(logs, file)?
-            .map(|mut reader| first_time(&mut reader))
-            .transpose()?;
-        heap.push(Reverse((first.unwrap_or(Timestamp::MIN), index)));
+        let first = match cursor.open(logs, file)? {
+            Some(mut reader) => first_time(&mut reader)?,
+            None => Timestamp::MIN,
+        };
+        heap.push(Reverse((first, index)));
     }
 
     let mut tail = Tail::default();
@@ -103,7 +110,9 @@ pub(crate) fn run(
             (None, _) => {}
         }
         cursor.head = cursor.next_match(&mut search)?;
-        heap.extend(cursor.head.as_ref().map(|line| Reverse((line.time, index))));
+        if let Some(line) = &cursor.head {
+            heap.push(Reverse((line.time, index)));
+        }
     }
 
     if tail.has_dropped {
@@ -111,9 +120,9 @@ pub(crate) fn run(
             "earlier lines are left out, because the last lines have more than 16 MiB".to_owned(),
         )?;
     }
-    tail.lines
-        .into_values()
-        .try_for_each(|(_, line)| search.write(&Record::Line(line)))?;
+    for (_, line) in tail.lines.into_values() {
+        search.write(&Record::Line(line))?;
+    }
     search.write(&Record::End)
 }
 
@@ -132,6 +141,8 @@ fn first_time(reader: &mut BufReader<Take<File>>) -> io::Result<Timestamp> {
 // === impl Tail ===
 
 impl Tail {
+    /// Adds a line, and drops the oldest lines beyond `limit` for its cursor, or beyond the total
+    /// size.
     fn push(&mut self, cursor: usize, line: Line, limit: usize) {
         let size = |line: &Line| {
             size_of::<Line>() + line.pod.len() + line.container.len() + line.text.len()
@@ -140,10 +151,10 @@ impl Tail {
         self.bytes += size(&line);
         self.lines.insert(number, (cursor, line));
 
-        let own = self.numbers.entry(cursor).or_default();
-        own.push_back(number);
-        if own.len() > limit
-            && let Some((_, oldest)) = own
+        let cursor_numbers = self.numbers.entry(cursor).or_default();
+        cursor_numbers.push_back(number);
+        if cursor_numbers.len() > limit
+            && let Some((_, oldest)) = cursor_numbers
                 .pop_front()
                 .and_then(|number| self.lines.remove(&number))
         {
@@ -163,7 +174,8 @@ impl Tail {
 // === impl Search ===
 
 impl Search<'_> {
-    /// Returns a cursor for each selected container, and reports the lines that are removed or hidden.
+    /// Returns a cursor for each selected container, and reports the lines that are removed or
+    /// hidden.
     fn select(&mut self, request: &NodeSearch, bound: Vec<Arc<Pod>>) -> io::Result<Vec<Cursor>> {
         let query = self.query;
         let selector = LabelSelector::parse(&query.selector).map_err(io::Error::other)?;
@@ -174,36 +186,37 @@ impl Search<'_> {
                 && selector.matches(&pod.metadata.labels)
         };
         // The current labels of a pod replace the saved ones.
-        let all = self
+        let candidates = self
             .logs
             .archived_pods(&request.namespace)?
             .into_iter()
             .map(Arc::new)
             .chain(bound);
-        let pods: BTreeMap<_, _> = all.map(|pod| (pod.uid().to_owned(), pod)).collect();
+        let pods: BTreeMap<_, _> = candidates.map(|pod| (pod.uid().to_owned(), pod)).collect();
 
         let since = query.since.unwrap_or(Timestamp::MIN);
         let mut removed = Vec::new();
         let mut cursors = Vec::new();
         for pod in pods.into_values().filter(is_selected) {
-            if query
+            let existed_in_range = query
                 .until
-                .is_none_or(|until| pod.creation_timestamp() < until)
-            {
-                let time = removed_until(&self.logs.archive_dir(&pod))?;
-                removed.extend(time.map(|time| (time, pod.name().to_owned())));
+                .is_none_or(|until| pod.creation_timestamp() < until);
+            if existed_in_range && let Some(time) = removed_until(&self.logs.archive_dir(&pod))? {
+                removed.push((time, pod.name().to_owned()));
             }
+
             for dir in self.logs.containers(&pod)? {
                 let name = dir.trim_end_matches(SECRET_SUFFIX);
-                let is_wanted =
-                    query.containers.is_empty() || query.containers.iter().any(|it| it == name);
+                let is_wanted = query.containers.is_empty()
+                    || query.containers.iter().any(|wanted| wanted == name);
                 let mut files = self.logs.files(&pod, &dir)?;
                 files.retain(|file| {
                     is_wanted && file.modified.duration_since(since) > SignedDuration::from_secs(-1)
                 });
                 files.reverse();
 
-                if name == dir || request.with_secrets {
+                let had_secrets = name != dir;
+                if !had_secrets || request.with_secrets {
                     cursors.push(Cursor {
                         pod: pod.clone(),
                         dir,
@@ -212,7 +225,8 @@ impl Search<'_> {
                     });
                 } else if !files.is_empty() {
                     self.notify(format!(
-                        "the log of pod {} is hidden: its build had secrets, and you may not get Secrets",
+                        "the log of pod {} is hidden: its build had secrets, and you may not get \
+                         Secrets",
                         pod.name()
                     ))?;
                 }
@@ -227,7 +241,8 @@ impl Search<'_> {
                 ""
             };
             self.notify(format!(
-                "lines of pod {pod}{others} from before {time} were removed, for their age or for disk space"
+                "lines of pod {pod}{others} from before {time} were removed, for their age or \
+                 for disk space"
             ))?;
         }
         Ok(cursors)
@@ -248,16 +263,21 @@ impl Search<'_> {
             .map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 
-    /// Returns the line if it matches. Its time is parsed last, because that is slower than most patterns.
+    /// Returns the line if it matches. Its time is parsed last, because that is slower than most
+    /// patterns.
     fn matching(&self, cursor: &Cursor, time: &str, text: &[u8]) -> Option<Line> {
         if !self.regex.is_match(text) {
             return None;
         }
         // Error ignored: an entry without a time is the rest of a write to a full disk.
         let time: Timestamp = time.parse().ok()?;
-        let is_in_range = self.query.since.is_none_or(|it| it <= time)
-            && self.query.until.is_none_or(|it| time < it);
-        is_in_range.then(|| Line {
+        let is_in_range = self.query.since.is_none_or(|since| since <= time)
+            && self.query.until.is_none_or(|until| time < until);
+        if !is_in_range {
+            return None;
+        }
+
+        Some(Line {
             time,
             pod: cursor.pod.name().to_owned(),
             container: cursor.dir.trim_end_matches(SECRET_SUFFIX).to_owned(),
@@ -269,6 +289,8 @@ impl Search<'_> {
 // === impl Cursor ===
 
 impl Cursor {
+    /// Returns the next matching line, joined from its parts, or `None` after the last file. Fails
+    /// with `BrokenPipe` if the client has disconnected.
     fn next_match(&mut self, search: &mut Search<'_>) -> io::Result<Option<Line>> {
         let mut raw = Vec::new();
         while !search.sender.is_closed() {
@@ -280,16 +302,15 @@ impl Cursor {
                     .read_until(b'\n', &mut raw)?;
             }
 
+            // Index of the stream in `partial` whose line is now complete.
             let mut finished = None;
             if raw.is_empty() {
                 // A line continues in the next file of its run, but not in the next run.
-                let continues =
-                    self.reader.as_ref().map(|it| it.1) == self.files.last().map(|it| it.run);
-                finished = self
-                    .partial
-                    .iter()
-                    .position(|(_, text)| !text.is_empty())
-                    .filter(|_| !continues);
+                let current_run = self.reader.as_ref().map(|(_, run)| *run);
+                let next_run = self.files.last().map(|file| file.run);
+                if current_run != next_run {
+                    finished = self.partial.iter().position(|(_, text)| !text.is_empty());
+                }
                 if finished.is_none() && !self.open_next(search)? {
                     self.reader = None;
                     return Ok(None);
@@ -300,17 +321,19 @@ impl Cursor {
                 if entry.partial || !text.is_empty() {
                     entry.time.clone_into(time);
                     text.extend_from_slice(entry.content);
-                    finished = (!entry.partial || text.len() >= MAX_LINE_BYTES).then_some(stream);
+                    if !entry.partial || text.len() >= MAX_LINE_BYTES {
+                        finished = Some(stream);
+                    }
                 } else if let Some(line) = search.matching(self, entry.time, entry.content) {
                     return Ok(Some(line));
                 }
             }
 
-            if let Some((time, text)) =
-                finished.map(|stream| std::mem::take(&mut self.partial[stream]))
-                && let Some(line) = search.matching(self, &time, &text)
-            {
-                return Ok(Some(line));
+            if let Some(stream) = finished {
+                let (time, text) = std::mem::take(&mut self.partial[stream]);
+                if let Some(line) = search.matching(self, &time, &text) {
+                    return Ok(Some(line));
+                }
             }
         }
         Err(io::ErrorKind::BrokenPipe.into())
@@ -334,8 +357,8 @@ impl Cursor {
         Ok(false)
     }
 
-    /// Opens a file, also if it was rotated or archived since it was listed. Later lines are not read, so that a search
-    /// ends even if the container writes faster.
+    /// Opens a file, also if it was rotated or archived since it was listed. Later lines are not
+    /// read, so that a search ends even if the container writes faster.
     fn open(&self, logs: &PodLogs, listed: &LogFile) -> io::Result<Option<BufReader<Take<File>>>> {
         let flags = nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK;
         let mut path = listed.path.clone();
@@ -354,7 +377,7 @@ impl Cursor {
             let files = logs.files(&self.pod, &self.dir)?;
             let Some(moved) = files
                 .into_iter()
-                .find(|it| it.inode == listed.inode && it.run == listed.run)
+                .find(|file| file.inode == listed.inode && file.run == listed.run)
             else {
                 break;
             };
@@ -396,7 +419,7 @@ mod tests {
         for (file, entries) in files {
             let entries: Vec<_> = entries
                 .iter()
-                .map(|it| format!("2020-01-01T00:00:0{}Z{}\n", &it[..1], &it[1..]))
+                .map(|file| format!("2020-01-01T00:00:0{}Z{}\n", &file[..1], &file[1..]))
                 .collect();
             fs::write(dir.join(file), entries.concat()).unwrap();
         }

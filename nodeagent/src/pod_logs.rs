@@ -1,5 +1,6 @@
 //! Layout of the log files of pods, where log collectors expect them:
-//! `/var/log/pods/NAMESPACE_POD_UID/CONTAINER/ATTEMPT.log`, with a link to each in `/var/log/containers`.
+//! `/var/log/pods/NAMESPACE_POD_UID/CONTAINER/ATTEMPT.log`, with a link to each in
+//! `/var/log/containers`.
 
 use std::fs;
 use std::io;
@@ -14,6 +15,7 @@ use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 
 use crate::config::{KubeletConfig, VAR_LOG};
+use crate::directory;
 
 /// Maximum length of a file name in bytes.
 const MAX_NAME: usize = 255;
@@ -38,9 +40,9 @@ pub(crate) struct PodLogs {
 /// If a file cannot be removed.
 pub fn remove_pod_logs(state_dir: &Path) -> io::Result<()> {
     let logs = PodLogs::new(&KubeletConfig::new("", state_dir, Vec::new()));
-    entries(&state_dir.join("pods")).try_for_each(|dir| {
-        logs.remove_pod(&dir.file_name().unwrap_or_default().to_string_lossy())
-    })?;
+    for pod_dir in directory::entries(&state_dir.join("pods")) {
+        logs.remove_pod(&pod_dir.file_name().to_string_lossy())?;
+    }
     ignore_not_found(fs::remove_dir_all(logs.root.join(ARCHIVE_DIR)))
 }
 
@@ -92,7 +94,7 @@ impl PodLogs {
             id.0
         );
         let link = self.root.join("containers").join(shortened(&name, SUFFIX));
-        // A shortened name may be that of the previous instance.
+        // If the name was shortened, the link of the previous instance may have the same name.
         ignore_not_found(fs::remove_file(&link))?;
         symlink(self.link_target(&self.path(pod, container, attempt)), link)
     }
@@ -100,12 +102,18 @@ impl PodLogs {
     /// Removes the links to a log file, or to the files of a directory.
     pub(crate) fn remove_links(&self, path: &Path) -> io::Result<()> {
         let path = self.link_target(path);
-        entries(&self.root.join("containers"))
-            .filter(|link| {
-                path.is_absolute()
-                    && fs::read_link(link).is_ok_and(|target| target.starts_with(&path))
-            })
-            .try_for_each(|link| ignore_not_found(fs::remove_file(link)))
+        // An empty path would be a prefix of every target.
+        if !path.is_absolute() {
+            return Ok(());
+        }
+
+        for link in entries(&self.root.join("containers")) {
+            // `read_link` fails for files that are not links, which are left alone.
+            if fs::read_link(&link).is_ok_and(|target| target.starts_with(&path)) {
+                ignore_not_found(fs::remove_file(link))?;
+            }
+        }
+        Ok(())
     }
 
     /// Archives the logs of a pod, and removes its directory and links. Blocks.
@@ -125,8 +133,10 @@ impl PodLogs {
 
     /// Returns the path of a log for a pod that mounts the node's `/var/log`.
     fn link_target(&self, path: &Path) -> PathBuf {
-        path.strip_prefix(&self.root)
-            .map_or_else(|_| path.to_owned(), |rest| Path::new(VAR_LOG).join(rest))
+        match path.strip_prefix(&self.root) {
+            Ok(relative) => Path::new(VAR_LOG).join(relative),
+            Err(_) => path.to_owned(),
+        }
     }
 }
 
@@ -139,10 +149,8 @@ fn shortened(name: &str, suffix: &str) -> String {
 }
 
 fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    fs::read_dir(dir)
+    directory::entries(dir)
         .into_iter()
-        .flatten()
-        .flatten()
         .map(|entry| entry.path())
 }
 

@@ -60,6 +60,7 @@ pub(crate) async fn probe(
     loop {
         let start = Instant::now();
         let outcome = tokio::time::timeout(STALL_CHECK_INTERVAL, &mut run).await;
+        // A timer that fires much too late shows that the agent was not running.
         stalled += start.elapsed().saturating_sub(2 * STALL_CHECK_INTERVAL);
         if let Ok(result) = outcome {
             return result.unless_stalled(stalled, timeout);
@@ -88,33 +89,49 @@ async fn run_probe(
             Err(error) => ProbeResult::Failure(error.to_string()),
         };
     };
+
     if let Some(exec) = &probe.exec {
-        // As in the kubelet, only variables with a `value` in the spec are expanded.
-        let value = |name: &str| {
-            let variable = spec.env.iter().flatten().rfind(|it| it.name == name)?;
-            Some(variable.value.clone().unwrap_or_default().into())
-        };
-        let command = exec
-            .command
-            .iter()
-            .flatten()
-            .map(|word| env::expand(word, value).to_string_lossy().into_owned())
-            .collect();
-        return match node.runtime.exec_sync(id, command, timeout).await {
-            Ok(output) if output.exit_code == 0 => ProbeResult::Success,
-            Ok(output) => {
-                let bytes = [output.stdout, output.stderr].concat();
-                ProbeResult::Failure(String::from_utf8_lossy(&bytes).trim_end().to_owned())
-            }
-            Err(RuntimeError::Timeout(after)) => {
-                ProbeResult::Failure(format!("command timed out after {after:?}"))
-            }
-            Err(error) => ProbeResult::Unknown(error.to_string()),
-        };
+        let command = exec.command.as_deref().unwrap_or_default();
+        return probe_exec(node, spec, id, command, timeout).await;
     }
     probe_network(node, pod, spec, probe, timeout)
         .await
         .unwrap_or_else(|error| ProbeResult::Unknown(error.to_string()))
+}
+
+/// Runs the command of a probe in the container.
+async fn probe_exec(
+    node: &KubeletContext,
+    spec: &Container,
+    id: &ContainerId,
+    command: &[String],
+    timeout: Duration,
+) -> ProbeResult {
+    // As in the kubelet, only variables with a `value` in the spec are expanded.
+    let lookup = |name: &str| {
+        let variable = spec
+            .env
+            .iter()
+            .flatten()
+            .rfind(|variable| variable.name == name)?;
+        Some(variable.value.clone().unwrap_or_default().into())
+    };
+    let command = command
+        .iter()
+        .map(|word| env::expand(word, lookup).to_string_lossy().into_owned())
+        .collect();
+
+    match node.runtime.exec_sync(id, command, timeout).await {
+        Ok(output) if output.exit_code == 0 => ProbeResult::Success,
+        Ok(output) => {
+            let bytes = [output.stdout, output.stderr].concat();
+            ProbeResult::Failure(String::from_utf8_lossy(&bytes).trim_end().to_owned())
+        }
+        Err(RuntimeError::Timeout(limit)) => {
+            ProbeResult::Failure(format!("command timed out after {limit:?}"))
+        }
+        Err(error) => ProbeResult::Unknown(error.to_string()),
+    }
 }
 
 async fn listening_sockets(node: &KubeletContext, pod: &Pod) -> io::Result<Vec<ListeningSocket>> {
@@ -125,7 +142,7 @@ async fn listening_sockets(node: &KubeletContext, pod: &Pod) -> io::Result<Vec<L
         .map_err(io::Error::other)?;
     let sandbox = sandboxes
         .iter()
-        .find(|it| it.ready && it.pod_uid == pod.uid())
+        .find(|sandbox| sandbox.ready && sandbox.pod_uid == pod.uid())
         .ok_or(io::ErrorKind::NotFound)?;
     let netns = node
         .runtime
@@ -148,27 +165,31 @@ async fn probe_network(
         node: &node.config,
         timeout,
     };
+
     if let Some(action) = &probe.http_get {
-        return Ok(http_request(node, pod, spec, action, PROBE_USER_AGENT)?
-            .probe(dialer)
-            .await);
+        let request = http_request(node, pod, spec, action, PROBE_USER_AGENT)?;
+        return Ok(request.probe(dialer).await);
     }
-    let outcome = if let Some(action) = &probe.grpc {
+
+    if let Some(action) = &probe.grpc {
         let port = resolve_port(&IntOrString::Int(action.port), spec)?;
-        grpc::check(dialer, &target_host(node, pod, None)?, port, action)
-            .await
-            .map_err(|error| error.to_string())
-    } else {
-        let action = probe.tcp_socket.as_ref().ok_or(TargetError::NoHandler)?;
-        let host = target_host(node, pod, action.host.as_deref())?;
-        let port = resolve_port(&action.port, spec)?;
-        dialer
-            .connect_tcp(&host, port)
-            .await
-            .map(drop)
-            .map_err(|error| error.to_string())
-    };
-    Ok(outcome.map_or_else(ProbeResult::Failure, |()| ProbeResult::Success))
+        let host = target_host(node, pod, None)?;
+        return Ok(to_probe_result(
+            grpc::check(dialer, &host, port, action).await,
+        ));
+    }
+
+    let action = probe.tcp_socket.as_ref().ok_or(TargetError::NoHandler)?;
+    let host = target_host(node, pod, action.host.as_deref())?;
+    let port = resolve_port(&action.port, spec)?;
+    Ok(to_probe_result(dialer.connect_tcp(&host, port).await))
+}
+
+fn to_probe_result<T>(outcome: Result<T, impl std::error::Error>) -> ProbeResult {
+    match outcome {
+        Ok(_) => ProbeResult::Success,
+        Err(error) => ProbeResult::Failure(error.to_string()),
+    }
 }
 
 /// Runs a lifecycle hook.
@@ -184,13 +205,14 @@ pub(crate) async fn run_hook(
         return Ok(());
     };
     let lifecycle = spec.lifecycle.as_ref();
-    let handler = lifecycle.and_then(|it| match hook {
-        LifecycleHook::PostStart => it.post_start.as_ref(),
-        LifecycleHook::PreStop => it.pre_stop.as_ref(),
+    let handler = lifecycle.and_then(|hooks| match hook {
+        LifecycleHook::PostStart => hooks.post_start.as_ref(),
+        LifecycleHook::PreStop => hooks.pre_stop.as_ref(),
     });
     let Some(handler) = handler else {
         return Ok(());
     };
+
     if let Some(exec) = &handler.exec {
         let output = node
             .runtime
@@ -208,6 +230,8 @@ pub(crate) async fn run_hook(
             })
         };
     }
+
+    // The runtime enforces the timeout of a command. The other handlers need it enforced here.
     let work = async {
         if let Some(sleep) = &handler.sleep {
             tokio::time::sleep(pod::seconds(sleep.seconds)).await;
@@ -243,9 +267,9 @@ fn resolve_port(port: &IntOrString, spec: &Container) -> Result<u16, TargetError
                 .ports
                 .iter()
                 .flatten()
-                .find(|it| it.name.as_deref() == Some(name));
+                .find(|port| port.name.as_deref() == Some(name));
             let number = named
-                .map(|it| it.container_port)
+                .map(|port| port.container_port)
                 .or_else(|| name.parse().ok());
             number.ok_or_else(|| TargetError::UnknownPort(name.clone()))?
         }
@@ -253,7 +277,7 @@ fn resolve_port(port: &IntOrString, spec: &Container) -> Result<u16, TargetError
     u16::try_from(number).map_err(|_| TargetError::InvalidPort(number))
 }
 
-/// Returns the host to connect to: that of the action, or else the pod's IP address.
+/// Returns the host to connect to: the `host` that the action names, or else the pod's IP address.
 fn target_host(
     node: &KubeletContext,
     pod: &Pod,
@@ -275,10 +299,6 @@ fn http_request(
     user_agent: &'static str,
 ) -> Result<HttpGet, TargetError> {
     let host = target_host(node, pod, action.host.as_deref())?;
-    Ok(HttpGet::new(
-        action,
-        &host,
-        resolve_port(&action.port, spec)?,
-        user_agent,
-    )?)
+    let port = resolve_port(&action.port, spec)?;
+    Ok(HttpGet::new(action, &host, port, user_agent)?)
 }

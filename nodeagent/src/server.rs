@@ -1,5 +1,6 @@
-//! HTTP API of the node agent, reached through the tunnel or the kubelet port. It has the kubelet's endpoints for
-//! monitoring and logs, which only read, and in the tunnel also those for the history, observations and transfers of volumes.
+//! HTTP API of the node agent, reached through the tunnel or the kubelet port. It has the kubelet's
+//! endpoints for monitoring and logs, which only read. The endpoints for the history, observations
+//! and transfers of volumes are available only through the tunnel.
 
 pub(crate) mod listener;
 mod node_logs;
@@ -10,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cri::{ContainerState, ContainerStatus};
+use cri::ContainerState;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
@@ -48,6 +49,7 @@ async fn route(request: Request<Incoming>, pods: Arc<PodManager>) -> Response<Fu
         let query = request.uri().query().unwrap_or_default().to_owned();
         return observations::serve(query, &pods).await;
     }
+
     if pods.node.config.has_external_kubelet
         && matches!(*request.method(), Method::GET | Method::HEAD)
     {
@@ -56,6 +58,7 @@ async fn route(request: Request<Incoming>, pods: Arc<PodManager>) -> Response<Fu
             Err(error) => respond(StatusCode::BAD_GATEWAY, TEXT, format!("{error}\n")),
         };
     }
+
     if request.uri().path() == api::history::AGENT_PATH {
         return match pods
             .history
@@ -69,6 +72,7 @@ async fn route(request: Request<Incoming>, pods: Arc<PodManager>) -> Response<Fu
             ),
         };
     }
+
     if volume_transfer::is_requested(&request) {
         return volume_transfer::accept(request, pods.node.clone());
     }
@@ -83,6 +87,7 @@ async fn handle_request(method: &Method, path: &str, pods: &PodManager) -> Respo
             "Method Not Allowed\n".into(),
         );
     }
+
     match path.trim_end_matches('/') {
         "/healthz" => respond(StatusCode::OK, TEXT, "ok".into()),
         "/pods" => respond(StatusCode::OK, JSON, pods_json(pods)),
@@ -118,9 +123,8 @@ async fn handle_request(method: &Method, path: &str, pods: &PodManager) -> Respo
         ),
         "/metrics/slis" => respond(StatusCode::OK, PROMETHEUS, metrics::health()),
         "/metrics" => from_runtime(PROMETHEUS, agent_metrics(pods).await),
-        path if let Some(rest) = path
-            .strip_prefix("/logs")
-            .filter(|it| it.is_empty() || it.starts_with('/')) =>
+        path if let Some(rest) = path.strip_prefix("/logs")
+            && (rest.is_empty() || rest.starts_with('/')) =>
         {
             node_logs::get(
                 pods.node.config.host_path(Path::new(VAR_LOG)),
@@ -129,7 +133,9 @@ async fn handle_request(method: &Method, path: &str, pods: &PodManager) -> Respo
             .await
         }
         _ => {
-            let endpoints = "/healthz, /logs/, /metrics, /metrics/{cadvisor,gateway,probes,resource,slis}, /pods, /runningpods, /stats/summary";
+            let endpoints = "/healthz, /logs/, /metrics, \
+                 /metrics/{cadvisor,gateway,probes,resource,slis}, /pods, /runningpods, \
+                 /stats/summary";
             respond(
                 StatusCode::NOT_FOUND,
                 TEXT,
@@ -142,11 +148,11 @@ async fn handle_request(method: &Method, path: &str, pods: &PodManager) -> Respo
 /// Returns a PodList of the pods that are bound to the node, as the agent has them.
 fn pods_json(pods: &PodManager) -> String {
     let bound = pods.bound();
-    let items: Vec<_> = bound.iter().map(|pod| &**pod).collect();
+    let items: Vec<&_> = bound.iter().map(Arc::as_ref).collect();
     json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}).to_string()
 }
 
-/// Responds with a text for which the runtime was asked, or with its error.
+/// Responds with a text that was computed from the runtime's data, or with the runtime's error.
 fn from_runtime(
     content_type: &'static str,
     text: Result<String, cri::RuntimeError>,
@@ -161,21 +167,29 @@ fn from_runtime(
     }
 }
 
-/// Returns a PodList of the pods that run, as the runtime knows them: with only names, UIDs and images.
+/// Returns a PodList of the pods that run, as the runtime knows them: with only names, UIDs and
+/// images.
 async fn running_pods_json(pods: &PodManager) -> Result<String, cri::RuntimeError> {
     let runtime = &pods.node.runtime;
     let sandboxes = runtime.list_sandboxes().await?;
     let mut containers = runtime.list_containers().await?;
-    containers.retain(|it| matches!(it.state, ContainerState::Running { .. }));
+    containers.retain(|container| matches!(container.state, ContainerState::Running { .. }));
+
     let mut items = Vec::new();
     for sandbox in sandboxes {
-        let own = containers.iter().filter(|it| it.sandbox == sandbox.id);
-        let own: Vec<_> = own
-            .map(|it| json!({"name": it.name, "image": it.image}))
+        let pod_containers = containers
+            .iter()
+            .filter(|container| container.sandbox == sandbox.id);
+        let pod_containers: Vec<_> = pod_containers
+            .map(|container| json!({"name": container.name, "image": container.image}))
             .collect();
-        if sandbox.ready || !own.is_empty() {
-            let metadata = json!({"namespace": sandbox.pod_namespace, "name": sandbox.pod_name, "uid": sandbox.pod_uid});
-            items.push(json!({"metadata": metadata, "spec": {"containers": own}}));
+        if sandbox.ready || !pod_containers.is_empty() {
+            let metadata = json!({
+                "namespace": sandbox.pod_namespace,
+                "name": sandbox.pod_name,
+                "uid": sandbox.pod_uid,
+            });
+            items.push(json!({"metadata": metadata, "spec": {"containers": pod_containers}}));
         }
     }
     Ok(json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}).to_string())
@@ -183,12 +197,13 @@ async fn running_pods_json(pods: &PodManager) -> Result<String, cri::RuntimeErro
 
 async fn cadvisor_metrics(pods: &PodManager) -> Result<String, cri::RuntimeError> {
     let runtime = &pods.node.runtime;
-    // List the containers last: one that has exited in the meantime has no cgroup, and its counters would read 0.
+    // List the containers last: one that has exited in the meantime has no cgroup, and its counters
+    // would read 0.
     let metrics = runtime.metrics().await?;
     let mut sandboxes = runtime.list_sandboxes().await?;
     let mut containers = runtime.list_containers().await?;
-    sandboxes.retain(|it| it.ready);
-    containers.retain(|it| matches!(it.state, ContainerState::Running { .. }));
+    sandboxes.retain(|sandbox| sandbox.ready);
+    containers.retain(|container| matches!(container.state, ContainerState::Running { .. }));
     Ok(cadvisor::render(
         &pods.node.machine,
         &sandboxes,
@@ -202,25 +217,31 @@ async fn cadvisor_metrics(pods: &PodManager) -> Result<String, cri::RuntimeError
 async fn container_refs(pods: &PodManager) -> Result<ContainerRefs, cri::RuntimeError> {
     let containers = pods.node.runtime.list_containers().await?;
     let sandboxes = pods.node.runtime.list_sandboxes().await?;
-    let owner = |container: ContainerStatus| {
-        let sandbox = sandboxes.iter().find(|it| it.id == container.sandbox)?;
+
+    let mut owners = ContainerRefs::new();
+    for container in containers {
+        if !matches!(container.state, ContainerState::Running { .. }) {
+            continue;
+        }
+        let Some(sandbox) = sandboxes
+            .iter()
+            .find(|sandbox| sandbox.id == container.sandbox)
+        else {
+            continue;
+        };
         let owner = ContainerRef {
             namespace: sandbox.pod_namespace.clone(),
             pod: sandbox.pod_name.clone(),
             uid: sandbox.pod_uid.clone(),
             container: container.name,
         };
-        Some((container.id, owner))
-    };
-    let is_running = |it: &ContainerStatus| matches!(it.state, ContainerState::Running { .. });
-    Ok(containers
-        .into_iter()
-        .filter(is_running)
-        .filter_map(owner)
-        .collect())
+        owners.insert(container.id, owner);
+    }
+    Ok(owners)
 }
 
-/// Returns the text of `/metrics`: the metrics of the kubelet, and those of the whole process with its proxy and DNS.
+/// Returns the text of `/metrics`: the kubelet's metrics, and the metrics of the whole process with
+/// its proxy and DNS.
 async fn agent_metrics(pods: &PodManager) -> Result<String, cri::RuntimeError> {
     let containers = container_refs(pods).await?.len();
     let active = pods

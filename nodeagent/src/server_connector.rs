@@ -21,13 +21,17 @@ use crate::config::TunnelConfig;
 
 /// Interval of keep-alives on an idle connection.
 pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
-/// Timeout of the TCP handshake. A new attempt finds a returning server sooner than the kernel's retransmissions.
+/// Timeout of the TCP handshake. A new attempt finds a returning server sooner than the kernel's
+/// retransmissions.
 const TCP_TIMEOUT: Duration = Duration::from_secs(2);
 const TLS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time to wait for the certificate files. After that, their previous content is used.
 const READ_TIMEOUT: Duration = Duration::from_millis(200);
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// HTTP/2 flow control window of a connection. It is large, so that the windows of stalled sessions
+/// cannot use it up.
+const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 
 type Credentials = (
     rustls::RootCertStore,
@@ -106,12 +110,12 @@ impl ServerConnector {
         let connector = self.tls().await?;
         let name = ServerName::try_from(self.config.server_name.clone())?;
         let address = self.config.address.clone();
+
         // The scheme is `http` because the connector adds TLS.
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_while_idle(true)
-            // Each session has a window of its own. Stalled ones must not use up that of the connection.
-            .initial_connection_window_size(1 << 30);
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         let connect = tower::service_fn(move |_: http::Uri| {
             let connector = connector.clone();
             let name = name.clone();
@@ -122,12 +126,14 @@ impl ServerConnector {
                     .map(hyper_util::rt::TokioIo::new)
             }
         });
+
         let channel = endpoint.connect_with_connector(connect).await?;
         self.connected_at = Some(Instant::now());
         Ok(channel)
     }
 
-    /// Waits before the next attempt. The delay is random, so that not all nodes connect at the same time.
+    /// Waits before the next attempt. The delay is random, so that not all nodes connect at the
+    /// same time.
     pub(crate) async fn back_off(&mut self) {
         if self
             .connected_at
@@ -136,6 +142,7 @@ impl ServerConnector {
         {
             self.backoff = MIN_BACKOFF;
         }
+
         let delay = self.backoff.mul_f64(rand::random_range(0.5..=1.0));
         self.backoff = (self.backoff * 2).min(MAX_BACKOFF);
         tokio::time::sleep(delay).await;
@@ -147,6 +154,9 @@ impl ServerConnector {
         let reading = self.reading.get_or_insert_with(|| {
             tokio::task::spawn_blocking(move || tls_connector(&config, b"h2"))
         });
+
+        // Failures are not logged, because this also runs on the heartbeat thread, which must not
+        // block on a disk.
         let mut error = ConnectError::NotRead;
         if let Ok(read) = timeout(READ_TIMEOUT, reading).await {
             self.reading = None;
@@ -159,7 +169,8 @@ impl ServerConnector {
     }
 }
 
-/// Opens one connection for an application protocol, with the current content of the certificate files.
+/// Opens one connection for an application protocol, with the current content of the certificate
+/// files.
 pub(crate) async fn connect_tls(
     config: TunnelConfig,
     protocol: &[u8],
@@ -182,16 +193,15 @@ async fn handshake(
 
 /// Connects to the first address of `HOST:PORT` that answers.
 async fn connect_tcp(address: &str) -> io::Result<TcpStream> {
-    let mut result = Err(io::Error::other("the name has no address"));
+    let mut last_error = io::Error::other("the name has no address");
     for address in tokio::net::lookup_host(address).await? {
-        result = timeout(TCP_TIMEOUT, TcpStream::connect(address))
-            .await
-            .unwrap_or_else(|elapsed| Err(elapsed.into()));
-        if result.is_ok() {
-            break;
+        match timeout(TCP_TIMEOUT, TcpStream::connect(address)).await {
+            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Err(error)) => last_error = error,
+            Err(elapsed) => last_error = elapsed.into(),
         }
     }
-    result
+    Err(last_error)
 }
 
 /// Reads the trusted CAs, and the certificate chain and the key of the node.
@@ -205,6 +215,7 @@ pub(crate) fn read_credentials(config: &TunnelConfig) -> Result<Credentials, Con
     let ca_bundle = read(&config.ca_file)?;
     let certificate = read(&config.certificate)?;
     let key = read(&config.key)?;
+
     let mut roots = rustls::RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(&ca_bundle) {
         roots.add(certificate?)?;

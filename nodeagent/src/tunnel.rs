@@ -1,4 +1,9 @@
 //! Agent's side of the tunnel: connects to the servers, accepts sessions and serves them.
+//!
+//! A *tunnel* is a gRPC connection that the agent opens to a server, so that the server needs no
+//! route to the node. When a client asks for logs, a command or a connection, the server sends a
+//! request through the tunnel. The agent answers by opening a *session*: a stream of frames in both
+//! directions, in which it first reports that it is ready, or an error.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -7,6 +12,7 @@ use std::time::Duration;
 use api_typed::object::Object as _;
 use cri::{ContainerId, ContainerState, ExecRequest, RuntimeError, SandboxId};
 use futures::StreamExt as _;
+use http::StatusCode;
 use k8s_openapi::api::core::v1::Pod;
 use nodeagent_core::pod;
 use proto::tunnel::{
@@ -43,7 +49,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 type Frames = mpsc::Sender<Frame>;
 
 /// Error of a session: HTTP status code and message.
-struct HttpError(u32, String);
+struct HttpError(StatusCode, String);
 
 // === Connection ===
 
@@ -87,15 +93,19 @@ async fn accept_sessions(channel: Channel, pods: &Arc<PodManager>) -> Result<(),
     let mut acks = pods.node.acks.subscribe();
     acks.mark_changed();
 
-    // A keep-alive is also sent when the acknowledgements of heartbeats change. A server that has rebooted answers it
-    // with a reset, which ends the half-open connection.
+    // A keep-alive is also sent when the acknowledgements of heartbeats change. A server that has
+    // rebooted answers it with a reset, which ends the half-open connection.
     let heartbeats = futures::stream::unfold((node, acks), |(node, mut acks)| async move {
         let change = tokio::time::timeout(KEEP_ALIVE_INTERVAL, acks.changed()).await;
         let has_stopped = matches!(change, Ok(Err(_)));
-        (!has_stopped).then(|| (Heartbeat { node: node.clone() }, (node, acks)))
+        if has_stopped {
+            return None;
+        }
+        Some((Heartbeat { node: node.clone() }, (node, acks)))
     });
 
-    // The connection outlives this task. With further keep-alives, the server would go on using the tunnel.
+    // The connection outlives this task. With further keep-alives, the server would go on using the
+    // tunnel.
     let closed = CancellationToken::new();
     let _close = closed.clone().drop_guard();
 
@@ -131,12 +141,21 @@ async fn serve_session(
     let mut incoming = client.session(request).await?.into_inner();
 
     let (inbound, frames_in) = mpsc::channel(16);
-    // Read the stream to its end, even if its frames are not needed any more: dropping it earlier resets the stream
-    // and loses sent frames.
+    // Read the stream to its end, even if its frames are not needed any more: dropping it earlier
+    // resets the stream and loses sent frames.
     let relay = tokio::spawn(async move {
-        while let Ok(Some(frame)) = incoming.message().await {
-            // Fails when the request is finished.
-            let _ = inbound.send(frame).await;
+        loop {
+            match incoming.message().await {
+                Ok(Some(frame)) => {
+                    // Sending fails when the request is finished.
+                    let _ = inbound.send(frame).await;
+                }
+                Ok(None) => break,
+                Err(status) => {
+                    tracing::debug!(%status, "cannot read from a session; closing it");
+                    break;
+                }
+            }
         }
     });
 
@@ -145,7 +164,8 @@ async fn serve_session(
     } else {
         serve_request(session_request.request, frames_in, &frames, &pods).await
     };
-    if let Err(HttpError(code, message)) = result {
+    if let Err(HttpError(status, message)) = result {
+        let code = status.as_u16().into();
         send(&frames, frame::Frame::Error(SessionError { code, message })).await;
     }
 
@@ -156,6 +176,7 @@ async fn serve_session(
     Ok(())
 }
 
+/// Sends a frame to the server. Returns `false` if the session is closed.
 async fn send(frames: &Frames, frame: frame::Frame) -> bool {
     frames.send(Frame { frame: Some(frame) }).await.is_ok()
 }
@@ -195,35 +216,29 @@ async fn serve_request(
         Some(session_request::Request::Logs(request)) => {
             logs::read(pods, request, incoming, frames).await
         }
-        Some(session_request::Request::LogSearch(it)) => {
-            logs::search(pods, &it.json, incoming, frames).await
+        Some(session_request::Request::LogSearch(search)) => {
+            logs::search(pods, &search.json, incoming, frames).await
         }
         Some(session_request::Request::Connect(dial)) => {
-            let ip: IpAddr = dial
-                .address
-                .parse()
-                .map_err(|_| HttpError(400, format!("{:?} is not an IP address", dial.address)))?;
-            let port =
-                u16::try_from(dial.port).map_err(|_| HttpError(400, "invalid port".into()))?;
-            let stream =
-                netns_tcp::connect(netns, SocketAddr::new(ip, port), CONNECT_TIMEOUT).await;
-            copy_bidirectional(
-                stream.map_err(|error| HttpError(502, error.to_string()))?,
-                incoming,
-                frames,
-            )
-            .await
+            let ip: IpAddr = dial.address.parse().map_err(|_| {
+                HttpError(
+                    StatusCode::BAD_REQUEST,
+                    format!("{:?} is not an IP address", dial.address),
+                )
+            })?;
+            let port = u16::try_from(dial.port)
+                .map_err(|_| HttpError(StatusCode::BAD_REQUEST, "invalid port".into()))?;
+            let stream = netns_tcp::connect(netns, SocketAddr::new(ip, port), CONNECT_TIMEOUT)
+                .await
+                .map_err(|error| HttpError(StatusCode::BAD_GATEWAY, error.to_string()))?;
+            copy_bidirectional(stream, incoming, frames).await
         }
         Some(session_request::Request::PortForward(forward)) => {
             let handle = find_pod(pods, &forward.namespace, &forward.pod, &forward.uid)?;
-            let port =
-                u16::try_from(forward.port).map_err(|_| HttpError(400, "invalid port".into()))?;
-            copy_bidirectional(
-                connect_to_pod(pods, &handle.pod(), port).await?,
-                incoming,
-                frames,
-            )
-            .await
+            let port = u16::try_from(forward.port)
+                .map_err(|_| HttpError(StatusCode::BAD_REQUEST, "invalid port".into()))?;
+            let stream = connect_to_pod(pods, &handle.pod(), port).await?;
+            copy_bidirectional(stream, incoming, frames).await
         }
         Some(session_request::Request::KubeletApi(_)) => {
             let (client_io, server_io) = tokio::io::duplex(CHUNK_BYTES);
@@ -249,7 +264,7 @@ async fn serve_request(
             copy_bidirectional(client_io, incoming, frames).await
         }
         None => Err(HttpError(
-            501,
+            StatusCode::NOT_IMPLEMENTED,
             "this version of the node agent does not support the request".into(),
         )),
     }
@@ -257,7 +272,12 @@ async fn serve_request(
 
 fn image_services(pods: &PodManager) -> Result<&dyn ImageServices, HttpError> {
     let services = pods.node.config.image_services.as_deref();
-    services.ok_or_else(|| HttpError(501, "this node neither keeps nor builds images".into()))
+    services.ok_or_else(|| {
+        HttpError(
+            StatusCode::NOT_IMPLEMENTED,
+            "this node neither keeps nor builds images".into(),
+        )
+    })
 }
 
 /// Returns the current sandbox of a pod.
@@ -270,11 +290,14 @@ async fn ready_sandbox(pods: &PodManager, pod: &Pod) -> Result<SandboxId, HttpEr
         .map_err(to_http_error)?;
     let sandbox = sandboxes
         .into_iter()
-        .filter(|it| it.ready && it.pod_uid == pod.uid())
-        .max_by_key(|it| it.attempt);
-    sandbox
-        .map(|it| it.id)
-        .ok_or_else(|| HttpError(500, format!("failed to find sandbox of pod {}", pod.name())))
+        .filter(|sandbox| sandbox.ready && sandbox.pod_uid == pod.uid())
+        .max_by_key(|sandbox| sandbox.attempt);
+    sandbox.map(|sandbox| sandbox.id).ok_or_else(|| {
+        HttpError(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            format!("failed to find sandbox of pod {}", pod.name()),
+        )
+    })
 }
 
 fn find_pod(
@@ -283,28 +306,30 @@ fn find_pod(
     name: &str,
     uid: &str,
 ) -> Result<PodHandle, HttpError> {
-    let not_found = || HttpError(404, format!("pods \"{name}\" not found on this node"));
+    let not_found = || {
+        HttpError(
+            StatusCode::NOT_FOUND,
+            format!("pods \"{name}\" not found on this node"),
+        )
+    };
     pods.find(namespace, name, uid).ok_or_else(not_found)
 }
 
 fn to_http_error(error: RuntimeError) -> HttpError {
     match error {
-        RuntimeError::NotFound { .. } => HttpError(404, error.to_string()),
-        error => HttpError(500, error.to_string()),
+        RuntimeError::NotFound { .. } => HttpError(StatusCode::NOT_FOUND, error.to_string()),
+        error => HttpError(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
     }
 }
 
-fn default_container(pod: &Pod, named: &str) -> String {
-    let first = pod::spec(pod)
-        .containers
-        .first()
-        .map(|it| it.name.clone())
-        .unwrap_or_default();
-    if named.is_empty() {
-        first
-    } else {
-        named.to_owned()
+/// Returns the requested name, or the name of the pod's first container if the request names none.
+fn default_container(pod: &Pod, requested: &str) -> String {
+    if requested.is_empty()
+        && let Some(first) = pod::spec(pod).containers.first()
+    {
+        return first.name.clone();
     }
+    requested.to_owned()
 }
 
 fn running_container(
@@ -323,14 +348,14 @@ fn running_container(
             Ok(status.id.clone())
         }
         _ => Err(HttpError(
-            500,
+            StatusCode::INTERNAL_SERVER_ERROR,
             format!("container not found (\"{container}\")"),
         )),
     }
 }
 
-/// Connects to a pod's port from inside its network namespace, so that servers that listen only on loopback are
-/// reachable.
+/// Connects to a pod's port from inside its network namespace, so that servers that listen only on
+/// loopback are reachable.
 async fn connect_to_pod(pods: &PodManager, pod: &Pod, port: u16) -> Result<TcpStream, HttpError> {
     let sandbox = ready_sandbox(pods, pod).await?;
     let netns = pods
@@ -347,19 +372,22 @@ async fn connect_to_pod(pods: &PodManager, pod: &Pod, port: u16) -> Result<TcpSt
         Ok(stream) => return Ok(stream),
         Err(error) => error,
     };
-    connect_to(Ipv6Addr::LOCALHOST.into()).await.map_err(|ipv6_error| {
-        let inside = &sandbox.0;
-        HttpError(
-            502,
-            format!(
-                "failed to connect to localhost:{port} inside namespace {inside:?}, IPv4: {ipv4_error} IPv6: {ipv6_error}"
-            ),
-        )
-    })
+    connect_to(Ipv6Addr::LOCALHOST.into())
+        .await
+        .map_err(|ipv6_error| {
+            let inside = &sandbox.0;
+            HttpError(
+                StatusCode::BAD_GATEWAY,
+                format!(
+                    "failed to connect to localhost:{port} inside namespace {inside:?}, IPv4: \
+                 {ipv4_error} IPv6: {ipv6_error}"
+                ),
+            )
+        })
 }
 
-/// Copies data between a TCP connection and the tunnel until the server closes the session or the connection fails.
-/// Each direction can be closed separately.
+/// Copies data between a TCP connection and the tunnel until the server closes the session or the
+/// connection fails. Each direction can be closed separately.
 async fn copy_bidirectional(
     stream: impl AsyncRead + AsyncWrite,
     mut incoming: mpsc::Receiver<Frame>,
@@ -374,7 +402,10 @@ async fn copy_bidirectional(
             match frame {
                 // After a failed write, drop further data, but continue with the other direction.
                 Some(frame::Frame::Data(bytes)) if open => {
-                    open = write.write_all(&bytes).await.is_ok()
+                    if let Err(error) = write.write_all(&bytes).await {
+                        tracing::debug!(%error, "cannot forward data; dropping further input");
+                        open = false;
+                    }
                 }
                 Some(frame::Frame::End(_)) if open => {
                     open = false;
@@ -396,7 +427,7 @@ async fn copy_bidirectional(
                         return Ok(());
                     }
                 }
-                Err(error) => return Err(HttpError(502, error.to_string())),
+                Err(error) => return Err(HttpError(StatusCode::BAD_GATEWAY, error.to_string())),
             }
         }
         send(frames, frame::Frame::End(true)).await;

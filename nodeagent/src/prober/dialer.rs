@@ -31,9 +31,8 @@ impl Dialer<'_> {
         if tls_protocols.is_empty() {
             return Ok(Either::Left(stream));
         }
-        Ok(Either::Right(Box::new(
-            tls::connect_unverified(stream, host, tls_protocols).await?,
-        )))
+        let stream = tls::connect_unverified(stream, host, tls_protocols).await?;
+        Ok(Either::Right(Box::new(stream)))
     }
 
     /// Connects to the first address of `host` that accepts the connection.
@@ -51,15 +50,14 @@ impl Dialer<'_> {
             }
             Err(failure)
         };
-        let outcome = tokio::time::timeout(self.timeout, attempts).await;
-        outcome
-            .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
-            .map_err(|error| {
-                io::Error::new(
-                    error.kind(),
-                    format!("dial tcp {}: {error}", authority(host, port)),
-                )
-            })
+
+        let error = match tokio::time::timeout(self.timeout, attempts).await {
+            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Err(error)) => error,
+            Err(_elapsed) => io::Error::from(io::ErrorKind::TimedOut),
+        };
+        let message = format!("dial tcp {}: {error}", authority(host, port));
+        Err(io::Error::new(error.kind(), message))
     }
 
     /// Resolves a name with the resolver of the host, which need not know the name of the node.

@@ -1,4 +1,5 @@
-//! gRPC probes: the method `Check` of the [health checking protocol](https://grpc.io/docs/guides/health-checking/).
+//! gRPC probes: the method `Check` of the [health checking
+//! protocol](https://grpc.io/docs/guides/health-checking/).
 
 use std::io;
 use std::time::Duration;
@@ -21,7 +22,11 @@ use crate::unix_grpc;
 pub(super) enum CheckError {
     #[error("error: failed to connect service at {address:?}: {cause}")]
     Connect { address: String, cause: io::Error },
-    #[error("error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {}", .0.message())]
+    #[error(
+        "error: this server does not implement the grpc health protocol \
+         (grpc.health.v1.Health): {}",
+        .0.message()
+    )]
     Unimplemented(Status),
     #[error("error: health rpc probe failed: {}", unix_grpc::describe(.0))]
     Rpc(Status),
@@ -56,6 +61,7 @@ pub(super) async fn check(
                 _ => CheckError::Rpc(status),
             })
     };
+
     let timed_out = |_| CheckError::Timeout(dialer.timeout);
     let response = tokio::time::timeout(dialer.timeout, exchange.boxed())
         .await
@@ -72,6 +78,8 @@ async fn connect(dialer: Dialer<'_>, host: &str, port: u16, tls: bool) -> io::Re
     } else {
         ("http", &[])
     };
+
+    // The connector hands out the open connection once, so the channel cannot reconnect.
     let mut stream = Some(TokioIo::new(dialer.connect(host, port, protocols).await?));
     let connector = tower::service_fn(move |_: http::Uri| {
         std::future::ready(
@@ -80,16 +88,16 @@ async fn connect(dialer: Dialer<'_>, host: &str, port: u16, tls: bool) -> io::Re
                 .ok_or_else(|| io::Error::other("the server closed the connection")),
         )
     });
+
     let origin = format!("{scheme}://{}", authority(host, port))
         .parse()
         .map_err(io::Error::other)?;
     // The connector ignores the endpoint's own address.
     let endpoint = Endpoint::from_static("http://pod")
         .origin(origin)
-        .user_agent(PROBE_USER_AGENT);
-    Ok(endpoint
-        .map_err(io::Error::other)?
-        .connect_with_connector_lazy(connector))
+        .user_agent(PROBE_USER_AGENT)
+        .map_err(io::Error::other)?;
+    Ok(endpoint.connect_with_connector_lazy(connector))
 }
 
 #[cfg(test)]

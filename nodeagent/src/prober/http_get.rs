@@ -1,4 +1,5 @@
-//! `httpGet` of probes and lifecycle hooks, with the headers and redirect rules of the kubelet (`pkg/probe/http`).
+//! `httpGet` of probes and lifecycle hooks, with the headers and redirect rules of the kubelet
+//! (`pkg/probe/http`).
 
 use std::io;
 
@@ -96,6 +97,7 @@ impl HttpGet {
             path.strip_prefix('/').unwrap_or(path)
         );
         let url = Url::parse(&text).map_err(|cause| InvalidRequest::Url { text, cause })?;
+
         if action
             .http_headers
             .as_ref()
@@ -105,21 +107,22 @@ impl HttpGet {
         }
         let mut headers = HeaderMap::new();
         for header in action.http_headers.iter().flatten() {
-            let parsed = HeaderName::try_from(&header.name)
-                .ok()
-                .zip(HeaderValue::try_from(&header.value).ok());
-            let added = parsed.and_then(|(name, value)| headers.try_append(name, value).ok());
-            added.ok_or_else(|| InvalidRequest::Header(header.name.clone()))?;
+            let invalid = || InvalidRequest::Header(header.name.clone());
+            let name = HeaderName::try_from(&header.name).map_err(|_| invalid())?;
+            let value = HeaderValue::try_from(&header.value).map_err(|_| invalid())?;
+            headers.try_append(name, value).map_err(|_| invalid())?;
         }
+
+        // Add the default headers. An empty value in the action removes the header.
         for (name, default) in [(USER_AGENT, user_agent), (ACCEPT, "*/*"), (HOST, "")] {
-            if headers
+            let value = headers
                 .entry(&name)
-                .or_insert(HeaderValue::from_static(default))
-                .is_empty()
-            {
+                .or_insert(HeaderValue::from_static(default));
+            if value.is_empty() {
                 headers.remove(name);
             }
         }
+
         Ok(Self {
             url,
             headers,
@@ -129,30 +132,29 @@ impl HttpGet {
 
     /// Sends the request of a probe.
     pub(super) async fn probe(mut self, dialer: Dialer<'_>) -> ProbeResult {
-        match self
-            .get(dialer)
-            .await
-            .map(|response| (response.status().as_u16(), response.into_body()))
-        {
-            Ok((200..300, _)) => ProbeResult::Success,
-            Ok((300..400, body)) => {
-                ProbeResult::Warning(format!("Probe terminated redirects, Response body: {body}"))
-            }
-            Ok((status, _)) => {
-                ProbeResult::Failure(format!("HTTP probe failed with statuscode: {status}"))
-            }
-            Err(error) => ProbeResult::Failure(
-                GetError {
+        let response = match self.get(dialer).await {
+            Ok(response) => response,
+            Err(error) => {
+                let error = GetError {
                     url: self.url,
                     error,
-                }
-                .to_string(),
-            ),
+                };
+                return ProbeResult::Failure(error.to_string());
+            }
+        };
+
+        match response.status().as_u16() {
+            200..300 => ProbeResult::Success,
+            300..400 => {
+                let body = response.body();
+                ProbeResult::Warning(format!("Probe terminated redirects, Response body: {body}"))
+            }
+            status => ProbeResult::Failure(format!("HTTP probe failed with statuscode: {status}")),
         }
     }
 
-    /// Sends the request of a hook, which succeeds with any status code. If the server does not speak TLS, sends it
-    /// again without TLS and credentials, and returns a warning.
+    /// Sends the request of a hook, which succeeds with any status code. If the server does not
+    /// speak TLS, sends it again without TLS and credentials, and returns a warning.
     pub(super) async fn call_hook(
         mut self,
         dialer: Dialer<'_>,
@@ -160,6 +162,7 @@ impl HttpGet {
         let Err(error) = self.get(dialer).await else {
             return Ok(None);
         };
+
         let mut plain = self.clone();
         plain.headers.remove(AUTHORIZATION);
         if tls::is_plaintext_response(&error)
@@ -169,7 +172,8 @@ impl HttpGet {
         {
             let host = self.url.authority();
             return Ok(Some(format!(
-                "request to HTTPS lifecycle hook {host} got HTTP response, retry with HTTP succeeded"
+                "request to HTTPS lifecycle hook {host} got HTTP response, retry with HTTP \
+                 succeeded"
             )));
         }
         Err(GetError {
@@ -188,18 +192,17 @@ impl HttpGet {
         })?
     }
 
-    /// Follows redirects to the same host, with any port and scheme. Returns a redirect to another host.
+    /// Follows redirects to the same host, with any port and scheme. A redirect to another host is
+    /// returned as the response.
     async fn follow_redirects(&mut self, dialer: Dialer<'_>) -> io::Result<Response<String>> {
         for _ in 0..MAX_REQUESTS {
             let response = self.round_trip(dialer).await?;
             let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
-            let Some(location) = response
-                .headers()
-                .get(LOCATION)
-                .filter(|it| is_redirect && !it.is_empty())
-            else {
-                return Ok(response);
+            let location = match response.headers().get(LOCATION) {
+                Some(location) if is_redirect && !location.is_empty() => location,
+                _ => return Ok(response),
             };
+
             let location = String::from_utf8_lossy(location.as_bytes());
             let next = self.url.join(&location).map_err(|error| {
                 io::Error::other(format!(
@@ -209,6 +212,7 @@ impl HttpGet {
             if next.host() != self.url.host() {
                 return Ok(response);
             }
+
             // The `Host` header of the action only applies to relative redirects.
             if Url::parse(&location).is_ok() {
                 self.headers.remove(HOST);
@@ -240,8 +244,12 @@ impl HttpGet {
         let stream = dialer.connect(host, port, tls_protocols).await?;
         let is_http2 = match &stream {
             Either::Left(_) => self.h2c,
-            Either::Right(tls) => tls.get_ref().1.alpn_protocol() == Some(b"h2"),
+            Either::Right(tls) => {
+                let (_, session) = tls.get_ref();
+                session.alpn_protocol() == Some(b"h2")
+            }
         };
+
         let request = self.request(is_http2).map_err(io::Error::other)?;
         let exchange = async {
             if is_http2 {
@@ -250,6 +258,7 @@ impl HttpGet {
                 let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
                 return Ok(read_body(sender.send_request(request).await?).await);
             }
+
             let (mut sender, connection) = http1::Builder::new()
                 .title_case_headers(true)
                 .allow_obsolete_multiline_headers_in_responses(true)
@@ -268,6 +277,7 @@ impl HttpGet {
             Some(host) => host,
             None => HeaderValue::try_from(&self.url[Position::BeforeHost..Position::AfterPort])?,
         };
+
         let mut uri = http::Uri::builder()
             .path_and_query(&self.url[Position::BeforePath..Position::AfterQuery]);
         if is_http2 {
@@ -278,14 +288,15 @@ impl HttpGet {
                 .entry(CONNECTION)
                 .or_insert(HeaderValue::from_static("close"));
         }
+
         let mut request = Request::get(uri.build()?).body(Empty::new())?;
         *request.headers_mut() = headers;
         Ok(request)
     }
 }
 
-/// Delays reading until the request is written. Servers such as `echo … | nc -l` respond without waiting for the
-/// request, and hyper refuses a response on an idle connection.
+/// Delays reading until the request is written. Servers such as `echo … | nc -l` respond without
+/// waiting for the request, and hyper refuses a response on an idle connection.
 fn read_after_write(
     stream: impl AsyncRead + AsyncWrite + Send + 'static,
 ) -> impl AsyncRead + AsyncWrite + Send + Unpin {
@@ -303,8 +314,8 @@ fn read_after_write(
     )
 }
 
-/// Reads the start of the body, so that the server does not see a reset connection. Errors are ignored: the status
-/// decides, and many servers end a TLS connection without `close_notify`.
+/// Reads the start of the body, so that the server does not see a reset connection. Errors are
+/// ignored: the status decides, and many servers end a TLS connection without `close_notify`.
 async fn read_body(response: Response<Incoming>) -> Response<String> {
     let (head, mut body) = response.into_parts();
     let mut start = Vec::new();

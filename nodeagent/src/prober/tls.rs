@@ -14,8 +14,9 @@ pub(super) async fn connect_unverified(
     host: &str,
     protocols: &[&str],
 ) -> io::Result<TlsStream<TcpStream>> {
-    // The signature of an unverified key proves nothing. Checking it would only fail for certificates that the kubelet
-    // accepts and rustls cannot use: X.509 version 1, unknown critical extensions, short RSA keys and the curve P-521.
+    // The signature of an unverified key proves nothing. Checking it would only fail for
+    // certificates that the kubelet accepts and rustls cannot use: X.509 version 1, unknown
+    // critical extensions, short RSA keys and the curve P-521.
     let mut client = hosthttp::unauthenticated_tls(None, &[SignatureScheme::ECDSA_NISTP521_SHA512])
         .map_err(io::Error::other)?;
     client.alpn_protocols = protocols

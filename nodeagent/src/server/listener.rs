@@ -1,5 +1,6 @@
-//! The kubelet port, where Prometheus and metrics-server scrape a node: HTTPS with bearer tokens, and
-//! [the kubelet's permissions](https://kubernetes.io/docs/reference/access-authn-authz/kubelet-authn-authz/).
+//! The kubelet port, where Prometheus and metrics-server scrape a node: HTTPS with bearer tokens,
+//! and [the kubelet's
+//! permissions](https://kubernetes.io/docs/reference/access-authn-authz/kubelet-authn-authz/).
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,25 +19,17 @@ struct KubeletEndpoint {
     pods: Arc<PodManager>,
 }
 
-/// Serves the kubelet port, if the node has one, until the task is dropped. Pods also run if it cannot be opened.
+/// Serves the kubelet port, if the node has one, until the task is dropped. Pods also run if it
+/// cannot be opened.
 pub(crate) async fn run(pods: Arc<PodManager>) {
     let config = &pods.node.config;
-    if let Some(address) = config
-        .addresses
-        .first()
-        .copied()
-        .zip(config.port)
-        .map(SocketAddr::from)
-    {
-        secure_serving::serve(
-            address,
-            KubeletEndpoint {
-                auth: DelegatingAuth::new(pods.node.client.clone()),
-                pods,
-            },
-        )
-        .await;
-    }
+    let (Some(ip), Some(port)) = (config.addresses.first(), config.port) else {
+        return;
+    };
+    let address = SocketAddr::new(*ip, port);
+
+    let auth = DelegatingAuth::new(pods.node.client.clone());
+    secure_serving::serve(address, KubeletEndpoint { auth, pods }).await;
 }
 
 impl Endpoint for KubeletEndpoint {
@@ -55,20 +48,17 @@ impl Endpoint for KubeletEndpoint {
     async fn handle(&self, request: Parts) -> Result<Response, Refusal> {
         let name = self.pods.node.config.node_name.clone();
         let path = request.uri.path();
-        self.auth
-            .check(
-                &request.headers,
-                Permission::Node {
-                    name,
-                    subresources: subresources(path),
-                },
-            )
-            .await?;
+        let permission = Permission::Node {
+            name,
+            subresources: subresources(path),
+        };
+        self.auth.check(&request.headers, permission).await?;
         Ok(handle_request(&request.method, path, &self.pods).await)
     }
 }
 
-/// Returns the subresources of the Node, of which any allows to read a path.
+/// Returns the subresources of the Node that grant access to a path. A permission for any of them
+/// is enough.
 fn subresources(path: &str) -> &'static [&'static str] {
     match path.split('/').nth(1) {
         Some("metrics") => &["metrics"],

@@ -1,6 +1,7 @@
 //! `/logs/`: the files in the node's `/var/log`, as plain text.
 //!
-//! Pods can write there through `hostPath` volumes, so symlinks are not followed, and only regular files are opened.
+//! Pods can write there through `hostPath` volumes, so symlinks are not followed, and only regular
+//! files are opened.
 
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -21,10 +22,7 @@ const MAX_ENTRIES: usize = 4096;
 /// Responds with a file or a listing. `path` is the percent-encoded path below `root`.
 pub(super) async fn get(root: PathBuf, path: String) -> Response<Full<Bytes>> {
     let content = tokio::task::spawn_blocking(move || read(&root, &path, MAX_BYTES)).await;
-    match content
-        .map_err(io::Error::other)
-        .and_then(|content| content)
-    {
+    match content.map_err(io::Error::other).flatten() {
         Ok(content) => respond(
             StatusCode::OK,
             TEXT,
@@ -50,27 +48,32 @@ pub(super) async fn get(root: PathBuf, path: String) -> Response<Full<Bytes>> {
 
 /// Returns the names in a directory, or the last `limit` bytes of a file.
 fn read(root: &Path, path: &str, limit: u64) -> io::Result<Vec<u8>> {
-    let url = url::Url::parse(&format!("file:///{}", path.trim_start_matches('/'))).ok();
+    // Parsing the path as a URL decodes it, and resolves `..`.
+    let url = url::Url::parse(&format!("file:///{}", path.trim_start_matches('/')))
+        .map_err(|_| io::ErrorKind::InvalidInput)?;
     let decoded = url
-        .and_then(|url| url.to_file_path().ok())
-        .ok_or(io::ErrorKind::InvalidInput)?;
+        .to_file_path()
+        .map_err(|()| io::ErrorKind::InvalidInput)?;
     let relative = Path::new(".").join(decoded.strip_prefix("/").unwrap_or(&decoded));
-    // The archive has the logs of builds with secrets.
+
+    // Hide the archive, because it contains the logs of builds with secrets.
     if relative
         .iter()
         .any(|name| name == crate::pod_logs::ARCHIVE_DIR)
     {
         return Err(io::ErrorKind::NotFound.into());
     }
-    let found = Located::find(
+
+    let located = Located::find(
         root,
         &relative,
         ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS,
     )?;
-    if found.path().is_dir() {
-        return list(&found.path()).map(String::into_bytes);
+    if located.path().is_dir() {
+        return list(&located.path()).map(String::into_bytes);
     }
-    let mut file = found.open()?;
+
+    let mut file = located.open()?;
     let omitted = file.metadata()?.len().saturating_sub(limit);
     let mut content = Vec::new();
     if omitted > 0 {
@@ -89,6 +92,7 @@ fn list(dir: &Path) -> io::Result<String> {
         let suffix = if entry.file_type()?.is_dir() { "/" } else { "" };
         lines.push(format!("{}{suffix}\n", entry.file_name().to_string_lossy()));
     }
+
     lines.sort_unstable();
     if entries.next().is_some() {
         lines.push("[further names are omitted]\n".to_owned());
@@ -111,7 +115,7 @@ mod tests {
         let get = |path: &str| {
             read(&root, path, 3)
                 .ok()
-                .map(|it| String::from_utf8(it).unwrap())
+                .map(|bytes| String::from_utf8(bytes).unwrap())
         };
         assert_eq!(get("").unwrap(), "a b\nlink\npods/\n");
         assert_eq!(

@@ -1,4 +1,5 @@
-//! Answers the [`NodeQuery`] of a server, which has authorized it as the caller (docs/adr/045-explanations.md).
+//! Answers the [`NodeQuery`] of a server. The server has already checked the caller's permissions
+//! (docs/adr/045-explanations.md).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -70,7 +71,8 @@ enum ObserveError {
     Json(#[from] serde_json::Error),
 }
 
-/// Whether a request is for an observation. `nodes/proxy` does not forward its method, so only servers can send it.
+/// Whether a request is for an observation. `nodes/proxy` does not forward its method, so only
+/// servers can send it.
 pub(super) fn is_requested<B>(request: &Request<B>) -> bool {
     request.method().as_str() == AGENT_METHOD && request.uri().path() == AGENT_PATH
 }
@@ -88,28 +90,32 @@ pub(super) async fn serve(query: String, pods: &PodManager) -> Response<Full<Byt
 async fn observe(query: &str, pods: &PodManager) -> Result<String, ObserveError> {
     let query = api::url_encoding::decode_segment(query).ok_or(ObserveError::InvalidQuery)?;
     let node: &KubeletContext = &pods.node;
-    let json = match serde_json::from_str::<NodeQuery>(&query)
-        .map_err(|_| ObserveError::InvalidQuery)?
-    {
+    let query: NodeQuery = serde_json::from_str(&query).map_err(|_| ObserveError::InvalidQuery)?;
+
+    let json = match query {
         NodeQuery::Usage(_) | NodeQuery::KeptLog(_) if node.config.has_external_kubelet => {
             return Err(ObserveError::ExternalKubelet);
         }
         NodeQuery::Sockets(uid) => {
-            serde_json::to_string(&sockets_of(node, &*bound(pods, &uid)?).await?)
+            let pod = bound_pod(pods, &uid)?;
+            serde_json::to_string(&listening_sockets(node, &pod).await?)
         }
         NodeQuery::FailedLookups(uid) => {
-            serde_json::to_string(&failed_lookups(node, &*bound(pods, &uid)?).await?)
+            let pod = bound_pod(pods, &uid)?;
+            serde_json::to_string(&failed_lookups(node, &pod).await?)
         }
         NodeQuery::PolicyDrops(uid) => {
-            serde_json::to_string(&policy_drops(node, &*bound(pods, &uid)?).await?)
+            let pod = bound_pod(pods, &uid)?;
+            serde_json::to_string(&policy_drops(node, &pod).await?)
         }
-        NodeQuery::Usage(uid) => serde_json::to_string(&usage(node, &find(pods, &uid)?).await?),
+        NodeQuery::Usage(uid) => {
+            serde_json::to_string(&usage(node, &find_worker(pods, &uid)?).await?)
+        }
         NodeQuery::Storage => serde_json::to_string(&storage(pods).await?),
         NodeQuery::KeptLog(run) => {
             let logs = node.logs.clone();
-            serde_json::to_string(
-                &tokio::task::spawn_blocking(move || logs.last_lines(&run)).await??,
-            )
+            let lines = tokio::task::spawn_blocking(move || logs.last_lines(&run)).await??;
+            serde_json::to_string(&lines)
         }
         // The socket of the gateway is in the data directory, whose disk can stall.
         NodeQuery::RouteErrors(query) => Ok(may_block(observer(node)?.route_errors(query)).await?),
@@ -117,14 +123,14 @@ async fn observe(query: &str, pods: &PodManager) -> Result<String, ObserveError>
     Ok(json?)
 }
 
-fn find(pods: &PodManager, uid: &str) -> Result<PodHandle, ObserveError> {
+fn find_worker(pods: &PodManager, uid: &str) -> Result<PodHandle, ObserveError> {
     pods.workers()
         .get(uid)
         .cloned()
         .ok_or(ObserveError::NotRunning)
 }
 
-fn bound(pods: &PodManager, uid: &str) -> Result<Arc<Pod>, ObserveError> {
+fn bound_pod(pods: &PodManager, uid: &str) -> Result<Arc<Pod>, ObserveError> {
     pods.bound()
         .into_iter()
         .find(|pod| pod.uid() == uid)
@@ -138,7 +144,8 @@ fn observer(node: &KubeletContext) -> Result<Arc<dyn NetworkObserver>, ObserveEr
         .ok_or(ObserveError::NoObserver)
 }
 
-/// Returns the sandbox of a pod with its own network. What happens in that of the node is not the pod's.
+/// Returns the sandbox of a pod with its own network. Traffic in the node's network cannot be
+/// attributed to a pod.
 async fn sandbox(node: &KubeletContext, pod: &Pod) -> Result<SandboxStatus, ObserveError> {
     if pod::host_network(pod) {
         return Err(ObserveError::HostNetwork);
@@ -146,13 +153,13 @@ async fn sandbox(node: &KubeletContext, pod: &Pod) -> Result<SandboxStatus, Obse
     let sandboxes = node.runtime.list_sandboxes().await?;
     let sandbox = sandboxes
         .into_iter()
-        .find(|it| it.ready && it.pod_uid == pod.uid());
+        .find(|sandbox| sandbox.ready && sandbox.pod_uid == pod.uid());
     sandbox
-        .filter(|it| !it.ips.is_empty())
+        .filter(|sandbox| !sandbox.ips.is_empty())
         .ok_or(ObserveError::NotRunning)
 }
 
-async fn sockets_of(
+async fn listening_sockets(
     node: &KubeletContext,
     pod: &Pod,
 ) -> Result<Vec<ListeningSocket>, ObserveError> {
@@ -183,7 +190,7 @@ async fn failed_lookups(
 }
 
 async fn policy_drops(node: &KubeletContext, pod: &Pod) -> Result<Vec<PolicyDrop>, ObserveError> {
-    // Policies do not apply to it.
+    // NetworkPolicies do not apply to pods in the node's network.
     if pod::host_network(pod) {
         return Ok(Vec::new());
     }
@@ -191,32 +198,31 @@ async fn policy_drops(node: &KubeletContext, pod: &Pod) -> Result<Vec<PolicyDrop
     let observer = observer(node)?;
     let ips = sandbox.ips.clone();
     let mut drops = tokio::task::spawn_blocking(move || observer.policy_drops(&ips)).await??;
-    // Older ones belong to a former pod with this address.
-    if let Ok(age) = u64::try_from(
-        jiff::Timestamp::now()
-            .duration_since(sandbox.created_at)
-            .as_secs(),
-    ) {
-        drops.retain(|it| it.age_seconds <= age);
+
+    // Drops that are older than the sandbox belong to a former pod with this address.
+    let sandbox_age = jiff::Timestamp::now().duration_since(sandbox.created_at);
+    if let Ok(age) = u64::try_from(sandbox_age.as_secs()) {
+        drops.retain(|dropped| dropped.age_seconds <= age);
     }
     Ok(drops)
 }
 
 async fn usage(node: &KubeletContext, handle: &PodHandle) -> Result<PodUsage, ObserveError> {
     let pod = handle.pod();
-    let instances = running(handle);
+    let instances = running_instances(handle);
     let runtime = node.runtime.clone();
     let read = move || -> Vec<_> {
         instances
             .into_iter()
-            .filter_map(|it| Some((runtime.container_metrics(&it.id)?, it)))
+            .filter_map(|status| Some((runtime.container_metrics(&status.id)?, status)))
             .collect()
     };
     let measured = tokio::task::spawn_blocking(read).await?;
     let containers = measured
         .iter()
-        .map(|(metrics, it)| node.stats.lock().usage(&it.id, &it.name, metrics))
+        .map(|(metrics, status)| node.stats.lock().usage(&status.id, &status.name, metrics))
         .collect();
+
     let specs: &[Volume] = pod::spec(&pod).volumes.as_deref().unwrap_or_default();
     let measurements: Vec<_> = specs
         .iter()
@@ -228,6 +234,7 @@ async fn usage(node: &KubeletContext, handle: &PodHandle) -> Result<PodUsage, Ob
         .zip(usages)
         .filter_map(|(volume, usage)| usage?.observed(&volume.name))
         .collect();
+
     let written_bytes = written_bytes(node, &pod).await?;
     Ok(PodUsage {
         containers,
@@ -236,7 +243,8 @@ async fn usage(node: &KubeletContext, handle: &PodHandle) -> Result<PodUsage, Ob
     })
 }
 
-/// Measures what a pod has written to its anonymous volumes. The files from its image have kept their older times.
+/// Measures what a pod has written to its anonymous volumes. The files from its image have kept
+/// their older times.
 async fn written_bytes(
     node: &KubeletContext,
     pod: &Pod,
@@ -257,6 +265,7 @@ async fn written_bytes(
     let since = start
         .map_or(pod.creation_timestamp(), |time| time.0)
         .as_second();
+
     let measure = move || -> io::Result<BTreeMap<String, u64>> {
         let deadline = Instant::now() + SEARCH_TIMEOUT;
         let mut sizes = BTreeMap::new();
@@ -264,7 +273,9 @@ async fn written_bytes(
             let size =
                 volumes::written_bytes(&volumes::volume_dir(&pod_dir, &name), since, deadline);
             // The directory is missing if the volume is not set up yet.
-            sizes.extend(atomic_file::if_exists(size)?.map(|size| (name, size)));
+            if let Some(size) = atomic_file::if_exists(size)? {
+                sizes.insert(name, size);
+            }
         }
         Ok(sizes)
     };
@@ -312,20 +323,20 @@ async fn storage(pods: &PodManager) -> Result<NodeStorage, ObserveError> {
     })
 }
 
-/// Returns the seconds since the last write to each local volume, by its name. A replica without an assignment belongs to
-/// nothing, and is listed with its directory.
+/// Returns the seconds since the last write to each local volume, by its name. A replica without an
+/// assignment belongs to nothing, and is listed with its directory.
 fn volume_files(node: &KubeletContext) -> io::Result<BTreeMap<String, u64>> {
     let volumes = loop_volume::list(&node.config.data_dir)?
         .into_iter()
-        .map(|it| (it.id().name, it));
+        .map(|volume| (volume.id().name, volume));
     let mut replicas = loop_volume::list_replicas(&node.config.data_dir)?;
-    node.volumes.with_assignments(|all, _, _| {
-        replicas.retain(|it| !all.volumes.contains_key(&it.id().name))
+    node.volumes.with_assignments(|assignments, _, _| {
+        replicas.retain(|replica| !assignments.volumes.contains_key(&replica.id().name))
     });
-    let replicas = replicas.into_iter().map(|it| {
+    let replicas = replicas.into_iter().map(|replica| {
         (
-            format!("{}/{}", loop_volume::REPLICAS_DIR, it.id().name),
-            it,
+            format!("{}/{}", loop_volume::REPLICAS_DIR, replica.id().name),
+            replica,
         )
     });
 
@@ -343,11 +354,11 @@ fn volume_files(node: &KubeletContext) -> io::Result<BTreeMap<String, u64>> {
     Ok(files)
 }
 
-fn running(handle: &PodHandle) -> Vec<ContainerStatus> {
+fn running_instances(handle: &PodHandle) -> Vec<ContainerStatus> {
     let machine = handle.state_machine();
     machine
         .all_instances()
-        .filter(|it| matches!(it.state, ContainerState::Running { .. }))
+        .filter(|status| matches!(status.state, ContainerState::Running { .. }))
         .cloned()
         .collect()
 }
@@ -358,11 +369,15 @@ async fn volume_usage(node: &KubeletContext, uid: &str, volume: &Volume) -> Opti
         && volumes::source(volume).is_some_and(|source| source.is_in_memory())
     {
         let dir = volumes::volume_dir(&node.pod_dir(uid), &volume.name);
-        return tokio::task::spawn_blocking(move || file_system_usage(&dir))
+        let usage = tokio::task::spawn_blocking(move || file_system_usage(&dir))
             .await
-            .ok()?
-            .ok();
+            .inspect_err(|error| tracing::debug!(%error, "a measurement did not finish"))
+            .ok()?;
+        return usage.inspect_err(|error| {
+tracing::debug!(volume = volume.name, %error, "cannot measure a volume; omitting it");
+}).ok();
     }
+
     let published = node.volumes.published(uid, &volume.name)?;
     node.volumes.current_usage(&published, VOLUME_TIMEOUT).await
 }

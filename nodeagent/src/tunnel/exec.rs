@@ -21,23 +21,22 @@ pub(super) async fn run(
     frames: &Frames,
 ) -> Result<(), HttpError> {
     if !request.tty {
-        return attach(
-            runtime.exec(id, request).await.map_err(to_http_error)?,
-            incoming,
-            frames,
-        )
-        .await;
+        let session = runtime.exec(id, request).await.map_err(to_http_error)?;
+        return attach(session, incoming, frames).await;
     }
-    // Many programs read the size only at their start, and the client sends it only when the session is ready.
+
+    // Many programs read the size only at their start, and the client sends it only when the
+    // session is ready.
     send(frames, frame::Frame::Ready(true)).await;
-    // Error ignored: after the timeout, the command starts without a terminal size.
     let first = tokio::time::timeout(TERMINAL_SIZE_TIMEOUT, next_input(&mut incoming))
         .await
+        .inspect_err(|_| tracing::debug!("the client sent no terminal size; starting without it"))
         .ok()
         .flatten();
     if let Some(StreamInput::Resize { width, height }) = first {
         request.terminal_size = Some((width, height));
     }
+
     let mut session = runtime.exec(id, request).await.map_err(to_http_error)?;
     if let Some(first) = first {
         // Fails if the process has exited, which its output reports.
@@ -59,7 +58,7 @@ pub(super) async fn attach(
 /// Returns the client's next input, or `None` when it has disconnected.
 async fn next_input(incoming: &mut mpsc::Receiver<Frame>) -> Option<StreamInput> {
     loop {
-        return Some(match incoming.recv().await?.frame {
+        let input = match incoming.recv().await?.frame {
             Some(frame::Frame::Stdin(bytes)) => StreamInput::Stdin(bytes.into()),
             Some(frame::Frame::CloseStdin(_)) => StreamInput::CloseStdin,
             Some(frame::Frame::Resize(size)) => StreamInput::Resize {
@@ -67,7 +66,8 @@ async fn next_input(incoming: &mut mpsc::Receiver<Frame>) -> Option<StreamInput>
                 height: u16::try_from(size.height).unwrap_or(u16::MAX),
             },
             _ => continue,
-        });
+        };
+        return Some(input);
     }
 }
 
@@ -88,22 +88,24 @@ async fn forward(
             }
         }
     };
+
     let forward_output = async {
         while let Some(item) = output.next().await {
-            let (frame, last) = match item {
-                Ok(StreamOutput::Stdout(bytes)) => (frame::Frame::Stdout(bytes.into()), false),
-                Ok(StreamOutput::Stderr(bytes)) => (frame::Frame::Stderr(bytes.into()), false),
-                Ok(StreamOutput::Exit(code)) => (frame::Frame::Exit(Exit { code }), true),
-                Err(error) => return Err(to_http_error(error)),
+            let frame = match item.map_err(to_http_error)? {
+                StreamOutput::Stdout(bytes) => frame::Frame::Stdout(bytes.into()),
+                StreamOutput::Stderr(bytes) => frame::Frame::Stderr(bytes.into()),
+                StreamOutput::Exit(code) => frame::Frame::Exit(Exit { code }),
             };
-            if !send(frames, frame).await || last {
+            let has_exited = matches!(frame, frame::Frame::Exit(_));
+            if !send(frames, frame).await || has_exited {
                 break;
             }
         }
         Ok(())
     };
-    // Stop when the process exits or the client disconnects. (Closing stdin alone arrives as a frame.) Dropping the
-    // session sends SIGHUP to a TTY process and closes stdin otherwise.
+
+    // Stop when the process exits or the client disconnects. (Closing stdin alone arrives as a
+    // frame.) Dropping the session sends SIGHUP to a TTY process and closes stdin otherwise.
     tokio::select! {
         biased;
         result = forward_output => result,

@@ -1,5 +1,5 @@
-//! Sessions on a node with an external kubelet. Logs and commands become requests to the kubelet, so that servers and
-//! clients use the same protocols for all nodes.
+//! Sessions on a node with an external kubelet. Logs and commands become requests to the kubelet,
+//! so that servers and clients use the same protocols for all nodes.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use cri::{RuntimeError, StreamInput, StreamOutput, StreamSession};
 use futures::{SinkExt as _, StreamExt as _, TryStreamExt as _, future, stream};
 use hosthttp::spdy::{self, SpdyFrame, SpdyReader, SpdyWriter};
-use http::{Request, Response, header, request};
+use http::{Request, Response, StatusCode, header, request};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
@@ -34,7 +34,7 @@ const STDOUT: u32 = 5;
 const STDERR: u32 = 7;
 const RESIZE: u32 = 9;
 
-/// Serves a session. Those that do not involve the kubelet are the same as on other nodes.
+/// Serves a session. Sessions that do not involve the kubelet are served as on other nodes.
 pub(super) async fn serve_request(
     request: Option<session_request::Request>,
     incoming: mpsc::Receiver<Frame>,
@@ -42,10 +42,10 @@ pub(super) async fn serve_request(
     pods: &Arc<PodManager>,
 ) -> Result<(), HttpError> {
     match request {
-        Some(session_request::Request::Exec(it)) => {
-            exec::attach(start(pods, "exec", it).await?, incoming, frames).await
+        Some(session_request::Request::Exec(command)) => {
+            exec::attach(start(pods, "exec", command).await?, incoming, frames).await
         }
-        Some(session_request::Request::Attach(it)) => {
+        Some(session_request::Request::Attach(attach)) => {
             let Attach {
                 namespace,
                 pod,
@@ -55,8 +55,8 @@ pub(super) async fn serve_request(
                 stdout,
                 stderr,
                 tty,
-            } = it;
-            let it = Exec {
+            } = attach;
+            let command = Exec {
                 namespace,
                 pod,
                 uid,
@@ -67,25 +67,21 @@ pub(super) async fn serve_request(
                 stderr,
                 tty,
             };
-            exec::attach(start(pods, "attach", it).await?, incoming, frames).await
+            exec::attach(start(pods, "attach", command).await?, incoming, frames).await
         }
-        Some(session_request::Request::Logs(it)) => {
-            forward_log(
-                call(pods, Request::get(log_path(&it))).await?.into_body(),
-                incoming,
-                frames,
-            )
-            .await
+        Some(session_request::Request::Logs(logs)) => {
+            let response = call(pods, Request::get(log_path(&logs))).await?;
+            forward_log(response.into_body(), incoming, frames).await
         }
-        Some(session_request::Request::PortForward(it)) => {
-            copy_bidirectional(connect_to_port(pods, &it).await?, incoming, frames).await
+        Some(session_request::Request::PortForward(target)) => {
+            copy_bidirectional(connect_to_port(pods, &target).await?, incoming, frames).await
         }
         other => super::serve_request(other, incoming, frames, pods).await,
     }
 }
 
 fn bad_gateway(error: impl ToString) -> HttpError {
-    HttpError(502, error.to_string())
+    HttpError(StatusCode::BAD_GATEWAY, error.to_string())
 }
 
 /// Returns the response of the kubelet, or its refusal as an error.
@@ -96,8 +92,8 @@ async fn call(
     let response = kubelet_client::send(&pods.node.config, request)
         .await
         .map_err(bad_gateway)?;
-    let status = response.status().as_u16();
-    if status < 300 {
+    let status = response.status();
+    if status.as_u16() < 300 {
         return Ok(response);
     }
 
@@ -105,7 +101,7 @@ async fn call(
         .await
         .map_err(bad_gateway)?;
     Err(HttpError(
-        status.into(),
+        status,
         String::from_utf8_lossy(&message).trim().to_owned(),
     ))
 }
@@ -120,16 +116,24 @@ fn log_path(logs: &Logs) -> String {
         timestamps,
         ..
     } = logs;
-    let query = [
-        Some(format!(
-            "follow={follow}&previous={previous}&timestamps={timestamps}"
-        )),
-        logs.since_seconds.map(|it| format!("sinceSeconds={it}")),
-        (!logs.since_time.is_empty()).then(|| format!("sinceTime={}", encode(&logs.since_time))),
-        logs.tail_lines.map(|it| format!("tailLines={it}")),
-        logs.limit_bytes.map(|it| format!("limitBytes={it}")),
-    ];
-    let query = Vec::from_iter(query.into_iter().flatten()).join("&");
+
+    let mut parameters = vec![format!(
+        "follow={follow}&previous={previous}&timestamps={timestamps}"
+    )];
+    if let Some(seconds) = logs.since_seconds {
+        parameters.push(format!("sinceSeconds={seconds}"));
+    }
+    if !logs.since_time.is_empty() {
+        parameters.push(format!("sinceTime={}", encode(&logs.since_time)));
+    }
+    if let Some(lines) = logs.tail_lines {
+        parameters.push(format!("tailLines={lines}"));
+    }
+    if let Some(bytes) = logs.limit_bytes {
+        parameters.push(format!("limitBytes={bytes}"));
+    }
+
+    let query = parameters.join("&");
     format!(
         "/containerLogs/{namespace}/{pod}/{}?{query}",
         encode(container)
@@ -153,14 +157,20 @@ async fn forward_log(
     }
 }
 
-/// Connects to a port of a pod, without the kubelet: containerd 1 cannot do that for a pod of gVisor.
+/// Connects to a port of a pod, without the kubelet: containerd 1 cannot do that for a pod of
+/// gVisor.
 async fn connect_to_port(pods: &PodManager, target: &PortForward) -> Result<TcpStream, HttpError> {
     let port = u16::try_from(target.port).map_err(bad_gateway)?;
     let pod = pods.bound().into_iter().find(|pod| pod.uid() == target.uid);
-    let pod =
-        pod.ok_or_else(|| HttpError(404, format!("pods {:?} not found on this node", target.pod)))?;
+    let pod = pod.ok_or_else(|| {
+        HttpError(
+            StatusCode::NOT_FOUND,
+            format!("pods {:?} not found on this node", target.pod),
+        )
+    })?;
 
-    // The sockets of a sandboxed runtime are not in the network namespace, so only the pod IP reaches them.
+    // The sockets of a sandboxed runtime are not in the network namespace, so only the pod IP
+    // reaches them.
     let pod_ip = pod::status(&pod)
         .pod_ip
         .as_ref()
@@ -170,12 +180,14 @@ async fn connect_to_port(pods: &PodManager, target: &PortForward) -> Result<TcpS
         (Err(_), Some(ip)) if pod::spec(&pod).runtime_class_name.is_some() => ip,
         (result, _) => return result,
     };
+    tracing::debug!(%ip, port, "cannot connect inside a pod; connecting from the node");
     netns_tcp::connect(None, SocketAddr::new(ip, port), CONNECT_TIMEOUT)
         .await
         .map_err(bad_gateway)
 }
 
-/// Starts `exec` or `attach`. It uses SPDY, because the kubelet's WebSocket protocols cannot close stdin.
+/// Starts `exec` or `attach`. It uses SPDY, because the kubelet's WebSocket protocols cannot close
+/// stdin.
 async fn start(pods: &PodManager, verb: &str, command: Exec) -> Result<StreamSession, HttpError> {
     let Exec {
         namespace,
@@ -186,12 +198,11 @@ async fn start(pods: &PodManager, verb: &str, command: Exec) -> Result<StreamSes
     } = &command;
     let [stdin, stdout, stderr, tty] =
         [command.stdin, command.stdout, command.stderr, command.tty].map(u8::from);
-    let words = String::from_iter(
-        command
-            .command
-            .iter()
-            .map(|word| format!("&command={}", encode(word))),
-    );
+    let words: String = command
+        .command
+        .iter()
+        .map(|word| format!("&command={}", encode(word)))
+        .collect();
     let query = format!("input={stdin}&output={stdout}&error={stderr}&tty={tty}{words}");
 
     let request = Request::post(format!(
@@ -214,27 +225,18 @@ async fn open_streams(
 ) -> Result<StreamSession, RequestError> {
     let mut writer = SpdyWriter::new().ok_or(spdy::SpdyError::Headers)?;
     let streams = [
-        (STATUS, "error"),
-        (STDIN, "stdin"),
-        (STDOUT, "stdout"),
-        (STDERR, "stderr"),
-        (RESIZE, "resize"),
+        (STATUS, "error", true),
+        (STDIN, "stdin", command.stdin),
+        (STDOUT, "stdout", command.stdout),
+        (STDERR, "stderr", command.stderr),
+        (RESIZE, "resize", command.tty),
     ];
-    let wanted = [
-        true,
-        command.stdin,
-        command.stdout,
-        command.stderr,
-        command.tty,
-    ];
-    for ((id, kind), is_wanted) in streams.into_iter().zip(wanted) {
+    for (id, kind, is_wanted) in streams {
         if is_wanted {
-            io.write_all(
-                &writer
-                    .open(id, &[("streamtype", kind)])
-                    .ok_or(spdy::SpdyError::Headers)?,
-            )
-            .await?;
+            let frame = writer
+                .open(id, &[("streamtype", kind)])
+                .ok_or(spdy::SpdyError::Headers)?;
+            io.write_all(&frame).await?;
         }
     }
     io.flush().await?;
@@ -273,25 +275,16 @@ async fn next_output(
     reader: &mut SpdyReader<impl AsyncRead + Unpin>,
 ) -> Result<StreamOutput, RuntimeError> {
     while let Some(frame) = reader.next().await.map_err(internal)? {
-        match frame {
-            SpdyFrame::Data { bytes, .. } if bytes.is_empty() => {}
-            SpdyFrame::Data {
-                stream: STDOUT,
-                bytes,
-                ..
-            } => return Ok(StreamOutput::Stdout(bytes)),
-            SpdyFrame::Data {
-                stream: STDERR,
-                bytes,
-                ..
-            } => return Ok(StreamOutput::Stderr(bytes)),
-            SpdyFrame::Data {
-                stream: STATUS,
-                bytes,
-                ..
-            } => {
-                return exit_code(&bytes).map(StreamOutput::Exit);
-            }
+        let SpdyFrame::Data { stream, bytes, .. } = frame else {
+            continue;
+        };
+        if bytes.is_empty() {
+            continue;
+        }
+        match stream {
+            STDOUT => return Ok(StreamOutput::Stdout(bytes)),
+            STDERR => return Ok(StreamOutput::Stderr(bytes)),
+            STATUS => return exit_code(&bytes).map(StreamOutput::Exit),
             _ => {}
         }
     }
@@ -303,13 +296,14 @@ async fn next_output(
 /// Reads the Status with which a command ends.
 fn exit_code(status: &[u8]) -> Result<i32, RuntimeError> {
     let status: Value = serde_json::from_slice(status).map_err(internal)?;
-    match (
-        status["reason"].as_str(),
-        status["details"]["causes"][0]["message"].as_str(),
-    ) {
-        _ if status["status"] == "Success" => Ok(0),
-        (Some("NonZeroExitCode"), Some(code)) => code.parse().map_err(internal),
-        (_, cause) => Err(internal(cause.unwrap_or("the command has failed"))),
+    if status["status"] == "Success" {
+        return Ok(0);
+    }
+
+    match status["details"]["causes"][0]["message"].as_str() {
+        Some(code) if status["reason"] == "NonZeroExitCode" => code.parse().map_err(internal),
+        Some(cause) => Err(internal(cause)),
+        None => Err(internal("the command has failed")),
     }
 }
 
@@ -337,8 +331,9 @@ mod tests {
 
     #[test]
     fn only_the_status_of_a_command_is_an_exit_code() {
-        let code =
-            |status: Value| exit_code(status.to_string().as_bytes()).map_err(|it| it.to_string());
+        let code = |status: Value| {
+            exit_code(status.to_string().as_bytes()).map_err(|command| command.to_string())
+        };
         let failure = |reason: &str, message: &str| json!({"status": "Failure", "reason": reason, "details": {"causes": [{"message": message}]}});
         assert_eq!(code(json!({"status": "Success"})), Ok(0));
         assert_eq!(code(failure("NonZeroExitCode", "7")), Ok(7));

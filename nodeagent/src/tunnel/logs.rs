@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use api_typed::log_search::{NodeSearch, Record};
 use cri::{ContainerState, ContainerStatus};
+use http::StatusCode;
 use jiff::Timestamp;
 use nodeagent_core::lifecycle::PodWorkerState;
 use nodeagent_core::logs::LogOptions;
 use proto::tunnel::{Frame, Logs, frame};
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::{Frames, HttpError, default_container, find_pod, send};
 use crate::pod_manager::{MAX_LOG_FOLLOWERS, PodManager};
@@ -27,23 +28,8 @@ pub(super) async fn search(
     frames: &Frames,
 ) -> Result<(), HttpError> {
     let request: NodeSearch = serde_json::from_str(json)
-        .map_err(|error| HttpError(400, format!("invalid search: {error}")))?;
-    let permit: Arc<str> = Arc::from(request.namespace.as_str());
-    {
-        let mut running = pods.log_searches.lock();
-        running.retain(|it| it.strong_count() > 0);
-        let own = running
-            .iter()
-            .filter(|it| it.upgrade().as_ref() == Some(&permit))
-            .count();
-        if running.len() >= MAX_SEARCHES || own >= MAX_SEARCHES_OF_NAMESPACE {
-            return Err(HttpError(
-                429,
-                "too many searches are running; try again later".to_owned(),
-            ));
-        }
-        running.push(Arc::downgrade(&permit));
-    }
+        .map_err(|error| HttpError(StatusCode::BAD_REQUEST, format!("invalid search: {error}")))?;
+    let permit = acquire_search_permit(pods, &request.namespace)?;
     send(frames, frame::Frame::Ready(true)).await;
 
     if pods.node.config.has_external_kubelet {
@@ -68,9 +54,41 @@ pub(super) async fn search(
     if forward_log(chunks, incoming, frames).await
         && let Ok(Err(error)) = searcher.await
     {
-        return Err(HttpError(500, format!("cannot read the logs: {error}")));
+        return Err(HttpError(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            format!("cannot read the logs: {error}"),
+        ));
     }
     Ok(())
+}
+
+/// Counts a search against the limits of the node and the namespace, until the result is dropped.
+fn acquire_search_permit(pods: &PodManager, namespace: &str) -> Result<Arc<str>, HttpError> {
+    let mut running = pods.log_searches.lock();
+    running.retain(|search| search.strong_count() > 0);
+    let in_namespace = running
+        .iter()
+        .filter(|search| search.upgrade().as_deref() == Some(namespace))
+        .count();
+    if running.len() >= MAX_SEARCHES || in_namespace >= MAX_SEARCHES_OF_NAMESPACE {
+        return Err(HttpError(
+            StatusCode::TOO_MANY_REQUESTS,
+            "too many searches are running; try again later".to_owned(),
+        ));
+    }
+
+    let permit = Arc::from(namespace);
+    running.push(Arc::downgrade(&permit));
+    Ok(permit)
+}
+
+fn acquire_follow_permit(pods: &PodManager) -> Result<OwnedSemaphorePermit, HttpError> {
+    pods.log_followers.clone().try_acquire_owned().map_err(|_| {
+        let message = format!(
+            "{MAX_LOG_FOLLOWERS} logs are already being followed on this node; try again later"
+        );
+        HttpError(StatusCode::TOO_MANY_REQUESTS, message)
+    })
 }
 
 /// Sends a container's log until its end or until the client disconnects.
@@ -86,25 +104,23 @@ pub(super) async fn read(
     let status = find_container(&handle, &container, &request)?;
     let path = pods.node.logs.path(&pod, &container, status.attempt);
     let log_options = log_options(&request);
+
     let follow = request.follow;
-    let permit = follow
-        .then(|| pods.log_followers.clone().try_acquire_owned())
-        .transpose()
-        .map_err(|_| {
-            let message = format!(
-                "{MAX_LOG_FOLLOWERS} logs are already being followed on this node; try again later"
-            );
-            HttpError(429, message)
-        })?;
+    let permit = if follow {
+        Some(acquire_follow_permit(pods)?)
+    } else {
+        None
+    };
     send(frames, frame::Frame::Ready(true)).await;
+
     let (sender, chunks) = mpsc::channel::<Vec<u8>>(4);
     let has_ended = move || {
         let state_machine = handle.state_machine();
         let current = state_machine
             .container_instances(&container)
             .and_then(|(current, _)| current);
-        let is_running = current.is_some_and(|it| {
-            it.id == status.id && !matches!(it.state, ContainerState::Exited { .. })
+        let is_running = current.is_some_and(|instance| {
+            instance.id == status.id && !matches!(instance.state, ContainerState::Exited { .. })
         });
         !is_running || state_machine.state() == PodWorkerState::Removed
     };
@@ -112,13 +128,15 @@ pub(super) async fn read(
         let _permit = permit;
         container_log::read(&path, log_options, follow, has_ended, &sender)
     });
+
     if !forward_log(chunks, incoming, frames).await {
         return Ok(());
     }
     match reader.await {
-        Ok(Err(error)) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(HttpError(500, error.to_string()))
-        }
+        Ok(Err(error)) if error.kind() != std::io::ErrorKind::NotFound => Err(HttpError(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            error.to_string(),
+        )),
         _ => Ok(()),
     }
 }
@@ -135,28 +153,38 @@ fn find_container(
         .container_instances(container)
         .ok_or_else(|| {
             HttpError(
-                400,
+                StatusCode::BAD_REQUEST,
                 format!("container {container} is not valid for pod {pod}"),
             )
         })?;
+
     if request.previous {
         let missing =
             || format!("previous terminated container \"{container}\" in pod \"{pod}\" not found");
-        return previous.cloned().ok_or_else(|| HttpError(400, missing()));
+        return previous
+            .cloned()
+            .ok_or_else(|| HttpError(StatusCode::BAD_REQUEST, missing()));
     }
-    current
-        .cloned()
-        .ok_or_else(|| HttpError(400, state_machine.missing_log_reason(container)))
+    current.cloned().ok_or_else(|| {
+        HttpError(
+            StatusCode::BAD_REQUEST,
+            state_machine.missing_log_reason(container),
+        )
+    })
 }
 
 /// Converts the request to log options.
 fn log_options(request: &Logs) -> LogOptions {
-    let since = request.since_time.parse::<Timestamp>().ok().or_else(|| {
-        request.since_seconds.map(|seconds| {
-            let ago = jiff::SignedDuration::from_secs(seconds);
-            Timestamp::now().checked_sub(ago).unwrap_or(Timestamp::MIN)
-        })
-    });
+    // `since_time` is empty, and so does not parse, if the request has no such option.
+    let since = if let Ok(time) = request.since_time.parse::<Timestamp>() {
+        Some(time)
+    } else if let Some(seconds) = request.since_seconds {
+        let ago = jiff::SignedDuration::from_secs(seconds);
+        Some(Timestamp::now().checked_sub(ago).unwrap_or(Timestamp::MIN))
+    } else {
+        None
+    };
+
     let unsigned = |value: Option<i64>| value.and_then(|value| u64::try_from(value).ok());
     LogOptions {
         since,
@@ -168,8 +196,8 @@ fn log_options(request: &Logs) -> LogOptions {
 
 /// Forwards log chunks to the client. Returns false if the client has disconnected.
 ///
-/// It must watch for the disconnection, because a quiet container has no output that could fail to be sent. The
-/// reader stops when the channel is closed.
+/// It must watch for the disconnection, because a quiet container has no output that could fail to
+/// be sent. The reader stops when the channel is closed.
 async fn forward_log(
     mut chunks: mpsc::Receiver<Vec<u8>>,
     mut incoming: mpsc::Receiver<Frame>,
