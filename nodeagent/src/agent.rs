@@ -1,5 +1,5 @@
-//! Node agent (kubelet): registers the node, runs the pods that are bound to it, and serves requests through the
-//! tunnel.
+//! Node agent (kubelet): registers the node, runs the pods that are bound to it, and serves
+//! requests through the tunnel.
 
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -47,12 +47,12 @@ pub enum KubeletError {
     External(#[source] std::io::Error),
 }
 
-/// Runs the agent until `shutdown` is cancelled; containers then continue to run. If [`KubeletConfig::stop`] is set, it
-/// stops all pods and returns.
+/// Runs the agent until `shutdown` is cancelled; containers then continue to run. If
+/// [`KubeletConfig::stop`] is set, it stops all pods and returns.
 ///
 /// # Errors
-/// If the state directory or the container runtime is unusable. If the API server is not available, the agent waits
-/// for it.
+/// If the state directory or the container runtime is unusable. If the API server is not available,
+/// the agent waits for it.
 pub fn run(
     config: KubeletConfig,
     client: Client,
@@ -72,12 +72,17 @@ async fn run_kubelet(
 ) -> Result<(), KubeletError> {
     hostfs::blocking::run(|| create_pods_dir(&config.data_dir))?;
     if let Err(error) = volume_store::loop_volume::snapshot::recover(&config.data_dir) {
-        tracing::error!(%error, "cannot thaw the volumes of an interrupted snapshot; use fsfreeze --unfreeze");
+        tracing::error!(
+            %error,
+            "cannot thaw the volumes of an interrupted snapshot; use fsfreeze --unfreeze"
+        );
     }
+
     runtime
         .list_sandboxes()
         .await
         .map_err(KubeletError::Runtime)?;
+
     let recorder = EventRecorder::new(&client, "kubelet", Some(&config.node_name));
     let limits = runtime.node_limits();
     machine::apply_limits(&mut config, &limits);
@@ -92,6 +97,7 @@ async fn run_kubelet(
     let _heartbeats = heartbeat::start(&node.config, node.watchdog.clone(), node.acks.clone())
         .await
         .map_err(KubeletError::Heartbeat)?;
+
     for path in node.logs.dirs() {
         // The kubelet's mode for `/var/log/pods`: logs are not for all users of the host.
         let created = std::fs::DirBuilder::new()
@@ -104,6 +110,8 @@ async fn run_kubelet(
         // Only pods that use the directory are affected, and they try again.
         tracing::warn!(%error, "cannot look for plugins");
     }
+
+    // Start the background tasks. Replication is kept apart, because it must stop gracefully.
     let pods = pod_manager::PodManager::new(node.clone());
     let stop_replication = CancellationToken::new();
     let replication = AbortOnDropHandle::new(tokio::spawn(
@@ -132,6 +140,8 @@ async fn run_kubelet(
         node.config.tunnels.clone(),
         pods.clone(),
     ));
+
+    // Run until the agent is shut down, or until the node stops and its pods have stopped.
     let mut stop = node.config.stop.clone();
     let stop_pods = async {
         match stop.wait_for(Option::is_some).await.map(|reason| *reason) {
@@ -140,7 +150,8 @@ async fn run_kubelet(
         }
     };
     shutdown.run_until_cancelled(stop_pods).await;
-    // This comes first: the last cut may have to freeze a volume.
+
+    // Stop replication before the other tasks, because its last round may have to freeze a volume.
     stop_replication.cancel();
     // An error is a panic, which has been logged.
     let _ = replication.await;
@@ -169,8 +180,8 @@ async fn serve_drivers(node: Arc<KubeletContext>) {
     );
 }
 
-/// Creates the directory of pods. It contains Secrets, so other users of the host get no access; containers access
-/// their volumes through mounts.
+/// Creates the directory of pods. It contains Secrets, so other users of the host get no access;
+/// containers access their volumes through mounts.
 fn create_pods_dir(data_dir: &Path) -> Result<(), KubeletError> {
     let pods = data_dir.join("pods");
     std::fs::create_dir_all(&pods)

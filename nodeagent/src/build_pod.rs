@@ -1,4 +1,5 @@
-//! Gives the builder the sandbox, the name servers and the pull secrets of a build's pod, and limits its memory.
+//! Gives the builder the sandbox, the name servers and the pull secrets of a build's pod, and
+//! limits its memory.
 
 use std::convert::Infallible;
 use std::io;
@@ -23,8 +24,10 @@ use crate::image_manager::ImageManager;
 use crate::log_archive::SECRET_SUFFIX;
 use crate::machine;
 
-/// Interval at which the memory limit of builds follows the node's free memory, while a command runs.
+/// Interval at which the memory limit of builds follows the node's free memory, while a command
+/// runs.
 const LIMIT_INTERVAL: Duration = Duration::from_secs(1);
+const DNS_PORT: u16 = 53;
 /// Files in the pod's directory that each command gets, with their paths in the container.
 const NETWORK_FILES: [(&str, &str); 3] = [
     ("etc-hosts", "/etc/hosts"),
@@ -38,8 +41,9 @@ pub(crate) struct RunningBuildPod {
     pod: Arc<Pod>,
     sandbox: SandboxId,
     netns: PathBuf,
+    /// Start of the build. Pull secrets that were cached earlier are fetched again.
     since: Instant,
-    /// Latest memory limit of all builds of the node in bytes, or 0.
+    /// Latest memory limit of all builds of the node in bytes, or 0 before a limit was set.
     shared_limit: AtomicU64,
 }
 
@@ -62,8 +66,9 @@ impl RunningBuildPod {
                 shared_limit: AtomicU64::new(0),
             }),
             _ => Err(RuntimeError::InvalidConfig(format!(
-                "pod {} cannot run a build: it needs a container with the image {PAUSE_IMAGE}, and no namespace of \
-                 the host; exclude it from admission webhooks and policies that change it",
+                "pod {} cannot run a build: it needs a container with the image {PAUSE_IMAGE}, \
+                 and no namespace of the host; exclude it from admission webhooks and policies \
+                 that change it",
                 pod.name()
             ))),
         }
@@ -88,11 +93,12 @@ impl RunningBuildPod {
         Ok(())
     }
 
-    /// Adjusts that limit until the future is dropped.
+    /// Adjusts the memory limit of builds periodically, until the future is dropped.
     async fn follow_free_memory(&self) -> Infallible {
         loop {
             tokio::time::sleep(LIMIT_INTERVAL).await;
-            // Builds may have grown beyond the new limit meanwhile. The previous one then stays.
+            // This fails if the builds have grown beyond the new limit. The previous limit then
+            // stays.
             if let Err(error) = self.limit_builds().await {
                 tracing::debug!(%error, "cannot adjust the memory limit of builds");
             }
@@ -119,11 +125,18 @@ impl BuildPod for RunningBuildPod {
             NETWORK_FILES.map(|(name, path)| Mount::bind(dir.join(name), path.into(), true));
         Box::pin(async move {
             if let Err(error) = self.limit_builds().await {
-                tracing::warn!(%error, "cannot limit the memory of builds; they are still evicted first");
+                tracing::warn!(
+                    %error,
+                    "cannot limit the memory of builds; they are still evicted first"
+                );
             }
 
+            let command =
+                self.node
+                    .runtime
+                    .run_build_step(&self.sandbox, step, files.into(), output);
             tokio::select! {
-                exit = self.node.runtime.run_build_step(&self.sandbox, step, files.into(), output) => exit,
+                exit = command => exit,
                 never = self.follow_free_memory() => match never {},
             }
         })
@@ -161,7 +174,7 @@ impl BuildPod for RunningBuildPod {
             .config
             .cluster_dns
             .iter()
-            .map(|ip| SocketAddr::new(*ip, 53))
+            .map(|ip| SocketAddr::new(*ip, DNS_PORT))
             .collect()
     }
 

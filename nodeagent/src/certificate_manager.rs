@@ -1,4 +1,5 @@
-//! Generates the keys of `podCertificate` sources, and requests their certificates. Keys are only kept in memory.
+//! Generates the keys of `podCertificate` sources, and requests their certificates. Keys are only
+//! kept in memory.
 
 use std::collections::BTreeMap;
 
@@ -68,8 +69,8 @@ impl CertificateManager {
         }
     }
 
-    /// Returns the credentials of a source, and requests new ones if they are due. Does not wait for the signer. Calls
-    /// for the same source must not overlap.
+    /// Returns the credentials of a source, and requests new ones if they are due. Does not wait
+    /// for the signer. Calls for the same source must not overlap.
     pub(crate) async fn get(
         &self,
         pod: &Pod,
@@ -79,6 +80,8 @@ impl CertificateManager {
         let requests = self.requests.synced().await?.store();
         let key = (pod.uid().to_owned(), volume.to_owned(), index);
         let now = Timestamp::now();
+
+        // Check whether the signer has answered the pending request.
         let needs_request = self.update(&key, |state| {
             let request = state
                 .pending_request()
@@ -94,6 +97,7 @@ impl CertificateManager {
             }
             state.needs_request(now)
         });
+
         if needs_request {
             let (private_key, proof) = generate_key(&source.key_type)?;
             let name = self
@@ -102,9 +106,11 @@ impl CertificateManager {
                 .map_err(CertificateError::CreateRequest)?;
             self.update(&key, |state| state.requested(name, private_key, now));
         }
-        Ok(self.update(&key, |state| {
+
+        let credentials = self.update(&key, |state| {
             state.credentials(&source.signer_name).cloned()
-        })?)
+        })?;
+        Ok(credentials)
     }
 
     /// Drops the keys of a removed pod.
@@ -130,6 +136,7 @@ impl CertificateManager {
             .get::<ServiceAccount>(Some(pod.namespace()), account_name)
             .await?;
         let node = self.client.get::<Node>(None, &self.node_name).await?;
+
         let owner = OwnerReference {
             controller: None,
             block_owner_deletion: None,
@@ -153,6 +160,7 @@ impl CertificateManager {
             stub_pkc_s10_request: ByteString(proof),
             unverified_user_annotations: source.user_annotations.clone(),
         };
+
         let created = self
             .client
             .create(&PodCertificateRequest {
@@ -169,7 +177,8 @@ impl CertificateManager {
     }
 }
 
-/// Returns a new private key in PEM format, and an empty PKCS #10 request that proves its possession.
+/// Returns a new private key in PEM format, and an empty PKCS #10 request that proves its
+/// possession.
 fn generate_key(key_type: &str) -> Result<(String, Vec<u8>), CertificateError> {
     let failed = |cause| CertificateError::GenerateKey {
         key_type: key_type.to_owned(),
@@ -182,23 +191,21 @@ fn generate_key(key_type: &str) -> Result<(String, Vec<u8>), CertificateError> {
         _ => return Err(CertificateError::UnsupportedKeyType(key_type.to_owned())),
     }
     .map_err(failed)?;
-    let mut request = rcgen::CertificateParams::default();
-    request.distinguished_name = rcgen::DistinguishedName::new();
-    Ok((
-        key.serialize_pem(),
-        request
-            .serialize_request(&key)
-            .map_err(failed)?
-            .der()
-            .to_vec(),
-    ))
+
+    let mut params = rcgen::CertificateParams::default();
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    let request = params.serialize_request(&key).map_err(failed)?;
+    Ok((key.serialize_pem(), request.der().to_vec()))
 }
 
-/// Generates a key in version 1 of PKCS #8 (RFC 8410, section 7). ring writes version 2, which OpenSSL 3.0 cannot read.
+/// Generates a key in version 1 of PKCS #8 (RFC 8410, section 7). ring writes version 2, which
+/// OpenSSL 3.0 cannot read.
 fn generate_ed25519_key() -> Result<rcgen::KeyPair, rcgen::Error> {
+    /// DER encoding of everything before the seed: version, the OID 1.3.101.112, and lengths.
     const HEADER: [u8; 16] = [
         0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20,
     ];
+
     let mut seed = [0; 32];
     let random = rustls::crypto::ring::default_provider().secure_random;
     random

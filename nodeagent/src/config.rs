@@ -35,11 +35,13 @@ pub(crate) const OWN_KUBELET_DIR: &str = "kubelet";
 pub struct KubeletConfig {
     /// Name of the node.
     pub node_name: String,
-    /// Whether the kubelet of Kubernetes runs the pods, and the agent only provides their network and the tunnel.
+    /// Whether the kubelet of Kubernetes runs the pods, and the agent only provides their network
+    /// and the tunnel.
     pub has_external_kubelet: bool,
     /// Directory of the node's state.
     pub data_dir: PathBuf,
-    /// Existing file in `data_dir` that is opened for writing, but never changed, to detect a failed disk. `None`: no check.
+    /// Existing file in `data_dir` that is opened for writing, but never changed, to detect a
+    /// failed disk. `None`: no check.
     pub disk_check_file: Option<PathBuf>,
     /// IP addresses of the node. The first one is the primary address.
     pub addresses: Vec<IpAddr>,
@@ -49,7 +51,7 @@ pub struct KubeletConfig {
     pub external_addresses: Vec<IpAddr>,
     /// Kubelet port on the primary address, for monitoring. `None`: the agent opens no port.
     pub port: Option<u16>,
-    /// Network namespace of the node. `None`: that of the agent.
+    /// Network namespace of the node. `None` means the agent's own namespace.
     pub netns: Option<PathBuf>,
     /// Whether pods must not reach anything outside the cluster, such as an NFS server.
     pub denies_egress: bool,
@@ -57,11 +59,12 @@ pub struct KubeletConfig {
     pub cluster_dns: Vec<IpAddr>,
     /// Cluster domain, such as `cluster.local`.
     pub cluster_domain: String,
-    /// Content of `/etc/resolv.conf` for pods with `dnsPolicy: Default`. New containers get the current one.
+    /// Content of `/etc/resolv.conf` for pods with `dnsPolicy: Default`. New containers get the
+    /// current one.
     pub resolv_conf: watch::Receiver<String>,
     /// Maximum number of pods on the node.
     pub max_pods: i64,
-    /// Resources that pods cannot have.
+    /// Resources that are reserved for the system, and are therefore not allocatable to pods.
     pub reserved: Reserved,
     /// Maximum number of processes and threads of each pod. `None`: no limit.
     pub pod_pids_limit: Option<i64>,
@@ -75,7 +78,8 @@ pub struct KubeletConfig {
     pub labels: BTreeMap<String, String>,
     /// Taints with which the node is registered.
     pub taints: Vec<Taint>,
-    /// Maximum time to wait until no proxy routes to a terminating pod, before its containers get SIGTERM.
+    /// Maximum time to wait until no proxy routes to a terminating pod, before its containers get
+    /// SIGTERM.
     pub endpoint_drain_timeout: Duration,
     /// Set when the node stops: the agent then stops all pods.
     pub stop: watch::Receiver<Option<NodeStopReason>>,
@@ -95,7 +99,8 @@ pub struct KubeletConfig {
     pub network_observer: Option<Arc<dyn NetworkObserver>>,
     /// Packet filter for the pods of replicated volumes. Without it, the node cannot isolate them.
     pub pod_fence: Option<Arc<dyn PodFence>>,
-    /// Blob store and builder. Without them, the node neither keeps nor builds images for the cluster.
+    /// Blob store and builder. Without them, the node neither keeps nor builds images for the
+    /// cluster.
     pub image_services: Option<Arc<dyn ImageServices>>,
 }
 
@@ -109,27 +114,34 @@ pub trait ImageServices: std::fmt::Debug + Send + Sync {
         pod: Arc<dyn BuildPod>,
         connection: DuplexStream,
     ) -> BoxFuture<'static, ()>;
-    /// Returns whether new containers may use a stored image. Not if it is one of a namespace that has been deleted.
+    /// Returns whether new containers may use a stored image. They may not if the image belongs to
+    /// a namespace that was deleted.
     fn is_image_usable<'a>(&'a self, id: &'a str) -> BoxFuture<'a, bool>;
-    /// Returns whether a name is a tag of the cluster that no longer means the stored image.
+    /// Returns whether `name` is a tag in the cluster's registry that now points to another image
+    /// than the stored image.
     fn has_tag_moved<'a>(&'a self, name: &'a str) -> BoxFuture<'a, bool>;
 }
 
 /// What the DNS server, the packet filter and the gateway of a node have observed recently.
 pub trait NetworkObserver: std::fmt::Debug + Send + Sync {
-    /// Returns the names that a pod with the domains `search` could not resolve. `None` if another process serves DNS.
+    /// Returns the names that a pod with the domains `search` could not resolve. `None` if another
+    /// process serves DNS.
     fn failed_lookups(&self, pod: &[IpAddr], search: &[String]) -> Option<Vec<FailedLookup>>;
     /// Returns the packets from and to a pod that NetworkPolicies have dropped. Blocks.
+    ///
+    /// # Errors
+    /// If the records of the packet filter cannot be read.
     fn policy_drops(&self, pod: &[IpAddr]) -> io::Result<Vec<PolicyDrop>>;
-    /// Returns the gateway's counts of errors for a query. Both are JSON, which the agent only relays.
+    /// Returns the gateway's counts of errors for a query. Both are JSON, which the agent only
+    /// relays.
     fn route_errors(&self, query: String) -> BoxFuture<'static, io::Result<String>>;
 }
 
 /// Returns metrics in the text format of Prometheus, given the directory of the node's state.
 pub type MetricsSource = fn(PathBuf) -> BoxFuture<'static, String>;
 
-/// Tunnel to one server. The files are read again for each connection, because certificates are renewed while the
-/// agent runs.
+/// Tunnel to one server. The files are read again for each connection, because certificates are
+/// renewed while the agent runs.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct TunnelConfig {
     /// Address of the server, as `host:port`.
@@ -204,8 +216,9 @@ impl KubeletConfig {
         cri::host_path(&self.node_dirs(), path)
     }
 
-    /// Returns the directories of the node that have another path on the host. Nodes that share a host each have their
-    /// own logs, `/var/lib/kubelet` and CDI specs, so that the log collector and the plugins of a node find only that node.
+    /// Returns the directories of the node that have another path on the host. Nodes that share a
+    /// host each have their own logs, `/var/lib/kubelet` and CDI specs, so that the log collector
+    /// and the plugins of a node find only that node.
     pub(crate) fn node_dirs(&self) -> Vec<(PathBuf, PathBuf)> {
         if self.netns.is_none() {
             return Vec::new();
@@ -217,7 +230,7 @@ impl KubeletConfig {
             ("/run/cdi", "cdi"),
         ];
         dirs.into_iter()
-            .map(|(dir, own)| (PathBuf::from(dir), self.data_dir.join(own)))
+            .map(|(dir, subdir)| (PathBuf::from(dir), self.data_dir.join(subdir)))
             .collect()
     }
 }

@@ -143,6 +143,7 @@ impl KubeletContext {
             .unwrap_or_default()
     }
 
+    /// Returns the values that the downward API can show to a pod.
     pub(crate) fn fields<'a>(&'a self, pod: &'a Pod, pod_ips: &'a [IpAddr]) -> FieldContext<'a> {
         let (cpu_milli, memory, disk) = self.machine.allocatable();
         FieldContext {
@@ -151,7 +152,7 @@ impl KubeletContext {
             host_ips: &self.config.addresses,
             node_name: &self.config.node_name,
             node_cpu_milli: cpu_milli,
-            // The status of the node has whole KiB.
+            // Round down to whole KiB, to match the amounts in the status of the Node.
             node_memory: memory / 1024 * 1024,
             node_disk: disk / 1024 * 1024,
         }
@@ -208,10 +209,12 @@ impl KubeletContext {
     /// Returns why the node is not ready. `None` if it is ready.
     pub(crate) async fn not_ready(&self) -> Option<String> {
         let disk_failure = self.disk_failure.borrow().clone();
-        match self.stop_reason() {
-            Some(NodeStopReason::HostShutdown) => Some("node is shutting down".to_owned()),
-            _ if disk_failure.is_some() => disk_failure,
-            _ => self.runtime.network_not_ready().await,
+        if self.stop_reason() == Some(NodeStopReason::HostShutdown) {
+            return Some("node is shutting down".to_owned());
         }
+        if disk_failure.is_some() {
+            return disk_failure;
+        }
+        self.runtime.network_not_ready().await
     }
 }

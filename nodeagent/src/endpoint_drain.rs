@@ -1,4 +1,8 @@
 //! Endpoint drain: waits until no proxy routes to a terminating pod.
+//!
+//! Each proxy publishes the revision up to which it has applied EndpointSlices in an annotation of
+//! its node's Lease. A pod is drained when no slice lists it as ready, and all proxies have reached
+//! the revision of those slices.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,27 +21,35 @@ use crate::context::KubeletContext;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Returns when the proxies of all ready nodes have removed the pod's endpoints, and the gateways have finished their
-/// requests to them, at the latest after `endpoint_drain_timeout`. Returns immediately if no Service selects the pod.
+/// Returns when the proxies of all ready nodes have removed the pod's endpoints, and the gateways
+/// have finished their requests to them, at the latest after `endpoint_drain_timeout`. Returns
+/// immediately if no Service selects the pod.
 ///
-/// The proxies of a large cluster do not report their progress, so the pod waits for the whole timeout.
+/// The proxies of a large cluster do not report their progress, so the pod waits for the whole
+/// timeout.
 pub(crate) async fn wait_for_proxies(node: &Arc<KubeletContext>, pod: &Pod) {
-    // The revision of an App that deletes the pod may just have changed the selector of its Service.
+    // The revision of an App that deletes the pod may just have changed the selector of its
+    // Service.
     if !has_service(node, pod) && pod.label(APP_LABEL).is_none() {
         return;
     }
-    // After the timeout, the pod is stopped anyway.
-    let _ = tokio::time::timeout(node.config.endpoint_drain_timeout, async {
+
+    let drained = async {
         while !is_drained(node, pod) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-    })
-    .await;
+    };
+    if tokio::time::timeout(node.config.endpoint_drain_timeout, drained)
+        .await
+        .is_err()
+    {
+        tracing::debug!("not all proxies confirmed the drain; stopping the pod anyway");
+    }
 }
 
 fn has_service(node: &KubeletContext, pod: &Pod) -> bool {
-    let none = BTreeMap::new();
-    let labels = pod.metadata.labels.as_ref().unwrap_or(&none);
+    let no_labels = BTreeMap::new();
+    let labels = pod.metadata.labels.as_ref().unwrap_or(&no_labels);
     let store = node.informers.get::<Service>(ListScope::all()).store();
     store.in_namespace(pod.namespace()).any(|service| {
         let selector = service
@@ -56,10 +68,11 @@ fn has_service(node: &KubeletContext, pod: &Pod) -> bool {
 fn is_drained(node: &KubeletContext, pod: &Pod) -> bool {
     let nodes = node.informers.get::<core::Node>(ListScope::peers());
     if !nodes.is_synced() || !publishes_synced_revisions(nodes.store().len()) {
-        // The cluster may have grown since an earlier pod.
+        // Stop watching Leases, in case an earlier pod started that while the cluster was small.
         node.informers.forget(&RestMapping::of::<Lease>());
         return false;
     }
+
     let slices = node.informers.get::<EndpointSlice>(ListScope::all());
     let leases = node
         .informers
@@ -67,43 +80,48 @@ fn is_drained(node: &KubeletContext, pod: &Pod) -> bool {
     if !(slices.is_synced() && leases.is_synced()) {
         return false;
     }
+
     let mut revision = 0;
     for slice in slices.store().in_namespace(pod.namespace()) {
-        let has_ready_endpoint = slice.endpoints.iter().flatten().any(|endpoint| {
-            let is_this_pod = endpoint
-                .target_ref
-                .as_ref()
-                .and_then(|it| it.uid.as_deref())
-                == Some(pod.uid());
-            let ready = endpoint
-                .conditions
-                .as_ref()
-                .and_then(|it| it.ready)
-                .unwrap_or(true);
-            is_this_pod && ready
-        });
-        if has_ready_endpoint {
+        if has_ready_endpoint(slice, pod) {
             return false;
         }
-        let at = slice.revision();
-        revision = revision.max(at.unwrap_or(0));
+        revision = revision.max(slice.revision().unwrap_or(0));
     }
+
     let leases = leases.store();
-    nodes
-        .store()
-        .iter()
-        .filter(|it| is_node_ready(it))
-        .all(|it| {
-            let name = it.name();
-            let synced = leases
-                .get_by_name("kube-node-lease", name)
-                .and_then(|lease| {
-                    lease
-                        .annotation(SYNCED_REVISION_ANNOTATION)?
-                        .parse::<u64>()
-                        .ok()
-                });
-            // Nodes without this annotation have no proxy.
-            synced.is_none_or(|synced| synced >= revision)
+    for peer in nodes.store().iter() {
+        // A node that publishes no revision has no proxy.
+        if is_node_ready(peer)
+            && let Some(lease) = leases.get_by_name("kube-node-lease", peer.name())
+            && synced_revision(lease).is_some_and(|synced| synced < revision)
+        {
+            return false;
+        }
+    }
+    true
+}
+
+fn has_ready_endpoint(slice: &EndpointSlice, pod: &Pod) -> bool {
+    slice.endpoints.iter().flatten().any(|endpoint| {
+        let uid = endpoint
+            .target_ref
+            .as_ref()
+            .and_then(|target| target.uid.as_deref());
+        let ready = endpoint
+            .conditions
+            .as_ref()
+            .and_then(|conditions| conditions.ready);
+        uid == Some(pod.uid()) && ready.unwrap_or(true)
+    })
+}
+
+fn synced_revision(lease: &Lease) -> Option<u64> {
+    lease
+        .annotation(SYNCED_REVISION_ANNOTATION)?
+        .parse::<u64>()
+        .inspect_err(|error| {
+            tracing::debug!(node = lease.name(), %error, "ignoring an invalid synced revision");
         })
+        .ok()
 }

@@ -1,5 +1,6 @@
-//! The agent of a node on which the kubelet of Kubernetes runs the pods (ADR 084). It writes the kubelet's configuration,
-//! relays its connections to the servers, connects its pods to the network, and serves the tunnel.
+//! The agent of a node on which the kubelet of Kubernetes runs the pods (ADR 084). It writes the
+//! kubelet's configuration, relays its connections to the servers, connects its pods to the
+//! network, and serves the tunnel.
 
 pub(crate) mod cni;
 mod files;
@@ -30,8 +31,9 @@ pub(crate) async fn run(node: Arc<KubeletContext>, shutdown: CancellationToken) 
     hostfs::blocking::run(|| files::write_all(&node.config))?;
 
     let mut stop = node.config.stop.clone();
+    let pods = PodManager::new(node.clone());
     tokio::select! {
-        () = tunnel::maintain_tunnels(node.config.tunnels.clone(), PodManager::new(node.clone())) => Ok(()),
+        () = tunnel::maintain_tunnels(node.config.tunnels.clone(), pods) => Ok(()),
         result = serve_relay(&node.config) => result,
         result = cni::serve(&node) => result,
         result = files::follow_resolv_conf(&node.config) => result,
@@ -40,23 +42,22 @@ pub(crate) async fn run(node: Arc<KubeletContext>, shutdown: CancellationToken) 
     }
 }
 
-/// Accepts the kubelet's connections to the API. So the kubelet needs no key of the cluster, and no restart when the
-/// node's certificate, the CA or the servers change.
+/// Accepts the kubelet's connections to the API. So the kubelet needs no key of the cluster, and no
+/// restart when the node's certificate, the CA or the servers change.
 async fn serve_relay(config: &KubeletConfig) -> io::Result<()> {
     let acceptor = acceptor(&kubelet_client::endpoint(config)).map_err(io::Error::other)?;
     let listener = TcpListener::bind(files::RELAY)
         .await
         .map_err(files::failed(files::RELAY))?;
+
     loop {
-        let relayed = relay(
-            acceptor.clone(),
-            listener.accept().await?.0,
-            config.tunnels.borrow().clone(),
-        );
+        let (kubelet, _) = listener.accept().await?;
+        let servers = config.tunnels.borrow().clone();
+        let relayed = relay(acceptor.clone(), kubelet, servers);
         tokio::spawn(async move {
-            relayed.await.unwrap_or_else(
-                |error| tracing::debug!(%error, "a connection of the kubelet failed"),
-            );
+            if let Err(error) = relayed.await {
+                tracing::debug!(%error, "a connection of the kubelet failed");
+            }
         });
     }
 }
@@ -76,7 +77,7 @@ fn acceptor(files: &TunnelConfig) -> Result<TlsAcceptor, kubelet_client::Request
     Ok(TlsAcceptor::from(Arc::new(tls)))
 }
 
-/// Joins a connection of the kubelet with one that has the identity of the node.
+/// Relays a connection of the kubelet to a server, to which it authenticates as the node.
 async fn relay(
     acceptor: TlsAcceptor,
     kubelet: TcpStream,
@@ -85,13 +86,17 @@ async fn relay(
     kubelet.set_nodelay(true)?;
     let mut kubelet = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(kubelet)).await??;
 
-    // The kubelet connects again when its heartbeats fail, and must not always get the same server without a quorum.
+    // The kubelet connects again when its heartbeats fail, and must not always get the same server
+    // without a quorum.
     servers.shuffle(&mut rand::rng());
     for server in servers {
-        if let Ok(mut server) = connect_tls(server, b"h2").await {
-            return tokio::io::copy_bidirectional(&mut kubelet, &mut server)
-                .await
-                .map(drop);
+        let address = server.address.clone();
+        match connect_tls(server, b"h2").await {
+            Ok(mut connection) => {
+                tokio::io::copy_bidirectional(&mut kubelet, &mut connection).await?;
+                return Ok(());
+            }
+            Err(error) => tracing::debug!(address, %error, "cannot reach a server; trying another"),
         }
     }
     Err(io::Error::other("no server can be reached"))

@@ -1,7 +1,8 @@
 //! Sends a heartbeat per second to each server (ADR 029).
 //!
-//! The heartbeats have their own thread, which neither logs nor touches a file, so that a stalled disk cannot delay
-//! them. They have their own connections, so that the flow control of a session cannot.
+//! The heartbeats have their own thread, which neither logs nor touches a file, so that a stalled
+//! disk cannot delay them. They also have their own connections, so that the flow control of a
+//! tunnel session cannot delay them either.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -43,7 +44,8 @@ struct AckEntry<'a> {
     address: &'a str,
 }
 
-/// Starts the thread, which publishes the acknowledgements to `acks`. It runs until the returned guard is dropped.
+/// Starts the thread, which publishes the acknowledgements to `acks`. It runs until the returned
+/// guard is dropped.
 pub(crate) async fn start(
     config: &KubeletConfig,
     watchdog: Watchdog,
@@ -76,7 +78,9 @@ pub(crate) async fn start(
                     let sending = for_each_server(servers, |server| sender.clone().run(server));
                     runtime.block_on(stop.run_until_cancelled(sending));
                 }
-                Err(error) => drop(started.send(Err(error))),
+                Err(error) => {
+                    let _ = started.send(Err(error));
+                }
             }
         })?;
 
@@ -153,23 +157,18 @@ impl HeartbeatSender {
         interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
         futures::stream::unfold((self, interval), |(sender, mut interval)| async move {
             interval.tick().await;
-            let heartbeat = sender.watchdog.is_healthy().then(|| sender.heartbeat())?;
-            Some((heartbeat, (sender, interval)))
+            if !sender.watchdog.is_healthy() {
+                return None;
+            }
+            Some((sender.heartbeat(), (sender, interval)))
         })
     }
 
     fn heartbeat(&self) -> NodeHeartbeat {
-        let usage = self.usage.borrow().map(
-            |NodeUsage {
-                 cpu_millis,
-                 memory_bytes,
-             }| {
-                proto::tunnel::NodeUsage {
-                    cpu_millis,
-                    memory_bytes,
-                }
-            },
-        );
+        let usage = self.usage.borrow().map(|usage| proto::tunnel::NodeUsage {
+            cpu_millis: usage.cpu_millis,
+            memory_bytes: usage.memory_bytes,
+        });
         let unreachable_nodes = self
             .unreachable_nodes
             .borrow()

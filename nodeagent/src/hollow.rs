@@ -1,6 +1,8 @@
-//! Hollow nodes for scale tests, like kubemark: real API requests and pod state machines, but no containers.
+//! Hollow nodes for scale tests, like kubemark: real API requests and pod state machines, but no
+//! containers.
 //!
-//! All nodes share one client and one watch. `docs/guides/local-cluster.md` lists the load of agents that they leave out.
+//! All nodes share one client and one watch. `docs/guides/local-cluster.md` lists the load of
+//! agents that they leave out.
 
 mod nodes;
 
@@ -33,9 +35,14 @@ use tokio_util::sync::CancellationToken;
 use crate::executor;
 use crate::pod_worker::{ActionExecutor, EventQueue, PodHandle};
 
-/// Maximum number of parallel pod writes of all hollow nodes. Each needs a connection, and a connection costs more
-/// than many writes.
+/// Maximum number of parallel pod writes of all hollow nodes. Each needs a connection, and a
+/// connection costs more than many writes.
 const MAX_PARALLEL_WRITES: usize = 32;
+/// Address of the first hollow node.
+const FIRST_NODE_IP: Ipv4Addr = Ipv4Addr::new(10, 192, 0, 1);
+/// Network address and host bits of 10.128.0.0/10, from which the addresses of pods are taken.
+const POD_NETWORK: Ipv4Addr = Ipv4Addr::new(10, 128, 0, 0);
+const POD_HOST_MASK: u32 = 0x003f_ffff;
 
 /// Executor of the pod actions of all hollow nodes.
 struct HollowExecutor {
@@ -57,7 +64,8 @@ enum PodWrite {
     Delete(String),
 }
 
-/// Runs the hollow nodes `names` until `shutdown` is cancelled. If the API server is not available, they wait for it.
+/// Runs the hollow nodes `names` until `shutdown` is cancelled. If the API server is not available,
+/// they wait for it.
 pub fn run(
     names: Vec<String>,
     client: Client,
@@ -111,23 +119,20 @@ async fn run_write_worker(
 
 fn node_ip(index: usize) -> IpAddr {
     let index = u32::try_from(index).unwrap_or(0);
-    IpAddr::V4(Ipv4Addr::from(0x0a_c0_00_01_u32.wrapping_add(index)))
+    IpAddr::V4(Ipv4Addr::from(FIRST_NODE_IP.to_bits().wrapping_add(index)))
 }
 
 /// Runs the pods of all hollow nodes. Uses a single watch of all scheduled pods.
 async fn run_pods(names: Vec<String>, client: Client, executor: Arc<dyn ActionExecutor>) {
     let informers = InformerFactory::new(client).with_transform(&TRIM);
-    let settings_of = |index: usize| {
-        Arc::new(NodeSettings {
+    let mut settings = BTreeMap::new();
+    for (index, name) in names.into_iter().enumerate() {
+        let node_settings = NodeSettings {
             host_ips: vec![node_ip(index)],
             endpoint_drain_timeout: Duration::ZERO,
-        })
-    };
-    let settings: BTreeMap<String, Arc<NodeSettings>> = names
-        .into_iter()
-        .enumerate()
-        .map(|(index, name)| (name, settings_of(index)))
-        .collect();
+        };
+        settings.insert(name, Arc::new(node_settings));
+    }
 
     let workers: Arc<Mutex<BTreeMap<String, PodHandle>>> = Arc::default();
     let mut changes = informers
@@ -156,10 +161,10 @@ async fn run_pods(names: Vec<String>, client: Client, executor: Arc<dyn ActionEx
                 }
 
                 let machine = PodStateMachine::new(new, settings.clone(), Timestamp::now());
-                let all = workers.clone();
+                let all_workers = workers.clone();
                 let removed_uid = uid.clone();
                 let handle = PodHandle::start(machine, executor.clone(), move || {
-                    all.lock().remove(&removed_uid);
+                    all_workers.lock().remove(&removed_uid);
                 });
                 handle.send(executor::empty_runtime_status(Timestamp::now()));
                 workers.lock().insert(uid, handle);
@@ -179,18 +184,17 @@ fn trim_pod(pod: &mut Pod) {
     if let Some(spec) = &mut pod.spec {
         spec.tolerations = None;
         let inits = spec.init_containers.iter_mut().flatten();
-        spec.containers
-            .iter_mut()
-            .chain(inits)
-            .for_each(|container| container.resources = None);
+        for container in spec.containers.iter_mut().chain(inits) {
+            container.resources = None;
+        }
     }
 }
 
-/// Whether a simulated container exits as soon as it has started, as with KWOK: init containers, and all containers of
-/// a Job's pods.
-fn exits_by_itself(pod: &Pod, container: &str) -> bool {
+/// Whether a simulated container exits as soon as it has started, as with KWOK: init containers,
+/// and all containers of a Job's pods.
+fn exits_immediately(pod: &Pod, container: &str) -> bool {
     let mut init = pod::init_containers(pod).iter();
-    match init.find(|it| it.name == container) {
+    match init.find(|spec| spec.name == container) {
         Some(init) => !pod::is_sidecar(init),
         None => pod
             .metadata
@@ -243,7 +247,7 @@ impl HollowExecutor {
     }
 
     fn sandbox(&self, pod: &Pod, attempt: u32) -> SandboxStatus {
-        let number = self.next_ip.fetch_add(1, Ordering::Relaxed) & 0x003f_ffff;
+        let number = self.next_ip.fetch_add(1, Ordering::Relaxed) & POD_HOST_MASK;
         SandboxStatus {
             id: SandboxId(format!("{}-{attempt}", pod.uid())),
             pod_uid: pod.uid().to_owned(),
@@ -252,14 +256,14 @@ impl HollowExecutor {
             attempt,
             ready: true,
             created_at: Timestamp::now(),
-            ips: vec![IpAddr::V4(Ipv4Addr::from(0x0a_80_00_00 | number))],
+            ips: vec![IpAddr::V4(Ipv4Addr::from(POD_NETWORK.to_bits() | number))],
             labels: BTreeMap::new(),
         }
     }
 
     fn image(&self, pod: &Pod, container: &str) -> Image {
         let name = pod::find_container(pod, container)
-            .and_then(|it| it.image.clone())
+            .and_then(|spec| spec.image.clone())
             .unwrap_or_default();
         Image {
             id: format!("hollow:{name}"),
@@ -297,14 +301,14 @@ impl ActionExecutor for HollowExecutor {
                 }
             }
             PodAction::StartContainer { container, id } => {
-                let exited =
-                    exits_by_itself(pod, &container).then(|| exited_status(&container, id));
                 events.send(PodEvent::Started {
-                    container,
+                    container: container.clone(),
                     outcome: Ok(()),
                 });
-                let Some(exited) = exited else { return };
-                exited
+                if !exits_immediately(pod, &container) {
+                    return;
+                }
+                exited_status(&container, id)
             }
             PodAction::StopContainer { id, .. } => PodEvent::Stopped {
                 id,

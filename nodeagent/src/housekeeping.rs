@@ -1,10 +1,12 @@
-//! Periodic tasks: log rotation, volume updates, image garbage collection and resource usage samples.
+//! Periodic tasks: log rotation, volume updates, image garbage collection and resource usage
+//! samples.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cri::ContainerState;
+use cri::{ContainerId, ContainerState};
 use jiff::Timestamp;
 use nodeagent_core::image_gc;
 use nodeagent_core::lifecycle::PodEvent;
@@ -12,15 +14,17 @@ use nodeagent_core::pod;
 use nodeagent_core::stats::StatsSample;
 
 use crate::pod_manager::PodManager;
+use crate::pod_worker::PodHandle;
 use crate::{container_log, machine};
 
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(10);
-/// Interval of resource usage samples. After a change in load, an autoscaler needs up to three: one that shows the change,
-/// one in which the added pods start, and one that measures them.
+/// Interval of resource usage samples. After a change in load, an autoscaler needs up to three: one
+/// that shows the change, one in which the added pods start, and one that measures them.
 const STATS_INTERVAL: Duration = Duration::from_secs(5);
 /// Volumes are updated every this many housekeeping intervals.
 const VOLUME_UPDATE_ROUNDS: u32 = 6;
-/// Archived logs are pruned every this many housekeeping intervals, and so before each collection of images.
+/// Archived logs are pruned every this many housekeeping intervals, and so before each collection
+/// of images.
 const LOG_PRUNE_ROUNDS: u32 = 6;
 /// Images are garbage-collected every this many housekeeping intervals.
 const IMAGE_GC_ROUNDS: u32 = 30;
@@ -30,6 +34,7 @@ pub(crate) async fn run(pods: Arc<PodManager>) {
     loop {
         tokio::time::sleep(HOUSEKEEPING_INTERVAL).await;
         round = round.wrapping_add(1);
+
         rotate_logs(&pods).await;
         refresh_volumes(&pods, round);
         pods.node
@@ -72,25 +77,28 @@ pub(crate) async fn collect_stats(pods: Arc<PodManager>) {
     }
 }
 
+/// Returns the running containers of a pod, with the paths of their logs. The log of an exited
+/// container cannot be rotated, because no shim would open a new file.
+fn open_logs(pods: &PodManager, handle: &PodHandle) -> Vec<(ContainerId, PathBuf)> {
+    let machine = handle.state_machine();
+    let pod = machine.pod();
+
+    let mut logs = Vec::new();
+    for container in pod::all_containers(pod) {
+        if let Some((Some(current), _)) = machine.container_instances(&container.name)
+            && matches!(current.state, ContainerState::Running { .. })
+        {
+            let path = pods.node.logs.path(pod, &current.name, current.attempt);
+            logs.push((current.id.clone(), path));
+        }
+    }
+    logs
+}
+
 async fn rotate_logs(pods: &PodManager) {
     let handles: Vec<_> = pods.workers().values().cloned().collect();
     for handle in handles {
-        let running: Vec<_> = {
-            let machine = handle.state_machine();
-            let pod = machine.pod().clone();
-            pod::all_containers(&pod)
-                .filter_map(|container| machine.container_instances(&container.name)?.0.cloned())
-                // The shim of an exited container could not open a new file.
-                .filter(|status| matches!(status.state, ContainerState::Running { .. }))
-                .map(|status| {
-                    (
-                        status.id.clone(),
-                        pods.node.logs.path(&pod, &status.name, status.attempt),
-                    )
-                })
-                .collect()
-        };
-        for (id, path) in running {
+        for (id, path) in open_logs(pods, &handle) {
             let logs = &pods.node.logs;
             let rotated = {
                 let _renames = logs.renames.lock();
@@ -113,15 +121,21 @@ async fn rotate_logs(pods: &PodManager) {
 pub(crate) async fn prune_logs(pods: &PodManager, has_pressure: bool) {
     let bound: BTreeSet<String> = pods.workers().keys().cloned().collect();
     let logs = pods.node.logs.clone();
-    let full_dir = has_pressure.then(|| pods.node.config.data_dir.clone());
-    if let Ok(Err(error)) =
-        tokio::task::spawn_blocking(move || logs.prune(&bound, full_dir.as_deref())).await
-    {
-        tracing::warn!(%error, "cannot remove archived logs");
+    let full_dir = if has_pressure {
+        Some(pods.node.config.data_dir.clone())
+    } else {
+        None
+    };
+
+    match tokio::task::spawn_blocking(move || logs.prune(&bound, full_dir.as_deref())).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => tracing::warn!(%error, "cannot remove archived logs"),
+        Err(error) => tracing::debug!(%error, "the task that prunes logs did not finish"),
     }
 }
 
-/// Updates the volumes of the pods whose turn it is, so that not all pods send their requests at the same time.
+/// Updates the volumes of the pods whose turn it is, so that not all pods send their requests at
+/// the same time.
 fn refresh_volumes(pods: &PodManager, round: u32) {
     for (uid, handle) in pods.workers().iter() {
         let turn = uid.bytes().map(u32::from).fold(round, u32::wrapping_add);
@@ -131,13 +145,17 @@ fn refresh_volumes(pods: &PodManager, round: u32) {
     }
 }
 
-/// Returns the image names in the `image` volumes of all pods, and those for the pods of replicas unless the node is
-/// under pressure.
+/// Returns the names of the images to keep although no container uses them: the `image` volumes of
+/// all pods, and, unless the node is under pressure, the images of the pods whose volumes are
+/// replicated to it.
 fn volume_images(pods: &PodManager) -> BTreeSet<String> {
     let handles: Vec<_> = pods.workers().values().cloned().collect();
     let mut names = BTreeSet::new();
     if pods.node.pressure.borrow().is_empty() {
-        names = pods.node.volumes.with_assignments(|all, _, _| all.images());
+        names = pods
+            .node
+            .volumes
+            .with_assignments(|assignments, _, _| assignments.images());
     }
     for handle in handles {
         let machine = handle.state_machine();
@@ -147,20 +165,26 @@ fn volume_images(pods: &PodManager) -> BTreeSet<String> {
     names
 }
 
-/// Removes old releases of the cluster's images, and other unused images if the disk is nearly full.
+/// Removes old releases of the cluster's images, and other unused images if the disk is nearly
+/// full.
 pub(crate) async fn collect_images(pods: &PodManager) {
     let Some(disk) = machine::disk(&pods.node.config.data_dir) else {
         return;
     };
     let runtime = &pods.node.runtime;
-    let (Ok(images), Ok(containers)) =
-        (runtime.list_images().await, runtime.list_containers().await)
-    else {
-        return;
+    let (images, containers) = match (runtime.list_images().await, runtime.list_containers().await)
+    {
+        (Ok(images), Ok(containers)) => (images, containers),
+        (Err(error), _) | (_, Err(error)) => {
+            tracing::warn!(%error, "cannot list images and containers; removing no images");
+            return;
+        }
     };
+
+    // Collect the names and IDs under which images are used.
     let mut used: BTreeSet<String> = containers
         .into_iter()
-        .flat_map(|it| [it.image_id, it.image])
+        .flat_map(|container| [container.image_id, container.image])
         .collect();
     for name in volume_images(pods) {
         match runtime.image_status(&name).await {
@@ -172,6 +196,7 @@ pub(crate) async fn collect_images(pods: &PodManager) {
             }
         }
     }
+
     let in_use = images
         .iter()
         .filter(|image| {

@@ -28,10 +28,12 @@ pub(crate) struct ImageManager<'a> {
 // === impl ImageManager ===
 
 impl ImageManager<'_> {
-    /// Provides all images of a container. Returns its own, and calls `on_pull` if that is pulled.
+    /// Provides the images of a container and of its volumes. Returns the container's own image,
+    /// and calls `on_pull` if that image is pulled.
     pub(crate) async fn ensure_images(&self, container: &str, on_pull: impl FnOnce()) -> Outcome {
         let spec = pod::find_container(self.pod, container);
         let spec = spec.ok_or_else(|| ImagePullError::Pull("no such container".to_owned()))?;
+
         for request in ImageRequest::of_volumes(self.pod, &spec) {
             let on_pull = || {
                 self.record(
@@ -46,6 +48,7 @@ impl ImageManager<'_> {
                 cause: Box::new(cause),
             })?;
         }
+
         self.ensure_image(ImageRequest::of_container(&spec), on_pull)
             .await
     }
@@ -64,20 +67,19 @@ impl ImageManager<'_> {
                     }
                     error => ImagePullError::Pull(error.to_string()),
                 })?;
-        // The name may be an image ID.
-        let known_names = present
-            .iter()
-            .flat_map(|image| image.tags.iter().chain(&image.digests));
-        self.check_namespace(known_names.map(String::as_str))?;
-        if let (Some(image), Some(services)) = (&present, &self.node.config.image_services)
-            && (!services.is_image_usable(&image.id).await
-                || (request.follows_tag(self.pod) && services.has_tag_moved(name).await))
-        {
-            present = None;
+
+        if let Some(image) = &present {
+            // The pod may have named the image by its ID, so its other names must be checked too.
+            self.check_namespace(image.tags.iter().chain(&image.digests).map(String::as_str))?;
+            if self.is_outdated(request, image).await {
+                present = None;
+            }
         }
         if let Some(outcome) = request.without_pull(present.as_ref()) {
             return Ok((outcome?, None));
         }
+
+        // Try each matching pull secret, or pull anonymously if none matches.
         on_pull();
         let started_at = Instant::now();
         let mut attempts: Vec<_> = self
@@ -97,6 +99,7 @@ impl ImageManager<'_> {
                 Err(error) => errors.push(error),
             }
         }
+
         // Only a pod from the disk cache has no resource version.
         let is_saved = self.pod.resource_version().is_empty();
         let image = image_pull::after_failed_pull(&errors, present, is_saved)?;
@@ -105,6 +108,18 @@ impl ImageManager<'_> {
         );
         self.record(EventType::Warning, "RegistryUnavailable", message);
         Ok((image, None))
+    }
+
+    /// Returns whether a stored image must be treated as missing, because its namespace was deleted
+    /// or its tag has moved.
+    async fn is_outdated(&self, request: ImageRequest<'_>, image: &Image) -> bool {
+        let Some(services) = &self.node.config.image_services else {
+            return false;
+        };
+        if !services.is_image_usable(&image.id).await {
+            return true;
+        }
+        request.follows_tag(self.pod) && services.has_tag_moved(request.name).await
     }
 
     /// Refuses images of the cluster that belong to another namespace, whatever the pull policy is.
@@ -135,19 +150,22 @@ impl ImageManager<'_> {
                 .secrets
                 .get(self.pod, self.pod.namespace(), name, Some(self.since))
                 .await;
-            // Error ignored: the event below names each Secret that could not be retrieved.
-            match secret.ok().flatten().map(|secret| keyring.add(&secret)) {
-                Some(Ok(())) => {}
-                Some(Err(error)) => {
-                    let message = format!("The image pull secret {name:?} is ignored: {error}");
-                    self.record(EventType::Warning, "InvalidImagePullSecret", message);
-                }
-                None => missing.push(name),
+            // The error is not logged, because it can quote the Secret. The event below names the
+            // Secret.
+            let Ok(Some(secret)) = secret else {
+                missing.push(name);
+                continue;
+            };
+            if let Err(error) = keyring.add(&secret) {
+                let message = format!("The image pull secret {name:?} is ignored: {error}");
+                self.record(EventType::Warning, "InvalidImagePullSecret", message);
             }
         }
+
         if !missing.is_empty() {
             let message = format!(
-                "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
+                "Unable to retrieve some image pull secrets ({}); attempting to pull the image may \
+                 not succeed.",
                 missing.join(", ")
             );
             self.record(

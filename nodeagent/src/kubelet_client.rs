@@ -13,7 +13,8 @@ use tokio::time::timeout;
 use crate::config::{KubeletConfig, TunnelConfig};
 use crate::server_connector::connect_tls;
 
-/// File with the key and the self-signed certificate by which agent and kubelet know each other. Nothing else trusts it.
+/// File with the key and the self-signed certificate by which agent and kubelet know each other.
+/// Nothing else trusts it.
 pub(crate) const TLS_FILE: &str = "/run/orlop-kubelet/tls.pem";
 /// Host name in that certificate.
 pub(crate) const TLS_NAME: &str = "localhost";
@@ -56,28 +57,25 @@ pub(crate) async fn send(
 
     let (mut sender, connection) = hosthttp::connect(stream).await?;
     tokio::spawn(connection);
-    Ok(timeout(TIMEOUT, sender.send_request(request))
+    let response = timeout(TIMEOUT, sender.send_request(request))
         .await
-        .map_err(|_| "the kubelet does not respond")??)
+        .map_err(|_| "the kubelet does not respond")??;
+    Ok(response)
 }
 
 /// Reads the whole body of a response.
 pub(crate) async fn read_body(body: Incoming) -> Result<Bytes, RequestError> {
-    Ok(
-        timeout(TIMEOUT, Limited::new(body, MAX_BODY_BYTES).collect())
-            .await??
-            .to_bytes(),
-    )
+    let collected = timeout(TIMEOUT, Limited::new(body, MAX_BODY_BYTES).collect()).await??;
+    Ok(collected.to_bytes())
 }
 
-/// Returns the whole response to a GET request. It has no headers, so it cannot start a command.
+/// Returns the whole response to a GET request. The request has no upgrade headers, so it cannot
+/// start a command.
 pub(crate) async fn get(
     config: &KubeletConfig,
     path: String,
 ) -> Result<Response<Full<Bytes>>, RequestError> {
     let (head, body) = send(config, Request::get(path)).await?.into_parts();
-    Ok(Response::from_parts(
-        head,
-        Full::new(read_body(body).await?),
-    ))
+    let body = read_body(body).await?;
+    Ok(Response::from_parts(head, Full::new(body)))
 }

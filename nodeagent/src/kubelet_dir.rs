@@ -1,5 +1,5 @@
-//! The node's `/var/lib/kubelet`, where plugins have their sockets and drivers mount volumes. It is created when the
-//! first pod needs it.
+//! The node's `/var/lib/kubelet`, where plugins have their sockets and drivers mount volumes. It is
+//! created when the first pod needs it.
 
 use std::fs;
 use std::io;
@@ -53,19 +53,20 @@ impl KubeletDir {
 
     /// Returns the name that containers use for a path of the host in this directory.
     pub(crate) fn node_path(&self, host_path: &Path) -> PathBuf {
-        let rest = host_path.strip_prefix(&self.path);
-        rest.map_or_else(
-            |_| host_path.to_owned(),
-            |rest| Path::new(KUBELET_DIR).join(rest),
-        )
+        match host_path.strip_prefix(&self.path) {
+            Ok(relative) => Path::new(KUBELET_DIR).join(relative),
+            Err(_) => host_path.to_owned(),
+        }
     }
 
-    /// Creates the directory, and lets mounts in it propagate between the host and containers. Does that only once.
+    /// Creates the directory, and lets mounts in it propagate between the host and containers. Does
+    /// that only once.
     pub(crate) fn prepare(&self) -> io::Result<()> {
         let _preparing = self.preparing.lock();
         if self.unprepared.is_cancelled() {
             return Ok(());
         }
+
         self.create().map_err(|error| {
             io::Error::new(
                 error.kind(),
@@ -84,17 +85,15 @@ impl KubeletDir {
         if hostfs::mounts::is_shared(&self.path)? {
             return Ok(());
         }
+
+        // Only a mount point can be made shared, so bind the directory on itself if necessary.
         if !hostfs::mounts::is_mount_point(&self.path.canonicalize()?)? {
             fs::write(self.state_dir.join(BOUND_FILE), "")?;
             rustix::mount::mount_bind_recursive(&self.path, &self.path)?;
         }
-        Ok(mount(
-            None::<&str>,
-            &self.path,
-            None::<&str>,
-            MsFlags::MS_SHARED | MsFlags::MS_REC,
-            None::<&str>,
-        )?)
+        let flags = MsFlags::MS_SHARED | MsFlags::MS_REC;
+        mount(None::<&str>, &self.path, None::<&str>, flags, None::<&str>)?;
+        Ok(())
     }
 
     /// Prepares the directory if an earlier agent has used it, because its plugins may still run.
@@ -125,25 +124,29 @@ impl KubeletDir {
         if !self.state_dir.join(USED_FILE).exists() {
             return Ok(());
         }
+
         let bound = self.state_dir.join(BOUND_FILE);
         if bound.exists() {
-            // Fails while plugins have mounts of their own in the directory. They must keep working.
-            let _ = umount(&self.path);
+            // Fails while plugins have mounts of their own in the directory. They must keep
+            // working.
+            if let Err(error) = umount(&self.path) {
+                tracing::debug!(path = ?self.path, %error, "cannot unmount; leaving the mount");
+            }
             fs::remove_file(bound)?;
         }
-        for dir in SUBDIRECTORIES
-            .iter()
-            .map(|name| self.path.join(name))
-            .chain([self.path.clone()])
-        {
-            // Fails unless the directory is empty.
-            let _ = fs::remove_dir(dir);
+
+        // These removals fail, as intended, for directories that are not empty.
+        for name in SUBDIRECTORIES {
+            let _ = fs::remove_dir(self.path.join(name));
         }
+        let _ = fs::remove_dir(&self.path);
+
         fs::remove_file(self.state_dir.join(USED_FILE))
     }
 }
 
-/// Creates a directory and its parents with the kubelet's mode: volumes are not for all users of the host.
+/// Creates a directory and its parents with the kubelet's mode: volumes are not for all users of
+/// the host.
 pub(crate) fn create_dirs(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new()
         .recursive(true)

@@ -1,4 +1,5 @@
-//! Informer that starts when it is first used, so that a node does not watch kinds that none of its pods needs.
+//! Informer that starts when it is first used, so that a node does not watch kinds that none of its
+//! pods needs.
 
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -40,10 +41,15 @@ impl<K: TypedObject> LazyInformer<K> {
     pub(crate) async fn synced(&self) -> Result<SharedInformer<K>, NotSynced> {
         self.unused.cancel();
         let informer = self.informers.get(self.scope.clone());
-        let synced = tokio::time::timeout(SYNC_TIMEOUT, informer.synced()).await;
-        synced.map(|()| informer).map_err(|_| NotSynced {
-            kind: K::kind(&()).into_owned(),
-        })
+        if tokio::time::timeout(SYNC_TIMEOUT, informer.synced())
+            .await
+            .is_err()
+        {
+            return Err(NotSynced {
+                kind: K::kind(&()).into_owned(),
+            });
+        }
+        Ok(informer)
     }
 
     /// Waits until the informer is used, and returns its changes.

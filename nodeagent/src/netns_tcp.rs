@@ -21,6 +21,8 @@ pub(crate) async fn connect(
             .await
             .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?;
     };
+
+    // `connect_timeout` rejects a timeout of zero.
     let timeout = timeout.max(Duration::from_millis(1));
     let stream = run_in(path, move || StdStream::connect_timeout(&address, timeout)).await?;
     stream.set_nonblocking(true)?;
@@ -39,20 +41,27 @@ pub(crate) async fn listen(netns: Option<&Path>, address: SocketAddr) -> io::Res
 
 /// Returns the listening sockets in the network namespace of this thread.
 pub(crate) fn read_sockets() -> io::Result<Vec<ListeningSocket>> {
-    let mut found = Vec::new();
+    let mut listening = Vec::new();
     for table in sockets::TABLES {
         let file = match File::open(format!("/proc/thread-self/net/{table}")) {
+            // The kernel can lack a protocol, such as IPv6.
             Err(error) if error.kind() == io::ErrorKind::NotFound && table != "tcp" => continue,
             file => file?,
         };
+
+        // The table is parsed as it is read. An error ends the lines, and is returned afterwards.
         let mut result = Ok(());
-        let mut lines = BufReader::new(file)
-            .lines()
-            .map_while(|line| line.map_err(|it| result = Err(it)).ok());
-        found.extend(sockets::listening(table, &mut lines).map_err(io::Error::other)?);
+        let mut lines = BufReader::new(file).lines().map_while(|line| match line {
+            Ok(line) => Some(line),
+            Err(error) => {
+                result = Err(error);
+                None
+            }
+        });
+        listening.extend(sockets::listening(table, &mut lines).map_err(io::Error::other)?);
         result?;
     }
-    Ok(found)
+    Ok(listening)
 }
 
 /// Runs `work` on a new thread in the network namespace at `netns`.
@@ -62,6 +71,7 @@ pub(crate) async fn run_in<T: Send + 'static>(
 ) -> io::Result<T> {
     let namespace = File::open(netns)?;
     let (sender, receiver) = tokio::sync::oneshot::channel();
+
     // Use a new thread, because a thread of the pool must not change its network namespace.
     std::thread::Builder::new()
         .name("node-dial".into())

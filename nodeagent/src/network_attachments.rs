@@ -1,5 +1,5 @@
-//! Reads the definitions of a pod's interfaces on the LAN, reports their status, and labels the Node with the interfaces
-//! that can be their parents (`docs/adr/083-lan-interfaces.md`).
+//! Reads the definitions of a pod's interfaces on the LAN, reports their status, and labels the
+//! Node with the interfaces that can be their parents (`docs/adr/083-lan-interfaces.md`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +23,8 @@ use crate::local_provisioner::patch_node;
 
 /// Interval at which labels and statuses are compared with the interfaces.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// Time after which a pod starts without its status, and in which a new Node is expected in the cache.
+/// Time after which a pod starts without its status, and in which a new Node is expected in the
+/// cache.
 const SHORT_WAIT: Duration = Duration::from_secs(1);
 
 /// Returns the interfaces that a pod gets.
@@ -31,6 +32,7 @@ pub(crate) async fn resolve(node: &KubeletContext, pod: &Pod) -> Result<Vec<Atta
     if !has_networks(pod) {
         return Ok(Vec::new());
     }
+
     let saved = &node.objects.saved;
     let cluster: Namespace = saved
         .get(pod, None, CLUSTER_NAMESPACE)
@@ -42,43 +44,45 @@ pub(crate) async fn resolve(node: &KubeletContext, pod: &Pod) -> Result<Vec<Atta
     for selection in network_attachment::selections(pod).map_err(cause)? {
         let name = selection.name.as_str();
         let request = async {
-            Ok(node
+            let definition = node
                 .client
                 .get_opt::<NetworkAttachmentDefinition>(namespace, name)
-                .await?
-                .map(Arc::new))
+                .await?;
+            Ok(definition.map(Arc::new))
         };
-        let found = saved
+        let definition = saved
             .fetch_optional(pod, (namespace, name), request)
             .await
             .map_err(cause)?;
-        configs.extend(found.map(|it| (name.to_owned(), it.spec.config.clone())));
+        if let Some(definition) = definition {
+            configs.insert(name.to_owned(), definition.spec.config.clone());
+        }
     }
 
-    let mut all =
+    let mut attachments =
         network_attachment::attachments(pod, cluster.uid(), &|name| configs.get(name).cloned())
             .map_err(cause)?;
     let dir = node.pod_dir(pod.uid());
     std::fs::create_dir_all(&dir).map_err(cause)?;
-    for (index, attachment) in all.iter_mut().enumerate() {
+    for (index, attachment) in attachments.iter_mut().enumerate() {
         attachment.lease_file = dir.join(format!("dhcp-lease-{index}.json"));
     }
-    Ok(all)
+    Ok(attachments)
 }
 
 fn cause(error: impl std::error::Error + Send + Sync + 'static) -> Cause {
     Arc::new(error)
 }
 
-/// Writes the status of a pod's interfaces to its annotation, if that is outdated. [`run`] repeats it after a failure.
+/// Writes the status of a pod's interfaces to its annotation, if that is outdated. [`run`] repeats
+/// it after a failure.
 pub(crate) async fn report(node: &KubeletContext, pod: &Pod) {
-    let all = if has_networks(pod) {
-        node.runtime.network_status(pod.uid())
-    } else {
-        Vec::new()
-    };
-    let status = json!(all).to_string();
-    if all.is_empty() || pod.annotation(NETWORK_STATUS) == Some(status.as_str()) {
+    if !has_networks(pod) {
+        return;
+    }
+    let interfaces = node.runtime.network_status(pod.uid());
+    let status = json!(interfaces).to_string();
+    if interfaces.is_empty() || pod.annotation(NETWORK_STATUS) == Some(status.as_str()) {
         return;
     }
     if let Some(error) = network_attachment::status_error(&status) {
@@ -91,19 +95,28 @@ pub(crate) async fn report(node: &KubeletContext, pod: &Pod) {
     let request = node
         .client
         .patch::<Pod>(Some(pod.namespace()), pod.name(), &patch);
-    if let Ok(Err(error)) = tokio::time::timeout(SHORT_WAIT, request).await {
-        tracing::debug!(pod = pod.name(), %error, "cannot report the interfaces of a pod, will retry");
+    let outcome = match tokio::time::timeout(SHORT_WAIT, request).await {
+        Ok(outcome) => outcome,
+        Err(elapsed) => Err(client::ClientError::transport(elapsed)),
+    };
+    if let Err(error) = outcome {
+        tracing::debug!(
+            pod = pod.name(),
+            %error,
+            "cannot report the interfaces of a pod, will retry"
+        );
     }
 }
 
-/// Keeps the labels of the Node and the statuses of its pods current. Runs until the task is dropped.
+/// Keeps the labels of the Node and the statuses of its pods current. Runs until the task is
+/// dropped.
 pub(crate) async fn run(node: Arc<KubeletContext>) {
     let pods = node.informers.get::<Pod>(ListScope::fields(format!(
         "spec.nodeName={}",
         node.config.node_name
     )));
     loop {
-        let Some(own) = node.own_node() else {
+        let Some(own_node) = node.own_node() else {
             tokio::time::sleep(SHORT_WAIT).await;
             continue;
         };
@@ -111,36 +124,34 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
             .runtime
             .parent_interfaces()
             .await
-            .map(|names| label_changes(&own, &names))
+            .map(|names| label_changes(&own_node, &names))
         {
             Ok(labels) if labels.is_empty() => {}
             Ok(labels) => patch_node(&node, json!({"metadata": {"labels": labels}})).await,
             Err(error) => tracing::warn!(%error, "cannot list the interfaces of the node"),
         }
 
-        let all = pods.store().iter_shared().collect::<Vec<_>>();
-        for pod in all {
+        let bound_pods = pods.store().iter_shared().collect::<Vec<_>>();
+        for pod in bound_pods {
             report(&node, &pod).await;
         }
         tokio::time::sleep(INTERVAL).await;
     }
 }
 
-/// Returns the labels to set, and with `None` those to remove.
-fn label_changes(own: &Node, interfaces: &[String]) -> BTreeMap<String, Option<&'static str>> {
-    let present = own
-        .metadata
-        .labels
-        .iter()
-        .flatten()
-        .filter(|(key, _)| key.starts_with(INTERFACE_LABEL));
-    let mut labels = BTreeMap::from_iter(present.map(|(key, _)| (key.clone(), None)));
-    labels.extend(
-        interfaces
-            .iter()
-            .map(|name| (format!("{INTERFACE_LABEL}{name}"), Some("true"))),
-    );
-    labels.retain(|key, value| own.label(key) != *value && api::names::is_qualified_name(key));
+/// Returns the labels that must change. The value `None` removes a label.
+fn label_changes(own_node: &Node, interfaces: &[String]) -> BTreeMap<String, Option<&'static str>> {
+    let mut labels = BTreeMap::new();
+    for (key, _) in own_node.metadata.labels.iter().flatten() {
+        if key.starts_with(INTERFACE_LABEL) {
+            labels.insert(key.clone(), None);
+        }
+    }
+    for name in interfaces {
+        labels.insert(format!("{INTERFACE_LABEL}{name}"), Some("true"));
+    }
+
+    labels.retain(|key, value| own_node.label(key) != *value && api::names::is_qualified_name(key));
     labels
 }
 

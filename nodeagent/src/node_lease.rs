@@ -1,4 +1,5 @@
-//! Renews the node's Lease: rarely while all servers acknowledge its heartbeats, otherwise as the kubelet does.
+//! Renews the node's Lease: rarely while all servers acknowledge its heartbeats, otherwise as the
+//! kubelet does.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,13 +15,13 @@ use nodeagent_core::heartbeat::{LEASE_NAMESPACE, LeaseSchedule, lease_patch, new
 
 use crate::context::KubeletContext;
 
-/// Timeout of one renewal. It is just long enough for the client to give up the server, so that the retry reaches
-/// another one within the node's grace period.
+/// Timeout of one renewal. It is just long enough for the client to give up the server, so that the
+/// retry reaches another one within the node's grace period.
 const RENEW_TIMEOUT: Duration = Duration::from_millis(5200);
 /// Timeout of the renewal that delays the exit of the agent.
 const EXIT_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Renews the Lease until the task is dropped. `uid` is that of the Node.
+/// Renews the Lease until the task is dropped. `uid` is the UID of the Node, which owns the Lease.
 pub(crate) async fn maintain(node: Arc<KubeletContext>, uid: Option<String>) {
     let name = &node.config.node_name;
     let mut acks = node.acks.subscribe();
@@ -29,22 +30,26 @@ pub(crate) async fn maintain(node: Arc<KubeletContext>, uid: Option<String>) {
         if !node.watchdog.is_healthy() {
             tracing::error!(
                 node = name,
-                "stopped sending heartbeats: the container runtime has not listed its containers for minutes; check the disk, or restart the agent"
+                "stopped sending heartbeats: the container runtime has not listed its containers \
+                 for minutes; check the disk, or restart the agent"
             );
             node.watchdog.healthy().await;
         }
+
         let current = acks.borrow_and_update().clone();
         if schedule.observe(&current) {
             // A request to the lost server would use up most of the grace period.
             node.client
                 .prefer_servers(|address| current.contains(address));
         }
+
         let delay = schedule.delay(monotonic_now());
         if !delay.is_zero() {
-            // The schedule tells what to do after either.
+            // A timeout is no error: the schedule is checked again in either case.
             let _ = tokio::time::timeout(delay, acks.changed()).await;
             continue;
         }
+
         let is_renewed = renew(
             &node.client,
             name,
@@ -57,7 +62,8 @@ pub(crate) async fn maintain(node: Arc<KubeletContext>, uid: Option<String>) {
     }
 }
 
-/// Announces that the heartbeats stop. The node then has the duration of a kubelet's Lease to restart its agent.
+/// Announces that the heartbeats stop. The node then has the duration of a kubelet's Lease to
+/// restart its agent.
 pub(crate) async fn renew_before_exit(node: &KubeletContext) {
     let reach = node.acks.borrow().reach();
     if reach != HeartbeatReach::NoServer && node.watchdog.is_healthy() {
@@ -67,7 +73,11 @@ pub(crate) async fn renew_before_exit(node: &KubeletContext) {
             HeartbeatReach::NoServer,
         );
         // After a failure, the node has only the grace period of heartbeats.
-        let _ = tokio::time::timeout(EXIT_TIMEOUT, patch).await;
+        match tokio::time::timeout(EXIT_TIMEOUT, patch).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(error)) => tracing::debug!(%error, "cannot renew the Lease before the exit"),
+            Err(error) => tracing::debug!(%error, "cannot renew the Lease before the exit"),
+        }
     }
 }
 
@@ -89,13 +99,14 @@ pub(crate) async fn renew(
             result => result,
         }
     };
-    let result = tokio::time::timeout(timeout, renewal).await;
-    let result = result.unwrap_or_else(|elapsed| Err(ClientError::transport(elapsed)));
-    result
-        .inspect_err(
-            |error| tracing::debug!(node = name, %error, "cannot renew the Lease, will retry"),
-        )
-        .is_ok()
+
+    let error = match tokio::time::timeout(timeout, renewal).await {
+        Ok(Ok(_)) => return true,
+        Ok(Err(error)) => error,
+        Err(elapsed) => ClientError::transport(elapsed),
+    };
+    tracing::debug!(node = name, %error, "cannot renew the Lease, will retry");
+    false
 }
 
 async fn patch(client: &Client, name: &str, reach: HeartbeatReach) -> Result<Lease, ClientError> {

@@ -14,7 +14,8 @@ use crate::pod_worker::PodHandle;
 
 /// How often the agent checks whether the pods have stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Additional time for a group of pods. The last containers are killed at the end of the grace period.
+/// Additional time for a group of pods. The last containers are killed at the end of the grace
+/// period.
 const KILL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time to wait until the API server has the last status of the node and its pods.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -29,13 +30,15 @@ impl PodManager {
 
         let orphans = self.stop_orphans(periods.total.saturating_sub(periods.critical));
         let pods = async {
-            for (grace, group) in
-                shutdown_groups(workers.clone(), |it| shutdown_priority(&it.pod()), periods)
-            {
-                group
-                    .iter()
-                    .for_each(|it| it.send(PodEvent::NodeStopping { reason, grace }));
-                let stopped = || group.iter().all(|it| is_done(&it.state_machine()));
+            for (grace, group) in shutdown_groups(
+                workers.clone(),
+                |worker| shutdown_priority(&worker.pod()),
+                periods,
+            ) {
+                for worker in &group {
+                    worker.send(PodEvent::NodeStopping { reason, grace });
+                }
+                let stopped = || group.iter().all(|worker| is_done(&worker.state_machine()));
                 if !wait_until(stopped, grace + KILL_TIMEOUT).await {
                     tracing::warn!("some pods did not stop within their grace period");
                 }
@@ -44,25 +47,27 @@ impl PodManager {
 
         let status = async {
             if reason == NodeStopReason::HostShutdown {
-                // Nothing can be done if no API server is reachable.
-                let _ =
-                    tokio::time::timeout(REPORT_TIMEOUT, node_status::report_now(&self.node)).await;
+                let report = node_status::report_now(&self.node);
+                if tokio::time::timeout(REPORT_TIMEOUT, report).await.is_err() {
+                    tracing::debug!("cannot report the shutdown in time; stopping anyway");
+                }
             }
         };
         tokio::join!(pods, orphans, status);
 
         // Give the workers time to report the last status.
-        if !wait_until(
-            || workers.iter().all(|it| it.state_machine().is_reported()),
-            REPORT_TIMEOUT,
-        )
-        .await
-        {
+        let reported = || {
+            workers
+                .iter()
+                .all(|worker| worker.state_machine().is_reported())
+        };
+        if !wait_until(reported, REPORT_TIMEOUT).await {
             tracing::warn!("the API server does not know the last status of some pods");
         }
     }
 
-    /// Stops the containers of pods that the agent does not know, because it has not reached an API server yet.
+    /// Stops the containers of pods that the agent does not know, because it has not reached an API
+    /// server yet.
     async fn stop_orphans(&self, grace: Duration) {
         let listed =
             tokio::time::timeout(grace, until_listed(|| self.node.runtime.list_containers())).await;
@@ -73,32 +78,25 @@ impl PodManager {
             return;
         };
 
-        let is_orphan = |labels: &std::collections::BTreeMap<String, String>| {
-            labels
-                .get(pod::LABEL_POD_UID)
-                .is_some_and(|uid| !self.workers().contains_key(uid))
-        };
-        let orphans: Vec<_> = containers
-            .iter()
-            .filter(|it| {
-                matches!(it.state, ContainerState::Running { .. }) && is_orphan(&it.labels)
-            })
-            .collect();
+        let mut stops = Vec::new();
+        for container in &containers {
+            let uid = container.labels.get(pod::LABEL_POD_UID);
+            let is_orphan = uid.is_some_and(|uid| !self.workers().contains_key(uid));
+            if is_orphan && matches!(container.state, ContainerState::Running { .. }) {
+                stops.push(self.node.runtime.stop_container(&container.id, grace));
+            }
+        }
 
-        let stops = orphans
-            .iter()
-            .map(|it| self.node.runtime.stop_container(&it.id, grace));
-        for error in futures::future::join_all(stops)
-            .await
-            .into_iter()
-            .filter_map(Result::err)
-        {
-            tracing::warn!(%error, "cannot stop a container");
+        for outcome in futures::future::join_all(stops).await {
+            if let Err(error) = outcome {
+                tracing::warn!(%error, "cannot stop a container");
+            }
         }
     }
 }
 
-/// Returns whether a pod needs no other pod any more. The drivers of its volumes are pods too.
+/// Returns whether a pod has stopped and released its volumes. The release needs the pods of the
+/// volume drivers, so the next group must wait for it.
 fn is_done(pod: &PodStateMachine) -> bool {
     pod.is_stopped() && !pod.awaits_volume_release()
 }

@@ -36,8 +36,11 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const CHECKS_PER_IMAGE_LIST: u32 = 3;
 /// Maximum time between two status updates, even without changes.
 pub(crate) const STATUS_UPDATE_INTERVAL: Duration = Duration::from_secs(300);
+/// First delay after a failed registration. It doubles up to the maximum.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// First interval at which a node that is not ready checks its runtime. It doubles up to the maximum.
+const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(7);
+/// First interval at which a node that is not ready checks its runtime. It doubles up to the
+/// maximum.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_READY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -46,6 +49,7 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
     let mut pressure = node.pressure.subscribe();
     let mut disk_failure = node.disk_failure.subscribe();
     let mut devices = node.devices.subscribe();
+
     let mut health = node.health().await;
     let mut known_images = until_listed(|| node.runtime.list_images()).await;
     let mut registered = register(
@@ -57,19 +61,28 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
     )
     .await;
     // `register` does not send a status for an existing node that is not ready yet.
-    let mut sent_at = health.not_ready.is_none().then(tokio::time::Instant::now);
+    let mut sent_at = if health.not_ready.is_none() {
+        Some(tokio::time::Instant::now())
+    } else {
+        None
+    };
     let _lease = AbortOnDropHandle::new(tokio::spawn(node_lease::maintain(
         node.clone(),
         registered.metadata.uid.clone(),
     )));
+
     let mut checks = 0_u32;
     let mut interval = CHECK_INTERVAL;
     let mut acks = node.acks.subscribe();
     let mut changes = node.own_node_informer().subscribe();
     let mut has_replaced_addresses = false;
     loop {
+        // Wait for the next check, or for a reason to check earlier.
+        let is_not_ready = health.not_ready.is_some();
         let mismatch = tokio::select! {
-            found = wait_for_status_mismatch(&node, &registered, &mut changes, health.not_ready.is_some(), interval) => found,
+            stored = wait_for_status_mismatch(
+                &node, &registered, &mut changes, is_not_ready, interval,
+            ) => stored,
             stored = node_after_reconnect(&node, &mut acks) => stored,
             _ = pressure.changed() => None,
             _ = disk_failure.changed() => None,
@@ -80,6 +93,8 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
         }
         node.watchdog.healthy().await;
         sync_extended_resources(&node).await;
+
+        // Compute the current status.
         checks = checks.wrapping_add(1);
         if checks.is_multiple_of(CHECKS_PER_IMAGE_LIST) {
             match node.runtime.list_images().await {
@@ -98,20 +113,23 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
             Timestamp::now(),
         );
         if let Some(stored) = &registered.status {
-            // Once the addresses of the previous process are gone, any further one is from another program, and stays.
+            // The addresses of the previous agent process are replaced once. Any address that
+            // appears later was added by another program, and must stay.
             has_replaced_addresses |= stored.addresses == status.addresses;
             if has_replaced_addresses && node_status::has_addresses(stored, &status) {
                 status.addresses = None;
             }
         }
+
+        // Send the status if it has changed or is due. After a failure, retry early once.
         let changed = registered
             .status
             .as_ref()
             .is_none_or(|old| node_status::status_changed(old, &status));
         if (changed || sent_at.is_none_or(|at| at.elapsed() >= STATUS_UPDATE_INTERVAL))
-            && let Some(now) = send_status(&node.client, &node.config.node_name, &status).await
+            && let Some(stored) = send_status(&node.client, &node.config.node_name, &status).await
         {
-            registered.status = Some(now);
+            registered.status = Some(stored);
             sent_at = Some(tokio::time::Instant::now());
             interval = CHECK_INTERVAL;
         } else if changed && interval == CHECK_INTERVAL {
@@ -122,19 +140,28 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
     }
 }
 
-/// Waits until a server hears the node again after none did, and returns the stored Node. It may have become `Unknown`
-/// meanwhile, and the watch may take longer to recover.
+/// Waits until a server hears the node again after none did, and returns the stored Node. It may
+/// have become `Unknown` meanwhile, and the watch may take longer to recover.
 async fn node_after_reconnect(
     node: &KubeletContext,
     acks: &mut watch::Receiver<Acks>,
 ) -> Option<Arc<core::Node>> {
-    for is_heard in [false, true] {
-        acks.wait_for(|acks| (acks.reach() != HeartbeatReach::NoServer) == is_heard)
-            .await
-            .ok()?;
+    // Error ignored: the channel cannot close, because `node` holds its sender.
+    acks.wait_for(|acks| acks.reach() == HeartbeatReach::NoServer)
+        .await
+        .ok()?;
+    // Error ignored: as above.
+    acks.wait_for(|acks| acks.reach() != HeartbeatReach::NoServer)
+        .await
+        .ok()?;
+
+    match stored_node(node).await {
+        Ok(stored) => Some(Arc::new(stored)),
+        Err(error) => {
+            tracing::debug!(%error, "cannot read the Node; waiting for its watch");
+            None
+        }
     }
-    // Error ignored: the watch delivers the Node later.
-    stored_node(node).await.ok().map(Arc::new)
 }
 
 /// Reads the Node from a server instead of the cache.
@@ -154,7 +181,9 @@ async fn sync_extended_resources(node: &KubeletContext) {
     let Some(status) = known.status.as_ref().and_then(patch) else {
         return;
     };
-    // With the resource version, a stale cache causes a conflict instead of restoring a removed resource.
+
+    // With the resource version, a stale cache causes a conflict instead of restoring a removed
+    // resource.
     let metadata = json!({"resourceVersion": known.metadata.resource_version});
     let body = json!({"metadata": metadata, "status": status});
     let patch = Patch::new(PatchType::Merge, body).with_subresource("status");
@@ -188,9 +217,9 @@ async fn wait_until_ready(node: &KubeletContext, is_not_ready: bool) {
     }
 }
 
-/// Returns after `interval`, when the node becomes ready, or when the API shows a wrong Ready status.
-/// In the last case, it returns the node: the node lifecycle controller sets `Unknown` after missed heartbeats, and
-/// only the node itself can correct that.
+/// Returns after `interval`, when the node becomes ready, or when the API shows a wrong Ready
+/// status. In the last case, it returns the node: the node lifecycle controller sets `Unknown`
+/// after missed heartbeats, and only the node itself can correct that.
 async fn wait_for_status_mismatch(
     node: &KubeletContext,
     reported: &core::Node,
@@ -202,6 +231,7 @@ async fn wait_for_status_mismatch(
     let next_check = tokio::time::sleep(interval);
     let ready = wait_until_ready(node, is_not_ready);
     tokio::pin!(next_check, ready);
+
     loop {
         tokio::select! {
             () = &mut next_check => return None,
@@ -242,9 +272,13 @@ pub(crate) async fn register(
         match try_register(client, machine, config, health, images).await {
             Ok(node) => return node,
             Err(error) => {
-                tracing::warn!(node = config.node_name, %error, "cannot register the node, will retry");
+                tracing::warn!(
+                    node = config.node_name,
+                    %error,
+                    "cannot register the node, will retry"
+                );
                 server_returns.sleep(poll_interval).await;
-                poll_interval = (poll_interval * 2).min(Duration::from_secs(7));
+                poll_interval = (poll_interval * 2).min(MAX_RETRY_INTERVAL);
             }
         }
     }
@@ -263,6 +297,11 @@ async fn try_register(
         labels: &config.labels,
         taints: &config.taints,
     };
+    let taints = if config.taints.is_empty() {
+        None
+    } else {
+        Some(config.taints.clone())
+    };
     let wanted = core::Node {
         metadata: ObjectMeta {
             name: Some(config.node_name.clone()),
@@ -271,7 +310,7 @@ async fn try_register(
             ..ObjectMeta::default()
         },
         spec: Some(NodeSpec {
-            taints: (!config.taints.is_empty()).then(|| config.taints.clone()),
+            taints,
             ..NodeSpec::default()
         }),
         status: Some(node_status::status(
@@ -282,6 +321,7 @@ async fn try_register(
             Timestamp::now(),
         )),
     };
+
     let mut node = match client.create(&wanted).await {
         Ok(node) => node,
         Err(error) if error.is_already_exists() => {
@@ -301,15 +341,18 @@ async fn try_register(
                     .patch::<core::Node>(None, &config.node_name, &patch)
                     .await?;
             }
+
             if health.not_ready.is_some() {
-                // A restarted agent is not ready for a moment. Do not report that, because its running pods would lose
-                // their traffic. If it stays not ready, the next status update reports it.
+                // A restarted agent is not ready for a moment. Do not report that, because its
+                // running pods would lose their traffic. If it stays not ready, the next status
+                // update reports it.
                 return Ok(existing);
             }
             existing
         }
         Err(error) => return Err(error),
     };
+
     let status = node_status::status(
         machine,
         health,
@@ -329,14 +372,17 @@ pub(crate) async fn send_status(
     name: &str,
     status: &core::NodeStatus,
 ) -> Option<core::NodeStatus> {
-    let mut body = json::to_value(status).ok()?;
-    if let Some(list) = body.get_mut("addresses").and_then(Value::as_array_mut) {
-        let items = std::mem::take(list);
-        *list = strategic_list(items, true)
-            .as_array_mut()
-            .map(std::mem::take)
-            .unwrap_or_default();
+    let mut body = json::to_value(status)
+        .inspect_err(|error| tracing::warn!(%error, "cannot encode the node status"))
+        .ok()?;
+
+    // Replace the addresses, which a strategic merge would combine with the stored addresses.
+    if let Some(addresses) = body.get_mut("addresses")
+        && let Value::Array(items) = addresses
+    {
+        *addresses = strategic_list(std::mem::take(items), true);
     }
+
     let patch =
         Patch::new(PatchType::Strategic, json!({ "status": body })).with_subresource("status");
     match client.patch::<core::Node>(None, name, &patch).await {

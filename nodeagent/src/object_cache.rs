@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 use crate::saved_objects::SavedObjects;
 
 const CACHE_TTL: Duration = Duration::from_secs(45);
+/// Time for which an entry is kept as a fallback for an unavailable API.
+const RETENTION: Duration = CACHE_TTL.saturating_mul(10);
 
 /// Time of the request, and the object. `None` if it did not exist.
 type CacheEntry<K> = (Instant, Option<Arc<K>>);
@@ -55,8 +57,9 @@ impl<K: TypedObject> ObjectCache<K> {
         }
     }
 
-    /// Returns an object for a pod, or `None` if it does not exist. A cached object must have been fetched at or after
-    /// `since` and within the TTL; but if the API is not available, any cached or saved object is returned.
+    /// Returns an object for a pod, or `None` if it does not exist. A cached object must have been
+    /// fetched at or after `since` and within the TTL; but if the API is not available, any cached
+    /// or saved object is returned.
     pub(crate) async fn get(
         &self,
         pod: &Pod,
@@ -82,22 +85,35 @@ impl<K: TypedObject> ObjectCache<K> {
         let key = (namespace.to_owned(), name.to_owned());
         let cached = self.entries.lock().get(&key).cloned();
         let requested_at = Instant::now();
-        if let Some((at, Some(object))) = &cached
-            && is_fresh(*at, since, requested_at)
+        if let Some((fetched_at, Some(object))) = &cached
+            && is_fresh(*fetched_at, since, requested_at)
         {
             return Ok(Some(object.clone()));
         }
+
         let object = match self.client.get_opt::<K>(Some(namespace), name).await {
             Ok(object) => object.map(Arc::new),
             Err(error) => match cached {
-                Some((_, Some(object))) if error.is_transient() => return Ok(Some(object)),
+                Some((_, Some(object))) if error.is_transient() => {
+                    // The error is left out, because it could quote a Secret.
+                    tracing::debug!(
+                        namespace,
+                        name,
+                        "the API is unavailable; using a cached object"
+                    );
+                    return Ok(Some(object));
+                }
                 _ => return Err(error),
             },
         };
+
         let mut entries = self.entries.lock();
-        entries.retain(|_, (at, _)| at.elapsed() < CACHE_TTL * 10);
+        entries.retain(|_, (fetched_at, _)| fetched_at.elapsed() < RETENTION);
         // A late response must not replace a newer one: volumes must not go back to older content.
-        if entries.get(&key).is_none_or(|(at, _)| *at <= requested_at) {
+        if entries
+            .get(&key)
+            .is_none_or(|(fetched_at, _)| *fetched_at <= requested_at)
+        {
             entries.insert(key, (requested_at, object.clone()));
         }
         Ok(object)

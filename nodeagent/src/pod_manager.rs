@@ -189,7 +189,8 @@ impl PodManager {
                     if is_complete && !synced && !pods.is_restored() {
                         // The first list may have ended only now. All its changes are waiting then.
                         while let Some(change) = changes.try_next() {
-                            self.apply(change, &sandbox_uids, &mut new_uids, &mut is_complete).await;
+                            self.apply(change, &sandbox_uids, &mut new_uids, &mut is_complete)
+                                .await;
                         }
                         synced = true;
                         // Orphaned pods can be detected only after the first complete list from the

@@ -1,5 +1,5 @@
-//! Objects and tokens that each pod has needed, in the disk cache. They stand in for the API while no server is
-//! available, also after a reboot.
+//! Objects and tokens that each pod has needed, in the disk cache. They stand in for the API while
+//! no server is available, also after a reboot.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,12 +17,14 @@ const ABSENT: &str = "null";
 /// Saved texts of one pod, by key.
 type Texts = Mutex<BTreeMap<String, Arc<str>>>;
 
-/// Saved objects of all pods. Each pod has one entry in the disk cache, which is removed with the pod.
+/// Saved objects of all pods. Each pod has one entry in the disk cache, which is removed with the
+/// pod.
 pub(crate) struct SavedObjects {
     client: Client,
     /// `None`: nothing is saved.
     cache: Option<DiskCache>,
-    /// Texts by pod uid. They are read on first use, so that what an earlier agent has saved is kept.
+    /// Texts by pod uid. They are read on first use, so that what an earlier agent has saved is
+    /// kept.
     pods: Mutex<BTreeMap<String, Arc<OnceCell<Texts>>>>,
 }
 
@@ -44,6 +46,14 @@ fn encode<K: TypedObject>(object: &K) -> Option<String> {
     String::from_utf8(object.to_json().ok()?).ok()
 }
 
+/// Decodes a saved object. An invalid copy counts as not saved.
+fn decode<K: TypedObject>(text: &str) -> Option<K> {
+    // The error itself is not logged, because it could quote a Secret.
+    K::from_json(text)
+        .inspect_err(|_| tracing::warn!(kind = %K::kind(&()), "ignoring an invalid saved object"))
+        .ok()
+}
+
 impl SavedObjects {
     pub(crate) fn new(client: Client, cache: Option<DiskCache>) -> Arc<Self> {
         Arc::new(Self {
@@ -60,11 +70,7 @@ impl SavedObjects {
         namespace: Option<&str>,
         name: &str,
     ) -> Result<K, ClientError> {
-        // Error ignored: it could quote a Secret, and an invalid copy counts as not saved.
-        let codec = Codec::<K> {
-            encode,
-            decode: |text| K::from_json(text).ok(),
-        };
+        let codec = Codec::<K> { encode, decode };
         self.fetch(
             pod,
             key::<K>(namespace, name),
@@ -74,7 +80,8 @@ impl SavedObjects {
         .await
     }
 
-    /// Returns the response to a request for an object that need not exist. See [`SavedObjects::fetch`].
+    /// Returns the response to a request for an object that need not exist. See
+    /// [`SavedObjects::fetch`].
     pub(crate) async fn fetch_optional<K: TypedObject>(
         &self,
         pod: &Pod,
@@ -82,25 +89,24 @@ impl SavedObjects {
         request: impl Future<Output = Result<Option<Arc<K>>, ClientError>>,
     ) -> Result<Option<Arc<K>>, ClientError> {
         let codec = Codec::<Option<Arc<K>>> {
-            encode: |object| {
-                object
-                    .as_deref()
-                    .map_or_else(|| Some(ABSENT.to_owned()), encode::<K>)
+            encode: |object| match object {
+                Some(object) => encode::<K>(object),
+                None => Some(ABSENT.to_owned()),
             },
             decode: |text| {
-                // Error ignored: it could quote a Secret, and an invalid copy counts as not saved.
                 if text == ABSENT {
-                    Some(None)
-                } else {
-                    K::from_json(text).ok().map(Arc::new).map(Some)
+                    return Some(None);
                 }
+                let object = decode::<K>(text)?;
+                Some(Some(Arc::new(object)))
             },
         };
         self.fetch(pod, key::<K>(namespace, name), codec, request)
             .await
     }
 
-    /// Returns the response to a request, and saves it for the pod. If no server is available, returns the saved one.
+    /// Returns the response to a request, and saves it for the pod. If no server is available,
+    /// returns the saved one.
     pub(crate) async fn fetch<T>(
         &self,
         pod: &Pod,
@@ -112,20 +118,25 @@ impl SavedObjects {
             return request.await;
         };
         let saved = self.text(pod.uid(), &key).await;
+
         // A request to a server that is switched off can take long to fail.
         if self.client.servers_are_unavailable()
             && let Some(value) = saved.as_deref().and_then(codec.decode)
         {
+            tracing::debug!(key, "no server is available; using the saved copy");
             return Ok(value);
         }
+
         let value = match request.await {
             Err(error) if error.is_transient() => {
+                tracing::debug!(key, "a request failed; using the saved copy, if any");
                 return saved.as_deref().and_then(codec.decode).ok_or(error);
             }
             response => response?,
         };
-        if let Some(text) =
-            (codec.encode)(&value).filter(|text| saved.as_deref() != Some(text.as_str()))
+
+        if let Some(text) = (codec.encode)(&value)
+            && saved.as_deref() != Some(text.as_str())
         {
             self.save(cache, pod.uid(), key, text);
         }
@@ -139,27 +150,29 @@ impl SavedObjects {
         namespace: Option<&str>,
         name: &str,
     ) -> Option<K> {
-        // Error ignored: it could quote a Secret, and an invalid copy counts as not saved.
-        K::from_json(&self.text(pod.uid(), &key::<K>(namespace, name)).await?).ok()
+        let text = self.text(pod.uid(), &key::<K>(namespace, name)).await?;
+        decode(&text)
     }
 
     async fn text(&self, uid: &str, key: &str) -> Option<Arc<str>> {
         let cache = self.cache.as_ref()?;
         let cell = self.pods.lock().entry(uid.to_owned()).or_default().clone();
         let load = || async {
-            let entry = cache.load(&entry_name(uid)).await;
-            // Error ignored: without its saved objects, the pod waits for an API server.
-            Texts::new(
-                entry
-                    .and_then(|entry| serde_json::from_slice(&entry).ok())
-                    .unwrap_or_default(),
-            )
+            let Some(entry) = cache.load(&entry_name(uid)).await else {
+                return Texts::default();
+            };
+            // The error itself is not logged, because it could quote a Secret.
+            let texts = serde_json::from_slice(&entry)
+                .inspect_err(|_| tracing::warn!(uid, "ignoring the damaged saved objects of a pod"))
+                .unwrap_or_default();
+            Texts::new(texts)
         };
         cell.get_or_init(load).await.lock().get(key).cloned()
     }
 
     fn save(&self, cache: &DiskCache, uid: &str, key: String, text: String) {
-        // Locked until the end, so that the entry of a pod that is forgotten meanwhile does not come back.
+        // Locked until the end, so that the entry of a pod that is forgotten meanwhile does not
+        // come back.
         let pods = self.pods.lock();
         let Some(texts) = pods.get(uid).and_then(|cell| cell.get()) else {
             return;

@@ -32,6 +32,7 @@ pub(crate) struct Token {
 pub(crate) struct TokenManager {
     client: Client,
     saved: Arc<SavedObjects>,
+    /// Cached tokens, each with the time of its renewal.
     tokens: Mutex<BTreeMap<TokenKey, (Token, Instant)>>,
 }
 
@@ -58,8 +59,9 @@ impl TokenManager {
         }
     }
 
-    /// Returns a token for the pod's service account. Requests a new one if none is cached or the cached one is due
-    /// for renewal. Without a server, returns the pod's last token, even if it has expired.
+    /// Returns a token for the pod's service account. Requests a new one if none is cached or the
+    /// cached one is due for renewal. Without a server, returns the pod's last token, even if it
+    /// has expired.
     pub(crate) async fn get(
         &self,
         pod: &Pod,
@@ -69,10 +71,11 @@ impl TokenManager {
         let codec = Codec::<Token> {
             encode: |token| serde_json::to_string(&(&token.value, token.expires_at)).ok(),
             decode: |text| {
-                // Error ignored: it could quote the token, and an invalid copy counts as not saved.
-                serde_json::from_str(text)
-                    .ok()
-                    .map(|(value, expires_at)| Token { value, expires_at })
+                // The error itself is not logged, because it could quote the token.
+                let (value, expires_at) = serde_json::from_str(text)
+                    .inspect_err(|_| tracing::warn!("ignoring an invalid saved token"))
+                    .ok()?;
+                Some(Token { value, expires_at })
             },
         };
         let key = format!("token/{seconds}/{audience}");
@@ -94,6 +97,7 @@ impl TokenManager {
         {
             return Ok(token.clone());
         }
+
         let account = pod::spec(pod)
             .service_account_name
             .as_deref()
@@ -102,17 +106,20 @@ impl TokenManager {
             "/api/v1/namespaces/{}/serviceaccounts/{account}/token",
             pod.namespace()
         );
-        let audiences: Vec<&str> = Some(audience)
-            .filter(|it| !it.is_empty())
-            .into_iter()
-            .collect();
+        let audiences = if audience.is_empty() {
+            Vec::new()
+        } else {
+            vec![audience]
+        };
+        let pod_ref =
+            json!({"apiVersion": "v1", "kind": "Pod", "name": pod.name(), "uid": pod.uid()});
         let body = json!({
             "apiVersion": "authentication.k8s.io/v1",
             "kind": "TokenRequest",
             "spec": {
                 "audiences": audiences,
                 "expirationSeconds": seconds,
-                "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": pod.name(), "uid": pod.uid()},
+                "boundObjectRef": pod_ref,
             },
         });
         let request = Client::new_request_with_body(
@@ -122,10 +129,12 @@ impl TokenManager {
             body.to_string(),
         )?;
         let response: TokenResponse = self.client.request(request).await?;
+
         let expires_at = response.status.expiration_timestamp.unwrap_or_else(|| {
             saturating_time::saturating_add(Timestamp::now(), pod::seconds(seconds))
         });
-        // The expiry is a time of the server's clock, which may differ from that of this node.
+        // The renewal is not computed from `expires_at`, because the server's clock may differ from
+        // the clock of this node.
         let renew_at = now + (pod::seconds(seconds) / 5 * 4).min(MAX_AGE);
         let token = Token {
             value: response.status.token.into(),

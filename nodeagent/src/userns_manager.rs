@@ -1,8 +1,9 @@
-//! Assigns a range of host ids to each pod with `hostUsers: false`, like the kubelet's UsernsManager.
+//! Assigns a range of host ids to each pod with `hostUsers: false`, like the kubelet's
+//! UsernsManager.
 //!
-//! Several nodes can share a host, so the ranges are claimed host-wide: for each range, a symbolic link in
-//! `/run/orlop/userns` leads to the file `userns` in the directory of its pod. Once that file is gone, the range is
-//! free, even if nobody has removed the link.
+//! Several nodes can share a host, so the ranges are claimed host-wide: for each range, a symbolic
+//! link in `/run/orlop/userns` leads to the file `userns` in the directory of its pod. Once that
+//! file is gone, the range is free, even if nobody has removed the link.
 
 use std::fs::{self, File};
 use std::io;
@@ -21,15 +22,15 @@ const CLAIMS_DIR: &str = "/run/orlop/userns";
 /// Name of the file in a pod's directory that has the number of its range.
 const RANGE_FILE: &str = "userns";
 
-/// First id of the first range. systemd, useradd and container engines assign nothing between this id and the end of
-/// the last range (<https://systemd.io/UIDS-GIDS>).
+/// First id of the first range. systemd, useradd and container engines assign nothing between this
+/// id and the end of the last range (<https://systemd.io/UIDS-GIDS>).
 const FIRST_ID: u32 = 0x7000_0000;
 
 /// Number of ranges.
 const RANGES: u32 = 0x0ffe;
 
-/// Returns the ID mapping of a pod, or `None` if it uses the host's user namespace. The first call assigns a range,
-/// which the pod keeps until [`release`], even if the agent or the host restarts.
+/// Returns the ID mapping of a pod, or `None` if it uses the host's user namespace. The first call
+/// assigns a range, which the pod keeps until [`release`], even if the agent or the host restarts.
 pub(crate) fn id_mapping(pod_dir: &Path, pod: &Pod) -> io::Result<Option<IdMapping>> {
     if pod::spec(pod).host_users != Some(false) {
         return Ok(None);
@@ -50,10 +51,11 @@ pub(crate) fn release(pod_dir: &Path) -> io::Result<()> {
     release_in(Path::new(CLAIMS_DIR), &std::path::absolute(pod_dir)?)
 }
 
-/// Gives files that the node has written to the pod: owner N becomes user N of the pod. Does not follow symbolic links.
+/// Gives files that the node has written to the pod: owner N becomes user N of the pod. Does not
+/// follow symbolic links.
 ///
-/// This is only needed in a tmpfs, because Linux before 6.3 cannot map its owners. Other volumes keep their owners on
-/// disk, and are mapped when they are mounted.
+/// This is only needed in a tmpfs, because Linux before 6.3 cannot map its owners. Other volumes
+/// keep their owners on disk, and are mapped when they are mounted.
 pub(crate) fn give_to_pod(file: &Path, ids: IdMapping) -> io::Result<()> {
     let metadata = fs::symlink_metadata(file)?;
     let new_id = |id: u32| {
@@ -66,7 +68,8 @@ pub(crate) fn give_to_pod(file: &Path, ids: IdMapping) -> io::Result<()> {
     lchown(file, new_id(metadata.uid()), new_id(metadata.gid()))
 }
 
-/// Like [`give_to_pod`], for a directory with everything in it. Only for files that no container can change.
+/// Like [`give_to_pod`], for a directory with everything in it. Only for files that no container
+/// can change.
 pub(crate) fn give_all_to_pod(dir: &Path, ids: IdMapping) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -82,24 +85,25 @@ pub(crate) fn give_all_to_pod(dir: &Path, ids: IdMapping) -> io::Result<()> {
 fn assign(claims: &Path, pod_dir: &Path, first_candidate: u32) -> io::Result<u32> {
     let file = pod_dir.join(RANGE_FILE);
     let _lock = lock(claims)?;
-    // After a restart of the host, the links are gone, and another node may have taken the range. Then the pod can get
-    // another one: no file on disk belongs to an id of the range.
+
+    // Prefer the range that the pod had. After a reboot the links are gone, and another node may
+    // have taken that range. The pod can then use any other range, because no file on disk is owned
+    // by a mapped ID.
     let candidates = (0..RANGES).map(|step| (first_candidate + step) % RANGES);
     for range in read_range(&file).into_iter().chain(candidates) {
         let link = claims.join(range.to_string());
-        let owner = fs::read_link(&link).ok();
-        if owner.as_ref() == Some(&file) {
-            return Ok(range);
-        }
-        if owner
-            .as_ref()
-            .is_some_and(|owner| read_range(owner) == Some(range))
-        {
-            continue;
-        }
-        if owner.is_some() {
+        // A range without a link is free.
+        if let Ok(owner) = fs::read_link(&link) {
+            if owner == file {
+                return Ok(range);
+            }
+            if read_range(&owner) == Some(range) {
+                continue;
+            }
+            // The pod that claimed this range is gone.
             fs::remove_file(&link)?;
         }
+
         fs::create_dir_all(pod_dir)?;
         atomic_file::write(
             &file,
@@ -120,12 +124,14 @@ fn release_in(claims: &Path, pod_dir: &Path) -> io::Result<()> {
     let Some(range) = read_range(&file) else {
         return Ok(());
     };
+
     let lock = lock(claims)?;
     let link = claims.join(range.to_string());
     if fs::read_link(&link).is_ok_and(|owner| owner == file) {
         fs::remove_file(link)?;
     }
     fs::remove_file(file)?;
+
     for dir in claims.ancestors().take(2) {
         // Fails if the directory is still in use.
         let _ = fs::remove_dir(dir);
@@ -134,12 +140,24 @@ fn release_in(claims: &Path, pod_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Returns the range in a pod's file, or `None` if the file is missing or invalid.
 fn read_range(file: &Path) -> Option<u32> {
-    fs::read_to_string(file)
-        .ok()?
-        .parse()
-        .ok()
-        .filter(|range| *range < RANGES)
+    let text = match atomic_file::if_exists(fs::read_to_string(file)) {
+        Ok(text) => text?,
+        Err(error) => {
+            tracing::warn!(?file, %error, "cannot read a range of user IDs; treating it as free");
+            return None;
+        }
+    };
+
+    match text.parse() {
+        Ok(range) if range < RANGES => Some(range),
+        _ => {
+            // The file is not synced, so a power failure can leave it empty.
+            tracing::warn!(?file, "invalid range of user IDs; treating it as free");
+            None
+        }
+    }
 }
 
 /// Locks the directory of the links, and creates it if it is missing.

@@ -1,4 +1,5 @@
-//! Detects that the agent's main loop or the container runtime is stuck, as the health check of the kubelet's PLEG.
+//! Detects that the agent's main loop or the container runtime is stuck, as the health check of the
+//! kubelet's PLEG.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +8,8 @@ use tokio::sync::watch;
 /// Maximum time without a successful relist of the runtime, as in the kubelet.
 pub(crate) const RELIST_THRESHOLD: Duration = Duration::from_secs(180);
 
-/// Time of the last successful relist. While it is too old, the node sends no heartbeat, Lease renewal or status.
+/// Time of the last successful relist. While it is too old, the node sends no heartbeat, Lease
+/// renewal or status.
 #[derive(Clone, Debug)]
 pub(crate) struct Watchdog {
     relisted_at: watch::Sender<Instant>,

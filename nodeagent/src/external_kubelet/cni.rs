@@ -1,5 +1,6 @@
-//! The CNI plugin `orlop` (<https://www.cni.dev/docs/spec/>). It passes each call to the agent, which connects the pod
-//! like one of its own: with the source filter, and with NetworkPolicies from the first packet on.
+//! The CNI plugin `orlop` (<https://www.cni.dev/docs/spec/>). It passes each call to the agent,
+//! which connects the pod like one of its own: with the source filter, and with NetworkPolicies
+//! from the first packet on.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,18 +28,23 @@ const ID_LABEL: &str = "orlop.dev/cni-container-id";
 /// Environment variables of a call.
 type Call = BTreeMap<String, String>;
 
-/// Runs the plugin, if a container runtime has started this process as one.
+/// Runs the CNI plugin and returns its exit code. Returns `None` if this process was not started as
+/// a plugin.
 pub fn run_cni_plugin() -> Option<ExitCode> {
-    std::env::var_os("CNI_COMMAND").filter(|_| std::env::args_os().len() == 1)?;
+    let is_plugin_call =
+        std::env::var_os("CNI_COMMAND").is_some() && std::env::args_os().len() == 1;
+    if !is_plugin_call {
+        return None;
+    }
 
     let result = ask_agent()
         .unwrap_or_else(|error| failure(&format!("cannot ask the Orlop agent: {error}")));
     println!("{result}");
-    Some(if result["code"].is_null() {
-        ExitCode::SUCCESS
+    if result["code"].is_null() {
+        Some(ExitCode::SUCCESS)
     } else {
-        ExitCode::FAILURE
-    })
+        Some(ExitCode::FAILURE)
+    }
 }
 
 fn ask_agent() -> io::Result<Value> {
@@ -60,8 +66,13 @@ pub(super) async fn serve(node: &Arc<KubeletContext>) -> io::Result<()> {
     atomic_file::ignore_not_found(std::fs::remove_file(SOCKET))?;
     let listener = UnixListener::bind(SOCKET).map_err(failed(SOCKET))?;
     loop {
-        // The plugin reports an error of the connection.
-        tokio::spawn(answer(node.clone(), listener.accept().await?.0));
+        let (plugin, _) = listener.accept().await?;
+        let node = node.clone();
+        tokio::spawn(async move {
+            if let Err(error) = answer(node, plugin).await {
+                tracing::debug!(%error, "cannot answer a call of the CNI plugin");
+            }
+        });
     }
 }
 
@@ -82,11 +93,13 @@ async fn execute(node: &KubeletContext, call: &Call) -> Result<Value, RequestErr
     let id = variable("CNI_CONTAINERID");
     if variable("CNI_COMMAND") == "DEL" {
         let sandboxes = node.runtime.list_sandboxes().await?;
-        if let Some(it) = sandboxes
-            .iter()
-            .find(|it| it.labels.get(ID_LABEL).is_some_and(|own| own == id))
-        {
-            node.runtime.remove_sandbox(&it.id).await?;
+        if let Some(sandbox) = sandboxes.iter().find(|sandbox| {
+            sandbox
+                .labels
+                .get(ID_LABEL)
+                .is_some_and(|label| label == id)
+        }) {
+            node.runtime.remove_sandbox(&sandbox.id).await?;
         }
     }
     if variable("CNI_COMMAND") != "ADD" {
@@ -105,10 +118,10 @@ async fn execute(node: &KubeletContext, call: &Call) -> Result<Value, RequestErr
         .await?;
 
     // The kubelet knows a static pod by the hash that its mirror pod has.
-    let own = pod
+    let expected_uid = pod
         .annotation("kubernetes.io/config.mirror")
         .unwrap_or(pod.uid());
-    if argument("K8S_POD_UID=").is_some_and(|uid| uid != own) {
+    if argument("K8S_POD_UID=").is_some_and(|uid| uid != expected_uid) {
         return Err("the pod was replaced by another one with its name".into());
     }
 
@@ -129,17 +142,15 @@ async fn execute(node: &KubeletContext, call: &Call) -> Result<Value, RequestErr
     );
     config.labels.insert(ID_LABEL.to_owned(), id.to_owned());
     config.foreign_netns = Some(variable("CNI_NETNS").into());
-    Ok(added(
-        variable("CNI_NETNS"),
-        &node.runtime.run_sandbox(config).await?.ips,
-    ))
+    let sandbox = node.runtime.run_sandbox(config).await?;
+    Ok(add_result(variable("CNI_NETNS"), &sandbox.ips))
 }
 
 /// Returns the result of `ADD`.
-fn added(netns: &str, ips: &[IpAddr]) -> Value {
-    let ips = Value::from_iter(
-        ips.iter()
-            .map(|ip| json!({"interface": 0, "address": hostnet::IpNet::from(*ip).to_string()})),
-    );
+fn add_result(netns: &str, ips: &[IpAddr]) -> Value {
+    let ips: Vec<_> = ips
+        .iter()
+        .map(|ip| json!({"interface": 0, "address": hostnet::IpNet::from(*ip).to_string()}))
+        .collect();
     json!({"cniVersion": "1.0.0", "interfaces": [{"name": "eth0", "sandbox": netns}], "ips": ips})
 }

@@ -15,7 +15,8 @@ use crate::kubelet_client::{TLS_FILE, TLS_NAME};
 
 /// Address at which the kubelet reaches the API.
 pub(super) const RELAY: &str = "127.0.0.1:10252";
-/// Directory of the kubelet's files. A reboot empties it, so the kubelet cannot start before the agent.
+/// Directory of the kubelet's files. A reboot empties it, so the kubelet cannot start before the
+/// agent.
 const DIR: &str = "/run/orlop-kubelet";
 /// Directory of the CNI configurations, of which containerd uses the first one.
 const CNI_DIR: &str = "/etc/cni/net.d";
@@ -43,7 +44,7 @@ fn write(path: &str, content: &str) -> io::Result<()> {
 
 /// Writes the files. The flags come last, because the service of the kubelet waits for them.
 pub(super) fn write_all(config: &KubeletConfig) -> io::Result<()> {
-    // A running kubelet has the key of the previous agent.
+    // Keep an existing key, because a running kubelet still uses it.
     if !Path::new(TLS_FILE).exists() {
         write(TLS_FILE, &self_signed().map_err(io::Error::other)?)?;
     }
@@ -67,7 +68,8 @@ pub(super) async fn follow_resolv_conf(config: &KubeletConfig) -> io::Result<()>
     }
 }
 
-/// Returns a certificate and its key, PEM. The kubelet asks the API what its subject may do.
+/// Returns a certificate and its key in PEM format. The kubelet authorizes the agent's requests by
+/// the subject of this certificate.
 pub(super) fn self_signed() -> Result<String, rcgen::Error> {
     let mut params = CertificateParams::new([TLS_NAME.to_owned()])?;
     params
@@ -82,16 +84,22 @@ pub(super) fn self_signed() -> Result<String, rcgen::Error> {
 }
 
 fn kubeconfig() -> Value {
-    let cluster = json!({"server": format!("https://{RELAY}"), "tls-server-name": TLS_NAME, "certificate-authority": TLS_FILE});
+    let cluster = json!({
+        "server": format!("https://{RELAY}"),
+        "tls-server-name": TLS_NAME,
+        "certificate-authority": TLS_FILE,
+    });
+    let user = json!({"client-certificate": TLS_FILE, "client-key": TLS_FILE});
     json!({
         "clusters": [{"name": "agent", "cluster": cluster}],
-        "users": [{"name": "kubelet", "user": {"client-certificate": TLS_FILE, "client-key": TLS_FILE}}],
+        "users": [{"name": "kubelet", "user": user}],
         "contexts": [{"name": "node", "context": {"cluster": "agent", "user": "kubelet"}}],
         "current-context": "node",
     })
 }
 
-/// Returns the KubeletConfiguration. By its defaults, the kubelet authenticates and authorizes each request.
+/// Returns the KubeletConfiguration. By its defaults, the kubelet authenticates and authorizes each
+/// request.
 fn settings(config: &KubeletConfig) -> Value {
     json!({
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
@@ -111,17 +119,18 @@ fn settings(config: &KubeletConfig) -> Value {
 /// Returns an environment file for systemd.
 fn flags(config: &KubeletConfig) -> String {
     let name = &config.node_name;
-    let addresses = Vec::from_iter(config.addresses.iter().map(ToString::to_string)).join(",");
-    let labels = Vec::from_iter(
-        config
-            .labels
-            .iter()
-            .map(|(key, value)| format!(",{key}={value}")),
-    )
-    .concat();
+    let addresses: Vec<_> = config.addresses.iter().map(ToString::to_string).collect();
+    let addresses = addresses.join(",");
+
+    let mut labels = vec![format!("{LABEL}=true")];
+    for (key, value) in &config.labels {
+        labels.push(format!("{key}={value}"));
+    }
+    let labels = labels.join(",");
+
     format!(
-        "KUBELET_FLAGS=\"--config={DIR}/config.yaml --kubeconfig={DIR}/kubeconfig --hostname-override={name} \
-         --node-ip={addresses} --node-labels={LABEL}=true{labels}\"\n"
+        "KUBELET_FLAGS=\"--config={DIR}/config.yaml --kubeconfig={DIR}/kubeconfig \
+         --hostname-override={name} --node-ip={addresses} --node-labels={labels}\"\n"
     )
 }
 

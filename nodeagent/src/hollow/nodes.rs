@@ -21,9 +21,11 @@ use crate::{machine, node_lease};
 
 /// Maximum number of nodes that register or update their status at the same time.
 const MAX_PARALLEL_UPDATES: usize = 16;
-/// Maximum number of parallel renewals. With it, 5,000 nodes stay ready while a write takes up to a second.
+/// Maximum number of parallel renewals. With it, 5,000 nodes stay ready while a write takes up to a
+/// second.
 const MAX_PARALLEL_RENEWALS: usize = 128;
-/// Time between two renewals after which a node may have been marked as `Unknown`. Only the node can correct that.
+/// Time between two renewals after which a node may have been marked as `Unknown`. Only the node
+/// can correct that.
 const MAX_RENEWAL_GAP: Duration = Duration::from_secs(30);
 
 /// Hollow nodes of this process.
@@ -50,16 +52,17 @@ pub(super) async fn run(names: &[String], client: &Client) {
         updates,
         renewals,
     };
-    let all = names
+
+    let mut runs: futures::stream::FuturesUnordered<_> = names
         .iter()
         .enumerate()
-        .map(|(index, name)| nodes.run_node(index, name));
-    futures::stream::FuturesUnordered::from_iter(all)
-        .count()
-        .await;
+        .map(|(index, name)| nodes.run_node(index, name))
+        .collect();
+    while runs.next().await.is_some() {}
 }
 
-/// Runs a request when `limit` allows it. It is boxed, so that a waiting node does not hold its memory.
+/// Runs a request when `limit` allows it. It is boxed, so that a waiting node does not hold its
+/// memory.
 async fn limited<F: Future>(limit: &Semaphore, request: impl FnOnce() -> F) -> F::Output {
     let _permit = limit.acquire().await;
     Box::pin(request()).await
@@ -68,9 +71,11 @@ async fn limited<F: Future>(limit: &Semaphore, request: impl FnOnce() -> F) -> F
 // === impl Nodes ===
 
 impl Nodes<'_> {
-    /// Registers a node, and then renews its Lease and updates its status as often as a kubelet does.
+    /// Registers a node, and then renews its Lease and updates its status as often as a kubelet
+    /// does.
     async fn run_node(&self, index: usize, name: &str) {
         let uid = limited(&self.updates, || self.register(index, name)).await;
+
         // The writes of all nodes are evenly spread over their intervals.
         let share = (index + 1) as f64 / self.count as f64;
         let renewed_at = Instant::now();
@@ -80,11 +85,15 @@ impl Nodes<'_> {
             renewed_at,
             update_at,
         };
+
         loop {
-            let next_renewal = Instant::now() + std::mem::replace(&mut delay, LEASE_RENEW_INTERVAL);
+            let next_renewal = Instant::now() + delay;
+            delay = LEASE_RENEW_INTERVAL;
+
             let is_renewed = limited(&self.renewals, || self.renew(name, uid.as_deref())).await;
             if is_renewed && schedule.handle_renewal(Instant::now()) {
-                // An update that takes longer is repeated after the next renewal, which it must not delay much.
+                // An update that takes longer is repeated after the next renewal, which it must not
+                // delay much.
                 let update = limited(&self.updates, || self.update_status(index, name));
                 if tokio::time::timeout(LEASE_RENEW_INTERVAL, update).await == Ok(true) {
                     schedule.update_at = Instant::now() + STATUS_UPDATE_INTERVAL;
@@ -105,10 +114,15 @@ impl Nodes<'_> {
 
     /// Returns whether the status was written. A deleted Node is not created again.
     async fn update_status(&self, index: usize, name: &str) -> bool {
-        let Ok(node) = self.client.get::<Node>(None, name).await else {
-            return false;
+        let node = match self.client.get::<Node>(None, name).await {
+            Ok(node) => node,
+            Err(error) => {
+                tracing::debug!(node = name, %error, "cannot read a hollow Node, will retry");
+                return false;
+            }
         };
-        let machine = Self::describe(index, name).1;
+
+        let (_, machine) = Self::describe(index, name);
         let health = NodeHealth::default();
         let stored = node.status.as_ref();
         let status =
@@ -118,7 +132,8 @@ impl Nodes<'_> {
             .is_some()
     }
 
-    /// Renews the Lease, which is the only heartbeat. After a failure, the next renewal is still in time.
+    /// Renews the Lease, which is the only heartbeat. After a failure, the next renewal is still in
+    /// time.
     async fn renew(&self, name: &str, uid: Option<&str>) -> bool {
         node_lease::renew(
             self.client,
@@ -144,9 +159,10 @@ impl Nodes<'_> {
 impl StatusSchedule {
     /// Records a renewal of the Lease, and returns whether the status must be written.
     fn handle_renewal(&mut self, now: Instant) -> bool {
-        if now - std::mem::replace(&mut self.renewed_at, now) >= MAX_RENEWAL_GAP {
+        if now - self.renewed_at >= MAX_RENEWAL_GAP {
             self.update_at = now;
         }
+        self.renewed_at = now;
         self.update_at <= now
     }
 }
