@@ -1,12 +1,18 @@
-//! Decides whether Orlop serves an Ingress, and with the defaults of which controller.
+//! Decides whether Orlop serves an Ingress, and in which *dialect*.
+//!
+//! Orlop also serves the classes `nginx` and `traefik`, unless another controller has them. The
+//! dialect names the controller whose defaults the Ingress then gets.
 
-/// Name of Orlop in `spec.controller` of an IngressClass and in `spec.controllerName` of a GatewayClass.
+/// Name of Orlop in `spec.controller` of an IngressClass and in `spec.controllerName` of a
+/// GatewayClass.
 pub const CONTROLLER_NAME: &str = "orlop.dev/gateway";
 /// Name of Orlop's own IngressClass and GatewayClass.
 pub const OWN_CLASS: &str = "orlop";
-/// Deprecated annotation of an Ingress with the name of its class. See [`dialect`] for its precedence.
+/// Deprecated annotation of an Ingress with the name of its class. See [`dialect`] for its
+/// precedence.
 pub const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
-/// Annotation of an IngressClass: with the value `true`, it is the class of Ingresses that name none.
+/// Annotation of an IngressClass: with the value `true`, it is the class of Ingresses that name
+/// none.
 pub const IS_DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
 /// Classes that are served without an IngressClass, each with the controller that usually has it.
 const IMPLICIT: [(&str, &str, Dialect); 2] = [
@@ -44,19 +50,20 @@ pub enum NotServed {
     OtherController,
     /// The class with this name does not exist.
     #[error(
-        "IngressClass {0} does not exist, so Orlop does not serve the Ingress; use the class {OWN_CLASS}, or create \
-         the class with the controller {CONTROLLER_NAME}"
+        "IngressClass {0} does not exist, so Orlop does not serve the Ingress; use the class \
+         {OWN_CLASS}, or create the class with the controller {CONTROLLER_NAME}"
     )]
     MissingClass(String),
 }
 
 /// Returns the dialect of an Ingress with this `spec.ingressClassName` and [`CLASS_ANNOTATION`].
 ///
-/// The field has precedence, as in other controllers, unless it names one of Orlop's IngressClasses: admission sets it in
-/// an Ingress that is created without a class, and the annotation may have been added later.
+/// The field has precedence, as in other controllers, unless it names one of Orlop's
+/// IngressClasses: admission sets it in an Ingress that is created without a class, and the
+/// annotation may have been added later.
 ///
 /// # Errors
-/// If Orlop does not serve it.
+/// Fails if the Ingress belongs to another controller, or its class does not exist.
 pub fn dialect(
     field: Option<&str>,
     annotation: Option<&str>,
@@ -64,9 +71,15 @@ pub fn dialect(
 ) -> Result<Dialect, NotServed> {
     let is_ours = |class: &Class| class.controller == CONTROLLER_NAME;
     let is_overridden = |name: &&str| {
-        annotation.is_some() && classes.iter().any(|it| it.name == *name && is_ours(it))
+        annotation.is_some()
+            && classes
+                .iter()
+                .any(|class| class.name == *name && is_ours(class))
     };
     let field = field.filter(|name| !is_overridden(name));
+
+    // An Ingress without a class is served if there is a default class, and all default classes are
+    // Orlop's.
     let Some(name) = field.or(annotation) else {
         let mut defaults = classes.iter().filter(|class| class.is_default).peekable();
         let is_served = defaults.peek().is_some() && defaults.all(is_ours);
@@ -76,20 +89,29 @@ pub fn dialect(
             Err(NotServed::OtherController)
         };
     };
+
     let implicit = IMPLICIT.iter().find(|(class, ..)| *class == name);
-    match (classes.iter().find(|class| class.name == name), implicit) {
-        (Some(class), _) if is_ours(class) => {
-            Ok(implicit.map_or(Dialect::Orlop, |(.., dialect)| *dialect))
+    if let Some(class) = classes.iter().find(|class| class.name == name) {
+        if !is_ours(class) {
+            return Err(NotServed::OtherController);
         }
-        (Some(_), _) => Err(NotServed::OtherController),
-        // The usual controller needs no IngressClass of this name to take an Ingress by its annotation.
-        (None, Some((_, usual, dialect)))
-            if field.is_some() || classes.iter().all(|class| class.controller != *usual) =>
-        {
-            Ok(*dialect)
-        }
-        (None, _) => Err(NotServed::MissingClass(name.to_owned())),
+        return match implicit {
+            Some((_, _, dialect)) => Ok(*dialect),
+            None => Ok(Dialect::Orlop),
+        };
     }
+
+    // If the usual controller is installed, it serves an Ingress with the annotation even without
+    // an IngressClass of that name. Leave such an Ingress to it.
+    if let Some((_, usual_controller, dialect)) = implicit {
+        let is_installed = classes
+            .iter()
+            .any(|class| class.controller == *usual_controller);
+        if field.is_some() || !is_installed {
+            return Ok(*dialect);
+        }
+    }
+    Err(NotServed::MissingClass(name.to_owned()))
 }
 
 #[cfg(test)]

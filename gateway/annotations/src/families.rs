@@ -1,4 +1,6 @@
-//! The table of annotations. Each family is one file, and one line in [`FAMILIES`].
+//! Looks up how an annotation is handled. [`crate::table`] defines families and entries.
+//!
+//! To support another controller, define its family in a submodule, and add it to [`FAMILIES`].
 
 pub(crate) mod nginx;
 mod orlop;
@@ -8,7 +10,7 @@ pub(crate) mod traefik;
 
 use crate::table::{Entry, Family, Handling, block, unknown};
 
-/// All families. The first that has the prefix of a key counts.
+/// All families. A key belongs to the first family that has its prefix.
 pub(crate) const FAMILIES: &[Family] = &[
     orlop::FAMILY,
     nginx::FAMILY,
@@ -34,9 +36,10 @@ const AT_SERVICE: [Family; 5] = [
     others::GKE_SERVICE,
 ];
 
-/// Names that restrict access with any prefix: ingress-nginx can be configured with another one, and users misspell it.
-const RESTRICTIVE_NAMES: &str = "allowlist-source-range auth-secret auth-tls-secret auth-type auth-url \
-    denylist-source-range router.middlewares whitelist-source-range \
+/// Names that restrict access with any prefix: ingress-nginx can be configured with another prefix,
+/// and users misspell it.
+const RESTRICTIVE_NAMES: &str = "allowlist-source-range auth-secret auth-tls-secret auth-type \
+    auth-url denylist-source-range router.middlewares whitelist-source-range \
     allow-source-ranges basic-auth-secret client-ca-secret deny-source-ranges";
 
 /// Returns the entry for a key, or `None` if no Ingress controller reads the annotation.
@@ -54,28 +57,31 @@ pub(crate) fn find(key: &str) -> Option<Entry> {
 /// Returns the entry that blocks with this reason, if a name restricts access whatever its prefix.
 fn restriction(name: &str, reason: &'static str) -> Option<Entry> {
     let name = name.to_ascii_lowercase();
-    let of_nginx = nginx::FAMILY.entry(&name);
+    let nginx_entry = nginx::FAMILY.entry(&name);
     if RESTRICTIVE_NAMES
         .split_whitespace()
-        .any(|each| each == name)
+        .any(|restrictive| restrictive == name)
     {
-        let is_host_wide = of_nginx.is_some_and(|entry| entry.is_host_wide);
+        let is_host_wide = nginx_entry.is_some_and(|entry| entry.is_host_wide);
         return Some(Entry {
             is_host_wide,
             ..block("", reason)
         });
     }
 
-    // Snippets and the web application firewall.
-    let blocking = of_nginx
-        .filter(|entry| matches!(entry.handling, Handling::Block | Handling::BlockUnless(_)));
-    blocking.map(|entry| Entry {
-        note: reason,
-        ..entry
-    })
+    // Names that block with the prefix of ingress-nginx, such as snippets, block with any prefix.
+    let entry = nginx_entry?;
+    match entry.handling {
+        Handling::Block | Handling::BlockUnless(_) => Some(Entry {
+            note: reason,
+            ..entry
+        }),
+        _ => None,
+    }
 }
 
-/// Returns the entry that blocks with this reason, if a key of Orlop, ingress-nginx or Traefik restricts access.
+/// Returns the entry that blocks with this reason, if a key of Orlop, ingress-nginx or Traefik
+/// restricts access.
 pub(crate) fn find_restriction(key: &str, reason: &'static str) -> Option<Entry> {
     let (prefix, name) = key.split_once('/')?;
     if ![orlop::FAMILY, nginx::FAMILY, traefik::FAMILY]
@@ -84,17 +90,24 @@ pub(crate) fn find_restriction(key: &str, reason: &'static str) -> Option<Entry>
     {
         return None;
     }
-    restriction(name, reason)
-        .or_else(|| traefik::is_service_middlewares(key).then_some(block("", reason)))
+
+    if let Some(entry) = restriction(name, reason) {
+        return Some(entry);
+    }
+    if traefik::is_service_middlewares(key) {
+        return Some(block("", reason));
+    }
+    None
 }
 
-/// Returns the entry for the key of a Service's annotation, if that restricts access with another controller than Traefik.
+/// Returns the entry for the key of a Service's annotation, if that restricts access with another
+/// controller than Traefik.
 pub(crate) fn find_restriction_at_service(key: &str) -> Option<Entry> {
     let (prefix, name) = key.split_once('/')?;
-    let entry = AT_SERVICE
-        .iter()
-        .find(|family| family.has_prefix(prefix))?
-        .entry(name);
-    Some(entry.unwrap_or_else(|| unknown(name)))
-        .filter(|entry| matches!(entry.handling, Handling::Block))
+    let family = AT_SERVICE.iter().find(|family| family.has_prefix(prefix))?;
+    let entry = family.entry(name).unwrap_or_else(|| unknown(name));
+    match entry.handling {
+        Handling::Block => Some(entry),
+        _ => None,
+    }
 }

@@ -1,4 +1,8 @@
-//! Reads the annotations of an object with the table.
+//! Turns the annotations of an object into a [`Reading`]: the settings that Orlop applies, and a
+//! *finding* for each annotation that it does not apply.
+//!
+//! Reading fails closed. If an annotation that may restrict access cannot be applied, its finding
+//! *blocks* the Ingress: requests get status 503, and do not reach an unprotected backend.
 
 use std::fmt;
 
@@ -7,9 +11,9 @@ pub use crate::families::traefik::is_service_middlewares;
 use crate::families::{self, nginx, traefik};
 use crate::settings::{Settings, Verification};
 use crate::table::{Entry, Handling, unknown};
-use crate::value::items;
+use crate::value::{Invalid, items};
 
-/// Annotation with the keys of annotations that count as missing.
+/// Annotation that lists the keys of other annotations, which are then treated as absent.
 const IGNORE: &str = "orlop.dev/ignore-annotations";
 
 /// Meaning of the annotations of an object.
@@ -39,11 +43,12 @@ pub struct Finding {
 /// Effect of a [`Finding`] on requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Consequence {
-    /// They are served without the setting.
+    /// Requests are served without the setting.
     Ignored,
-    /// Those for the paths of the Ingress get status 503.
+    /// Requests for the paths of the Ingress get status 503.
     BlocksIngress,
-    /// Also those for other Ingresses of the namespace with the same hostnames get status 503.
+    /// Requests also get status 503 for other Ingresses of the namespace that have the same
+    /// hostnames.
     BlocksHosts,
 }
 
@@ -59,48 +64,52 @@ pub fn read<'a>(
         let is_traefik = traefik::FAMILY.has_prefix(prefix);
         reading.is_for_nginx |= is_nginx;
         reading.is_for_traefik |= is_traefik;
-        let is_foreign =
-            is_nginx && dialect == Dialect::Traefik || is_traefik && dialect == Dialect::Nginx;
+
+        let is_foreign = match dialect {
+            Dialect::Traefik => is_nginx,
+            Dialect::Nginx => is_traefik,
+            Dialect::Orlop => false,
+        };
         if let Some(mut entry) = families::find(key) {
             if is_foreign && entry.is_class_bound {
-                (entry.handling, entry.note) = (
-                    Handling::Report,
-                    "the Ingress has the class of another controller",
-                );
+                entry.handling = Handling::Report;
+                entry.note = "the Ingress has the class of another controller";
             }
             reading.apply(key, value, &entry);
         }
     }
-    if reading.block().is_none() {
-        reading.findings.extend(incomplete(&reading.settings));
+
+    if reading.block().is_none()
+        && let Some(finding) = check_combinations(&reading.settings)
+    {
+        reading.findings.push(finding);
     }
     reading
 }
 
-/// Reads the annotations of a Service that is the backend of an Ingress whose class has this dialect.
+/// Reads the annotations of a Service that is the backend of an Ingress whose class has this
+/// dialect.
 pub fn read_service<'a>(
     annotations: impl IntoIterator<Item = (&'a str, &'a str)>,
     dialect: Dialect,
 ) -> Reading {
     let mut reading = Reading::default();
     for (key, value) in relevant(annotations) {
-        // ingress-nginx has ignored all of them, but a restriction holds in every class.
+        // ingress-nginx ignores the annotations of Services. Middlewares can restrict access, so
+        // they apply in every class.
         if dialect == Dialect::Nginx && !is_service_middlewares(key) {
             continue;
         }
-        if let Some((_, name)) = key
-            .split_once('/')
-            .filter(|(it, _)| traefik::SERVICE.has_prefix(it))
+
+        if let Some((prefix, name)) = key.split_once('/')
+            && traefik::SERVICE.has_prefix(prefix)
         {
-            reading.apply(
-                key,
-                value,
-                &traefik::SERVICE
-                    .entry(name)
-                    .unwrap_or_else(|| unknown(name)),
-            );
-        } else if let Some(entry) =
-            families::find_restriction_at_service(key).filter(|_| dialect == Dialect::Orlop)
+            let entry = traefik::SERVICE
+                .entry(name)
+                .unwrap_or_else(|| unknown(name));
+            reading.apply(key, value, &entry);
+        } else if dialect == Dialect::Orlop
+            && let Some(entry) = families::find_restriction_at_service(key)
         {
             reading.apply(key, value, &entry);
         }
@@ -108,8 +117,11 @@ pub fn read_service<'a>(
     reading
 }
 
-/// Returns the first annotation of Orlop, ingress-nginx or Traefik that restricts access, for an object on which it has no
-/// effect. `is_enforced` accepts the keys and values that have their effect all the same. `advice` is the reason.
+/// Checks an object on which Ingress annotations have no effect. Returns a finding for the first
+/// annotation of Orlop, ingress-nginx or Traefik that was meant to restrict access.
+///
+/// `is_enforced` tells from a key and its value whether the restriction applies anyway. `advice`
+/// becomes the reason of the finding.
 pub fn misplaced<'a>(
     annotations: impl IntoIterator<Item = (&'a str, &'a str)>,
     is_enforced: impl Fn(&str, &str) -> bool,
@@ -138,111 +150,117 @@ pub fn misplaced<'a>(
 fn relevant<'a>(
     annotations: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> Vec<(&'a str, &'a str)> {
-    let mut all: Vec<_> = annotations
+    let mut annotations: Vec<_> = annotations
         .into_iter()
         .map(|(key, value)| (key, value.trim()))
         .collect();
-    let list = all
-        .iter()
-        .find(|(key, _)| *key == IGNORE)
-        .map_or("", |(_, list)| *list);
-    let ignored: std::collections::BTreeSet<&str> = items(list).collect();
-    all.retain(|(key, _)| !ignored.contains(key));
-    all.sort_unstable();
-    all
+
+    if let Some(&(_, list)) = annotations.iter().find(|(key, _)| *key == IGNORE) {
+        let ignored: std::collections::BTreeSet<&str> = items(list).collect();
+        annotations.retain(|(key, _)| !ignored.contains(key));
+    }
+
+    annotations.sort_unstable();
+    annotations
 }
 
-/// Returns a finding if a protection lacks one of its annotations, or cannot be combined with another one.
-fn incomplete(settings: &Settings) -> Option<Finding> {
+/// Returns a finding if a protection lacks one of its annotations, or cannot be combined with
+/// another protection.
+fn check_combinations(settings: &Settings) -> Option<Finding> {
     let access = &settings.access;
     let backend = &settings.backend;
+    let blocked = |name: &str, reason: &str| {
+        Some(Finding::new(
+            format!("annotation {name}"),
+            reason,
+            Consequence::BlocksIngress,
+        ))
+    };
+
+    if access.basic.is_enabled && access.basic.secret.is_none() {
+        return blocked("auth-type", "auth-secret is missing");
+    }
+    if !access.basic.is_enabled && access.basic.secret.is_some() {
+        return blocked("auth-secret", "auth-type is missing");
+    }
+
+    let wants_server =
+        access.forward.sign_in.is_some() || !access.forward.response_headers.is_empty();
+    if wants_server && access.forward.url.is_none() {
+        return blocked(
+            "auth-signin or auth-response-headers",
+            "auth-url is missing",
+        );
+    }
+
     let wants_certificate = access.client.subject_pattern.is_some()
         || access
             .client
             .verification
-            .is_some_and(|it| it != Verification::Off);
-    let wants_server =
-        access.forward.sign_in.is_some() || !access.forward.response_headers.is_empty();
-    let cases = [
-        (
-            access.basic.is_enabled && access.basic.secret.is_none(),
-            "auth-type",
-            "auth-secret is missing",
-        ),
-        (
-            !access.basic.is_enabled && access.basic.secret.is_some(),
-            "auth-secret",
-            "auth-type is missing",
-        ),
-        (
-            wants_server && access.forward.url.is_none(),
-            "auth-signin or auth-response-headers",
-            "auth-url is missing",
-        ),
-        (
-            wants_certificate && access.client.secret.is_none(),
-            "auth-tls-*",
-            "auth-tls-secret is missing",
-        ),
-        (
-            access.satisfy_any && access.mechanisms() > 1,
+            .is_some_and(|mode| mode != Verification::Off);
+    if wants_certificate && access.client.secret.is_none() {
+        return blocked("auth-tls-*", "auth-tls-secret is missing");
+    }
+
+    if access.satisfy_any && access.mechanisms() > 1 {
+        return blocked(
             "satisfy",
-            "the value any is not supported; remove it to require all of source ranges and authentications",
-        ),
-        (
-            backend.verifies && (backend.tls_secret.is_none() || backend.server_name.is_none()),
+            "the value any is not supported; remove it to require all of source ranges and \
+             authentications",
+        );
+    }
+    if backend.verifies && (backend.tls_secret.is_none() || backend.server_name.is_none()) {
+        return blocked(
             "proxy-ssl-verify",
             "it needs proxy-ssl-secret and proxy-ssl-name",
-        ),
-    ];
-    let (_, name, reason) = cases.into_iter().find(|(applies, ..)| *applies)?;
-    Some(Finding::new(
-        format!("annotation {name}"),
-        reason,
-        Consequence::BlocksIngress,
-    ))
+        );
+    }
+    None
 }
 
 // === impl Reading ===
 
 impl Reading {
-    /// Returns the finding that blocks the most, if any blocks the Ingress.
+    /// Returns the first of the most severe findings, or `None` if no finding blocks the Ingress.
     pub fn block(&self) -> Option<&Finding> {
         self.findings
             .iter()
-            .filter(|it| it.blocks())
-            .min_by_key(|it| std::cmp::Reverse(it.consequence))
+            .filter(|finding| finding.blocks())
+            .min_by_key(|finding| std::cmp::Reverse(finding.consequence))
     }
 
+    /// Handles an annotation as its entry says: stores its value, or adds a finding.
     fn apply(&mut self, key: &str, value: &str, entry: &Entry) {
+        if (entry.is_inert)(value) {
+            return;
+        }
+
         let blocks = if entry.is_host_wide {
             Consequence::BlocksHosts
         } else {
             Consequence::BlocksIngress
         };
-        let problem = match entry.handling {
-            _ if (entry.is_inert)(value) => None,
-            Handling::Harmless => None,
-            Handling::Obey(_) if value.is_empty() => None,
-            Handling::Obey(parse) => parse(&mut self.settings, value)
-                .err()
-                .map(|it| (it.0, Consequence::Ignored)),
-            Handling::Enforce(parse) => parse(&mut self.settings, value)
-                .err()
-                .map(|it| (it.0, blocks)),
-            Handling::Report => Some((entry.note, Consequence::Ignored)),
+        let (reason, consequence) = match entry.handling {
+            Handling::Harmless => return,
+            Handling::Obey(_) if value.is_empty() => return,
+            Handling::Obey(parse) => match parse(&mut self.settings, value) {
+                Ok(()) => return,
+                Err(Invalid(reason)) => (reason, Consequence::Ignored),
+            },
+            Handling::Enforce(parse) => match parse(&mut self.settings, value) {
+                Ok(()) => return,
+                Err(Invalid(reason)) => (reason, blocks),
+            },
+            Handling::Report => (entry.note, Consequence::Ignored),
             Handling::BlockUnless(restricts_nothing) if restricts_nothing(value) => {
-                Some((entry.note, Consequence::Ignored))
+                (entry.note, Consequence::Ignored)
             }
-            Handling::Block | Handling::BlockUnless(_) => Some((entry.note, blocks)),
+            Handling::Block | Handling::BlockUnless(_) => (entry.note, blocks),
         };
-        if let Some((reason, consequence)) = problem {
-            self.findings.push(Finding::new(
-                format!("annotation {key}"),
-                reason,
-                consequence,
-            ));
-        }
+
+        let subject = format!("annotation {key}");
+        self.findings
+            .push(Finding::new(subject, reason, consequence));
     }
 }
 

@@ -27,7 +27,8 @@ pub struct Settings {
     pub cors: Cors,
     /// Maximum size of request bodies, in bytes. Zero means no limit.
     pub max_body_bytes: Option<u64>,
-    /// Whether the beginning of a request body is read before the backend gets the request. The default depends on the class.
+    /// Whether the beginning of a request body is read before the backend gets the request. The
+    /// default depends on the class.
     pub buffers_requests: Option<bool>,
     /// Whether responses are compressed.
     pub compresses: bool,
@@ -46,7 +47,8 @@ pub struct Access {
     pub allow: Vec<Vec<IpNet>>,
     /// Networks that are denied.
     pub deny: Vec<IpNet>,
-    /// Whether ingress-nginx would accept a client that passes only one of source ranges and authentications.
+    /// Whether ingress-nginx would accept a client that passes only one of source ranges and
+    /// authentications.
     pub satisfy_any: bool,
     /// Basic authentication.
     pub basic: BasicAuth,
@@ -61,7 +63,7 @@ pub struct Access {
 /// Basic authentication.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BasicAuth {
-    /// Whether it is required.
+    /// Whether basic authentication is required.
     pub is_enabled: bool,
     /// Secret with the users.
     pub secret: Option<String>,
@@ -74,7 +76,7 @@ pub struct BasicAuth {
 /// Authentication by another server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForwardAuth {
-    /// Template of its URL.
+    /// Template of the server's URL.
     pub url: Option<String>,
     /// Whether the client gets the server's refusal as it is, for example a redirect.
     pub relays_refusal: bool,
@@ -152,7 +154,7 @@ pub struct Routing {
     pub upstream_host: Option<String>,
     /// Traefik's matcher for paths of the type `ImplementationSpecific`.
     pub path_matcher: Option<PathMatcher>,
-    /// Traefik's priority. `None`: the length of the rule.
+    /// Traefik's priority. The default is the length of the rule.
     pub priority: Option<i64>,
     /// Whether the paths are not served over HTTP.
     pub omits_http: bool,
@@ -176,26 +178,26 @@ pub enum PathMatcher {
 pub struct Redirects {
     /// Whether requests over HTTP are redirected to HTTPS if their hostname has a certificate.
     pub to_https: Option<bool>,
-    /// Whether they are redirected even if it has none.
+    /// Whether requests over HTTP are redirected even if their hostname has no certificate.
     pub forces_https: bool,
     /// Template of a permanent location for all requests.
     pub permanent: Option<String>,
-    /// Its status code.
+    /// Status code of the permanent redirect.
     pub permanent_status: Option<u16>,
-    /// Template of a temporary location for all requests. It has precedence.
+    /// Template of a temporary location for all requests. It takes precedence over `permanent`.
     pub temporary: Option<String>,
-    /// Its status code.
+    /// Status code of the temporary redirect.
     pub temporary_status: Option<u16>,
     /// Path to which `/` is redirected.
     pub app_root: Option<String>,
-    /// Whether the hostname with `www.` added or removed is redirected to that of the rule.
+    /// Whether the hostname with `www.` added or removed is redirected to the rule's hostname.
     pub from_www: bool,
 }
 
 /// Connections to the backends.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Backend {
-    /// Protocol. `None`: that of the Service's port.
+    /// Protocol. With `None`, the Service's port determines it.
     pub protocol: Option<Protocol>,
     /// Whether the backend terminates the client's TLS.
     pub is_passthrough: bool,
@@ -203,7 +205,7 @@ pub struct Backend {
     pub tls_secret: Option<String>,
     /// Whether the backend's certificate is verified.
     pub verifies: bool,
-    /// Name for which it must be valid.
+    /// Name for which the backend's certificate must be valid.
     pub server_name: Option<String>,
     /// Maximum time without data from the backend.
     pub read_timeout: Option<Duration>,
@@ -239,7 +241,7 @@ pub struct Canary {
     pub header_pattern: Option<String>,
     /// Name of a cookie.
     pub cookie: Option<String>,
-    /// Share of the other requests.
+    /// The canary's share of the requests that neither header nor cookie decides.
     pub weight: u32,
     /// Weight of all requests, if it is more than 100.
     pub weight_total: u32,
@@ -248,7 +250,7 @@ pub struct Canary {
 /// Sticky cookie.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Session {
-    /// Whether it is used.
+    /// Whether the gateway sets the cookie.
     pub is_enabled: bool,
     /// Name.
     pub name: Option<String>,
@@ -269,7 +271,7 @@ pub struct Session {
 /// Cross-origin requests. `None` stands for the default of ingress-nginx.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cors {
-    /// Whether they are allowed.
+    /// Whether cross-origin requests are allowed.
     pub is_enabled: bool,
     /// Origins.
     pub origins: Option<Vec<String>>,

@@ -1,4 +1,17 @@
-//! Types of the table of annotations.
+//! Types of the table that says how each annotation is handled.
+//!
+//! A [`Family`] contains the annotations of one Ingress controller, and an [`Entry`] describes one
+//! or more of its annotations. Entries are written with these functions:
+//!
+//! - [`obey`] applies the annotation, and reports an invalid value.
+//! - [`enforce`] applies the annotation, and blocks the Ingress if the value is invalid.
+//! - [`harmless`] ignores the annotation silently.
+//! - [`report`] ignores the annotation, and tells the user.
+//! - [`block`] makes all requests of the Ingress fail with status 503, because ignoring the
+//!   annotation could expose a backend.
+//!
+//! The arguments are the names, a text for messages and the reference page, and for `obey` and
+//! `enforce` a parser that stores the value in the [`Settings`].
 
 use crate::settings::Settings;
 use crate::value::Parsed;
@@ -6,9 +19,10 @@ use crate::value::Parsed;
 /// Prefix of the annotations of Traefik.
 pub(crate) const TRAEFIK_PREFIX: &str = "traefik.ingress.kubernetes.io";
 /// Parts of names that suggest a restriction of access.
-const RESTRICTIVE_WORDS: &str = "access acl allow api-key apikey auth blacklist block cidr client-ca client-cert \
-    csrf deny entry-points firewall geo internal jwt ldap login middleware mtls oidc passw plugin polic \
-    private protect restrict saml secur snippet source-range sso verify waf white";
+const RESTRICTIVE_WORDS: &str = "access acl allow api-key apikey auth blacklist block cidr \
+    client-ca client-cert csrf deny entry-points firewall geo internal jwt ldap login middleware \
+    mtls oidc passw plugin polic private protect restrict saml secur snippet source-range sso \
+    verify waf white";
 /// Parts of names that contain such a word, and restrict nothing.
 const UNRESTRICTIVE_WORDS: &str = "access-log cors secure-backends";
 
@@ -20,9 +34,10 @@ pub(crate) struct Family {
         expect(dead_code, reason = "only the generated reference page uses it")
     )]
     pub title: &'static str,
-    /// Prefixes of the keys, without the slash, separated by spaces. `*` at the start stands for any text.
+    /// Prefixes of the keys, without the slash, separated by spaces. `*` at the start stands for
+    /// any text.
     pub prefixes: &'static str,
-    /// Entries. The first that has a name counts.
+    /// Entries. The first entry that matches a name is used.
     pub entries: &'static [Entry],
 }
 
@@ -34,11 +49,13 @@ pub(crate) struct Entry {
     pub handling: Handling,
     /// Effect of an annotation that is obeyed, or else the reason why it has none.
     pub note: &'static str,
-    /// Whether a value asks for nothing that Orlop does not do anyway.
+    /// Returns whether a value needs no handling, because it only asks for what Orlop does anyway.
     pub is_inert: fn(&str) -> bool,
-    /// Whether the annotation concerns all paths of the Ingress's hostnames, also those of other Ingresses.
+    /// Whether the annotation concerns all paths of the Ingress's hostnames, including the paths of
+    /// other Ingresses.
     pub is_host_wide: bool,
-    /// Whether it is only reported in the class of another controller, which has ignored it too.
+    /// Whether the annotation is only reported if the Ingress has the class of another controller,
+    /// which would ignore it too.
     pub is_class_bound: bool,
 }
 
@@ -58,7 +75,8 @@ pub(crate) enum Handling {
     Report,
     /// Blocks the Ingress.
     Block,
-    /// Blocks the Ingress, unless the function proves that the value restricts nothing. Then it is only reported.
+    /// Blocks the Ingress, unless the function proves that the value restricts nothing. Then it is
+    /// only reported.
     BlockUnless(fn(&str) -> bool),
 }
 
@@ -100,9 +118,9 @@ pub(crate) fn unknown(name: &str) -> Entry {
 
 impl Family {
     pub fn has_prefix(&self, prefix: &str) -> bool {
-        let matches = |own: &str| {
-            own.strip_prefix('*')
-                .map_or(own == prefix, |end| prefix.ends_with(end))
+        let matches = |pattern: &str| match pattern.strip_prefix('*') {
+            Some(end) => prefix.ends_with(end),
+            None => pattern == prefix,
         };
         self.prefixes.split_whitespace().any(matches)
     }
@@ -114,9 +132,10 @@ impl Family {
         } else {
             name.to_owned()
         };
-        let matches = |own: &str| {
-            own.strip_suffix('*')
-                .map_or(own == name, |start| name.starts_with(start))
+
+        let matches = |pattern: &str| match pattern.strip_suffix('*') {
+            Some(start) => name.starts_with(start),
+            None => pattern == name,
         };
         self.entries
             .iter()

@@ -23,7 +23,7 @@ pub(crate) fn set<T>(field: &mut T, value: Parsed<T>) -> Parsed {
     Ok(())
 }
 
-/// Stores a value, unless another annotation has stored a different one.
+/// Stores a value, unless another annotation has stored a different value.
 pub(crate) fn once<T: PartialEq>(field: &mut Option<T>, value: Parsed<T>) -> Parsed {
     let value = value?;
     if field.as_ref().is_some_and(|earlier| *earlier != value) {
@@ -90,10 +90,12 @@ pub(crate) fn choice<T: Copy>(
     choices: &[(&str, T)],
     problem: &'static str,
 ) -> Parsed<T> {
-    let found = choices
-        .iter()
-        .find(|(name, _)| name.eq_ignore_ascii_case(text));
-    found.map(|(_, value)| *value).ok_or(Invalid(problem))
+    for (name, value) in choices {
+        if name.eq_ignore_ascii_case(text) {
+            return Ok(*value);
+        }
+    }
+    Err(Invalid(problem))
 }
 
 pub(crate) fn same_site(text: &str) -> Parsed<&'static str> {
@@ -151,31 +153,32 @@ pub(crate) fn reference(text: &str) -> Parsed<String> {
     Ok(text.to_owned())
 }
 
-/// Parses a network or a single address. IPv4-mapped ones (RFC 4291, section 2.5.5.2) become IPv4, like those of clients.
+/// Parses a network or a single address. An IPv4-mapped network (RFC 4291, section 2.5.5.2) is
+/// converted to IPv4, as the addresses of clients are.
 ///
 /// # Errors
-/// If it is neither.
+/// Fails if the text is neither a CIDR nor an IP address.
 pub fn network(text: &str) -> Result<IpNet, Invalid> {
-    let network = text
-        .parse::<IpNet>()
-        .ok()
-        .or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
-    network
-        .map(|network| unmapped(network).unwrap_or(network).trunc())
-        .ok_or(Invalid(
+    let network = if let Ok(network) = text.parse::<IpNet>() {
+        network
+    } else if let Ok(address) = text.parse::<IpAddr>() {
+        IpNet::from(address)
+    } else {
+        return Err(Invalid(
             "an item is no address or network such as 192.0.2.0/24",
-        ))
+        ));
+    };
+    Ok(mapped_to_ipv4(network).unwrap_or(network).trunc())
 }
 
-fn unmapped(network: IpNet) -> Option<IpNet> {
+/// Converts a network within `::ffff:0:0/96` to IPv4. Returns `None` for any other network.
+fn mapped_to_ipv4(network: IpNet) -> Option<IpNet> {
     let IpAddr::V6(address) = network.addr() else {
         return None;
     };
-    IpNet::new(
-        IpAddr::V4(address.to_ipv4_mapped()?),
-        network.prefix_len().checked_sub(96)?,
-    )
-    .ok()
+    let address = address.to_ipv4_mapped()?;
+    let prefix_length = network.prefix_len().checked_sub(96)?;
+    IpNet::new(IpAddr::V4(address), prefix_length).ok()
 }
 
 pub(crate) fn networks(text: &str) -> Parsed<Vec<IpNet>> {
@@ -188,11 +191,14 @@ pub(crate) fn allow(lists: &mut Vec<Vec<IpNet>>, text: &str) -> Parsed {
     if list.is_empty() {
         return Err(Invalid("the list is empty"));
     }
-    let has_all = |is_ipv4| {
-        list.iter()
-            .any(|it| it.prefix_len() == 0 && it.addr().is_ipv4() == is_ipv4)
-    };
-    if !(has_all(true) && has_all(false)) {
+
+    let allows_all_ipv4 = list
+        .iter()
+        .any(|network| network.prefix_len() == 0 && network.addr().is_ipv4());
+    let allows_all_ipv6 = list
+        .iter()
+        .any(|network| network.prefix_len() == 0 && network.addr().is_ipv6());
+    if !allows_all_ipv4 || !allows_all_ipv6 {
         lists.push(list);
     }
     Ok(())
@@ -210,26 +216,24 @@ pub(crate) fn nginx_size(text: &str) -> Parsed<u64> {
     let problem = "the value must be a size such as 8m, or 0 for no limit";
     let units = [("", 1_u64), ("k", 1 << 10), ("m", 1 << 20), ("g", 1 << 30)];
     let unit = choice(&text[digits.len()..], &units, problem)?;
-    digits
-        .parse::<u64>()
-        .ok()
-        .and_then(|count| count.checked_mul(unit))
-        .ok_or(Invalid(problem))
+
+    let count: u64 = digits.parse().map_err(|_| Invalid(problem))?;
+    count.checked_mul(unit).ok_or(Invalid(problem))
 }
 
 /// Parses a number of bytes in the syntax of Kubernetes, such as `10Mi`.
 ///
 /// # Errors
-/// If it is no whole number of bytes. So `10m`, which is a size in nginx and 0.01 in Kubernetes, is refused.
+/// Fails if the text is not a quantity, is negative, or has a fractional suffix. For example, `10m`
+/// is refused: it means 10 MiB in nginx, but 0.01 in Kubernetes.
 pub fn quantity_bytes(text: &str) -> Result<u64, Invalid> {
-    let size = text
-        .parse::<Quantity>()
-        .ok()
-        .filter(|_| !text.ends_with(['m', 'u', 'n']));
-    let bytes = size.and_then(|size| u64::try_from(size.value()).ok());
-    bytes.ok_or(Invalid(
-        "the value must be a size such as 10Mi, or 0 for no limit",
-    ))
+    let invalid = Invalid("the value must be a size such as 10Mi, or 0 for no limit");
+    if text.ends_with(['m', 'u', 'n']) {
+        return Err(invalid);
+    }
+
+    let size: Quantity = text.parse().map_err(|_| invalid)?;
+    u64::try_from(size.value()).map_err(|_| invalid)
 }
 
 /// Parses a duration such as `1m30s`. A number without a unit is in seconds.
@@ -237,11 +241,10 @@ pub fn quantity_bytes(text: &str) -> Result<u64, Invalid> {
 /// # Errors
 /// If it has another form, or a fraction of a millisecond.
 pub fn duration(text: &str) -> Result<Duration, Invalid> {
-    let in_seconds = text
-        .parse::<u32>()
-        .ok()
-        .map(|seconds| Duration::from_secs(seconds.into()));
-    let duration = in_seconds.or_else(|| formats::units::parse_duration(text));
+    let duration = match text.parse::<u32>() {
+        Ok(seconds) => Some(Duration::from_secs(seconds.into())),
+        Err(_) => formats::units::parse_duration(text),
+    };
 
     // The timers of the gateway count milliseconds.
     let duration = duration.filter(|duration| duration.subsec_nanos().is_multiple_of(1_000_000));

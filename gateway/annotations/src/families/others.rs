@@ -1,6 +1,7 @@
 //! Annotations of the controllers that Orlop does not imitate.
 //!
-//! These families list only the names that [`unknown`](crate::table::unknown) would misjudge.
+//! For most names, [`unknown`](crate::table::unknown) guesses correctly whether they restrict
+//! access. These families list only the exceptions.
 
 use crate::table::{Family, block, harmless, obey, report};
 use crate::value::{boolean, is_off, nginx_size, once};
@@ -14,7 +15,8 @@ pub(super) const KUBERNETES: Family = Family {
     entries: &[
         obey(
             "ingress.class",
-            "class of the Ingress, unless `spec.ingressClassName` names one that is no IngressClass of Orlop",
+            "class of the Ingress, unless `spec.ingressClassName` names one that is no \
+             IngressClass of Orlop",
             |_, _| Ok(()),
         ),
         obey(
@@ -25,7 +27,7 @@ pub(super) const KUBERNETES: Family = Family {
         obey(
             "ingress.allow-http",
             "`false` serves the paths only over HTTPS",
-            |s, v| boolean(v).map(|allows| s.routing.omits_http |= !allows),
+            |settings, value| boolean(value).map(|allows| settings.routing.omits_http |= !allows),
         ),
         report("ingress.*", UNSUPPORTED),
         harmless("*", "no Ingress controller reads it"),
@@ -70,8 +72,8 @@ pub(super) const AWS: Family = Family {
             "scheme",
             "an internal load balancer is not public, but the nodes may be",
         )
-        .unless(|v| v == "internet-facing"),
-        block("auth-type", RESTRICTS).unless(|v| v == "none"),
+        .unless(|value| value == "internet-facing"),
+        block("auth-type", RESTRICTS).unless(|value| value == "none"),
         block("actions.* conditions.*", RESTRICTS),
         report("ssl-policy", UNSUPPORTED),
     ],
@@ -102,15 +104,21 @@ pub(super) const LEGACY: Family = Family {
     title: "Former prefix of several controllers",
     prefixes: "ingress.kubernetes.io",
     entries: &[
-        obey("proxy-body-size", "as in ingress-nginx", |s, v| {
-            once(&mut s.max_body_bytes, nginx_size(v))
+        obey(
+            "proxy-body-size",
+            "as in ingress-nginx",
+            |settings, value| once(&mut settings.max_body_bytes, nginx_size(value)),
+        ),
+        obey("ssl-redirect", "as in ingress-nginx", |settings, value| {
+            once(&mut settings.redirects.to_https, boolean(value))
         }),
-        obey("ssl-redirect", "as in ingress-nginx", |s, v| {
-            once(&mut s.redirects.to_https, boolean(v))
-        }),
-        obey("force-ssl-redirect", "as in ingress-nginx", |s, v| {
-            boolean(v).map(|forces| s.redirects.forces_https |= forces)
-        }),
+        obey(
+            "force-ssl-redirect",
+            "as in ingress-nginx",
+            |settings, value| {
+                boolean(value).map(|forces| settings.redirects.forces_https |= forces)
+            },
+        ),
         block("config-*", RESTRICTS),
         harmless(
             "backends forwarding-rule https-* ssl-cert target-proxy url-map",
@@ -133,8 +141,8 @@ pub(crate) const GKE_SERVICE: Family = Family {
 
 pub(super) const REMAINING: Family = Family {
     title: "Istio, Azure, GKE, Cilium, Emissary, Higress, OpenShift, Citrix and others",
-    prefixes: "*.ingress.kubernetes.io *istio.io networking.gke.io ingress.gcp.kubernetes.io ingress.cilium.io \
-        getambassador.io higress.io *route.openshift.io ingress.citrix.com ingress.appscode.com ingress.bluemix.net \
-        *traefik.io bunkerweb.io",
+    prefixes: "*.ingress.kubernetes.io *istio.io networking.gke.io ingress.gcp.kubernetes.io \
+        ingress.cilium.io getambassador.io higress.io *route.openshift.io ingress.citrix.com \
+        ingress.appscode.com ingress.bluemix.net *traefik.io bunkerweb.io",
     entries: &[block("appgw-ssl-profile config", RESTRICTS)],
 };

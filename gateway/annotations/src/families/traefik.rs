@@ -1,4 +1,7 @@
-//! Annotations of Traefik: <https://doc.traefik.io/traefik/reference/routing-configuration/kubernetes/ingress/>.
+//! Annotations of Traefik:
+//! <https://doc.traefik.io/traefik/reference/routing-configuration/kubernetes/ingress/>.
+//!
+//! [`crate::table`] explains how to read the entries.
 
 use crate::settings::{PathMatcher, Settings};
 use crate::table::{Entry, Family, TRAEFIK_PREFIX, block, enforce, harmless, obey, report};
@@ -20,46 +23,134 @@ pub(crate) const SERVICE: Family = Family {
     entries: SERVICE_ENTRIES,
 };
 
-#[rustfmt::skip]
 const INGRESS_ENTRIES: &[Entry] = &[
-    enforce("router.middlewares", "Middleware objects, as `NAMESPACE-NAME@kubernetescrd`", middlewares),
-    enforce("router.entrypoints", "`web` or `http` is port 80, `websecure` or `https` is port 443; others block the \
-        Ingress", entry_points).unless(str::is_empty),
-    enforce("frontend-entry-points", "the same in Traefik 1", entry_points).unless(str::is_empty),
-    enforce("router.tls", "`true` serves the paths only over HTTPS",
-        |s, v| boolean(v).map(|is_tls| s.routing.omits_http |= is_tls)).unless(str::is_empty),
-    enforce("router.pathmatcher", "`Path`, `PathPrefix` or `PathRegexp`", path_matcher).class_bound(),
-    block("router.tls.options", "a TLSOption can require client certificates; use orlop.dev/client-ca-secret")
-        .unless(str::is_empty).host_wide(),
-    report("router.tls.certresolver router.tls.domains.*", "use spec.tls with orlop.dev/acme-issuer"),
-    enforce("router.priority", "an Ingress with a higher one also gets the longer paths of others; it does not order \
-        regular expressions", priority).unless(is_off).class_bound(),
-    report("router.rulesyntax", "paths have the syntax of Traefik 3").unless(|v| v == "v3"),
-    report("router.observability.*", "logs and metrics are settings of the nodes"),
-    block("service.middlewares", "it belongs to the Service; use router.middlewares"),
+    enforce(
+        "router.middlewares",
+        "Middleware objects, as `NAMESPACE-NAME@kubernetescrd`",
+        middlewares,
+    ),
+    enforce(
+        "router.entrypoints",
+        "`web` or `http` is port 80, `websecure` or `https` is port 443; others block the Ingress",
+        entry_points,
+    )
+    .unless(str::is_empty),
+    enforce(
+        "frontend-entry-points",
+        "the same in Traefik 1",
+        entry_points,
+    )
+    .unless(str::is_empty),
+    enforce(
+        "router.tls",
+        "`true` serves the paths only over HTTPS",
+        |settings, value| boolean(value).map(|is_tls| settings.routing.omits_http |= is_tls),
+    )
+    .unless(str::is_empty),
+    enforce(
+        "router.pathmatcher",
+        "`Path`, `PathPrefix` or `PathRegexp`",
+        path_matcher,
+    )
+    .class_bound(),
+    block(
+        "router.tls.options",
+        "a TLSOption can require client certificates; use orlop.dev/client-ca-secret",
+    )
+    .unless(str::is_empty)
+    .host_wide(),
+    report(
+        "router.tls.certresolver router.tls.domains.*",
+        "use spec.tls with orlop.dev/acme-issuer",
+    ),
+    enforce(
+        "router.priority",
+        "an Ingress with a higher one also gets the longer paths of others; it does not order \
+         regular expressions",
+        priority,
+    )
+    .unless(is_off)
+    .class_bound(),
+    report("router.rulesyntax", "paths have the syntax of Traefik 3").unless(|value| value == "v3"),
+    report(
+        "router.observability.*",
+        "logs and metrics are settings of the nodes",
+    ),
+    block(
+        "service.middlewares",
+        "it belongs to the Service; use router.middlewares",
+    ),
     report("service.*", "it belongs to the Service"),
 ];
 
-#[rustfmt::skip]
 const SERVICE_ENTRIES: &[Entry] = &[
-    enforce("service.middlewares", "Middleware objects that follow those of the Ingress", middlewares),
-    obey("service.serversscheme", "`http`, `https` or `h2c`; the certificate of the backend is not verified",
-        |s, v| once(&mut s.backend.protocol, protocol(v))),
-    report("service.serverstransport", "certificates of backends are not verified, and they get no client certificate"),
-    report("service.passhostheader", "the backend gets the host of the request").unless(|v| boolean(v) == Ok(true)),
-    harmless("service.nativelb service.nodeportlb", "the gateway balances requests between the ready pods itself"),
-    obey("service.sticky.cookie", "`true` keeps a client with one pod", |s, v| set(&mut s.session.is_enabled, boolean(v))),
-    obey("service.sticky.cookie.name", "name of the cookie", |s, v| once(&mut s.session.name, token(v))),
-    obey("service.sticky.cookie.path", "its `Path`", |s, v| once(&mut s.session.path, line(v))),
-    obey("service.sticky.cookie.domain", "its `Domain`", |s, v| once(&mut s.session.domain, token(v))),
-    obey("service.sticky.cookie.maxage", "its `Max-Age`", |s, v| once(&mut s.session.max_age_seconds, number(v)))
-        .unless(is_off),
-    obey("service.sticky.cookie.samesite", "its `SameSite`", |s, v| once(&mut s.session.same_site, same_site(v))),
-    obey("service.sticky.cookie.secure", "its `Secure`", |s, v| set(&mut s.session.secure, boolean(v))),
-    obey("service.sticky.cookie.httponly", "its `HttpOnly`", |s, v| once(&mut s.session.http_only, boolean(v))),
+    enforce(
+        "service.middlewares",
+        "Middleware objects that follow those of the Ingress",
+        middlewares,
+    ),
+    obey(
+        "service.serversscheme",
+        "`http`, `https` or `h2c`; the certificate of the backend is not verified",
+        |settings, value| once(&mut settings.backend.protocol, protocol(value)),
+    ),
+    report(
+        "service.serverstransport",
+        "certificates of backends are not verified, and they get no client certificate",
+    ),
+    report(
+        "service.passhostheader",
+        "the backend gets the host of the request",
+    )
+    .unless(|value| boolean(value) == Ok(true)),
+    harmless(
+        "service.nativelb service.nodeportlb",
+        "the gateway balances requests between the ready pods itself",
+    ),
+    obey(
+        "service.sticky.cookie",
+        "`true` keeps a client with one pod",
+        |settings, value| set(&mut settings.session.is_enabled, boolean(value)),
+    ),
+    obey(
+        "service.sticky.cookie.name",
+        "name of the cookie",
+        |settings, value| once(&mut settings.session.name, token(value)),
+    ),
+    obey(
+        "service.sticky.cookie.path",
+        "its `Path`",
+        |settings, value| once(&mut settings.session.path, line(value)),
+    ),
+    obey(
+        "service.sticky.cookie.domain",
+        "its `Domain`",
+        |settings, value| once(&mut settings.session.domain, token(value)),
+    ),
+    obey(
+        "service.sticky.cookie.maxage",
+        "its `Max-Age`",
+        |settings, value| once(&mut settings.session.max_age_seconds, number(value)),
+    )
+    .unless(is_off),
+    obey(
+        "service.sticky.cookie.samesite",
+        "its `SameSite`",
+        |settings, value| once(&mut settings.session.same_site, same_site(value)),
+    ),
+    obey(
+        "service.sticky.cookie.secure",
+        "its `Secure`",
+        |settings, value| set(&mut settings.session.secure, boolean(value)),
+    ),
+    obey(
+        "service.sticky.cookie.httponly",
+        "its `HttpOnly`",
+        |settings, value| once(&mut settings.session.http_only, boolean(value)),
+    ),
 ];
 
-/// Returns whether a key is that of the Middleware objects of a Service.
+/// Returns whether `key` is the annotation that lists the Middleware objects of a Service.
 pub fn is_service_middlewares(key: &str) -> bool {
     key.split_once('/').is_some_and(|(prefix, name)| {
         prefix == TRAEFIK_PREFIX && name.eq_ignore_ascii_case("service.middlewares")
@@ -70,15 +161,14 @@ fn middlewares(settings: &mut Settings, text: &str) -> Parsed {
     for item in items(text) {
         let problem =
             Invalid("only Middleware objects are supported, as NAMESPACE-NAME@kubernetescrd");
-        settings
-            .access
-            .middlewares
-            .push(token(item.strip_suffix("@kubernetescrd").ok_or(problem)?)?);
+        let name = item.strip_suffix("@kubernetescrd").ok_or(problem)?;
+        settings.access.middlewares.push(token(name)?);
     }
     Ok(())
 }
 
 fn entry_points(settings: &mut Settings, text: &str) -> Parsed {
+    // Each entry point, and whether it uses TLS.
     let choices = [
         ("web", false),
         ("http", false),
@@ -89,6 +179,7 @@ fn entry_points(settings: &mut Settings, text: &str) -> Parsed {
     let uses_tls: Vec<bool> = items(text)
         .map(|item| choice(item, &choices, problem))
         .collect::<Parsed<_>>()?;
+
     settings.routing.omits_http |= !uses_tls.contains(&false);
     settings.routing.omits_https |= !uses_tls.contains(&true);
     Ok(())

@@ -23,7 +23,8 @@ fn outcome(annotations: &[(&str, &str)]) -> &'static str {
     }
 }
 
-/// Checks lines of the form `OUTCOME [KEY=VALUE & …] KEY=VALUE`. The outcome is that of the last annotation.
+/// Checks lines of the form `OUTCOME [KEY=VALUE & …] KEY=VALUE`. The outcome is that of the last
+/// annotation.
 fn check(fixture: &str, prefix: &str) {
     for line in fixture
         .lines()
@@ -67,7 +68,7 @@ fn each_obeyed_annotation_of_ingress_nginx_is_compared_with_nginx() {
         .entries
         .iter()
         .filter(is_obeyed)
-        .flat_map(|it| it.names.split_whitespace());
+        .flat_map(|entry| entry.names.split_whitespace());
     let missing: Vec<_> = names
         .filter(|name| !cases.contains(&format!("\"{name}\"")))
         .collect();
@@ -107,7 +108,7 @@ fn no_name_is_hidden_by_an_earlier_entry_or_family() {
         for prefix in family.prefixes.split_whitespace() {
             let first = FAMILIES
                 .iter()
-                .find(|it| it.has_prefix(&prefix.replace('*', "a")))
+                .find(|family| family.has_prefix(&prefix.replace('*', "a")))
                 .unwrap();
             assert_eq!(first.title, family.title, "{prefix}");
         }
@@ -127,7 +128,7 @@ fn markdown(family: &Family) -> String {
     let code = |words: &str| {
         words
             .split_whitespace()
-            .map(|it| format!("`{it}`"))
+            .map(|word| format!("`{word}`"))
             .collect::<Vec<_>>()
             .join(", ")
     };
