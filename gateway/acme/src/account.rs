@@ -8,6 +8,7 @@ use client::params::DeleteOptions;
 use instant_acme::{Account, ExternalAccountKey, NewAccount};
 use k8s_openapi::api::core::v1::Secret;
 use tokio::sync::Mutex;
+use tracing::warn;
 
 use crate::failure::{self, interrupted};
 use crate::transport::Transport;
@@ -17,7 +18,8 @@ const KEY: &str = "account.json";
 /// Type of the problem that an issuer returns for an account that it does not know.
 const UNKNOWN_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
 
-/// Returns the account, and registers it if there is none. That agrees to the issuer's terms of service.
+/// Loads the account, or registers it if there is none. Registering agrees to the issuer's terms of
+/// service.
 pub(crate) async fn load_or_register(
     client: &Client,
     issuer: &Issuer,
@@ -26,13 +28,15 @@ pub(crate) async fn load_or_register(
 ) -> Result<Account, Failure> {
     let name = issuer.account_name();
     let builder = Account::builder_with_http(Box::new(transport));
+
+    // Hold the lock until a new account is stored, so that concurrent attempts register only one.
     let guard = lock.lock().await;
     let stored = client
         .get_opt::<Secret>(Some(storage::NAMESPACE), &name)
         .await;
     if let Some(secret) = stored.map_err(interrupted("cannot read the account"))? {
         drop(guard);
-        // The error could quote the key.
+        // Discard the decoder's error, because it could quote the key.
         let damaged = |_| {
             Failure::interrupted(format!(
                 "the account is damaged; delete the Secret {}/{name}",
@@ -46,6 +50,7 @@ pub(crate) async fn load_or_register(
             .await
             .map_err(failure::of_issuer);
     }
+
     let contact = issuer.email.as_ref().map(|email| format!("mailto:{email}"));
     let contact = contact.as_deref();
     let new = NewAccount {
@@ -61,6 +66,7 @@ pub(crate) async fn load_or_register(
         .create(&new, issuer.directory.clone(), external.as_ref())
         .await;
     let (account, credentials) = registered.map_err(failure::of_issuer)?;
+
     let json =
         serde_json::to_vec(&credentials).map_err(interrupted("cannot encode the account"))?;
     client
@@ -70,21 +76,26 @@ pub(crate) async fn load_or_register(
     Ok(account)
 }
 
-/// Returns the failure for an error of a new order. Deletes the account if the issuer does not know it any more, so that
-/// the next attempt registers another one.
+/// Returns the failure for an error of a new order. Deletes the account if the issuer does not know
+/// it any more, so that the next attempt registers a new account.
 pub(crate) async fn order_failure(
     client: &Client,
     issuer: &Issuer,
     error: instant_acme::Error,
 ) -> Failure {
-    if matches!(&error, instant_acme::Error::Api(problem) if problem.r#type.as_deref() == Some(UNKNOWN_ACCOUNT))
+    if let instant_acme::Error::Api(problem) = &error
+        && problem.r#type.as_deref() == Some(UNKNOWN_ACCOUNT)
     {
         let name = issuer.account_name();
         let options = DeleteOptions::default();
-        // After an error, the next attempt tries again.
-        let _ = client
+        let deleted = client
             .delete::<Secret>(Some(storage::NAMESPACE), &name, &options)
             .await;
+        if let Err(error) = deleted
+            && !error.is_not_found()
+        {
+            warn!(%error, account = name, "cannot delete an unknown ACME account, will retry");
+        }
     }
     failure::of_issuer(error)
 }

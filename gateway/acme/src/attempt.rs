@@ -1,6 +1,14 @@
-//! One attempt to get a certificate: starts or continues an order (RFC 8555, section 7.4), and stores the result.
+//! One attempt to get a certificate: starts or continues an order (RFC 8555, section 7.4), and
+//! stores the result.
 //!
-//! The order and its key are in the record before the issuer validates anything, so the next leader continues it.
+//! 1. Load or register the account at the issuer.
+//! 2. Create an order, or continue the pending order from the [`Record`].
+//! 3. Publish the responses to the issuer's challenges, and ask the issuer to validate them.
+//! 4. Send the signing request, and write the certificate to the TLS Secret.
+//! 5. Store the outcome in the record, and withdraw the responses.
+//!
+//! The order and its key are stored before the issuer validates anything, so after a change of the
+//! leader, the next attempt continues the same order.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,7 +50,7 @@ const API_ERROR_DELAY: Duration = Duration::from_secs(30);
 pub(crate) struct Shared {
     pub client: Client,
     pub recorder: EventRecorder,
-    /// Held while an account is registered, so that each issuer gets only one.
+    /// Held while an account is registered, so that each issuer gets only one account.
     pub account_lock: Mutex<()>,
 }
 
@@ -58,7 +66,11 @@ struct Attempt<'a> {
 /// Tries to get the certificate of a request, and writes the outcome to its record.
 pub(crate) async fn run(shared: Arc<Shared>, request: Request) {
     if let Err(error) = try_run(&shared, &request).await {
-        warn!(secret = %request.secret, %error, "cannot keep the record of an ACME order, will retry");
+        warn!(
+            secret = %request.secret,
+            %error,
+            "cannot keep the record of an ACME order, will retry"
+        );
         tokio::time::sleep(API_ERROR_DELAY).await;
     }
 }
@@ -83,16 +95,21 @@ async fn try_run(shared: &Shared, request: &Request) -> Result<(), ClientError> 
         stored,
         retry_after: RetryAfter::default(),
     };
-    // The caches of the plan may not have the result of the previous attempt yet.
+
+    // Check again that there is work to do. The plan came from caches, which may not show the
+    // result of the previous attempt yet.
     if attempt.record.is_backing_off(Timestamp::now()) {
         return Ok(());
     }
     let contents = Contents::of(attempt.tls_secret().await?.as_ref(), request);
-    match (contents.is_current(Timestamp::now()), request.is_cleanup) {
-        (true, true) => return attempt.clean_up().await,
-        (false, false) => {}
-        _ => return Ok(()),
+    let is_current = contents.is_current(Timestamp::now());
+    if is_current && request.is_cleanup {
+        return attempt.clean_up().await;
     }
+    if is_current || request.is_cleanup {
+        return Ok(());
+    }
+
     let timeout = TIMEOUT + request.dns().map(|dns| dns.propagation).unwrap_or_default();
     let outcome = match contents {
         Contents::Foreign => Err(Failure::not_owned()),
@@ -104,6 +121,7 @@ async fn try_run(shared: &Shared, request: &Request) -> Result<(), ClientError> 
                 ))
             }),
     };
+
     match outcome {
         Ok(()) => attempt.record.succeed(request),
         Err(failure) => {
@@ -116,7 +134,8 @@ async fn try_run(shared: &Shared, request: &Request) -> Result<(), ClientError> 
             );
         }
     }
-    // After a failure, a later attempt removes them.
+
+    // A failure is already logged, and a later attempt removes the remaining records.
     let _ = attempt.remove_dns_records().await;
     challenges::withdraw(&shared.client, attempt.save().await?).await
 }
@@ -124,6 +143,7 @@ async fn try_run(shared: &Shared, request: &Request) -> Result<(), ClientError> 
 // === impl Attempt ===
 
 impl Attempt<'_> {
+    /// Gets the certificate from the issuer, and writes it to the TLS Secret.
     async fn obtain(&mut self) -> Result<(), Failure> {
         let Self {
             shared, request, ..
@@ -139,6 +159,7 @@ impl Attempt<'_> {
             &shared.account_lock,
         )
         .await?;
+
         let (mut order, key) = self.open_order(&account).await?;
         let chain = self.complete(&mut order, &key).await?;
         tls_secret::check_issued(
@@ -148,6 +169,7 @@ impl Attempt<'_> {
             Timestamp::now(),
         )
         .map_err(|error| Failure::rejected(error.to_string()))?;
+
         let existing = self
             .tls_secret()
             .await
@@ -158,28 +180,30 @@ impl Attempt<'_> {
             .client
             .write(write, &shared.recorder)
             .await
-            .map(drop)
-            .map_err(interrupted("cannot write it"))
+            .map_err(interrupted("cannot write it"))?;
+        Ok(())
     }
 
-    /// Returns the pending order or a new one, with the key of its certificate.
+    /// Loads the pending order, or creates an order. Also returns the key of its certificate.
     async fn open_order(&mut self, account: &Account) -> Result<(Order, KeyPair), Failure> {
         if let Some(PendingOrder { url, key_pem }) = &self.record.order {
             let key = KeyPair::from_pem(key_pem)
                 .map_err(|_| Failure::rejected("the key of the order is damaged"))?;
-            return Ok((
-                account
-                    .order(url.clone())
-                    .await
-                    .map_err(failure::of_issuer)?,
-                key,
-            ));
+            let order = account
+                .order(url.clone())
+                .await
+                .map_err(failure::of_issuer)?;
+            return Ok((order, key));
         }
+
+        // Count the order before sending it, so that it counts towards the limits even after a
+        // crash.
         let key = KeyPair::generate().map_err(interrupted("cannot create a key"))?;
         self.record.count_order(Timestamp::now());
         self.save()
             .await
             .map_err(interrupted("cannot record the order"))?;
+
         let identifiers: Vec<Identifier> = self
             .request
             .hostnames
@@ -190,14 +214,11 @@ impl Attempt<'_> {
         let order = match account.new_order(&NewOrder::new(&identifiers)).await {
             Ok(order) => order,
             Err(error) => {
-                return Err(account::order_failure(
-                    &self.shared.client,
-                    &self.request.issuer,
-                    error,
-                )
-                .await);
+                let client = &self.shared.client;
+                return Err(account::order_failure(client, &self.request.issuer, error).await);
             }
         };
+
         self.record.order = Some(PendingOrder {
             url: order.url().to_owned(),
             key_pem: key.serialize_pem(),
@@ -214,6 +235,7 @@ impl Attempt<'_> {
             self.respond_to_challenges(order).await?;
         }
         self.poll_while(order, OrderStatus::Pending).await?;
+
         if order.state().status == OrderStatus::Ready {
             let request = signing_request(self.request, key)
                 .map_err(interrupted("cannot create the request"))?;
@@ -223,6 +245,7 @@ impl Attempt<'_> {
                 .map_err(failure::of_issuer)?;
         }
         self.poll_while(order, OrderStatus::Processing).await?;
+
         if order.state().status == OrderStatus::Invalid {
             return Err(Failure::rejected(why_invalid(order).await));
         }
@@ -230,7 +253,8 @@ impl Attempt<'_> {
         chain.ok_or_else(|| Failure::interrupted("the issuer has not finished the order yet"))
     }
 
-    /// Publishes the responses for all pending authorizations, and then asks the issuer to validate them.
+    /// Publishes the responses for all pending authorizations, and then asks the issuer to validate
+    /// them.
     async fn respond_to_challenges(&mut self, order: &mut Order) -> Result<(), Failure> {
         let Self {
             shared, request, ..
@@ -240,6 +264,8 @@ impl Attempt<'_> {
             Challenge::TlsAlpn01 => (ChallengeType::TlsAlpn01, "tls-alpn-01"),
             Challenge::Dns01 => (ChallengeType::Dns01, "dns-01"),
         };
+
+        // Compute the response to each pending challenge.
         let mut records = BTreeSet::new();
         let mut responses = AcmeChallenges::default();
         let mut authorizations = order.authorizations();
@@ -250,17 +276,22 @@ impl Attempt<'_> {
                 let challenge = challenge.ok_or_else(|| {
                     Failure::rejected(format!("the issuer does not offer {name}"))
                 })?;
-                let subject = (challenge.identifier().to_string(), challenge.token.clone());
+                let hostname = challenge.identifier().to_string();
+                let token = challenge.token.clone();
                 let key = challenge.key_authorization();
                 match request.dns() {
                     Some(settings) => {
-                        records.extend([settings.record(&subject.0, key.dns_value())])
+                        records.insert(settings.record(&hostname, key.dns_value()));
                     }
-                    None => challenges::add(&mut responses, request.challenge, subject, &key)
-                        .map_err(interrupted("cannot create the response to a challenge"))?,
+                    None => {
+                        challenges::add(&mut responses, request.challenge, hostname, token, &key)
+                            .map_err(interrupted("cannot create the response to a challenge"))?
+                    }
                 }
             }
         }
+
+        // Publish the responses, and wait until they are visible.
         if let Some(settings) = request.dns() {
             self.add_dns_records(settings, &records).await?;
         } else {
@@ -273,6 +304,8 @@ impl Attempt<'_> {
                 .map_err(interrupted("cannot publish the challenges"))?;
             challenges::wait_until_served(&responses, &request.addresses).await;
         }
+
+        // Ask the issuer to validate them.
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization.map_err(failure::of_issuer)?;
@@ -286,7 +319,8 @@ impl Attempt<'_> {
         Ok(())
     }
 
-    /// Adds all records before any is validated: a wildcard and its domain share a name, and resolvers cache it.
+    /// Adds all records before any is validated: a wildcard and its domain share a name, and
+    /// resolvers cache it.
     async fn add_dns_records(
         &mut self,
         settings: &DnsSettings,
@@ -296,6 +330,7 @@ impl Attempt<'_> {
         self.save()
             .await
             .map_err(interrupted("cannot record the order"))?;
+
         for record in records {
             dns::apply(&settings.provider, Change::Add, record).await?;
         }
@@ -312,21 +347,22 @@ impl Attempt<'_> {
                 .record
                 .fail(failure, None, Timestamp::now(), rand::random()),
         }
-        self.save().await.map(drop)
+        self.save().await?;
+        Ok(())
     }
 
-    /// Removes the TXT records, unless the order continues. A record below a name hides that name from DNS wildcards.
+    /// Removes the TXT records, unless the order is still pending. They must not stay, because a
+    /// record below a name keeps DNS wildcards from matching that name.
     async fn remove_dns_records(&mut self) -> Result<(), Failure> {
         let request = self.request;
-        let mut result = Ok(());
-        let Some(settings) = request
-            .issuer
-            .dns
-            .as_ref()
-            .filter(|_| self.record.order.is_none())
-        else {
-            return result;
+        let Some(settings) = &request.issuer.dns else {
+            return Ok(());
         };
+        if self.record.order.is_some() {
+            return Ok(());
+        }
+
+        let mut result = Ok(());
         for record in std::mem::take(&mut self.record.dns_records) {
             if let Err(failure) = dns::apply(&settings.provider, Change::Remove, &record).await {
                 warn!(secret = %request.secret, "{}", failure.message);
@@ -339,6 +375,7 @@ impl Attempt<'_> {
         result
     }
 
+    /// Polls the order until it leaves `status`, and respects the issuer's `Retry-After`.
     async fn poll_while(&self, order: &mut Order, status: OrderStatus) -> Result<(), Failure> {
         while order.state().status == status {
             let requested = self
@@ -388,7 +425,8 @@ fn signing_request(
     request: &Request,
     key: &KeyPair,
 ) -> Result<rcgen::CertificateSigningRequest, rcgen::Error> {
-    let mut params = CertificateParams::new(Vec::from_iter(request.hostnames.iter().cloned()))?;
+    let hostnames: Vec<_> = request.hostnames.iter().cloned().collect();
+    let mut params = CertificateParams::new(hostnames)?;
     params.distinguished_name = DistinguishedName::new();
     params.serialize_request(key)
 }
@@ -396,12 +434,26 @@ fn signing_request(
 /// Returns why an order is invalid. Issuers report a failed validation only in its challenge.
 async fn why_invalid(order: &mut Order) -> String {
     let mut authorizations = order.authorizations();
-    while let Some(Ok(mut authorization)) = authorizations.next().await {
-        if let Ok(state) = authorization.refresh().await
-            && let Some(problem) = state
-                .challenges
-                .iter()
-                .find_map(|challenge| challenge.error.as_ref())
+    while let Some(authorization) = authorizations.next().await {
+        let mut authorization = match authorization {
+            Ok(authorization) => authorization,
+            Err(error) => {
+                debug!(%error, "cannot read an authorization; reporting the order's error");
+                break;
+            }
+        };
+        let state = match authorization.refresh().await {
+            Ok(state) => state,
+            Err(error) => {
+                debug!(%error, "cannot refresh an authorization; skipping it");
+                continue;
+            }
+        };
+
+        if let Some(problem) = state
+            .challenges
+            .iter()
+            .find_map(|challenge| challenge.error.as_ref())
         {
             return format!(
                 "the issuer cannot validate {}: {}",
@@ -410,10 +462,10 @@ async fn why_invalid(order: &mut Order) -> String {
             );
         }
     }
-    let reason = order
-        .state()
-        .error
-        .as_ref()
-        .map_or_else(|| "no reason given".to_owned(), failure::describe);
+
+    let reason = match &order.state().error {
+        Some(problem) => failure::describe(problem),
+        None => "no reason given".to_owned(),
+    };
     format!("the order is invalid: {reason}")
 }

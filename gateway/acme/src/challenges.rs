@@ -1,4 +1,8 @@
-//! Publishes the responses to challenges as a fragment of the gateway's configuration, which all nodes watch.
+//! Publishes the responses to HTTP-01 and TLS-ALPN-01 challenges.
+//!
+//! The responses are written as a [`Fragment`] of the gateway's configuration, which all nodes
+//! watch. A failed validation counts against the issuer's rate limits, so the server first *probes*
+//! whether the nodes serve the responses.
 
 mod tls_alpn;
 
@@ -18,6 +22,7 @@ use instant_acme::KeyAuthorization;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
+use tracing::debug;
 
 use crate::transport::client_builder;
 
@@ -32,7 +37,8 @@ const MAX_CONCURRENT_PROBES: usize = 32;
 pub(crate) fn add(
     responses: &mut AcmeChallenges,
     challenge: Challenge,
-    (hostname, token): (String, String),
+    hostname: String,
+    token: String,
     authorization: &KeyAuthorization,
 ) -> Result<(), rcgen::Error> {
     if challenge == Challenge::TlsAlpn01 {
@@ -76,11 +82,16 @@ pub(crate) async fn publish(
         ..controller_reference(record)
     };
     secret.metadata.owner_references = Some(vec![owner]);
+
     match client.create(&secret).await {
-        // An earlier leader has published them.
-        Err(error) if error.is_already_exists() => client.replace(&secret).await.map(drop),
-        created => created.map(drop),
+        Ok(_) => {}
+        // An earlier leader has already published responses for this order.
+        Err(error) if error.is_already_exists() => {
+            client.replace(&secret).await?;
+        }
+        Err(error) => return Err(error),
     }
+    Ok(())
 }
 
 /// Deletes the responses for an order, if there are any.
@@ -92,13 +103,10 @@ pub(crate) async fn withdraw(client: &Client, record: &Secret) -> Result<(), Cli
             &DeleteOptions::default(),
         )
         .await;
-    deleted.or_else(|error| {
-        if error.is_not_found() {
-            Ok(())
-        } else {
-            Err(error)
-        }
-    })
+    match deleted {
+        Err(error) if error.is_not_found() => Ok(()),
+        result => result,
+    }
 }
 
 fn secret_name(record: &Secret) -> String {
@@ -107,52 +115,76 @@ fn secret_name(record: &Secret) -> String {
 
 /// Waits until all addresses serve the responses, or until [`PROPAGATION_TIMEOUT`].
 ///
-/// Hostnames are not resolved: tenants choose them, and could make the server connect to any address.
+/// Hostnames are not resolved: tenants choose them, and could make the server connect to any
+/// address.
 pub(crate) async fn wait_until_served(responses: &AcmeChallenges, addresses: &BTreeSet<IpAddr>) {
     let probes = futures::stream::iter(addresses.clone()).for_each_concurrent(
         MAX_CONCURRENT_PROBES,
         |address| async move {
-            while probe(responses, address).await.is_none() {
+            while !is_served(responses, address).await {
                 tokio::time::sleep(PROBE_INTERVAL).await;
             }
         },
     );
-    // The issuer may reach addresses that this server does not.
-    let _ = tokio::time::timeout(PROPAGATION_TIMEOUT, probes).await;
+
+    // The issuer may reach addresses that this server cannot reach.
+    if tokio::time::timeout(PROPAGATION_TIMEOUT, probes)
+        .await
+        .is_err()
+    {
+        debug!(
+            ?addresses,
+            "cannot confirm that the challenges are served; continuing anyway"
+        );
+    }
 }
 
-/// Returns `None` unless an address serves the first response. A node gets all responses of an order at once.
-async fn probe(responses: &AcmeChallenges, address: IpAddr) -> Option<()> {
+/// Returns whether an address serves the responses. Checking the first response is enough, because
+/// a node receives all responses of an order at once.
+async fn is_served(responses: &AcmeChallenges, address: IpAddr) -> bool {
     if let Some((hostname, certificate)) = responses.tls_alpn01.first_key_value() {
         return tls_alpn::probe(SocketAddr::new(address, 443), hostname, certificate).await;
     }
+
     let first = responses
         .http01
         .iter()
         .find_map(|(hostname, tokens)| Some((hostname, tokens.first_key_value()?)));
     let Some((hostname, (token, expected))) = first else {
-        return Some(());
+        return true;
     };
-    let client = client_builder()
-        .no_proxy()
-        .tls_certs_only([])
-        .build()
-        .ok()?;
+    match probe_http(address, hostname, token, expected).await {
+        Ok(is_served) => is_served,
+        Err(error) => {
+            // The URL contains the token.
+            let error = error.without_url();
+            debug!(%error, %address, hostname, "cannot probe an HTTP-01 challenge, will retry");
+            false
+        }
+    }
+}
+
+/// Requests the response to an HTTP-01 challenge, and returns whether it is `expected`.
+async fn probe_http(
+    address: IpAddr,
+    hostname: &str,
+    token: &str,
+    expected: &str,
+) -> reqwest::Result<bool> {
+    let client = client_builder().no_proxy().tls_certs_only([]).build()?;
     let url = format!(
         "http://{}/.well-known/acme-challenge/{token}",
         SocketAddr::new(address, 80)
     );
-    // Error ignored: a failure is the result of this probe.
     let response = client
         .get(url)
         .header(http::header::HOST, hostname)
         .send()
-        .await
-        .ok()?;
+        .await?;
+
     // Until the challenge is served, the response comes from a tenant's pod, and can have any size.
-    response
-        .content_length()
-        .filter(|length| *length == expected.len() as u64)?;
-    // Error ignored: a failure is the result of this probe.
-    (response.bytes().await.ok()? == expected.as_str()).then_some(())
+    if response.content_length() != Some(expected.len() as u64) {
+        return Ok(false);
+    }
+    Ok(response.bytes().await? == expected)
 }

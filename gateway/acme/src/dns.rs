@@ -1,6 +1,7 @@
 //! Adds and removes the TXT records of DNS-01 challenges, with the provider of an issuer.
 //!
-//! Each operation affects one value and can be repeated, so other records with the same name stay.
+//! Each operation is idempotent, and affects only one value. Other records with the same name are
+//! left alone.
 
 mod cloudflare;
 mod exchange;
@@ -37,10 +38,10 @@ pub(crate) async fn apply(
             webhook::apply(url, token.as_deref(), change, record).await
         }
     };
-    let verb = if change == Change::Add {
-        "add"
-    } else {
-        "remove"
+
+    let verb = match change {
+        Change::Add => "add",
+        Change::Remove => "remove",
     };
     result.map_err(|failure| {
         Failure::interrupted(format!(

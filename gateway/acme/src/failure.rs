@@ -20,7 +20,8 @@ pub(crate) fn of_issuer(error: instant_acme::Error) -> Failure {
     }
 }
 
-/// Returns a function that converts an error to an interruption. Its message is `what`, followed by the first cause.
+/// Returns a function that converts an error into a temporary failure. The message is `what`,
+/// followed by the root cause of the error.
 pub(crate) fn interrupted<E: Error + 'static>(what: &str) -> impl Fn(E) -> Failure {
     move |error| {
         let mut cause: &dyn Error = &error;

@@ -1,7 +1,7 @@
 //! Orders the certificates of Ingresses and Gateways from ACME issuers, as `acme-core` decides.
 //!
-//! It runs with the controllers, so on one server at a time. Each change of the watched objects causes a new plan, and
-//! each attempt of a plan runs in a task of its own.
+//! It runs with the controllers, so on one server at a time. Each change of the watched objects
+//! causes a new plan, and each attempt of a plan runs in a task of its own.
 
 mod account;
 mod attempt;
@@ -15,7 +15,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use acme_core::plan::{Snapshot, plan};
+use acme_core::plan::{Plan, Snapshot, plan};
 use api::rbac::{ComponentRole, Rule};
 use api_typed::object::ObjectKey;
 use client::event_recorder::EventRecorder;
@@ -24,7 +24,7 @@ use futures::future::BoxFuture;
 use jiff::Timestamp;
 use tokio::task::{self, JoinSet};
 use tokio_util::sync::CancellationToken;
-use tracing::warn;
+use tracing::{Instrument as _, debug, error_span, warn};
 
 use crate::attempt::Shared;
 use crate::watches::Watches;
@@ -58,8 +58,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum time until a requested plan, because timers do not follow the wall clock.
 const MAX_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Orders certificates until `shutdown`. `client` has the identity of [`ROLE`]. The caller must hold the leader election
-/// lease.
+/// Orders certificates until `shutdown`. `client` has the identity of [`ROLE`]. The caller must
+/// hold the leader election lease.
 pub fn run(
     client: Client,
     informers: InformerFactory,
@@ -82,58 +82,73 @@ async fn reconcile_forever(client: Client, informers: InformerFactory) {
     let mut watches = Watches::start(informers).await;
     let mut attempts = JoinSet::new();
     let mut running: HashMap<task::Id, ObjectKey> = HashMap::new();
+
     loop {
-        let (sources, is_complete) = watches.sources().await;
-        let plan = {
-            let [tls_secrets, fragments] = &watches.secrets(&sources).await;
-            let storage = &watches.storage();
-            let running = &running.values().cloned().collect::<BTreeSet<_>>();
-            plan(
-                &Snapshot {
-                    sources: &sources,
-                    is_complete,
-                    tls_secrets,
-                    storage,
-                    fragments,
-                    running,
-                },
-                Timestamp::now(),
-            )
-        };
-        drop(sources);
+        let plan = next_plan(&mut watches, running.values().cloned().collect()).await;
+
         for request in plan.attempts {
             let secret = request.secret.clone();
-            running.insert(
-                attempts.spawn(attempt::run(shared.clone(), request)).id(),
-                secret,
-            );
+            let span = error_span!("reconcile", controller = "acme", key = %secret);
+            let task = attempts.spawn(attempt::run(shared.clone(), request).instrument(span));
+            running.insert(task.id(), secret);
         }
+
         let mut delay = plan
             .requeue_at
             .map(|time| time_until(time).min(MAX_INTERVAL));
         for (write, event) in plan.writes {
             let object = write.key();
             match shared.client.write(write, &shared.recorder).await {
-                Ok(_) => event
-                    .into_iter()
-                    .for_each(|event| shared.recorder.record(event)),
+                Ok(_) => {
+                    if let Some(event) = event {
+                        shared.recorder.record(event);
+                    }
+                }
                 // The cache is stale, and its update causes the next plan.
-                Err(error) if error.is_conflict() || error.is_not_found() => {}
+                Err(error) if error.is_conflict() || error.is_not_found() => {
+                    debug!(%object, %error, "the object has changed; waiting for the next plan");
+                }
                 Err(error) => {
                     warn!(%object, %error, "cannot update the state of a certificate, will retry");
-                    delay = Some(delay.map_or(RETRY_INTERVAL, |delay| delay.min(RETRY_INTERVAL)));
+                    if delay.is_none_or(|delay| delay > RETRY_INTERVAL) {
+                        delay = Some(RETRY_INTERVAL);
+                    }
                 }
             }
         }
+
+        // Wait for a reason to plan again.
         tokio::select! {
             () = watches.changed() => {}
             () = tokio::time::sleep(delay.unwrap_or_default()), if delay.is_some() => {}
-            Some(ended) = attempts.join_next_with_id() => {
-                running.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id));
-            }
+            Some(ended) = attempts.join_next_with_id() => match ended {
+                Ok((id, ())) => {
+                    running.remove(&id);
+                }
+                Err(error) => {
+                    let secret = running.remove(&error.id());
+                    warn!(%error, ?secret, "an ACME attempt was aborted, will retry");
+                }
+            },
         }
         tokio::time::sleep(MIN_INTERVAL).await;
     }
+}
+
+/// Computes a plan from the informers' caches. `running` lists the TLS Secrets with a running
+/// attempt.
+async fn next_plan(watches: &mut Watches, running: BTreeSet<ObjectKey>) -> Plan {
+    let (sources, is_complete) = watches.sources().await;
+    let [tls_secrets, fragments] = &watches.secrets(&sources).await;
+    let snapshot = Snapshot {
+        sources: &sources,
+        is_complete,
+        tls_secrets,
+        storage: &watches.storage(),
+        fragments,
+        running: &running,
+    };
+    plan(&snapshot, Timestamp::now())
 }
 
 /// Returns the time that is left; zero if `time` has passed.

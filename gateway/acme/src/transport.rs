@@ -1,4 +1,5 @@
-//! HTTPS client for an issuer. It remembers `Retry-After`, which `instant-acme` does not return with errors.
+//! HTTPS client for an issuer. It remembers `Retry-After`, which `instant-acme` does not return
+//! with errors.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -50,6 +51,9 @@ fn parse_retry_after(header: &str, now: Timestamp) -> Option<Timestamp> {
 
 impl Transport {
     /// Creates a client that reports to `retry_after`.
+    ///
+    /// # Errors
+    /// Fails if the CA certificates cannot be loaded.
     pub fn new(issuer: &Issuer, retry_after: RetryAfter) -> reqwest::Result<Self> {
         let mut builder = client_builder().https_only(true).timeout(TIMEOUT);
         if let Some(pem) = &issuer.ca_pem {
@@ -69,12 +73,14 @@ impl Transport {
         let request = http::Request::from_parts(parts, body.collect().await?.to_bytes());
         let response = self.client.execute(request.try_into()?).await?;
         let (parts, body) = http::Response::<reqwest::Body>::from(response).into_parts();
+
         let header = parts
             .headers
             .get(RETRY_AFTER)
             .and_then(|header| header.to_str().ok());
         *self.retry_after.0.lock() =
             header.and_then(|header| parse_retry_after(header, Timestamp::now()));
+
         let body = Limited::new(body, MAX_RESPONSE_BYTES)
             .collect()
             .await?
@@ -99,7 +105,7 @@ impl HttpClient for Transport {
 // === impl RetryAfter ===
 
 impl RetryAfter {
-    /// Returns the time, if the last response had one.
+    /// Returns the time, or `None` if the last response had no valid `Retry-After`.
     pub fn get(&self) -> Option<Timestamp> {
         *self.0.lock()
     }

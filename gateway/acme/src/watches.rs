@@ -1,4 +1,5 @@
-//! Informers for the plans. Those of Gateways and TLS Secrets start only when they are needed.
+//! Informers that provide the input of each plan. The informers for Gateways and TLS Secrets start
+//! only when they are needed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,10 +17,12 @@ use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::networking::v1::Ingress;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
+use tracing::debug;
 
 /// Name of the CRD of Gateways.
 const GATEWAY_DEFINITION: &str = "gateways.gateway.networking.k8s.io";
-/// Time to wait for the first list of Gateways. It never comes if their CRD has only other versions.
+/// Time to wait for the first list of Gateways. It never comes if their CRD has only other
+/// versions.
 const GATEWAY_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Informers for the plans.
@@ -29,8 +32,10 @@ pub(crate) struct Watches {
     ingresses: Watch<Ingress>,
     storage: Watch<Secret>,
     definitions: Watch<CompactMeta>,
-    /// With a factory of its own, so that the informer stops when the CRD is deleted.
+    /// Set while the Gateway CRD exists. The informer has its own factory, so that dropping both
+    /// stops it.
     gateways: Option<(Watch<Gateway>, InformerFactory)>,
+    /// TLS Secrets and the Secrets with gateway fragments, once any source asks for a certificate.
     secrets: Option<[Watch<Secret>; 2]>,
 }
 
@@ -57,6 +62,7 @@ impl Watches {
             "customresourcedefinitions",
             false,
         );
+
         let ingresses = Watch::new(informers.get(ListScope::all()), &changed);
         let storage = Watch::new(informers.get(stored), &changed);
         let definitions = Watch::new(informers.metadata(crds, ListScope::all()), &changed);
@@ -65,6 +71,7 @@ impl Watches {
             storage.informer.synced(),
             definitions.informer.synced()
         );
+
         Self {
             informers,
             changed,
@@ -81,22 +88,24 @@ impl Watches {
         self.changed.notified().await;
     }
 
-    /// Returns the Ingresses and Gateways, and whether these are all.
+    /// Returns the Ingresses and Gateways, and whether the list is complete.
     pub async fn sources(&mut self) -> (Vec<Source>, bool) {
-        if self
-            .definitions
-            .informer
-            .find(&ObjectKey::cluster(GATEWAY_DEFINITION))
-            .is_none()
-        {
+        // Watch Gateways only while their CRD exists.
+        let gateway_crd = ObjectKey::cluster(GATEWAY_DEFINITION);
+        if self.definitions.informer.find(&gateway_crd).is_none() {
             self.gateways = None;
         } else if self.gateways.is_none() {
             let informers = InformerFactory::new(self.informers.client().clone());
             let watch = Watch::new(informers.get(ListScope::all()), &self.changed);
-            // After a timeout, the sources are reported as incomplete.
-            let _ = tokio::time::timeout(GATEWAY_SYNC_TIMEOUT, watch.informer.synced()).await;
+            if tokio::time::timeout(GATEWAY_SYNC_TIMEOUT, watch.informer.synced())
+                .await
+                .is_err()
+            {
+                debug!("the list of Gateways has not arrived; planning without them for now");
+            }
             self.gateways = Some((watch, informers));
         }
+
         let mut sources: Vec<Source> = self
             .ingresses
             .informer
@@ -112,7 +121,8 @@ impl Watches {
         (sources, is_complete)
     }
 
-    /// Returns the TLS Secrets and those with fragments; none until a source has asked for a certificate.
+    /// Returns the TLS Secrets and the Secrets with fragments. Both are empty until a source asks
+    /// for a certificate.
     pub async fn secrets(&mut self, sources: &[Source]) -> [Indexer<Secret>; 2] {
         if self.secrets.is_none() && sources.iter().any(Source::has_issuer) {
             let fragments = ListScope {
@@ -126,9 +136,10 @@ impl Watches {
             }
             self.secrets = Some(watches);
         }
+
         self.secrets
             .as_ref()
-            .map(|all| all.each_ref().map(|watch| watch.informer.store()))
+            .map(|watches| watches.each_ref().map(|watch| watch.informer.store()))
             .unwrap_or_default()
     }
 

@@ -1,4 +1,7 @@
-//! The condition of a source, which says whether its certificates are ready.
+//! Reports on an Ingress or Gateway whether its certificates are ready.
+//!
+//! A Gateway gets a condition in its status. An Ingress has no conditions, so it gets the same JSON
+//! in an annotation.
 
 use api::component::condition;
 use client_core::event_correlator::{EventInfo, EventType};
@@ -22,7 +25,7 @@ pub(crate) enum Reason {
     InvalidRequest,
 }
 
-/// State of a certificate, or of the worst one of a source.
+/// State of a certificate. A source with several certificates reports the worst state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Condition {
     pub reason: Reason,
@@ -36,26 +39,37 @@ pub(crate) fn write(
     now: Timestamp,
 ) -> Option<ApiWrite> {
     let existing = match &source.conditions {
-        Conditions::Status(all) => condition::find(all, CONDITION),
+        Conditions::Status(conditions) => condition::find(conditions, CONDITION),
         Conditions::Annotation(condition) => condition.as_ref(),
     };
     let wanted = condition.map(|condition| condition.to_json(source, existing, now));
     if wanted.as_ref() == existing {
         return None;
     }
+
     let (subresource, body) = match &source.conditions {
-        Conditions::Status(all) => {
-            let others = all.iter().filter(|each| each["type"] != CONDITION).cloned();
+        Conditions::Status(conditions) => {
+            // A merge patch replaces the whole list, so it must repeat the other conditions.
+            let mut conditions = conditions.clone();
+            conditions.retain(|condition| condition["type"] != CONDITION);
+            if let Some(wanted) = wanted {
+                conditions.push(wanted);
+            }
             (
                 Some("status"),
-                json!({"status": {"conditions": others.chain(wanted).collect::<Value>()}}),
+                json!({"status": {"conditions": conditions}}),
             )
         }
-        Conditions::Annotation(_) => (
-            None,
-            json!({"metadata": {"annotations": {CONDITION: wanted.as_ref().map(Value::to_string)}}}),
-        ),
+        Conditions::Annotation(_) => {
+            // The value null removes the annotation.
+            let text = wanted.as_ref().map(Value::to_string);
+            (
+                None,
+                json!({"metadata": {"annotations": {CONDITION: text}}}),
+            )
+        }
     };
+
     let target = source.target.clone();
     let precondition = source.version.clone();
     Some(ApiWrite::Patch {
@@ -71,6 +85,7 @@ pub(crate) fn write(
 
 impl Condition {
     fn to_json(&self, source: &Source, existing: Option<&Value>, now: Timestamp) -> Value {
+        // After a failed renewal, the current certificate is still valid.
         let status = if self.reason <= Reason::RenewalFailed {
             "True"
         } else {

@@ -1,4 +1,5 @@
-//! Settings of an issuer for DNS-01 challenges (RFC 8555, section 8.4), and the records that answer them.
+//! Settings of an issuer for DNS-01 challenges (RFC 8555, section 8.4), and the records that answer
+//! them.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -10,17 +11,21 @@ use serde::{Deserialize, Serialize};
 /// Port of DNS servers.
 pub const PORT: u16 = 53;
 const CLOUDFLARE_URL: &str = "https://api.cloudflare.com/client/v4";
-/// Default and maximum of `dns-propagation-seconds`.
-const PROPAGATION_SECONDS: (u64, u64) = (120, 1800);
+/// Default of `dns-propagation-seconds`.
+const DEFAULT_PROPAGATION_SECONDS: u64 = 120;
+/// Maximum of `dns-propagation-seconds`.
+const MAX_PROPAGATION_SECONDS: u64 = 1800;
 
 /// DNS settings of an issuer.
 #[derive(Clone, PartialEq, Eq, Serialize)]
 pub struct DnsSettings {
     /// Service that changes the zone.
     pub provider: Provider,
-    /// Name that gets all records, because the names of the challenges are CNAMEs of it.
+    /// Name under which all TXT records are created. The `_acme-challenge` names must be CNAMEs
+    /// that point to it.
     pub alias: Option<String>,
-    /// Resolvers that find the name servers of a zone. Empty: those of the host.
+    /// Resolvers that find the name servers of a zone. If the list is empty, the host's resolvers
+    /// are used.
     pub resolvers: Vec<SocketAddr>,
     /// Maximum time to wait until all name servers have a record.
     pub propagation: Duration,
@@ -74,7 +79,8 @@ pub enum TsigAlgorithm {
     Sha512,
 }
 
-/// TXT record that answers a challenge. A wildcard and its domain have two with the same name.
+/// TXT record that answers a challenge. `example.com` and `*.example.com` need two records with the
+/// same name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TxtRecord {
     /// Name, without a dot at the end.
@@ -96,13 +102,33 @@ struct Reader<'a>(&'a dyn Fn(&str) -> Option<String>);
 
 fn dns_name(text: &str) -> Option<String> {
     let name = text.trim_end_matches('.').to_ascii_lowercase();
-    api::names::is_dns1123_subdomain(&name.replace('_', "a")).then_some(name)
+    // Unlike Kubernetes names, DNS names may contain underscores.
+    if api::names::is_dns1123_subdomain(&name.replace('_', "a")) {
+        Some(name)
+    } else {
+        None
+    }
 }
 
+/// Parses an IP address with an optional port.
 fn socket_address(text: &str) -> Option<SocketAddr> {
+    if let Ok(address) = text.parse() {
+        return Some(address);
+    }
+    let ip: IpAddr = text.parse().ok()?;
+    Some(SocketAddr::new(ip, PORT))
+}
+
+fn socket_addresses(list: &str) -> Option<Vec<SocketAddr>> {
+    list.split(',')
+        .map(|item| socket_address(item.trim()))
+        .collect()
+}
+
+fn propagation_seconds(text: &str) -> Option<u64> {
     text.parse()
         .ok()
-        .or_else(|| Some(SocketAddr::new(text.parse::<IpAddr>().ok()?, PORT)))
+        .filter(|seconds| *seconds <= MAX_PROPAGATION_SECONDS)
 }
 
 fn host_and_port(text: &str) -> Option<String> {
@@ -116,12 +142,37 @@ fn host_and_port(text: &str) -> Option<String> {
 }
 
 fn url(text: &str) -> Option<String> {
-    (text.starts_with("https://") || text.starts_with("http://"))
-        .then(|| text.trim_end_matches('/').to_owned())
+    if !text.starts_with("https://") && !text.starts_with("http://") {
+        return None;
+    }
+    Some(text.trim_end_matches('/').to_owned())
 }
 
 fn token(text: &str) -> Option<String> {
-    (!text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())).then(|| text.to_owned())
+    if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return None;
+    }
+    Some(text.to_owned())
+}
+
+/// Parses a name such as `hmac-sha256`, or cert-manager's spelling `HMACSHA256`.
+fn tsig_algorithm(text: &str) -> Option<TsigAlgorithm> {
+    match text.to_ascii_lowercase().replace(['-', '.'], "").as_str() {
+        "hmacsha256" => Some(TsigAlgorithm::Sha256),
+        "hmacsha384" => Some(TsigAlgorithm::Sha384),
+        "hmacsha512" => Some(TsigAlgorithm::Sha512),
+        _ => None,
+    }
+}
+
+fn tsig_secret(text: &str) -> Option<Vec<u8>> {
+    // Error ignored: it could quote the secret, and the caller reports the invalid setting.
+    let secret = STANDARD.decode(text).ok()?;
+    if secret.is_empty() {
+        None
+    } else {
+        Some(secret)
+    }
 }
 
 // === impl DnsSettings ===
@@ -157,46 +208,42 @@ impl DnsSettings {
                 });
             }
         };
-        let addresses = |text: &str| {
-            text.split(',')
-                .map(|each| socket_address(each.trim()))
-                .collect::<Option<Vec<_>>>()
-        };
-        let (default, maximum) = PROPAGATION_SECONDS;
-        let seconds = |text: &str| {
-            text.parse::<u64>()
-                .ok()
-                .filter(|seconds| *seconds <= maximum)
-        };
-        let seconds = read.optional("dns-propagation-seconds", "a number up to 1800", seconds)?;
+
+        let seconds = read.optional(
+            "dns-propagation-seconds",
+            "a number up to 1800",
+            propagation_seconds,
+        )?;
+        let alias = read.optional("dns-alias", "a DNS name", dns_name)?;
+        let resolvers = read.optional(
+            "dns-resolvers",
+            "IP addresses, separated by commas",
+            socket_addresses,
+        )?;
+
         Ok(Some(Self {
             provider,
-            alias: read.optional("dns-alias", "a DNS name", dns_name)?,
-            resolvers: read
-                .optional(
-                    "dns-resolvers",
-                    "IP addresses, separated by commas",
-                    addresses,
-                )?
-                .unwrap_or_default(),
-            propagation: Duration::from_secs(seconds.unwrap_or(default)),
+            alias,
+            resolvers: resolvers.unwrap_or_default(),
+            propagation: Duration::from_secs(seconds.unwrap_or(DEFAULT_PROPAGATION_SECONDS)),
         }))
     }
 
     /// Returns the record that answers the challenge for a hostname or wildcard.
     pub fn record(&self, hostname: &str, value: String) -> TxtRecord {
-        let own = || format!("_acme-challenge.{}", hostname.trim_start_matches("*."));
-        TxtRecord {
-            name: self.alias.clone().unwrap_or_else(own),
-            value,
-        }
+        let name = match &self.alias {
+            Some(alias) => alias.clone(),
+            None => format!("_acme-challenge.{}", hostname.trim_start_matches("*.")),
+        };
+        TxtRecord { name, value }
     }
 }
 
 // === impl TxtRecord ===
 
 impl TxtRecord {
-    /// Returns the names that the zone of the record can have, the longest first.
+    /// Returns the zones that could contain the record: its name and each parent domain, the
+    /// longest first.
     pub fn zones(&self) -> Vec<&str> {
         let parents = self
             .name
@@ -215,9 +262,12 @@ impl Reader<'_> {
         expected: &'static str,
         parse: impl Fn(&str) -> Option<T>,
     ) -> Result<Option<T>, SettingError> {
-        self.0(key)
-            .map(|text| parse(&text).ok_or(SettingError { key, expected }))
-            .transpose()
+        let Reader(lookup) = self;
+        let Some(text) = lookup(key) else {
+            return Ok(None);
+        };
+        let value = parse(&text).ok_or(SettingError { key, expected })?;
+        Ok(Some(value))
     }
 
     fn required<T>(
@@ -231,29 +281,19 @@ impl Reader<'_> {
     }
 
     fn tsig_key(&self) -> Result<TsigKey, SettingError> {
-        // cert-manager spells them as `HMACSHA256`.
-        let algorithm = |text: &str| match &*text.to_ascii_lowercase().replace(['-', '.'], "") {
-            "hmacsha256" => Some(TsigAlgorithm::Sha256),
-            "hmacsha384" => Some(TsigAlgorithm::Sha384),
-            "hmacsha512" => Some(TsigAlgorithm::Sha512),
-            _ => None,
-        };
         let algorithm = self.optional(
             "tsig-algorithm",
             "hmac-sha256, hmac-sha384 or hmac-sha512",
-            algorithm,
+            tsig_algorithm,
         )?;
-        // Error ignored: it could quote the secret, and `required` reports the invalid setting.
-        let secret = |text: &str| {
-            STANDARD
-                .decode(text)
-                .ok()
-                .filter(|secret| !secret.is_empty())
-        };
         Ok(TsigKey {
             name: self.required("tsig-key-name", "the name of the key", dns_name)?,
             algorithm: algorithm.unwrap_or(TsigAlgorithm::Sha256),
-            secret: self.required("tsig-secret", "the secret of the key in base64", secret)?,
+            secret: self.required(
+                "tsig-secret",
+                "the secret of the key in base64",
+                tsig_secret,
+            )?,
         })
     }
 }

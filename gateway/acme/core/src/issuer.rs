@@ -10,7 +10,8 @@ use crate::storage;
 
 /// Name of the issuer that `kubernetes.io/tls-acme` selects.
 pub(crate) const DEFAULT: &str = "default";
-/// Name of the issuer that [`DEFAULT`] stands for unless it has a Secret, so that it avoids no restriction of that one.
+/// Issuer that [`DEFAULT`] stands for unless it has its own Secret. This keeps tenants from using
+/// `default` to bypass the restrictions on `letsencrypt`.
 pub(crate) const DEFAULT_ALIAS: &str = "letsencrypt";
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 /// Names and directories of the issuers that need no configuration.
@@ -30,13 +31,14 @@ pub struct Issuer {
     pub directory: String,
     /// Contact address of the account.
     pub email: Option<String>,
-    /// CA certificates (PEM) that verify the server. `None`: those of the host.
+    /// CA certificates (PEM) that verify the server. With `None`, the host's CA certificates are
+    /// used.
     pub ca_pem: Option<String>,
     /// Key ID and MAC key of an external account binding (RFC 8555, section 7.3.4).
     pub external_account: Option<(String, Vec<u8>)>,
     /// Whether a namespace gets certificates for hostnames that other namespaces use too.
     pub allows_shared_hostnames: bool,
-    /// Namespaces that may use the issuer. `None`: all.
+    /// Namespaces that may use the issuer. `None` allows all namespaces.
     pub namespaces: Option<Vec<String>>,
     /// Settings for DNS-01 challenges.
     pub dns: Option<DnsSettings>,
@@ -83,14 +85,12 @@ impl Issuer {
     /// Returns the issuer with this name. `secret` is its configuration, if there is one.
     ///
     /// # Errors
-    /// Why the issuer cannot be used. Tenants see the message, so it contains nothing of the Secret.
+    /// Fails if the issuer does not exist, is disabled, or has an invalid setting. Tenants see the
+    /// message, so it never quotes the Secret.
     pub fn new(name: &str, secret: Option<&Secret>) -> Result<Self, IssuerError> {
         let text = |key: &str| {
-            Some(
-                String::from_utf8_lossy(storage::value(secret?, key)?)
-                    .trim()
-                    .to_owned(),
-            )
+            let bytes = storage::value(secret?, key)?;
+            Some(String::from_utf8_lossy(bytes).trim().to_owned())
         };
         let built_in = BUILT_IN
             .iter()
@@ -100,6 +100,7 @@ impl Issuer {
             issuer: name.to_owned(),
             problem,
         };
+
         let directory = match text("directory").or(built_in) {
             None => return Err(unusable(IssuerProblem::Missing)),
             Some(url) if url.is_empty() => return Err(unusable(IssuerProblem::Disabled)),
@@ -108,12 +109,14 @@ impl Issuer {
             }
             Some(url) => url,
         };
+
         let key = text("eab-hmac-key").map(|key| URL_SAFE_NO_PAD.decode(key.trim_end_matches('=')));
         let external_account = match (text("eab-key-id"), key) {
             (None, None) => None,
             (Some(id), Some(Ok(key))) => Some((id, key)),
             _ => return Err(unusable(IssuerProblem::ExternalAccount)),
         };
+
         let allows_shared_hostnames = text("shared-hostnames").is_some_and(|value| value == "true");
         Ok(Self {
             directory,
@@ -122,12 +125,14 @@ impl Issuer {
             external_account,
             allows_shared_hostnames,
             namespaces: text("namespaces")
-                .map(|all| all.split(',').map(|it| it.trim().to_owned()).collect()),
+                .map(|list| list.split(',').map(|name| name.trim().to_owned()).collect()),
             dns: DnsSettings::new(&text).map_err(|error| unusable(IssuerProblem::Dns(error)))?,
         })
     }
 
-    /// Returns the name of the Secret with the account. Another server, address or external account needs a new one.
+    /// Returns the name of the Secret with the ACME account. The name changes with the directory,
+    /// the email address and the external account, because each of these changes needs a new
+    /// account.
     pub fn account_name(&self) -> String {
         let external = self.external_account.as_ref().map(|(id, _)| id);
         format!(

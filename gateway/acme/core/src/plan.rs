@@ -1,4 +1,14 @@
 //! Decides which certificates to order now, what to report, and which records to delete.
+//!
+//! An *order* is the issuer's process for one certificate. An *attempt* is one run of the task that
+//! starts or continues an order. A [`Record`] stores the order and its failures between attempts.
+//!
+//! A certificate that is missing or due for renewal gets an attempt, unless:
+//!
+//! - its Secret or one of its hostnames belongs to someone else,
+//! - its hostnames are not served yet,
+//! - an earlier attempt is still running or has recently failed, or
+//! - the namespace or the cluster has reached a limit on orders or attempts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +40,11 @@ const MAX_ORDERS: Limit = Limit {
     cluster: 250,
 };
 
-/// Limit for the cluster, and a smaller one so that one tenant cannot use it up.
+/// Maximum length of the name of a Secret. Longer names are invalid, and are shortened in messages.
+const MAX_NAME_CHARS: usize = 253;
+
+/// Limit for the cluster, and a smaller limit per namespace, so that no tenant can use up the
+/// cluster's limit.
 struct Limit {
     namespace: usize,
     cluster: usize,
@@ -40,7 +54,7 @@ struct Limit {
 pub struct Snapshot<'a> {
     /// Ingresses and Gateways, also those without an issuer.
     pub sources: &'a [Source],
-    /// Whether these are all. Otherwise no record is deleted.
+    /// Whether `sources` lists all Ingresses and Gateways. If not, no record is deleted.
     pub is_complete: bool,
     /// Secrets of the type [`tls_secret::TYPE`](crate::tls_secret::TYPE).
     pub tls_secrets: &'a Indexer<Secret>,
@@ -67,8 +81,8 @@ struct Planner<'a> {
     snapshot: &'a Snapshot<'a>,
     now: Timestamp,
     owners: Owners,
-    /// Sources that Orlop does not serve, which therefore have no claims, each with a hostname. The key is that hostname
-    /// without its first label.
+    /// Sources that Orlop does not serve, which therefore have no claims, each with a hostname. The
+    /// key is that hostname without its first label.
     unserved: BTreeMap<&'a str, Vec<(&'a str, &'a Source)>>,
     /// Namespace of each recent order, and the time until which it counts.
     orders: Vec<(String, Timestamp)>,
@@ -86,15 +100,16 @@ pub fn plan(snapshot: &Snapshot<'_>, now: Timestamp) -> Plan {
         .collect();
     let mut planner = Planner::new(snapshot, records.values().map(|(_, record)| record), now);
 
-    // Without a record, the Ingress is that of another controller.
-    let own = |source: &Source| {
+    // Other controllers obey `kubernetes.io/tls-acme` too, so it only counts if Orlop serves the
+    // Ingress.
+    let mut sources = Vec::new();
+    for source in snapshot.sources {
         if source.is_implicit && !planner.owners.has_record(source.uid()) {
-            source.without_issuer()
+            sources.push(source.without_issuer());
         } else {
-            source.clone()
+            sources.push(source.clone());
         }
-    };
-    let sources: Vec<Source> = snapshot.sources.iter().map(own).collect();
+    }
 
     // Decide on each certificate that is asked for, and report the results at its sources.
     let mut conditions = BTreeMap::new();
@@ -107,10 +122,8 @@ pub fn plan(snapshot: &Snapshot<'_>, now: Timestamp) -> Plan {
             Ok(request) => planner.certificate(record.for_request(&request), request),
             Err(error) => (Reason::InvalidRequest, error.to_string()),
         };
-        let message = format!(
-            "Secret {}: {message}",
-            secret.name.chars().take(253).collect::<String>()
-        );
+        let name: String = secret.name.chars().take(MAX_NAME_CHARS).collect();
+        let message = format!("Secret {name}: {message}");
         conditions.insert(secret, Condition { reason, message });
     }
 
@@ -119,19 +132,23 @@ pub fn plan(snapshot: &Snapshot<'_>, now: Timestamp) -> Plan {
     }
 
     // Nothing asks for the remaining records. Delete them once they are no longer needed.
-    for (secret, record) in records.into_values().filter(|_| snapshot.is_complete) {
-        if record
-            .needed_until()
-            .is_none_or(|time| planner.is_due(time))
-        {
-            planner.plan.writes.push((ApiWrite::delete(secret), None));
+    if snapshot.is_complete {
+        for (secret, record) in records.into_values() {
+            if record
+                .needed_until()
+                .is_none_or(|time| planner.is_due(time))
+            {
+                planner.plan.writes.push((ApiWrite::delete(secret), None));
+            }
         }
     }
     planner.plan
 }
 
+/// Returns a hostname without its first label.
 fn parent(hostname: &str) -> &str {
-    hostname.split_once('.').unwrap_or_default().1
+    let (_, domain) = hostname.split_once('.').unwrap_or_default();
+    domain
 }
 
 // === impl Planner ===
@@ -147,44 +164,44 @@ impl<'a> Planner<'a> {
             .fragments
             .iter()
             .filter_map(|secret| secret.annotation(RECORD_ANNOTATION));
-        // Error ignored: the source counts as not served until its record is written again.
-        claims
-            .filter_map(|json| serde_json::from_str(json).ok())
-            .for_each(|record| owners.add(&record));
-        let unserved: Vec<_> = snapshot
-            .sources
-            .iter()
-            .filter(|source| !owners.has_record(source.uid()))
-            .collect();
-
-        let mut planner = Self {
-            snapshot,
-            now,
-            owners,
-            unserved: BTreeMap::new(),
-            orders: Vec::new(),
-            plan: Plan::default(),
-        };
-
-        for source in unserved {
-            for hostname in &source.hostnames {
-                planner
-                    .unserved
-                    .entry(parent(hostname))
-                    .or_default()
-                    .push((hostname, source));
+        for json in claims {
+            // If the claims cannot be decoded, the source counts as not served until they are
+            // written again.
+            if let Ok(record) = serde_json::from_str(json) {
+                owners.add(&record);
             }
         }
 
-        for record in records {
-            let counted = record
-                .counted_until()
-                .filter(|until| crate::record::is_counted(*until, now));
-            planner
-                .orders
-                .extend(counted.map(|until| (record.namespace.clone(), until)));
+        let mut unserved: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for source in snapshot.sources {
+            if owners.has_record(source.uid()) {
+                continue;
+            }
+            for hostname in &source.hostnames {
+                unserved
+                    .entry(parent(hostname))
+                    .or_default()
+                    .push((hostname.as_str(), source));
+            }
         }
-        planner
+
+        let mut orders = Vec::new();
+        for record in records {
+            for until in record.counted_until() {
+                if record::is_counted(until, now) {
+                    orders.push((record.namespace.clone(), until));
+                }
+            }
+        }
+
+        Self {
+            snapshot,
+            now,
+            owners,
+            unserved,
+            orders,
+            plan: Plan::default(),
+        }
     }
 
     /// Starts an attempt for a request if it needs one, and returns the state of its certificate.
@@ -198,17 +215,11 @@ impl<'a> Planner<'a> {
 
         let valid = format!("the certificate is valid until {}", certificate.not_after);
         if !self.is_due(certificate.renew_at) {
-            let problem = self
-                .clean_up(&record, request)
-                .map(|it| format!("; {it}"))
-                .unwrap_or_default();
-            return (
-                Reason::Issued,
-                format!(
-                    "{valid}, and is renewed at {}{problem}",
-                    certificate.renew_at
-                ),
-            );
+            let mut message = format!("{valid}, and is renewed at {}", certificate.renew_at);
+            if let Some(problem) = self.clean_up(&record, request) {
+                message = format!("{message}; {problem}");
+            }
+            return (Reason::Issued, message);
         }
 
         let (reason, why) = self.order(&record, request);
@@ -232,30 +243,26 @@ impl<'a> Planner<'a> {
             return (Reason::Pending, why.to_owned());
         }
 
-        // Only the other challenges show that the requests for a name reach the cluster.
+        // Unlike the other challenges, DNS-01 does not prove that requests for a name reach the
+        // cluster. So the namespace must hold a claim for each name.
         let needs_claims = request.dns().is_some() && !request.issuer.allows_shared_hostnames;
         let is_unclaimed = |name: &&String| {
             self.owners
                 .certificate_rank(&request.secret.namespace, name)
                 .is_none()
         };
-        if let Some(name) = request
-            .hostnames
-            .iter()
-            .filter(|_| needs_claims)
-            .find(is_unclaimed)
-        {
+        if needs_claims && let Some(name) = request.hostnames.iter().find(is_unclaimed) {
             let why =
                 format!("waiting until {name} is served; check that the class is served by Orlop");
             return (Reason::Pending, why);
         }
 
         if self.may_start(record, &request) {
-            if let Some(until) = self
-                .limited_until(&request.secret.namespace)
-                .filter(|_| record.order.is_none())
+            // Continuing a pending order does not count towards the limits.
+            if record.order.is_none()
+                && let Some(until) = self.limited_until(&request.secret.namespace)
             {
-                self.is_due(until);
+                self.requeue_at(until);
                 let Limit { namespace, cluster } = MAX_ORDERS;
                 let limit = format!(
                     "{namespace} orders of the namespace or {cluster} of the cluster in three hours"
@@ -282,7 +289,8 @@ impl<'a> Planner<'a> {
         )
     }
 
-    /// Starts an attempt that removes the TXT records of a finished order, if any are left. Returns its last failure.
+    /// Starts an attempt that removes the TXT records of a finished order, if any are left. Returns
+    /// its last failure.
     fn clean_up<'r>(&mut self, record: &'r Record, request: Request) -> Option<&'r str> {
         if record.dns_records.is_empty() || request.issuer.dns.is_none() {
             return None;
@@ -305,107 +313,129 @@ impl<'a> Planner<'a> {
         is_due && !self.snapshot.running.contains(&request.secret)
     }
 
-    /// Returns why a hostname may belong to another tenant.
+    /// Returns why a hostname of the request may belong to another tenant, or `None` if there is no
+    /// conflict.
     fn conflict(&self, record: &Record, request: &Request) -> Option<String> {
-        let namespace = &*request.secret.namespace;
-        let conflict = |hostname: &String| {
-            if let Some(owner) =
-                self.owners
-                    .certificate_refusal(namespace, request.gateway.as_deref(), hostname)
-            {
-                let owner = &owner.description;
-                return Some(format!(
-                    "{owner} has used a name of {hostname} first; its annotation {SHARE_ANNOTATION} can allow this namespace"
-                ));
-            }
-
-            // The hostnames of the last certificate are exempt, so that nobody can prevent its renewal.
-            let unserved = self
-                .unserved
-                .get(parent(hostname))
-                .filter(|_| !record.issued.contains(hostname))?;
-            let rank = self.owners.certificate_rank(namespace, hostname);
-            let (name, source) = unserved.iter().find(|(name, source)| {
-                (name == hostname || name.starts_with('*') || hostname.starts_with('*'))
-                    && *source.target.key.namespace != *namespace
-                    && rank.is_none_or(|rank| source.created < rank)
-            })?;
-            Some(format!(
-                "the Ingress or Gateway {} of another controller uses the hostname {name} too",
-                source.target.key
-            ))
-        };
+        if request.issuer.allows_shared_hostnames {
+            return None;
+        }
         request
             .hostnames
             .iter()
-            .filter(|_| !request.issuer.allows_shared_hostnames)
-            .find_map(conflict)
+            .find_map(|hostname| self.hostname_conflict(record, request, hostname))
     }
 
-    /// Returns the time at which a namespace can order again, if it cannot now.
+    fn hostname_conflict(
+        &self,
+        record: &Record,
+        request: &Request,
+        hostname: &str,
+    ) -> Option<String> {
+        let namespace = &*request.secret.namespace;
+        let gateway = request.gateway.as_deref();
+        if let Some(owner) = self
+            .owners
+            .certificate_refusal(namespace, gateway, hostname)
+        {
+            let owner = &owner.description;
+            return Some(format!(
+                "{owner} has used a name of {hostname} first; its annotation {SHARE_ANNOTATION} \
+                 can allow this namespace"
+            ));
+        }
+
+        // The hostnames of the last certificate are exempt from the next check, so that nobody can
+        // prevent its renewal.
+        if record.issued.contains(hostname) {
+            return None;
+        }
+
+        // Look for an older object in another namespace that another controller serves.
+        let rank = self.owners.certificate_rank(namespace, hostname);
+        for &(name, source) in self.unserved.get(parent(hostname))? {
+            let overlaps = name == hostname || name.starts_with('*') || hostname.starts_with('*');
+            let is_older = rank.is_none_or(|rank| source.created < rank);
+            if overlaps && is_older && *source.target.key.namespace != *namespace {
+                return Some(format!(
+                    "the Ingress or Gateway {} of another controller uses the hostname {name} too",
+                    source.target.key
+                ));
+            }
+        }
+        None
+    }
+
+    /// Returns the time at which a namespace can order again, or `None` if it can order now.
     fn limited_until(&self, namespace: &str) -> Option<Timestamp> {
-        let all = || self.orders.iter();
-        let own = || all().filter(|(each, _)| each == namespace);
-        let own = own()
-            .map(|(_, until)| *until)
-            .min()
-            .filter(|_| own().count() >= MAX_ORDERS.namespace);
-        own.or(all()
-            .map(|(_, until)| *until)
-            .min()
-            .filter(|_| self.orders.len() >= MAX_ORDERS.cluster))
+        let namespace_orders = self.orders.iter().filter(|(owner, _)| owner == namespace);
+        if namespace_orders.clone().count() >= MAX_ORDERS.namespace {
+            return namespace_orders.map(|(_, until)| *until).min();
+        }
+        if self.orders.len() >= MAX_ORDERS.cluster {
+            return self.orders.iter().map(|(_, until)| *until).min();
+        }
+        None
     }
 
-    /// Starts an attempt, unless too many are running. The end of one causes the next plan.
+    /// Starts an attempt, unless too many are running. That needs no timer, because the end of any
+    /// attempt triggers the next plan.
     fn start(&mut self, request: Request) {
-        let running = || {
-            self.snapshot
-                .running
-                .iter()
-                .chain(self.plan.attempts.iter().map(|request| &request.secret))
-        };
-        let own = running()
+        let planned = self.plan.attempts.iter().map(|attempt| &attempt.secret);
+        let running = self.snapshot.running.iter().chain(planned);
+        let in_cluster = running.clone().count();
+        let in_namespace = running
             .filter(|secret| secret.namespace == request.secret.namespace)
             .count();
-        if own < MAX_RUNNING.namespace && running().count() < MAX_RUNNING.cluster {
+
+        if in_namespace < MAX_RUNNING.namespace && in_cluster < MAX_RUNNING.cluster {
             self.plan.attempts.push(request);
         }
     }
 
-    /// Updates the condition of a source from those of the certificates.
+    /// Updates the condition of a source from the states of its certificates.
     fn report(&mut self, source: &Source, certificates: &BTreeMap<ObjectKey, Condition>) {
-        let condition = source.has_issuer().then(|| {
-            let namespace = &source.target.key.namespace;
-            let secrets = source
-                .secrets
-                .keys()
-                .map(|name| ObjectKey::new(namespace.clone(), name.as_str()));
-            let worst = secrets
-                .filter_map(|secret| certificates.get(&secret))
-                .max_by_key(|condition| condition.reason);
-            worst.cloned().unwrap_or_else(|| Condition {
-                reason: Reason::InvalidRequest,
-                message: "the TLS settings name no Secret of this namespace for the certificate"
-                    .to_owned(),
-            })
-        });
+        let condition = if source.has_issuer() {
+            Some(worst_condition(source, certificates))
+        } else {
+            None
+        };
 
         if let Some(write) = condition::write(source, condition.as_ref(), self.now) {
-            self.plan
-                .writes
-                .push((write, condition.map(|condition| condition.event(source))));
+            let event = condition.map(|condition| condition.event(source));
+            self.plan.writes.push((write, event));
         }
     }
 
     /// Returns whether a time has come. If not, requests a plan for that time.
     fn is_due(&mut self, time: Timestamp) -> bool {
-        if time > self.now {
-            self.plan.requeue_at = Some(
-                self.plan
-                    .requeue_at
-                    .map_or(time, |earlier| earlier.min(time)),
-            );
-        }
+        self.requeue_at(time);
         time <= self.now
+    }
+
+    /// Requests another plan no later than `time`, if that is in the future.
+    fn requeue_at(&mut self, time: Timestamp) {
+        if time > self.now && self.plan.requeue_at.is_none_or(|planned| time < planned) {
+            self.plan.requeue_at = Some(time);
+        }
+    }
+}
+
+/// Returns the worst state among the certificates that a source asks for.
+fn worst_condition(source: &Source, certificates: &BTreeMap<ObjectKey, Condition>) -> Condition {
+    let namespace = &source.target.key.namespace;
+    let worst = source
+        .secrets
+        .keys()
+        .map(|name| ObjectKey::new(namespace.clone(), name.as_str()))
+        .filter_map(|secret| certificates.get(&secret))
+        .max_by_key(|condition| condition.reason);
+
+    match worst {
+        Some(condition) => condition.clone(),
+        None => Condition {
+            reason: Reason::InvalidRequest,
+            message: "the TLS settings name no Secret of this namespace for the certificate"
+                .to_owned(),
+        },
     }
 }

@@ -1,4 +1,8 @@
-//! Records: the pending order, the failures and the recent orders of a certificate. They outlast restarts and leaders.
+//! A *record* stores the pending order, the failures and the recent orders of one certificate.
+//!
+//! Each record is a Secret in `kube-system`. So backoff and rate limits survive restarts and
+//! changes of the leader, and tenants cannot reset them. [`FailureKind`] says how a failure affects
+//! the next attempt.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,7 +26,8 @@ const KEY: &str = "record.json";
 const HOUR: u64 = 60 * 60;
 /// Time for which an order counts against the limits.
 const ORDER_WINDOW: Duration = Duration::from_secs(3 * HOUR);
-/// First and longest delay after a rejection. Let's Encrypt allows five failed validations of a hostname per hour.
+/// First and longest delay after a rejection. Let's Encrypt allows five failed validations of a
+/// hostname per hour.
 const REJECTION_BACKOFF: (Duration, Duration) =
     (Duration::from_secs(2 * 60), Duration::from_secs(12 * HOUR));
 /// First and longest delay after an interruption.
@@ -47,7 +52,8 @@ pub struct Record {
     request: String,
     /// Order that the next attempt continues.
     pub order: Option<PendingOrder>,
-    /// Records of challenges that may exist in DNS. They are noted before they are added, and removed after the order.
+    /// Records of challenges that may exist in DNS. They are noted before they are added, and
+    /// removed after the order.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub dns_records: BTreeSet<TxtRecord>,
     /// Times of the recent orders.
@@ -92,7 +98,7 @@ pub enum FailureKind {
     NotOwned,
     /// A limit of the issuer is reached. The order continues much later.
     RateLimited,
-    /// The order cannot succeed. A new one starts much later.
+    /// The order cannot succeed. A new order starts much later.
     Rejected,
 }
 
@@ -105,16 +111,17 @@ pub fn secret_name(tls_secret: &ObjectKey) -> String {
 }
 
 /// Returns `time` plus `delay` in whole seconds, saturating at the maximum timestamp.
-fn after(time: Timestamp, delay: Duration) -> Timestamp {
+fn add_delay(time: Timestamp, delay: Duration) -> Timestamp {
     let time = time
         .saturating_add(delay)
         .and_then(|time| Timestamp::from_second(time.as_second()));
     time.unwrap_or(Timestamp::MAX)
 }
 
-/// Whether an order that counts against the limits `until` a time does so now. One from the future does not.
+/// Returns whether an order that counts against the limits `until` a time still counts. An order
+/// that was recorded in the future, because a clock was ahead, does not count.
 pub(crate) fn is_counted(until: Timestamp, now: Timestamp) -> bool {
-    now < until && until <= after(now, ORDER_WINDOW + MAX_CLOCK_SKEW)
+    now < until && until <= add_delay(now, ORDER_WINDOW + MAX_CLOCK_SKEW)
 }
 
 // === impl Record ===
@@ -122,10 +129,11 @@ pub(crate) fn is_counted(until: Timestamp, now: Timestamp) -> bool {
 impl Record {
     /// Reads a record. A damaged one counts as empty.
     pub fn decode(secret: &Secret) -> Self {
-        // Error ignored: a new order starts, and its record replaces this one.
-        storage::value(secret, KEY)
-            .and_then(|json| serde_json::from_slice(json).ok())
-            .unwrap_or_default()
+        let Some(json) = storage::value(secret, KEY) else {
+            return Self::default();
+        };
+        // Error ignored: a new order starts, and its record replaces the damaged record.
+        serde_json::from_slice(json).unwrap_or_default()
     }
 
     /// Returns the Secret with this record.
@@ -134,12 +142,14 @@ impl Record {
         storage::secret(&name, KEY, json!(self).to_string().into_bytes())
     }
 
-    /// Returns the record without the order and the failures of other requests.
+    /// Adapts the record to a request. If the request has changed, the pending order and the
+    /// failures no longer apply, and are dropped.
     pub fn for_request(self, request: &Request) -> Self {
         let digest = request.digest();
         if self.request == digest {
             return self;
         }
+
         let namespace = request.secret.namespace.to_string();
         let name = request.secret.name.to_string();
         Self {
@@ -158,11 +168,12 @@ impl Record {
         self.failure.as_ref()
     }
 
-    /// Whether the delay after a failure still lasts. It ends if the failure was recorded while the clock was ahead.
+    /// Whether the delay after a failure still lasts. It ends if the failure was recorded while the
+    /// clock was ahead.
     pub fn is_backing_off(&self, now: Timestamp) -> bool {
         let was_set_back = self
             .failed_at
-            .is_some_and(|time| time > after(now, MAX_CLOCK_SKEW));
+            .is_some_and(|time| time > add_delay(now, MAX_CLOCK_SKEW));
         !was_set_back
             && self
                 .failure
@@ -173,22 +184,21 @@ impl Record {
     /// Counts an order. Must be stored before the order is sent.
     pub fn count_order(&mut self, now: Timestamp) {
         self.ordered_at
-            .retain(|time| is_counted(after(*time, ORDER_WINDOW), now));
+            .retain(|time| is_counted(add_delay(*time, ORDER_WINDOW), now));
         self.ordered_at.push(now);
     }
 
     /// Notes that the certificate of a request is stored.
     pub fn succeed(&mut self, request: &Request) {
         self.issued.clone_from(&request.hostnames);
-        (
-            self.order,
-            self.failure,
-            self.rejections,
-            self.interruptions,
-        ) = (None, None, 0, 0);
+        self.order = None;
+        self.failure = None;
+        self.rejections = 0;
+        self.interruptions = 0;
     }
 
-    /// Notes a failure. `retry_after` is the time that the issuer has asked for; `jitter` is random, from 0 to 1.
+    /// Notes a failure. `retry_after` is the time that the issuer has asked for; `jitter` is
+    /// random, from 0 to 1.
     pub fn fail(
         &mut self,
         mut failure: Failure,
@@ -197,8 +207,11 @@ impl Record {
         jitter: f64,
     ) {
         if failure.kind == FailureKind::Rejected {
-            (self.order, self.interruptions) = (None, 0);
+            self.order = None;
+            self.interruptions = 0;
         }
+
+        // Back off exponentially, and add up to 20% of jitter.
         let ((first, longest), count) = match failure.kind {
             FailureKind::Interrupted | FailureKind::NotOwned => {
                 (INTERRUPTION_BACKOFF, &mut self.interruptions)
@@ -209,29 +222,35 @@ impl Record {
         };
         let delay = exponential(first, longest, *count).mul_f64(1.0 + jitter / 5.0);
         *count = count.saturating_add(1);
-        let requested = retry_after.map_or(now, |time| {
-            after(time, Duration::from_secs(1)).min(after(now, MAX_RETRY_AFTER))
-        });
+
+        // Wait at least as long as the issuer asked. The added second makes up for rounding down.
+        let requested = match retry_after {
+            Some(time) => {
+                add_delay(time, Duration::from_secs(1)).min(add_delay(now, MAX_RETRY_AFTER))
+            }
+            None => now,
+        };
+
         failure.message = failure.message.chars().take(MAX_MESSAGE_CHARS).collect();
         self.failed_at = Some(now);
-        self.failure = Some((failure, after(now, delay).max(requested)));
+        self.failure = Some((failure, add_delay(now, delay).max(requested)));
     }
 
     /// Returns the times until which the orders count against the limits.
     pub(crate) fn counted_until(&self) -> impl Iterator<Item = Timestamp> {
         self.ordered_at
             .iter()
-            .map(|time| after(*time, ORDER_WINDOW))
+            .map(|time| add_delay(*time, ORDER_WINDOW))
     }
 
-    /// Returns the time until which the record is needed without a request: deleting an Ingress must not reset limits.
+    /// Returns the time until which the record is needed without a request: deleting an Ingress
+    /// must not reset limits.
     pub(crate) fn needed_until(&self) -> Option<Timestamp> {
         let counted = self.counted_until().max()?;
-        Some(
-            self.failure
-                .as_ref()
-                .map_or(counted, |(_, retry_at)| counted.max(*retry_at)),
-        )
+        match &self.failure {
+            Some((_, retry_at)) => Some(counted.max(*retry_at)),
+            None => Some(counted),
+        }
     }
 }
 
@@ -263,12 +282,11 @@ impl Failure {
         }
     }
 
-    /// Returns the failure for an error response with this type and HTTP status (RFC 8555, section 6.7).
+    /// Returns the failure for an error response with this type and HTTP status (RFC 8555, section
+    /// 6.7).
     pub fn of_problem(problem_type: &str, status: Option<u16>, message: String) -> Self {
-        let kind = match (
-            problem_type.trim_start_matches("urn:ietf:params:acme:error:"),
-            status,
-        ) {
+        let error_name = problem_type.trim_start_matches("urn:ietf:params:acme:error:");
+        let kind = match (error_name, status) {
             ("rateLimited", _) | (_, Some(429)) => FailureKind::RateLimited,
             ("badNonce" | "serverInternal" | "orderNotReady", _) | (_, Some(500..)) => {
                 FailureKind::Interrupted
@@ -287,7 +305,7 @@ mod tests {
     fn failures_and_orders_from_the_future_delay_nothing() {
         let now = Timestamp::UNIX_EPOCH;
         let mut record = Record::default();
-        let ahead = after(now, Duration::from_secs(2 * HOUR));
+        let ahead = add_delay(now, Duration::from_secs(2 * HOUR));
         record.count_order(ahead);
         record.fail(Failure::not_owned(), None, ahead, 0.0);
         assert!(record.is_backing_off(ahead) && !record.is_backing_off(now));

@@ -1,4 +1,7 @@
-//! Requests: the certificates that sources ask for, one per Secret.
+//! A *request* describes the certificate that one TLS Secret should contain.
+//!
+//! Several Ingresses and Gateways can name the same Secret. Their hostnames are then combined, and
+//! they must agree on the issuer and the type of the challenge.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -64,23 +67,26 @@ pub(crate) enum RequestError {
     #[error("it needs between 1 and {MAX_HOSTNAMES} hostnames, but has {0}")]
     HostnameCount(usize),
     #[error(
-        "{0} is a wildcard, which needs the challenge dns-01; use an issuer with a dns-provider, or list the hostnames"
+        "{0} is a wildcard, which needs the challenge dns-01; use an issuer with a dns-provider, \
+         or list the hostnames"
     )]
     Wildcard(String),
     #[error(
-        "the challenge dns-01 needs an issuer with a dns-provider; ask an administrator to configure one"
+        "the challenge dns-01 needs an issuer with a dns-provider; ask an administrator to \
+         configure one"
     )]
     NoDnsProvider,
     #[error(
-        "the issuer is not for this namespace; ask an administrator to add it to the issuer's namespaces"
+        "the issuer is not for this namespace; ask an administrator to add it to the issuer's \
+         namespaces"
     )]
     Namespace,
     #[error(transparent)]
     Issuer(#[from] IssuerError),
 }
 
-/// Returns the request for each Secret that a source with an issuer names, or the reason why it is invalid. `settings` are
-/// the Secrets of [`storage`].
+/// Returns the request for each Secret that a source with an issuer names, or the reason why it is
+/// invalid. `settings` are the Secrets of [`storage`].
 pub(crate) fn collect(
     sources: &[Source],
     settings: &Indexer<Secret>,
@@ -88,17 +94,14 @@ pub(crate) fn collect(
     let mut users: BTreeMap<ObjectKey, Vec<&Source>> = BTreeMap::new();
     for source in sources {
         for secret in source.secrets.keys() {
-            users
-                .entry(ObjectKey::new(
-                    source.target.key.namespace.clone(),
-                    &**secret,
-                ))
-                .or_default()
-                .push(source);
+            let key = ObjectKey::new(source.target.key.namespace.clone(), secret.as_str());
+            users.entry(key).or_default().push(source);
         }
     }
+
     let mut counts = BTreeMap::new();
-    let requests = users.into_iter().map(|(secret, users)| {
+    let mut requests = BTreeMap::new();
+    for (secret, users) in users {
         let count = counts.entry(secret.namespace.clone()).or_insert(0);
         *count += 1;
         let request = if *count > MAX_PER_NAMESPACE {
@@ -106,22 +109,21 @@ pub(crate) fn collect(
         } else {
             Request::new(&secret, &users, settings)
         };
-        (secret, request)
-    });
-    requests.collect()
+        requests.insert(secret, request);
+    }
+    requests
 }
 
 fn check_hostnames(hostnames: &BTreeSet<String>, challenge: Challenge) -> Result<(), RequestError> {
     if !(1..=MAX_HOSTNAMES).contains(&hostnames.len()) {
         return Err(RequestError::HostnameCount(hostnames.len()));
     }
-    match hostnames
-        .iter()
-        .find(|name| name.starts_with('*') && challenge != Challenge::Dns01)
+    if challenge != Challenge::Dns01
+        && let Some(wildcard) = hostnames.iter().find(|name| name.starts_with('*'))
     {
-        Some(name) => Err(RequestError::Wildcard(name.clone())),
-        None => Ok(()),
+        return Err(RequestError::Wildcard(wildcard.clone()));
     }
+    Ok(())
 }
 
 // === impl Request ===
@@ -135,6 +137,8 @@ impl Request {
         if !api::names::is_dns1123_subdomain(&secret.name) {
             return Err(RequestError::SecretName);
         }
+
+        // All sources must agree on the issuer and the challenge.
         let wanted = || {
             sources
                 .iter()
@@ -149,6 +153,8 @@ impl Request {
         if names.any(|other| Some(other) != name) || challenges.any(|other| other != challenge) {
             return Err(RequestError::ConflictingSettings);
         }
+
+        // Look up the issuer, and check that the namespace may use it.
         let name = name.filter(|name| api::names::is_dns1123_label(name));
         let name = name.ok_or(RequestError::IssuerName)?;
         let configuration =
@@ -159,13 +165,15 @@ impl Request {
             name
         };
         let issuer = Issuer::new(name, configuration(name))?;
-        if issuer
-            .namespaces
-            .as_ref()
-            .is_some_and(|all| !all.iter().any(|each| **each == *secret.namespace))
+        if let Some(allowed) = &issuer.namespaces
+            && !allowed
+                .iter()
+                .any(|namespace| namespace.as_str() == &*secret.namespace)
         {
             return Err(RequestError::Namespace);
         }
+
+        // Without an annotation, prefer DNS-01, then HTTP-01, and last TLS-ALPN-01.
         let challenge = match challenge {
             Some("dns-01") | None if issuer.dns.is_some() => Challenge::Dns01,
             Some("dns-01") => return Err(RequestError::NoDnsProvider),
@@ -175,11 +183,13 @@ impl Request {
             None if sources.iter().all(|source| source.serves_http) => Challenge::Http01,
             None => Challenge::TlsAlpn01,
         };
+
         let hostnames = wanted()
             .flat_map(|wanted| &wanted.hostnames)
             .cloned()
             .collect();
         check_hostnames(&hostnames, challenge)?;
+
         Ok(Self {
             secret: secret.clone(),
             hostnames,
@@ -194,7 +204,8 @@ impl Request {
         })
     }
 
-    /// Returns a digest of everything that an order depends on. If it changes, earlier failures say nothing any more.
+    /// Returns a digest of everything that an order depends on. If it changes, earlier failures no
+    /// longer apply.
     pub(crate) fn digest(&self) -> String {
         let Issuer {
             ca_pem,
@@ -209,14 +220,17 @@ impl Request {
             ca_pem,
             external_account
         ]);
-        storage::digest(&self.dns().map(|dns| json!([inputs, dns])).unwrap_or(inputs))
+        match self.dns() {
+            Some(dns) => storage::digest(&json!([inputs, dns])),
+            None => storage::digest(&inputs),
+        }
     }
 
     /// Returns the DNS settings if the challenge is DNS-01.
     pub fn dns(&self) -> Option<&DnsSettings> {
-        self.issuer
-            .dns
-            .as_ref()
-            .filter(|_| self.challenge == Challenge::Dns01)
+        if self.challenge != Challenge::Dns01 {
+            return None;
+        }
+        self.issuer.dns.as_ref()
     }
 }

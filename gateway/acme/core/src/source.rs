@@ -1,4 +1,4 @@
-//! Sources: what Ingresses and Gateways say about their certificates.
+//! A *source* is an Ingress or a Gateway, reduced to the fields that matter for its certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,15 +13,17 @@ use serde_json::Value;
 
 use crate::issuer;
 
-/// Annotation with the name of the issuer. A Gateway's listener can have it in `tls.options` instead, which has
-/// precedence. Without either, nothing is ordered.
+/// Annotation with the name of the issuer. A Gateway's listener can have it in `tls.options`
+/// instead, which has precedence. Without either, nothing is ordered.
 pub const ISSUER_ANNOTATION: &str = "orlop.dev/acme-issuer";
 /// Annotation with the type of the challenge: `http-01`, `tls-alpn-01` or `dns-01`.
 pub const CHALLENGE_ANNOTATION: &str = "orlop.dev/acme-challenge";
-/// Type of the condition of a Gateway. An Ingress has no conditions, and gets it as an annotation with this name.
+/// Type of the condition of a Gateway. An Ingress has no conditions, and gets it as an annotation
+/// with this name.
 pub const CONDITION: &str = "orlop.dev/CertificateReady";
 
-/// Annotation of an Ingress: with the value `true`, it asks for certificates from the default issuer.
+/// Annotation of an Ingress: with the value `true`, it asks for certificates from the default
+/// issuer.
 const TLS_ACME_ANNOTATION: &str = "kubernetes.io/tls-acme";
 /// Annotations with which an Ingress asks cert-manager for its certificates.
 const CERT_MANAGER_ANNOTATIONS: [&str; 2] =
@@ -38,7 +40,8 @@ pub struct Source {
     pub(crate) created: i64,
     /// Whether the object or one of its listeners names an issuer.
     has_issuer: bool,
-    /// Whether only [`TLS_ACME_ANNOTATION`] asks for certificates, which other controllers obey too.
+    /// Whether only [`TLS_ACME_ANNOTATION`] asks for certificates, which other controllers obey
+    /// too.
     pub(crate) is_implicit: bool,
     /// Value of [`CHALLENGE_ANNOTATION`].
     pub(crate) challenge: Option<String>,
@@ -46,7 +49,7 @@ pub struct Source {
     pub(crate) hostnames: BTreeSet<String>,
     /// Certificates that it asks for, by the name of their TLS Secret in the same namespace.
     pub(crate) secrets: BTreeMap<String, Wanted>,
-    /// Whether it serves HTTP on port 80.
+    /// Whether the source serves HTTP on port 80.
     pub(crate) serves_http: bool,
     /// Addresses in the status.
     pub(crate) addresses: Vec<IpAddr>,
@@ -57,7 +60,7 @@ pub struct Source {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Wanted {
     pub(crate) hostnames: BTreeSet<String>,
-    /// Several if listeners with the same Secret disagree.
+    /// Names of the issuers. There are several if listeners with the same Secret disagree.
     pub(crate) issuers: BTreeSet<String>,
 }
 
@@ -66,7 +69,7 @@ pub(crate) struct Wanted {
 pub(crate) enum Conditions {
     /// All conditions in the status.
     Status(Vec<Value>),
-    /// The one in the annotation [`CONDITION`].
+    /// The single condition in the annotation [`CONDITION`].
     Annotation(Option<Value>),
 }
 
@@ -110,6 +113,9 @@ impl Source {
                 .flatten()
                 .filter_map(|rule| rule.host.clone()),
         );
+
+        // `kubernetes.io/tls-acme` selects the default issuer, unless the Ingress is meant for
+        // cert-manager.
         let named = ingress.annotation(ISSUER_ANNOTATION);
         source.is_implicit = named.is_none()
             && ingress.annotation(TLS_ACME_ANNOTATION) == Some("true")
@@ -117,21 +123,19 @@ impl Source {
                 .iter()
                 .all(|name| ingress.annotation(name).is_none());
         source.has_issuer |= source.is_implicit && !ingress.is_terminating();
-        let issuer = source
-            .has_issuer
-            .then_some(named.unwrap_or(issuer::DEFAULT));
+        let issuer = named.unwrap_or(issuer::DEFAULT);
+
         for tls in spec.tls.iter().flatten() {
             let hosts = || tls.hosts.iter().flatten().cloned();
             source.hostnames.extend(hosts());
-            if let Some((secret, issuer)) = tls
-                .secret_name
-                .as_deref()
-                .filter(|name| !name.is_empty())
-                .zip(issuer)
+            if source.has_issuer
+                && let Some(secret) = &tls.secret_name
+                && !secret.is_empty()
             {
                 source.request(secret, issuer, hosts());
             }
         }
+
         let points = ingress
             .status
             .as_ref()
@@ -151,28 +155,37 @@ impl Source {
             Conditions::Status(items(&gateway.status()["conditions"]).to_vec()),
         );
         for listener in &gateway.spec.listeners {
-            let hostname = Some(listener.hostname.clone()).filter(|hostname| !hostname.is_empty());
-            source.hostnames.extend(hostname.clone());
+            let mut hostnames = Vec::new();
+            if !listener.hostname.is_empty() {
+                hostnames.push(listener.hostname.clone());
+                source.hostnames.insert(listener.hostname.clone());
+            }
             source.serves_http |= listener.protocol == "HTTP" && listener.port == 80;
+            if gateway.is_terminating() {
+                continue;
+            }
+
+            // The listener's option overrides the Gateway's annotation.
             let issuer = listener
                 .tls
                 .options
                 .get(ISSUER_ANNOTATION)
                 .and_then(Value::as_str);
-            let issuer = issuer.or(gateway.annotation(ISSUER_ANNOTATION));
-            let Some(issuer) = issuer.filter(|_| !gateway.is_terminating()) else {
+            let Some(issuer) = issuer.or(gateway.annotation(ISSUER_ANNOTATION)) else {
                 continue;
             };
             source.has_issuer = true;
+
             let Some(reference) = listener.tls.certificate_refs.first() else {
                 continue;
             };
             let is_own_secret = (reference.is("", "Secret") || reference.is("", ""))
                 && reference.namespace_or(gateway.namespace()) == gateway.namespace();
             if is_own_secret && listener.tls.mode != "Passthrough" {
-                source.request(&reference.name, issuer, hostname);
+                source.request(&reference.name, issuer, hostnames);
             }
         }
+
         let addresses = items(&gateway.status()["addresses"]).iter();
         source.addresses = addresses
             .filter_map(|address| address["value"].as_str()?.parse().ok())
@@ -201,10 +214,14 @@ impl Source {
 
     /// Returns the UID if this is a Gateway.
     pub(crate) fn gateway_uid(&self) -> Option<String> {
-        matches!(self.conditions, Conditions::Status(_)).then(|| self.uid().to_owned())
+        // Only Gateways have conditions in their status.
+        match self.conditions {
+            Conditions::Status(_) => Some(self.uid().to_owned()),
+            Conditions::Annotation(_) => None,
+        }
     }
 
-    /// Whether it asks for certificates.
+    /// Returns whether the source asks for certificates.
     pub fn has_issuer(&self) -> bool {
         self.has_issuer
     }

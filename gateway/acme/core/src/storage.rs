@@ -13,7 +13,7 @@ pub const NAMESPACE: &str = "kube-system";
 /// Type of the Secrets.
 pub const SECRET_TYPE: &str = "orlop.dev/acme";
 
-/// Returns a Secret of this type with one value.
+/// Builds a Secret of the type [`SECRET_TYPE`] with a single key.
 pub fn secret(name: &str, key: &str, value: Vec<u8>) -> Secret {
     Secret {
         metadata: ObjectMeta {
@@ -29,7 +29,8 @@ pub fn secret(name: &str, key: &str, value: Vec<u8>) -> Secret {
 
 /// Returns a value of a Secret.
 pub fn value<'a>(secret: &'a Secret, key: &str) -> Option<&'a [u8]> {
-    Some(&secret.data.as_ref()?.get(key)?.0)
+    let ByteString(bytes) = secret.data.as_ref()?.get(key)?;
+    Some(bytes)
 }
 
 /// Returns 32 hexadecimal digits that identify a value.

@@ -1,4 +1,5 @@
-//! The TLS Secrets of tenants: who owns them, when their certificates are renewed, and how they are written.
+//! The TLS Secrets of tenants: who owns them, when their certificates are renewed, and how they are
+//! written.
 
 use api_typed::object::Object as _;
 use client_core::object::{ObjectRef, RestMapping};
@@ -22,9 +23,9 @@ pub const CERT_MANAGER_ANNOTATION: &str = "cert-manager.io/certificate-name";
 /// What a Secret contains, compared with a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Contents {
-    /// Something of another owner.
+    /// The Secret belongs to a user or another controller, and must not be changed.
     Foreign,
-    /// No certificate of this issuer for all hostnames.
+    /// The Secret does not exist, or has no certificate from this issuer that covers all hostnames.
     Missing,
     /// The requested certificate, which may have expired.
     Certificate(Certificate),
@@ -35,12 +36,13 @@ pub enum Contents {
 pub struct Certificate {
     /// End of the validity.
     pub not_after: Timestamp,
-    /// Time of the renewal: between 60% and two thirds of the lifetime. The jitter depends on the serial number, so that
-    /// all servers compute the same time.
+    /// Time of the renewal: between 60% and two thirds of the lifetime. The jitter depends on the
+    /// serial number, so that all servers compute the same time.
     pub renew_at: Timestamp,
     public_key: Vec<u8>,
 }
 
+/// Returns whether Orlop wrote the Secret, and cert-manager has not taken it over.
 fn is_owned(secret: &Secret) -> bool {
     secret.type_.as_deref() == Some(TYPE)
         && secret.annotation(DIRECTORY_ANNOTATION).is_some()
@@ -58,15 +60,17 @@ pub enum ChainError {
     OtherKey,
     /// It would be ordered again at once.
     #[error(
-        "the issuer returned a certificate that is already due for renewal; check the clock of the server"
+        "the issuer returned a certificate that is already due for renewal; check the clock of \
+         the server"
     )]
     DueForRenewal,
 }
 
-/// Checks that a chain from the issuer satisfies a request, and is for the key with this SubjectPublicKeyInfo.
+/// Checks that a chain from the issuer satisfies a request, and is for the key with this
+/// SubjectPublicKeyInfo.
 ///
 /// # Errors
-/// Why storing it would break TLS, or cause the next order at once.
+/// Fails if the certificate lacks a hostname, is for another key, or is already due for renewal.
 pub fn check_issued(
     request: &Request,
     chain_pem: &str,
@@ -75,15 +79,16 @@ pub fn check_issued(
 ) -> Result<(), ChainError> {
     match Certificate::parse(chain_pem.as_bytes(), request) {
         None => Err(ChainError::MissingHostnames),
-        // Issuers return the same order for the same hostnames, also if another Secret has started it.
+        // Issuers return the same order for the same hostnames, also if another Secret has started
+        // it.
         Some(issued) if issued.public_key != public_key => Err(ChainError::OtherKey),
         Some(issued) if issued.renew_at <= now => Err(ChainError::DueForRenewal),
         Some(_) => Ok(()),
     }
 }
 
-/// Returns the write that stores a certificate. It fails if the Secret is no longer `existing`. `None` if the Secret
-/// belongs to someone else.
+/// Returns the write that stores a certificate. It fails if the Secret is no longer `existing`.
+/// `None` if the Secret belongs to someone else.
 pub fn write(
     request: &Request,
     existing: Option<&Secret>,
@@ -93,9 +98,13 @@ pub fn write(
     let mut body = json!({
         "apiVersion": "v1",
         "kind": "Secret",
-        "metadata": {"name": &*request.secret.name, "annotations": {DIRECTORY_ANNOTATION: request.issuer.directory}},
+        "metadata": {
+            "name": &*request.secret.name,
+            "annotations": {DIRECTORY_ANNOTATION: request.issuer.directory},
+        },
         "data": {"tls.crt": ByteString(chain_pem.into()), "tls.key": ByteString(key_pem.into())},
     });
+
     let Some(secret) = existing else {
         body["type"] = TYPE.into();
         let namespace = request.secret.namespace.to_string();
@@ -105,9 +114,13 @@ pub fn write(
             object: body,
         });
     };
+    if !is_owned(secret) {
+        return None;
+    }
+
     let target = ObjectRef::to(secret);
     let precondition = Precondition::same_version(secret);
-    is_owned(secret).then_some(ApiWrite::Patch {
+    Some(ApiWrite::Patch {
         target,
         subresource: None,
         precondition,
@@ -127,12 +140,15 @@ impl Contents {
         if !is_owned(secret) {
             return Self::Foreign;
         }
-        let is_from_issuer =
-            secret.annotation(DIRECTORY_ANNOTATION) == Some(&request.issuer.directory);
-        let chain = storage::value(secret, "tls.crt").filter(|_| is_from_issuer);
-        chain
-            .and_then(|chain| Certificate::parse(chain, request))
-            .map_or(Self::Missing, Self::Certificate)
+        if secret.annotation(DIRECTORY_ANNOTATION) != Some(&request.issuer.directory) {
+            return Self::Missing;
+        }
+
+        let chain = storage::value(secret, "tls.crt");
+        match chain.and_then(|chain| Certificate::parse(chain, request)) {
+            Some(certificate) => Self::Certificate(certificate),
+            None => Self::Missing,
+        }
     }
 
     /// Whether there is a certificate that needs no renewal yet.
@@ -150,6 +166,7 @@ impl Certificate {
         let (_, pem) = parse_x509_pem(chain_pem).ok()?;
         // Error ignored: a malformed certificate is ordered again.
         let certificate = pem.parse_x509().ok()?;
+
         let names = &certificate
             .subject_alternative_name()
             .ok()??
@@ -162,12 +179,17 @@ impl Certificate {
         {
             return None;
         }
+
+        // Renew after two thirds of the lifetime, less a jitter of up to a fifteenth of the
+        // lifetime.
         let start = certificate.validity().not_before.timestamp();
         let end = certificate.validity().not_after.timestamp();
-        let jitter = (end - start) / 15 * i64::from(*certificate.raw_serial().last()?) / 255;
+        let lifetime = end - start;
+        let serial_byte = i64::from(*certificate.raw_serial().last()?);
+        let jitter = lifetime / 15 * serial_byte / i64::from(u8::MAX);
         Some(Self {
             not_after: Timestamp::from_second(end).unwrap_or(Timestamp::MAX),
-            renew_at: Timestamp::from_second(start + (end - start) * 2 / 3 - jitter).ok()?,
+            renew_at: Timestamp::from_second(start + lifetime * 2 / 3 - jitter).ok()?,
             public_key: certificate.public_key().raw.to_vec(),
         })
     }

@@ -8,28 +8,37 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tracing::debug;
 
-/// Returns `None` unless a handshake for the challenge of `hostname` gets `certificate`.
-pub(super) async fn probe(
+/// Returns whether `address` presents `certificate` in a challenge handshake for `hostname`.
+pub(super) async fn probe(address: SocketAddr, hostname: &str, certificate: &Certificate) -> bool {
+    match handshake(address, hostname, certificate).await {
+        Ok(()) => true,
+        Err(error) => {
+            debug!(%error, %address, hostname, "a TLS-ALPN-01 challenge is not served yet");
+            false
+        }
+    }
+}
+
+/// Performs a handshake that accepts only `certificate`.
+async fn handshake(
     address: SocketAddr,
     hostname: &str,
     certificate: &Certificate,
-) -> Option<()> {
-    // Error ignored: a failure is the result of this probe.
-    let expected = CertificateDer::from_pem_slice(certificate.chain_pem.as_bytes()).ok()?;
-    // Signatures are not verified: the connection carries no data, and rustls cannot parse a certificate with the
-    // critical extension of the challenge.
-    let mut config = hosthttp::unauthenticated_tls(Some(expected), &[]).ok()?;
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    let expected = CertificateDer::from_pem_slice(certificate.chain_pem.as_bytes())?;
+    // Signatures are not verified: the connection carries no data, and rustls cannot parse a
+    // certificate with the critical extension of the challenge.
+    let mut config = hosthttp::unauthenticated_tls(Some(expected), &[])?;
     config.alpn_protocols = vec![ACME_PROTOCOL.to_vec()];
-    let name = ServerName::try_from(hostname.to_owned()).ok()?;
-    // Error ignored: a failure is the result of this probe.
-    let stream = TcpStream::connect(address).await.ok()?;
-    // Error ignored: a failure is the result of this probe.
+
+    let name = ServerName::try_from(hostname.to_owned())?;
+    let stream = TcpStream::connect(address).await?;
     TlsConnector::from(Arc::new(config))
         .connect(name, stream)
-        .await
-        .ok()
-        .map(drop)
+        .await?;
+    Ok(())
 }
 
 #[cfg(test)]
@@ -79,7 +88,7 @@ mod tests {
     async fn only_the_certificate_of_the_challenge_counts() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (served, acceptor) = challenge();
-        for (expected, result) in [(served, Some(())), (challenge().0, None)] {
+        for (expected, result) in [(served, true), (challenge().0, false)] {
             let server = async { acceptor.accept(listener.accept().await.unwrap().0).await };
             let client = probe(listener.local_addr().unwrap(), "a.example", &expected);
             assert_eq!(tokio::join!(server, client).1, result);

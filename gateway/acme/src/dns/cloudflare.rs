@@ -1,4 +1,5 @@
-//! DNS records at Cloudflare (<https://developers.cloudflare.com/api/resources/dns/subresources/records/>).
+//! DNS records at Cloudflare
+//! (<https://developers.cloudflare.com/api/resources/dns/subresources/records/>).
 
 use acme_core::dns::TxtRecord;
 use acme_core::record::Failure;
@@ -22,52 +23,60 @@ pub(super) async fn apply(
 ) -> Result<(), Failure> {
     let api = Api { url, token };
     let records = format!("zones/{}/dns_records", api.zone(record).await?);
-    let listed = api
-        .call(
-            Method::GET,
-            &format!("{records}?type=TXT&name={}&per_page=500", record.name),
-            None,
-        )
-        .await?;
-    // Cloudflare may add quotation marks.
-    let has_value = |each: &&Value| {
-        each["content"].as_str().map(|text| text.trim_matches('"')) == Some(&*record.value)
-    };
-    let existing = listed
-        .as_array()
-        .and_then(|all| all.iter().find(has_value)?["id"].as_str());
+
+    // Look for the record first, so that repeating a change has no effect.
+    let query = format!("{records}?type=TXT&name={}&per_page=500", record.name);
+    let listed = api.call(Method::GET, &query, None).await?;
+    let existing = find_record_id(&listed, &record.value);
+
     match (change, existing) {
         (Change::Add, None) => {
             let content = format!("\"{}\"", record.value);
             let body = json!({"type": "TXT", "name": record.name, "content": content, "ttl": TTL});
-            api.call(Method::POST, &records, Some(body)).await.map(drop)
+            api.call(Method::POST, &records, Some(body)).await?;
         }
-        (Change::Remove, Some(id)) => api
-            .call(Method::DELETE, &format!("{records}/{id}"), None)
-            .await
-            .map(drop),
-        (Change::Add, Some(_)) | (Change::Remove, None) => Ok(()),
+        (Change::Remove, Some(id)) => {
+            api.call(Method::DELETE, &format!("{records}/{id}"), None)
+                .await?;
+        }
+        (Change::Add, Some(_)) | (Change::Remove, None) => {}
     }
+    Ok(())
+}
+
+/// Returns the ID of the listed TXT record that has this value.
+fn find_record_id<'a>(records: &'a Value, value: &str) -> Option<&'a str> {
+    for record in records.as_array()? {
+        // Cloudflare may add quotation marks.
+        if let Some(content) = record["content"].as_str()
+            && content.trim_matches('"') == value
+        {
+            return record["id"].as_str();
+        }
+    }
+    None
 }
 
 // === impl Api ===
 
 impl Api<'_> {
-    /// Returns the ID of the zone of a record. The API is asked, because the host's resolver may see another zone.
+    /// Returns the ID of the zone of a record. The API is asked, because the host's resolver may
+    /// see another zone.
     async fn zone(&self, record: &TxtRecord) -> Result<String, Failure> {
-        for zone in record
-            .zones()
-            .into_iter()
-            .filter(|zone| zone.contains('.') && !zone.contains('_'))
-        {
-            if let Some(id) = self
+        for zone in record.zones() {
+            // Skip top-level domains and names such as `_acme-challenge.example.com`.
+            if !zone.contains('.') || zone.contains('_') {
+                continue;
+            }
+
+            let zones = self
                 .call(Method::GET, &format!("zones?name={zone}"), None)
-                .await?[0]["id"]
-                .as_str()
-            {
+                .await?;
+            if let Some(id) = zones[0]["id"].as_str() {
                 return Ok(id.to_owned());
             }
         }
+
         Err(Failure::interrupted(
             "Cloudflare has no zone for this name; the token needs Zone:Read and DNS:Edit for it",
         ))
@@ -80,16 +89,12 @@ impl Api<'_> {
         path: &str,
         body: Option<Value>,
     ) -> Result<Value, Failure> {
-        let (status, response) = http_api::send(
-            method,
-            &format!("{}/{path}", self.url),
-            Some(self.token),
-            body,
-        )
-        .await?;
+        let url = format!("{}/{path}", self.url);
+        let (status, response) = http_api::send(method, &url, Some(self.token), body).await?;
         if status.is_success() && response["success"] == true {
             return Ok(response["result"].clone());
         }
+
         let reason = response["errors"][0]["message"]
             .as_str()
             .unwrap_or("no reason given");

@@ -7,6 +7,7 @@ use http::header::CONTENT_TYPE;
 use http::{Method, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use serde_json::Value;
+use tracing::debug;
 
 use crate::failure::interrupted;
 use crate::transport::client_builder;
@@ -16,7 +17,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum size of a response.
 const MAX_RESPONSE_BYTES: usize = 1024 * 1024;
 
-/// Sends a request, and returns the status and the body, which is null unless it is JSON. It obeys `HTTPS_PROXY`.
+/// Sends a request, and returns the status and the body, which is null unless it is JSON. It obeys
+/// `HTTPS_PROXY`.
 pub(super) async fn send(
     method: Method,
     url: &str,
@@ -25,6 +27,7 @@ pub(super) async fn send(
 ) -> Result<(StatusCode, Value), Failure> {
     let mut builder = client_builder().timeout(TIMEOUT);
     if url.starts_with("http://") {
+        // Plain HTTP needs no CA certificates, so do not load them.
         builder = builder.tls_certs_only([]);
     }
     let mut request = builder
@@ -39,16 +42,22 @@ pub(super) async fn send(
             .header(CONTENT_TYPE, "application/json")
             .body(body.to_string());
     }
-    // Tenants see the message, and the URL can contain a secret.
+
+    // Remove the URL from errors, because tenants see the message and the URL can contain a secret.
     let response = request.send().await.map_err(reqwest::Error::without_url);
     let response = response.map_err(interrupted("no response from the DNS provider"))?;
     let (head, body) = http::Response::<reqwest::Body>::from(response).into_parts();
     let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
     let body =
         body.map_err(|_| Failure::interrupted("cannot read the response of the DNS provider"))?;
-    // Error ignored: some providers answer without JSON, and the callers check the status.
-    Ok((
-        head.status,
-        serde_json::from_slice(&body.to_bytes()).unwrap_or_default(),
-    ))
+
+    // Some providers do not answer with JSON. The callers check the status.
+    let json = match serde_json::from_slice(&body.to_bytes()) {
+        Ok(json) => json,
+        Err(error) => {
+            debug!(%error, status = %head.status, "the DNS provider sent no JSON; ignoring it");
+            Value::Null
+        }
+    };
+    Ok((head.status, json))
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use acme_core::dns::{DnsSettings, PORT, TxtRecord};
 use hickory_server::proto::op::{Message, ResponseCode};
 use hickory_server::proto::rr::{Name, RData, RecordType};
+use tracing::{debug, warn};
 
 use super::exchange::{absolute, exchange, question};
 
@@ -24,22 +25,33 @@ pub(crate) async fn wait_until_served(settings: &DnsSettings, records: &BTreeSet
     } else {
         settings.resolvers.clone()
     };
-    let all = async {
+
+    let all_served = async {
         for record in records {
-            while is_served(&resolvers, record).await.is_none() {
+            while !is_served(&resolvers, record).await {
                 tokio::time::sleep(INTERVAL).await;
             }
         }
     };
-    // A firewall or a split horizon can hide from this server what the issuer sees.
-    let _ = tokio::time::timeout(settings.propagation, all).await;
+    // A firewall or split-horizon DNS can hide records from this server that the issuer sees.
+    if tokio::time::timeout(settings.propagation, all_served)
+        .await
+        .is_err()
+    {
+        debug!("cannot confirm that all name servers have the TXT records; continuing anyway");
+    }
 }
 
+/// Returns the resolvers in `/etc/resolv.conf`.
 async fn host_resolvers() -> Vec<SocketAddr> {
-    // Error ignored: without resolvers, the whole time is waited.
-    let text = tokio::fs::read_to_string("/etc/resolv.conf")
-        .await
-        .unwrap_or_default();
+    let text = match tokio::fs::read_to_string("/etc/resolv.conf").await {
+        Ok(text) => text,
+        Err(error) => {
+            warn!(%error, "cannot read /etc/resolv.conf; waiting for the full propagation time");
+            return Vec::new();
+        }
+    };
+
     let addresses = text.lines().filter_map(|line| {
         line.strip_prefix("nameserver")?
             .trim()
@@ -51,30 +63,65 @@ async fn host_resolvers() -> Vec<SocketAddr> {
         .collect()
 }
 
-/// Returns `None` unless each name server of the zone has the record.
-async fn is_served(resolvers: &[SocketAddr], record: &TxtRecord) -> Option<()> {
-    let name = absolute(&record.name).ok()?;
-    let has_value = |data: &RData| matches!(data, RData::TXT(txt) if txt.txt_data.concat() == record.value.as_bytes());
-    for server in name_servers(resolvers, record).await? {
-        let response = ask(resolvers, &server, RecordType::A).await?;
-        let addresses = response.answers.iter().filter_map(|it| it.data.ip_addr());
-        let addresses: Vec<_> = addresses
-            .map(|address| SocketAddr::new(address, PORT))
-            .collect();
-        let response = ask(&addresses, &name, RecordType::TXT).await?;
-        response.answers.iter().find(|it| has_value(&it.data))?;
+/// Returns whether each name server of the zone has the record. A failed lookup counts as `false`.
+async fn is_served(resolvers: &[SocketAddr], record: &TxtRecord) -> bool {
+    let Ok(name) = absolute(&record.name) else {
+        debug!(
+            name = record.name,
+            "cannot look up a TXT record with an invalid name"
+        );
+        return false;
+    };
+    let Some(servers) = name_servers(resolvers, record).await else {
+        return false;
+    };
+
+    for server in servers {
+        if !server_has_record(resolvers, &server, &name, &record.value).await {
+            return false;
+        }
     }
-    Some(())
+    true
 }
 
+/// Resolves the address of a name server, and asks that server directly for a TXT record.
+async fn server_has_record(
+    resolvers: &[SocketAddr],
+    server: &Name,
+    name: &Name,
+    value: &str,
+) -> bool {
+    let Some(response) = ask(resolvers, server, RecordType::A).await else {
+        return false;
+    };
+    let addresses: Vec<_> = response
+        .answers
+        .iter()
+        .filter_map(|answer| answer.data.ip_addr())
+        .map(|address| SocketAddr::new(address, PORT))
+        .collect();
+
+    let Some(response) = ask(&addresses, name, RecordType::TXT).await else {
+        return false;
+    };
+    response.answers.iter().any(|answer| match &answer.data {
+        RData::TXT(txt) => txt.txt_data.concat() == value.as_bytes(),
+        _ => false,
+    })
+}
+
+/// Returns the name servers of the most specific zone that contains the record.
 async fn name_servers(resolvers: &[SocketAddr], record: &TxtRecord) -> Option<Vec<Name>> {
     for zone in record.zones() {
         let zone = absolute(zone).ok()?;
         let response = ask(resolvers, &zone, RecordType::NS).await?;
-        let servers = response.answers.iter().filter_map(|it| match &it.data {
-            RData::NS(server) if it.name == zone => Some(server.0.clone()),
-            _ => None,
-        });
+        let servers = response
+            .answers
+            .iter()
+            .filter_map(|answer| match &answer.data {
+                RData::NS(server) if answer.name == zone => Some(server.0.clone()),
+                _ => None,
+            });
         let servers: Vec<Name> = servers.take(MAX_NAME_SERVERS).collect();
         if !servers.is_empty() {
             return Some(servers);
@@ -83,19 +130,19 @@ async fn name_servers(resolvers: &[SocketAddr], record: &TxtRecord) -> Option<Ve
     None
 }
 
-/// Returns the response of the first server that has one without an error.
+/// Asks the servers in order, and returns the first usable response. NXDOMAIN counts as usable.
 async fn ask(servers: &[SocketAddr], name: &Name, kind: RecordType) -> Option<Message> {
     let mut message = question(name.clone(), kind);
     message.metadata.recursion_desired = true;
     let request = message.to_vec().ok()?;
+
     for server in servers {
-        if let Ok(response) = exchange(*server, &request).await
-            && matches!(
-                response.metadata.response_code,
-                ResponseCode::NoError | ResponseCode::NXDomain
-            )
-        {
-            return Some(response);
+        match exchange(*server, &request).await {
+            Ok(response) => match response.metadata.response_code {
+                ResponseCode::NoError | ResponseCode::NXDomain => return Some(response),
+                code => debug!(%code, %server, %name, "a DNS server sent an error; skipping it"),
+            },
+            Err(error) => debug!(%error, %server, %name, "cannot ask a DNS server; skipping it"),
         }
     }
     None

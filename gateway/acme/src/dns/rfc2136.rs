@@ -1,6 +1,7 @@
 //! Dynamic updates of a zone (RFC 2136), signed with TSIG (RFC 8945).
 //!
-//! The signatures of responses are not verified: a forged response can only make the issuer's validation fail.
+//! The signatures of responses are not verified: a forged response can only make the issuer's
+//! validation fail.
 
 use std::io;
 
@@ -28,24 +29,29 @@ pub(super) async fn apply(
     change: Change,
     record: &TxtRecord,
 ) -> Result<(), Failure> {
+    // An update names its zone in the question section, and its changes in the authority section.
     let mut update = question(zone(server, key, record).await?, RecordType::SOA);
     update.metadata.op_code = OpCode::Update;
     let name = absolute(&record.name).map_err(interrupted("the name is invalid"))?;
     let mut txt = Record::from_rdata(name, TTL, RData::TXT(TXT::new(vec![record.value.clone()])));
     if change == Change::Remove {
-        // RFC 2136, section 2.5.4.
-        (txt.dns_class, txt.ttl) = (DNSClass::NONE, 0);
+        // The class NONE deletes exactly this record (RFC 2136, section 2.5.4).
+        txt.dns_class = DNSClass::NONE;
+        txt.ttl = 0;
     }
     update.authorities.push(txt);
+
     match send(server, key, update).await?.metadata.response_code {
         ResponseCode::NoError => Ok(()),
         code => Err(Failure::interrupted(format!(
-            "the DNS server answers \"{code}\"; check that its update policy lets the key change this record"
+            "the DNS server answers \"{code}\"; check that its update policy lets the key change \
+             this record"
         ))),
     }
 }
 
-/// Returns the zone of a record. The questions are signed too, because a key can select a view of the server.
+/// Returns the zone of a record. The questions are signed too, because a key can select a view of
+/// the server.
 async fn zone(server: &str, key: &TsigKey, record: &TxtRecord) -> Result<Name, Failure> {
     for zone in record.zones() {
         let zone = absolute(zone).map_err(interrupted("the name is invalid"))?;
@@ -54,7 +60,7 @@ async fn zone(server: &str, key: &TsigKey, record: &TxtRecord) -> Result<Name, F
         if response
             .answers
             .iter()
-            .any(|it| it.name == zone && it.record_type() == RecordType::SOA)
+            .any(|answer| answer.name == zone && answer.record_type() == RecordType::SOA)
         {
             return Ok(zone);
         }
@@ -70,9 +76,11 @@ async fn send(server: &str, key: &TsigKey, message: Message) -> Result<Message, 
     let response = exchange(server, &request)
         .await
         .map_err(interrupted("no response from the DNS server"))?;
+
     if response.metadata.response_code == ResponseCode::NotAuth {
         return Err(Failure::interrupted(
-            "the DNS server does not accept the TSIG key; check its name, algorithm and secret, and the clocks",
+            "the DNS server does not accept the TSIG key; check its name, algorithm and secret, \
+             and the clocks",
         ));
     }
     Ok(response)
@@ -96,6 +104,8 @@ pub(super) fn sign(mut message: Message, key: &TsigKey, now: Timestamp) -> io::R
         None,
         Vec::new(),
     );
+
+    // The MAC covers the unsigned message, followed by the fields of the TSIG record.
     let mut signed = message.to_vec().map_err(io::Error::other)?;
     let mut variables = Vec::new();
     data.emit_tsig_for_mac(&mut BinEncoder::new(&mut variables), &name)
@@ -104,6 +114,7 @@ pub(super) fn sign(mut message: Message, key: &TsigKey, now: Timestamp) -> io::R
     data.mac = hmac::sign(&hmac::Key::new(hash, &key.secret), &signed)
         .as_ref()
         .to_vec();
+
     message.signature = Some(Box::new(tsig::make_tsig_record(name, data)));
     message.to_vec().map_err(io::Error::other)
 }

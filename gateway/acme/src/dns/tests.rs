@@ -17,7 +17,8 @@ fn record() -> TxtRecord {
     }
 }
 
-/// Starts a server that sends these responses. Its task returns the requests, each as `METHOD PATH TOKEN BODY`.
+/// Starts a server that sends these responses. Its task returns the requests, each as
+/// `METHOD PATH TOKEN BODY`.
 async fn serve(responses: Vec<(u16, Value)>) -> (String, JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -30,7 +31,8 @@ async fn serve(responses: Vec<(u16, Value)>) -> (String, JoinHandle<Vec<String>>
                 assert_ne!(stream.read_line(&mut head).await.unwrap(), 0);
             }
             let header = |start: &str| head.lines().find_map(|line| line.strip_prefix(start));
-            let mut body = vec![0; header("content-length: ").map_or(0, |it| it.parse().unwrap())];
+            let mut body =
+                vec![0; header("content-length: ").map_or(0, |length| length.parse().unwrap())];
             stream.read_exact(&mut body).await.unwrap();
             let line = head.split(" HTTP/").next().unwrap();
             let token = header("authorization: Bearer ").unwrap();
@@ -152,7 +154,7 @@ fn signature_agrees_with_that_of_dnspython() {
     let signed: String = signed
         .iter()
         .flat_map(|byte| [byte >> 4, byte & 15])
-        .filter_map(|it| char::from_digit(it.into(), 16))
+        .filter_map(|digit| char::from_digit(digit.into(), 16))
         .collect();
     assert!(
         signed.contains("d8ff86f79c42a7addecb1ad7a20d57b3e4104ab6b996545e0de8f65f3500b705"),

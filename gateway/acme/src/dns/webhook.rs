@@ -1,4 +1,5 @@
-//! Webhook for other DNS providers, with the requests of the provider `httpreq` of lego.
+//! Changes records through a webhook, for DNS providers without built-in support. The requests are
+//! compatible with the `httpreq` provider of the ACME client lego.
 
 use acme_core::dns::TxtRecord;
 use acme_core::record::Failure;
@@ -14,12 +15,12 @@ pub(super) async fn apply(
     change: Change,
     record: &TxtRecord,
 ) -> Result<(), Failure> {
-    let path = if change == Change::Add {
-        "present"
-    } else {
-        "cleanup"
+    let path = match change {
+        Change::Add => "present",
+        Change::Remove => "cleanup",
     };
     let body = json!({"fqdn": format!("{}.", record.name), "value": record.value});
+
     let (status, _) =
         http_api::send(Method::POST, &format!("{url}/{path}"), token, Some(body)).await?;
     if status.is_success() {

@@ -73,8 +73,9 @@ impl Cluster {
             self.events
                 .extend(event.map(|event| format!("{}: {}", event.reason, event.message)));
             let key = write.key();
-            let is_target = |it: &&mut Value| {
-                it["metadata"]["namespace"] == *key.namespace && it["metadata"]["name"] == *key.name
+            let is_target = |object: &&mut Value| {
+                object["metadata"]["namespace"] == *key.namespace
+                    && object["metadata"]["name"] == *key.name
             };
             match write {
                 ApiWrite::Patch { body, .. } => {
@@ -142,7 +143,8 @@ impl Cluster {
         );
     }
 
-    /// Adds an object with the record that it has when Orlop serves it, and has granted it its first hostname.
+    /// Adds an object with the record that it has when Orlop serves it, and has granted it its
+    /// first hostname.
     fn serve(&mut self, mut object: Value, shared_with: &str) {
         let uid = format!("uid-{}", self.objects.len());
         let rank = self.objects.len();
@@ -176,7 +178,8 @@ impl Cluster {
         put(&mut self.storage, secret);
     }
 
-    /// Moves the clock to the time that the last plan has asked for. Returns the seconds that have passed.
+    /// Moves the clock to the time that the last plan has asked for. Returns the seconds that have
+    /// passed.
     fn wait(&mut self) -> i64 {
         let before = std::mem::replace(&mut self.now, self.requeue_at.unwrap());
         self.now.as_second() - before.as_second()
@@ -225,7 +228,7 @@ fn certificate_is_ordered_once_and_renewed_with_jitter() {
         intervals.len() > 1
             && intervals
                 .iter()
-                .all(|it| (54 * DAY..=60 * DAY).contains(it)),
+                .all(|time| (54 * DAY..=60 * DAY).contains(time)),
         "{intervals:?}"
     );
 }
@@ -420,7 +423,11 @@ fn tenant_neither_gets_nor_blocks_the_certificate_of_another() {
     cluster.check_waits("CertificateHostnameConflict");
     cluster.wait();
     let namespaces = |requests: Vec<Request>| {
-        Vec::from_iter(requests.iter().map(|it| it.secret.namespace.to_string()))
+        Vec::from_iter(
+            requests
+                .iter()
+                .map(|request| request.secret.namespace.to_string()),
+        )
     };
     assert_eq!(namespaces(cluster.reconcile()), ["shop"]);
     cluster.configure_issuer("letsencrypt", "shared-hostnames", "true");
@@ -560,7 +567,7 @@ fn only_the_owner_of_a_hostname_and_its_guests_get_certificates() {
             cluster
                 .reconcile()
                 .iter()
-                .map(|it| it.secret.namespace.to_string()),
+                .map(|request| request.secret.namespace.to_string()),
         );
         assert_eq!(namespaces, expected, "{first} {second}");
     }
