@@ -1,7 +1,11 @@
-//! Requests and server errors of routes, by client: what gateways count, and the messages in which controllers and
-//! explanations get them (docs/adr/057-automatic-rollback.md).
+//! Statistics of the server errors of routes, for automatic rollbacks and `orlop why`
+//! (docs/adr/057-automatic-rollback.md).
 //!
-//! Messages have ages instead of times, so no wall clock matters.
+//! Each gateway counts successes and errors per route and client. A server sends a [`Query`] to all
+//! gateways, and adds their [`Report`]s up to a [`Summary`]. A query names two periods: the
+//! *baseline* before a release, and the *observed* period, which lasts until now.
+//!
+//! Messages contain ages instead of timestamps, so the clocks of the nodes need not agree.
 
 mod by_client;
 pub mod error_rate;
@@ -25,11 +29,11 @@ pub use self::tracker::{Sample, Tracker};
 
 /// Resource of `history.orlop.dev` whose list is a [`Summary`].
 pub const ERRORS_RESOURCE: &str = "routeerrors";
-/// Resource of `history.orlop.dev` whose list is the same, and also starts probes of the routes.
+/// Like [`ERRORS_RESOURCE`], but listing it also starts probes of the routes.
 pub const PROBES_RESOURCE: &str = "routeprobes";
 /// Resource of `history.orlop.dev` whose list has [`Summary::failed_requests`].
 pub const FAILURES_RESOURCE: &str = "routefailures";
-/// Seconds before a release with which it is compared.
+/// Length of the baseline period before a release, in seconds.
 pub const BASELINE_SECONDS: u64 = 600;
 /// Maximum number of routes in a query.
 pub const MAX_ROUTES: usize = 64;
@@ -44,7 +48,7 @@ pub struct Query {
     pub routes: Vec<String>,
     /// Age of the start of [`RouteCounts::before`], in seconds.
     pub baseline_start: u64,
-    /// Age of its end.
+    /// Age of the end of [`RouteCounts::before`], in seconds.
     pub baseline_end: u64,
     /// Age of the start of [`RouteCounts::during`], which ends now.
     pub observed: u64,
@@ -62,7 +66,7 @@ pub struct Query {
 pub struct Report {
     /// Whether the process is younger than [`Query::observed`], so that requests may be missing.
     pub restarted: bool,
-    /// Those of the routes that the gateway serves.
+    /// Counts of the queried routes that the gateway serves.
     pub routes: BTreeMap<String, RouteCounts>,
     /// What fails now, in all namespaces.
     pub failures: Failures,
@@ -76,9 +80,9 @@ pub struct Report {
 pub struct Summary {
     /// Whether the counts of a node are missing, wholly or in part.
     pub incomplete: bool,
-    /// Those of these nodes whose names the caller may know.
+    /// Names of the nodes whose counts are missing, as far as the caller may see them.
     pub silent_nodes: Vec<String>,
-    /// Those of the routes that a gateway serves.
+    /// Counts of the queried routes that any gateway serves.
     pub routes: BTreeMap<String, RouteCounts>,
     /// Failed requests of all the routes together.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -89,9 +93,9 @@ pub struct Summary {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RouteCounts {
-    /// Before the release.
+    /// Counts in the baseline period before the release.
     pub before: Counts,
-    /// While it is observed.
+    /// Counts in the period in which the release is observed.
     pub during: Counts,
 }
 
@@ -99,9 +103,9 @@ pub struct RouteCounts {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Counts {
-    /// Requests of clients that had no server error.
+    /// Client requests that ended without a server error.
     pub successes: ByClient,
-    /// Requests of clients that had one.
+    /// Client requests that ended with a server error.
     pub errors: ByClient,
     /// GET requests for the path that probes use, including the probes.
     pub probed_path: Tally,
@@ -113,9 +117,9 @@ pub struct Counts {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Tally {
-    /// Requests without one.
+    /// Requests without a server error.
     pub successes: u64,
-    /// Requests with one.
+    /// Requests with a server error.
     pub errors: u64,
 }
 
@@ -172,16 +176,15 @@ impl Tally {
 // === impl Summary ===
 
 impl Summary {
-    /// Replaces the addresses of clients with numbers. A client has the same number in all routes and periods.
+    /// Replaces the addresses of clients with numbers. A client has the same number in all routes
+    /// and periods.
     pub fn hide_addresses(&mut self) {
         let mut numbers = BTreeMap::new();
-        for counts in self
-            .routes
-            .values_mut()
-            .flat_map(|route| [&mut route.before, &mut route.during])
-        {
-            counts.errors.renumber(&mut numbers);
-            counts.successes.renumber(&mut numbers);
+        for route in self.routes.values_mut() {
+            for counts in [&mut route.before, &mut route.during] {
+                counts.errors.renumber(&mut numbers);
+                counts.successes.renumber(&mut numbers);
+            }
         }
     }
 }

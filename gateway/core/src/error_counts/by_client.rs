@@ -1,6 +1,11 @@
-//! Number of requests, with the clients that have sent most of them, in bounded memory.
+//! Counts requests per client in bounded memory.
 //!
-//! This is the summary of Misra and Gries (1982), merged as in Agarwal et al., "Mergeable Summaries" (2012).
+//! Only the few busiest clients are *tracked* with a counter. When a further client appears, all
+//! counters are decremented instead, and counters that reach zero are dropped. So each counter is a
+//! lower bound, and is too low by at most the number of decrements.
+//!
+//! This is the summary of Misra and Gries (1982), merged as in Agarwal et al., "Mergeable
+//! Summaries" (2012).
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -10,20 +15,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::client_share::ClientKey;
 
-/// Maximum number of clients that are named.
+/// Maximum number of tracked clients.
 const MAX_CLIENTS: usize = 8;
 
 /// A [`ClientKey`] in 64 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClientId(u64);
 
-/// Number of requests, and bounds for those of each client. They are exact for up to 8 clients, and otherwise differ by at
-/// most a ninth of the total.
+/// Total number of requests, with a lower and an upper bound for each client. The bounds are exact
+/// for up to 8 clients, and otherwise differ by at most a ninth of the total.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ByClient {
     total: u64,
-    /// Lower bounds. That of any other client is 0.
+    /// Lower bound for each tracked client. For any other client, the lower bound is 0.
     clients: Vec<(ClientId, u64)>,
     /// Difference between the upper and the lower bound of each client.
     uncertainty: u64,
@@ -32,7 +37,8 @@ pub struct ByClient {
 impl From<IpAddr> for ClientId {
     fn from(address: IpAddr) -> ClientId {
         ClientId(match ClientKey::from(address).0 {
-            // As an IPv6 prefix this is multicast, which no client has.
+            // The high bits form an IPv6 multicast prefix, so this cannot collide with an IPv6
+            // client.
             IpAddr::V4(address) => u64::MAX << 32 | u64::from(address.to_bits()),
             IpAddr::V6(address) => (address.to_bits() >> 64) as u64,
         })
@@ -43,7 +49,7 @@ impl ByClient {
     /// Counts a request.
     pub fn record(&mut self, client: ClientId) {
         self.total += 1;
-        if let Some((_, count)) = self.clients.iter_mut().find(|it| it.0 == client) {
+        if let Some(count) = self.counter_mut(client) {
             *count += 1;
         } else if self.clients.len() < MAX_CLIENTS {
             self.clients.push((client, 1));
@@ -52,16 +58,24 @@ impl ByClient {
         }
     }
 
-    /// Adds other requests. `other` may come from a node, and have any content.
+    fn counter_mut(&mut self, client: ClientId) -> Option<&mut u64> {
+        let (_, count) = self.clients.iter_mut().find(|(id, _)| *id == client)?;
+        Some(count)
+    }
+
+    /// Merges the counts of `other`. They may come from a node, so they are not trusted to be in
+    /// range.
     pub(super) fn add(&mut self, other: &ByClient) {
         self.total = self.total.saturating_add(other.total);
         self.uncertainty = self.uncertainty.saturating_add(other.uncertainty);
         for &(client, added) in other.clients.iter().take(MAX_CLIENTS) {
-            match self.clients.iter_mut().find(|it| it.0 == client) {
-                Some((_, count)) => *count = count.saturating_add(added),
+            match self.counter_mut(client) {
+                Some(count) => *count = count.saturating_add(added),
                 None => self.clients.push((client, added)),
             }
         }
+
+        // If there are too many clients now, subtract just enough to drop the smallest counters.
         self.clients.sort_by_key(|(_, count)| Reverse(*count));
         if let Some(&(_, count)) = self.clients.get(MAX_CLIENTS) {
             self.lower_all(count);
@@ -77,7 +91,8 @@ impl ByClient {
         });
     }
 
-    /// Replaces each client with its entry in `numbers`, which gets the next number for a client that it lacks.
+    /// Replaces each client with its number in `numbers`. A new client is assigned the next free
+    /// number.
     pub(super) fn renumber(&mut self, numbers: &mut BTreeMap<ClientId, ClientId>) {
         for (client, _) in &mut self.clients {
             let next = ClientId(numbers.len() as u64);
@@ -90,7 +105,7 @@ impl ByClient {
         self.total
     }
 
-    /// Returns the clients that are named.
+    /// Returns the tracked clients.
     pub fn clients(&self) -> impl Iterator<Item = ClientId> {
         self.clients.iter().map(|(client, _)| *client)
     }
@@ -103,15 +118,17 @@ impl ByClient {
             .map(|(client, _)| *client)
     }
 
-    /// Returns the lower bound for the requests of a client. `None` stands for any that is not named.
+    /// Returns the lower bound for the requests of a client. `None` stands for any untracked
+    /// client.
     pub fn at_least(&self, client: Option<ClientId>) -> u64 {
         self.clients
             .iter()
-            .find(|it| Some(it.0) == client)
+            .find(|(id, _)| Some(*id) == client)
             .map_or(0, |(_, count)| *count)
     }
 
-    /// Returns the upper bound for the requests of a client. `None` stands for any that is not named.
+    /// Returns the upper bound for the requests of a client. `None` stands for any untracked
+    /// client.
     pub fn at_most(&self, client: Option<ClientId>) -> u64 {
         self.at_least(client).saturating_add(self.uncertainty)
     }

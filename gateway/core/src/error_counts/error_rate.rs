@@ -1,6 +1,8 @@
-//! Whether the share of errors has risen: by more than chance explains, and without any single client.
+//! Decides whether the share of errors has risen after a release.
 //!
-//! This is the rule for too many errors, both of automatic rollbacks and of `orlop why`.
+//! A rise must be larger than chance explains. The result also says whether the rise depends on a
+//! single client, which could be provoking errors on purpose. Automatic rollbacks and `orlop why`
+//! both use this rule.
 
 use super::{ByClient, ClientId, RouteCounts, Tally};
 
@@ -8,79 +10,107 @@ use super::{ByClient, ClientId, RouteCounts, Tally};
 const MIN_ERRORS: u64 = 10;
 /// Minimum rise of the share of errors.
 const MIN_RISE: f64 = 0.05;
-/// Minimum logarithm of the likelihood ratio of "the shares differ" to "they are the same". Chance reaches it less than
-/// once in a million comparisons, which leaves room for repeating them during an observation.
+/// Minimum logarithm of the likelihood ratio of "the shares differ" to "they are the same". Chance
+/// reaches it less than once in a million comparisons, which leaves room for repeating them during
+/// an observation.
 const MIN_EVIDENCE: f64 = 12.0;
-/// Number of requests to which a smaller baseline is filled up.
+/// A baseline with fewer requests is padded to this size with assumed requests.
 const MIN_BASELINE: f64 = 200.0;
-/// Minimum share of errors in the requests with which it is filled up.
+/// Minimum share of errors among the assumed requests that pad a baseline.
 const ASSUMED_SHARE: f64 = 0.02;
 
 /// Rise of the share of errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rise {
-    /// There is none.
+    /// The share has not risen.
     None,
-    /// It disappears if a certain client is left out.
+    /// The rise disappears if a certain client is left out.
     OneClient,
-    /// It remains whichever client is left out. Has the requests before and during the release that show it.
+    /// The rise remains whichever client is left out. The fields are the requests before and during
+    /// the release.
     SeveralClients(Tally, Tally),
 }
 
 /// Compares the two periods of a route.
 pub fn rise(counts: &RouteCounts) -> Rise {
     let RouteCounts { before, during } = counts;
-    // One client can also hide a rise: with many successes now, or with many errors before.
-    let hiding = [during.successes.largest(), before.errors.largest()]
-        .into_iter()
-        .flatten()
-        .map(Some);
-    let mut rise = Rise::None;
-    for ignored in [None].into_iter().chain(hiding) {
-        let all = (before.total(), during.total());
-        let rest = if ignored.is_some() {
-            without(counts, all, ignored)
-        } else {
-            all
-        };
-        if !is_higher(rest.0, rest.1) {
+    let totals = Periods {
+        before: before.total(),
+        during: during.total(),
+    };
+    let mut rise = classify(counts, totals, None);
+
+    // One client can hide a rise, with many successes now or with many errors before. So also
+    // compare the periods without the likeliest such clients.
+    for suspect in [during.successes.largest(), before.errors.largest()] {
+        if matches!(rise, Rise::SeveralClients(..)) {
+            break;
+        }
+        if suspect.is_none() {
             continue;
         }
-        // One client can fake a rise: with many errors now, or with many successes before.
-        let named = during
-            .errors
-            .clients()
-            .chain(before.successes.clients())
-            .map(Some);
-        let mut others = named.filter(|client| *client != ignored).chain([None]);
-        if others.all(|client| {
-            let (before, during) = without(counts, rest, client);
-            is_higher(before, during)
-        }) {
-            return Rise::SeveralClients(rest.0, rest.1);
+
+        let remaining = without_client(counts, totals, suspect);
+        let hidden_rise = classify(counts, remaining, suspect);
+        if hidden_rise != Rise::None {
+            rise = hidden_rise;
         }
-        rise = Rise::OneClient;
     }
     rise
 }
 
-/// Subtracts a client from the requests before and during the release. Of its bounds, those apply that lower the rise.
-fn without(
-    counts: &RouteCounts,
-    (before, during): (Tally, Tally),
-    client: Option<ClientId>,
-) -> (Tally, Tally) {
-    let least = |total: u64, of: &ByClient| total.saturating_sub(of.at_least(client));
-    let most = |total: u64, of: &ByClient| total.saturating_sub(of.at_most(client));
+/// Requests before and during a release.
+#[derive(Clone, Copy)]
+struct Periods {
+    before: Tally,
+    during: Tally,
+}
+
+/// Classifies the rise in `periods`, from which the client `excluded` was already subtracted.
+fn classify(counts: &RouteCounts, periods: Periods, excluded: Option<ClientId>) -> Rise {
+    if !is_higher(periods.before, periods.during) {
+        return Rise::None;
+    }
+
+    // One client can fake a rise, with many errors now or with many successes before.
+    let remains_without = |client| {
+        let remaining = without_client(counts, periods, client);
+        is_higher(remaining.before, remaining.during)
+    };
+    let suspects = counts
+        .during
+        .errors
+        .clients()
+        .chain(counts.before.successes.clients());
+    for suspect in suspects {
+        if Some(suspect) != excluded && !remains_without(Some(suspect)) {
+            return Rise::OneClient;
+        }
+    }
+    if !remains_without(None) {
+        return Rise::OneClient;
+    }
+
+    Rise::SeveralClients(periods.before, periods.during)
+}
+
+/// Subtracts the requests of a client, where `None` stands for any untracked client. Only bounds of
+/// its counts are known, so this uses the bounds that make the rise smallest.
+fn without_client(counts: &RouteCounts, periods: Periods, client: Option<ClientId>) -> Periods {
+    let minus_lower_bound =
+        |total: u64, counts: &ByClient| total.saturating_sub(counts.at_least(client));
+    let minus_upper_bound =
+        |total: u64, counts: &ByClient| total.saturating_sub(counts.at_most(client));
+
     let before = Tally {
-        successes: most(before.successes, &counts.before.successes),
-        errors: least(before.errors, &counts.before.errors),
+        successes: minus_upper_bound(periods.before.successes, &counts.before.successes),
+        errors: minus_lower_bound(periods.before.errors, &counts.before.errors),
     };
     let during = Tally {
-        successes: least(during.successes, &counts.during.successes),
-        errors: most(during.errors, &counts.during.errors),
+        successes: minus_lower_bound(periods.during.successes, &counts.during.successes),
+        errors: minus_upper_bound(periods.during.errors, &counts.during.errors),
     };
-    (before, during)
+    Periods { before, during }
 }
 
 /// Returns the share of errors; 0 without requests.
@@ -88,25 +118,32 @@ pub fn share(tally: Tally) -> f64 {
     tally.errors as f64 / tally.requests().max(1) as f64
 }
 
-/// Returns whether `during` has enough errors, a share that is high enough, and passes a G-test against `before`.
+/// Returns whether `during` has enough errors, a share that is high enough, and passes a G-test
+/// against `before`.
 pub fn is_higher(before: Tally, during: Tally) -> bool {
-    let known = before.requests() as f64;
+    // Pad a small baseline. It may have had few errors by chance, so the padding has two standard
+    // deviations more.
+    let known_requests = before.requests() as f64;
     let known_errors = before.errors as f64;
-    // The few errors of a small baseline may be too few by chance, so two standard deviations are added.
-    let assumed =
-        ((known_errors + 2.0 * known_errors.sqrt()) / known.max(1.0)).clamp(ASSUMED_SHARE, 1.0);
-    let baseline = known.max(MIN_BASELINE);
-    let baseline_errors = known_errors + (baseline - known) * assumed;
+    let plausible_errors = known_errors + 2.0 * known_errors.sqrt();
+    let assumed_share = (plausible_errors / known_requests.max(1.0)).clamp(ASSUMED_SHARE, 1.0);
+    let baseline = known_requests.max(MIN_BASELINE);
+    let baseline_errors = known_errors + (baseline - known_requests) * assumed_share;
+
     let requests = during.requests() as f64;
     let errors = during.errors as f64;
     if during.errors < MIN_ERRORS || share(during) < baseline_errors / baseline + MIN_RISE {
         return false;
     }
+
+    // Check that two separate shares explain the requests much better than one common share.
     let separate = log_likelihood(baseline_errors, baseline) + log_likelihood(errors, requests);
-    separate - log_likelihood(baseline_errors + errors, baseline + requests) >= MIN_EVIDENCE
+    let common = log_likelihood(baseline_errors + errors, baseline + requests);
+    separate - common >= MIN_EVIDENCE
 }
 
-/// Returns the logarithm of the probability of a sequence of requests, if errors have the share that they have in it.
+/// Returns the log-likelihood of the requests, if each fails with the probability
+/// `errors / requests`.
 fn log_likelihood(errors: f64, requests: f64) -> f64 {
     let term = |count: f64| {
         if count > 0.0 {

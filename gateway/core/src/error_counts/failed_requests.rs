@@ -1,4 +1,6 @@
-//! Responses with a status of 400 to 599 in the last hour, by status and path. Times are seconds of a monotonic clock.
+//! Counts the responses with a status of 400 to 599 in the last hour, by status and path.
+//!
+//! The hour is divided into *steps* of ten minutes. Times are seconds of a monotonic clock.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -11,9 +13,10 @@ use super::tracker::pattern;
 pub const KEPT_SECONDS: u64 = 3600;
 /// Seconds per step.
 const STEP_SECONDS: u64 = 600;
-/// Maximum number of paths in a step, for client errors and for server errors each. So scanners cannot hide the latter.
+/// Maximum number of paths per step. Client errors and server errors are limited separately, so
+/// that the 404s of a scanner cannot crowd out server errors.
 const MAX_PATHS: usize = 12;
-/// Maximum length of a list.
+/// Maximum number of entries that [`merge`] returns.
 const MAX_LISTED: usize = 100;
 
 /// Requests with one status and path.
@@ -22,9 +25,10 @@ const MAX_LISTED: usize = 100;
 pub struct FailedRequests {
     /// Status of the responses.
     pub status: u16,
-    /// Pattern with `*` for each segment that looks like an ID. Empty for the paths that are not kept, or not shown.
+    /// Pattern with `*` for each segment that looks like an ID. Empty for the paths that are not
+    /// kept, or not shown.
     pub path: String,
-    /// Their number.
+    /// Number of requests.
     pub count: u64,
 }
 
@@ -32,17 +36,13 @@ pub struct FailedRequests {
 #[derive(Debug, Default)]
 pub struct FailureLog(Vec<(u64, FailedRequests)>);
 
-/// Adds up the entries with equal status and path, and returns the most frequent ones. Server errors are first.
-pub fn merge(all: Vec<FailedRequests>) -> Vec<FailedRequests> {
+/// Adds up the entries with equal status and path, and returns the most frequent ones. Server
+/// errors are first.
+pub fn merge(entries: Vec<FailedRequests>) -> Vec<FailedRequests> {
     let mut counts: BTreeMap<(u16, String), u64> = BTreeMap::new();
-    for FailedRequests {
-        status,
-        path,
-        count,
-    } in all
-    {
-        let total = counts.entry((status, path)).or_default();
-        *total = total.saturating_add(count);
+    for entry in entries {
+        let total = counts.entry((entry.status, entry.path)).or_default();
+        *total = total.saturating_add(entry.count);
     }
 
     let merged = counts
@@ -53,7 +53,7 @@ pub fn merge(all: Vec<FailedRequests>) -> Vec<FailedRequests> {
             count,
         });
     let mut merged: Vec<_> = merged.collect();
-    merged.sort_by_key(|it| (it.status < 500, Reverse(it.count)));
+    merged.sort_by_key(|entry| (entry.status < 500, Reverse(entry.count)));
     merged.truncate(MAX_LISTED);
     merged
 }
@@ -65,37 +65,33 @@ impl FailureLog {
         let first = self.0.partition_point(|(start, _)| *start < step);
         let current = &mut self.0[first..];
 
+        // If the step has no room for a new path, count the request without its path.
         let mut path = pattern(path);
         let is_known = current
             .iter()
-            .any(|(_, it)| it.status == status && it.path == path);
-        if !is_known
-            && current
-                .iter()
-                .filter(|(_, it)| it.status / 100 == status / 100)
-                .count()
-                >= MAX_PATHS
-        {
+            .any(|(_, entry)| entry.status == status && entry.path == path);
+        let same_class = current
+            .iter()
+            .filter(|(_, entry)| entry.status / 100 == status / 100);
+        if !is_known && same_class.count() >= MAX_PATHS {
             path = String::new();
         }
 
-        match current
-            .iter_mut()
-            .find(|(_, it)| it.status == status && it.path == path)
-        {
-            Some((_, known)) => known.count += 1,
-            None => self.0.push((
-                step,
-                FailedRequests {
-                    status,
-                    path,
-                    count: 1,
-                },
-            )),
+        for (_, entry) in current {
+            if entry.status == status && entry.path == path {
+                entry.count += 1;
+                return;
+            }
         }
+        let entry = FailedRequests {
+            status,
+            path,
+            count: 1,
+        };
+        self.0.push((step, entry));
     }
 
-    /// Drops what is old. A route without a failure in the last hour has no memory afterwards.
+    /// Drops the steps that started more than an hour ago, and frees their memory.
     pub fn compact(&mut self, now: u64) {
         self.0.retain(|(start, _)| now < start + KEPT_SECONDS);
         self.0.shrink_to_fit();
@@ -107,7 +103,7 @@ impl FailureLog {
         self.0
             .iter()
             .filter(|(start, _)| start + STEP_SECONDS > since)
-            .map(|(_, it)| it.clone())
+            .map(|(_, entry)| entry.clone())
             .collect()
     }
 }

@@ -1,4 +1,7 @@
-//! What fails at the gateways now: their answer to `orlop why`, for all routes at once.
+//! Ongoing failures of all routes, as the gateways report them for `orlop why`.
+//!
+//! A [`Series`] counts the requests since a first failure, and its [`Scope`] says which requests
+//! belong to it. The [`Tracker`](super::Tracker) opens and ends the series.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,7 +24,7 @@ pub struct Failures {
     pub series: Vec<Series>,
     /// Endpoints that have not responded, at most one for each port of a Service and each gateway.
     pub unanswered: Vec<GatewayError>,
-    /// Whether some were left out.
+    /// Whether entries were left out to limit the size of the answer.
     pub is_truncated: bool,
     /// Number of gateways that have not answered in time. The server sets it.
     pub silent_gateways: usize,
@@ -43,24 +46,27 @@ pub struct GatewayError {
     pub age_seconds: u64,
 }
 
-/// Requests that a [`Series`] counts. A path is a pattern, with `*` for each segment that looks like an ID.
+/// Requests that a [`Series`] counts. A path is a pattern, with `*` for each segment that looks
+/// like an ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Scope {
     /// Server errors of all requests to the Service.
     #[default]
     Service,
-    /// Those of one endpoint.
+    /// Server errors of one endpoint.
     Endpoint(SocketAddr),
-    /// Those for one path.
+    /// Server errors for one path.
     Path(String),
-    /// Responses with status 400, 403, 404 or 421 for one path, since the last other response of the Service. Without
-    /// a Service and a path, those with 403 from the gateway, and those with 429.
+    /// Responses with status 400, 403, 404 or 421 for one path, since the Service last sent any
+    /// other status. If Service and path are empty, the series instead counts the gateway's own 403
+    /// responses, and all 429 responses.
     Rejected(String),
-    /// Requests for one path that have got status 413, from the gateway or a backend.
+    /// Responses with status 413 for one path, from the gateway or a backend.
     TooLarge(String),
-    /// Redirects that lead back to one path, whether the gateway or a backend has sent them. With
-    /// [`Series::internal_address`], those of one path to an address that clients do not reach.
+    /// Redirects that lead back to one path, from the gateway or a backend. If
+    /// [`Series::internal_address`] is set, the series instead counts redirects from this path to
+    /// an address that clients cannot reach.
     Loop(String),
 }
 
@@ -76,17 +82,21 @@ pub struct Series {
     pub scope: Scope,
     /// Requests that have failed.
     pub errors: ByClient,
-    /// The others. For a loop, the requests for other paths that were not redirected.
+    /// Requests that succeeded. For a loop, these are the requests for other paths that were not
+    /// redirected.
     pub successes: ByClient,
-    /// Number of the errors for paths that have worked before, which those of scanners have not.
+    /// Number of errors for paths that have worked before. This excludes the paths that scanners
+    /// guess.
     pub known_path_errors: u64,
-    /// Whether a GET request has failed for the path that probes use: the shortest one that the route names.
+    /// Whether a GET request has failed for the path that probes use: the shortest path that the
+    /// route names.
     pub has_probed_path: bool,
     /// Status of the last failure; 0 if there was no response.
     pub status: u16,
     /// Endpoint of the last failure; `None` if the gateway itself has responded.
     pub endpoint: Option<SocketAddr>,
-    /// Host and port to which the last failure has redirected, if they look like those of the backend.
+    /// Host and port to which the last failure redirected, if they look like the backend's own
+    /// address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub internal_address: Option<String>,
     /// Age of the last failure.
@@ -95,7 +105,8 @@ pub struct Series {
     pub duration_seconds: u64,
     /// Longest time between two failures.
     pub longest_gap_seconds: u64,
-    /// Age of the last response of the Service that [`Scope::Rejected`] does not count, if one is known.
+    /// Age of the last response of the Service that [`Scope::Rejected`] does not count, if one is
+    /// known.
     pub accepted_age_seconds: Option<u64>,
 }
 
@@ -111,11 +122,16 @@ impl Failures {
     /// Returns the failures of one gateway, as far as they fit into an answer.
     pub fn new(mut series: Vec<Series>, mut unanswered: Vec<GatewayError>) -> Failures {
         let count = series.len() + unanswered.len();
-        series.sort_by_key(|it| (it.scope != Scope::Service, Reverse(it.errors.total())));
-        unanswered.sort_by_key(|it| it.age_seconds);
+        series.sort_by_key(|series| {
+            (
+                series.scope != Scope::Service,
+                Reverse(series.errors.total()),
+            )
+        });
+        unanswered.sort_by_key(|error| error.age_seconds);
 
-        let series = fit(series, |it| it.route.split('/').nth(1));
-        let unanswered = fit(unanswered, |it| it.service.split('/').next());
+        let series = truncate_fairly(series, |series| series.route.split('/').nth(1));
+        let unanswered = truncate_fairly(unanswered, |error| error.service.split('/').next());
         let is_truncated = series.len() + unanswered.len() < count;
         Failures {
             series,
@@ -126,29 +142,31 @@ impl Failures {
     }
 }
 
-/// Returns the first items that fit into [`MAX_LIST_BYTES`]. Namespaces take turns, so that one cannot hide the others.
-fn fit<T: Serialize>(items: Vec<T>, namespace: fn(&T) -> Option<&str>) -> Vec<T> {
+/// Returns as many items as fit into [`MAX_LIST_BYTES`], such that no namespace crowds out the
+/// others.
+fn truncate_fairly<T: Serialize>(items: Vec<T>, namespace: fn(&T) -> Option<&str>) -> Vec<T> {
+    // Put the first item of each namespace first, then the second item of each, and so on.
     let mut counts: BTreeMap<Option<String>, usize> = BTreeMap::new();
-    let mut turns = Vec::new();
+    let mut ranked = Vec::new();
     for item in items {
         let count = counts
             .entry(namespace(&item).map(str::to_owned))
             .or_default();
         *count += 1;
-        turns.push((*count, item));
+        ranked.push((*count, item));
     }
-    turns.sort_by_key(|(turn, _)| *turn);
+    ranked.sort_by_key(|(rank, _)| *rank);
 
     let mut bytes = 0;
-    let fits = |item: &T| {
-        bytes += json!(item).to_string().len() + 1;
-        bytes <= MAX_LIST_BYTES
-    };
-    turns
-        .into_iter()
-        .map(|(_, item)| item)
-        .take_while(fits)
-        .collect()
+    let mut selected = Vec::new();
+    for (_, item) in ranked {
+        bytes += json!(item).to_string().len() + ",".len();
+        if bytes > MAX_LIST_BYTES {
+            break;
+        }
+        selected.push(item);
+    }
+    selected
 }
 
 // === impl Series ===
@@ -162,7 +180,8 @@ impl Series {
         }
     }
 
-    /// Returns whether there are too many errors, as for a release without earlier requests to compare.
+    /// Returns whether there are too many errors, as for a release without earlier requests to
+    /// compare.
     pub fn rise(&self) -> Rise {
         let during = Counts {
             successes: self.successes.clone(),
@@ -185,12 +204,13 @@ impl Series {
         self.has_probed_path |= other.has_probed_path;
         self.duration_seconds = self.duration_seconds.max(other.duration_seconds);
         self.longest_gap_seconds = self.longest_gap_seconds.max(other.longest_gap_seconds);
-        self.accepted_age_seconds = self
-            .accepted_age_seconds
-            .into_iter()
-            .chain(other.accepted_age_seconds)
-            .min();
+        if let Some(other_age) = other.accepted_age_seconds
+            && self.accepted_age_seconds.is_none_or(|age| other_age < age)
+        {
+            self.accepted_age_seconds = Some(other_age);
+        }
 
+        // Keep the details of the most recent failure.
         if other.age_seconds < self.age_seconds {
             self.age_seconds = other.age_seconds;
             self.status = other.status;

@@ -1,12 +1,16 @@
-//! Counts of one route in the last hour, in buckets. Times are seconds of a monotonic clock.
+//! Successes and errors of one route in the last hour.
+//!
+//! Recent requests are counted in *fine* buckets of two seconds, so that a period can start close
+//! to a release. To save memory, older buckets are merged into *coarse* buckets of two minutes.
+//! Times are seconds of a monotonic clock.
 
 use std::collections::VecDeque;
 
 use super::{ClientId, Counts, Query, RouteCounts};
 
-/// Length of a recent bucket.
+/// Length of a fine bucket.
 const FINE_SECONDS: u64 = 2;
-/// Length of the other buckets, and the age from which recent ones are merged into them.
+/// Maximum length of a coarse bucket, and the age from which fine buckets are merged.
 const COARSE_SECONDS: u64 = 120;
 /// Age at which a bucket is dropped.
 const KEPT_SECONDS: u64 = 3600;
@@ -27,15 +31,15 @@ struct Bucket {
 }
 
 impl ErrorLog {
-    /// Counts the request of a client. `is_probed_path`: whether it is a GET request for the path that probes use.
+    /// Counts the request of a client. `is_probed_path`: whether it is a GET request for the path
+    /// that probes use.
     pub fn record(&mut self, now: u64, client: ClientId, is_error: bool, is_probed_path: bool) {
         self.update(now, |counts| {
             if is_error {
-                &mut counts.errors
+                counts.errors.record(client);
             } else {
-                &mut counts.successes
+                counts.successes.record(client);
             }
-            .record(client);
             if is_probed_path {
                 counts.probed_path.record(is_error);
             }
@@ -50,6 +54,7 @@ impl ErrorLog {
         });
     }
 
+    /// Applies `change` to the bucket for `now`, and creates that bucket if necessary.
     fn update(&mut self, now: u64, change: impl FnOnce(&mut Counts)) {
         if self.fine.back().is_none_or(|last| last.end <= now) {
             self.compact(now);
@@ -65,7 +70,7 @@ impl ErrorLog {
         }
     }
 
-    /// Merges and drops buckets by their age. A route without requests in the last hour has no memory afterwards.
+    /// Merges old fine buckets, drops expired buckets, and frees the memory of empty lists.
     pub fn compact(&mut self, now: u64) {
         while self
             .fine
@@ -73,18 +78,15 @@ impl ErrorLog {
             .is_some_and(|first| first.end + COARSE_SECONDS <= now)
             && let Some(bucket) = self.fine.pop_front()
         {
-            match self
-                .coarse
-                .back_mut()
-                .filter(|last| bucket.end <= last.start + COARSE_SECONDS)
-            {
-                Some(last) => {
+            match self.coarse.back_mut() {
+                Some(last) if bucket.end <= last.start + COARSE_SECONDS => {
                     last.end = bucket.end;
                     last.counts.add(&bucket.counts);
                 }
-                None => self.coarse.push_back(bucket),
+                _ => self.coarse.push_back(bucket),
             }
         }
+
         self.coarse.retain(|bucket| bucket.end + KEPT_SECONDS > now);
         for buckets in [&mut self.fine, &mut self.coarse] {
             if buckets.is_empty() {
@@ -97,12 +99,12 @@ impl ErrorLog {
     pub fn query(&self, now: u64, query: &Query) -> RouteCounts {
         let mut counts = RouteCounts::default();
         for bucket in self.coarse.iter().chain(&self.fine) {
-            let oldest = now.saturating_sub(bucket.start);
-            let newest = now.checked_sub(bucket.end);
-            if oldest <= query.observed {
+            let start_age = now.saturating_sub(bucket.start);
+            let end_age = now.checked_sub(bucket.end);
+            if start_age <= query.observed {
                 counts.during.add(&bucket.counts);
-            } else if oldest <= query.baseline_start
-                && newest.is_some_and(|age| age >= query.baseline_end)
+            } else if start_age <= query.baseline_start
+                && end_age.is_some_and(|age| age >= query.baseline_end)
             {
                 counts.before.add(&bucket.counts);
             }
@@ -121,7 +123,8 @@ mod tests {
     #[test]
     fn periods_exclude_the_rollout_and_memory_is_bounded() {
         let mut log = ErrorLog::default();
-        // The release begins at 9000, all requests fail until it is ready at 9041, and then every tenth.
+        // The release begins at 9000, all requests fail until it is ready at 9041, and then every
+        // tenth.
         for now in 0..9100_u64 {
             let is_error = (9000..9041).contains(&now) || now > 9041 && now % 10 == 0;
             log.record(

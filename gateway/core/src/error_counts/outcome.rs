@@ -1,4 +1,7 @@
-//! Which requests count as errors of a release. Those whose failure a client can cause at will do not count at all.
+//! Decides which requests count as successes or errors of a release.
+//!
+//! A failure that a client can cause at will must not trigger a rollback. Such a request does not
+//! count at all, and the functions here return `None` for it.
 
 use http::{HeaderMap, Response, StatusCode};
 
@@ -17,7 +20,8 @@ impl Outcome {
     /// Returns the outcome for the head of a backend's response.
     pub fn of_backend<B>(response: &Response<B>) -> Option<Outcome> {
         match response.status() {
-            // The client has chosen the method and the version, and exceeded the limit.
+            // A client can cause these by choosing the method or the HTTP version, or by exceeding
+            // a limit.
             StatusCode::NOT_IMPLEMENTED
             | StatusCode::HTTP_VERSION_NOT_SUPPORTED
             | StatusCode::TOO_MANY_REQUESTS => None,
@@ -28,32 +32,35 @@ impl Outcome {
         }
     }
 
-    /// Returns the outcome for the response of a filter, such as a redirect or the refusal of a rate limit.
+    /// Returns the outcome for the response of a filter, such as a redirect or the refusal of a
+    /// rate limit.
     pub fn of_filter<B>(response: &Response<B>) -> Option<Outcome> {
-        response
-            .extensions()
-            .get::<BrokenRoute>()
-            .map(|_| Outcome::Error)
+        if response.extensions().get::<BrokenRoute>().is_some() {
+            Some(Outcome::Error)
+        } else {
+            None
+        }
     }
 
-    /// Returns the outcome for a failure that has not occurred while the gateway waited for the client.
+    /// Returns the outcome for a failure. The caller must leave out failures that occurred while
+    /// the gateway waited for the client.
     pub fn of_failure(failure: Failure) -> Option<Outcome> {
-        let is_error = matches!(
-            failure,
+        match failure {
             Failure::InvalidRoute
-                | Failure::InvalidResponse
-                | Failure::NoEndpoints
-                | Failure::NotStarted
-                | Failure::BackendUnavailable
-                | Failure::Timeout
-                | Failure::AuthUnavailable(_)
-        );
-        is_error.then_some(Outcome::Error)
+            | Failure::InvalidResponse
+            | Failure::NoEndpoints
+            | Failure::NotStarted
+            | Failure::BackendUnavailable
+            | Failure::Timeout
+            | Failure::AuthUnavailable(_) => Some(Outcome::Error),
+            _ => None,
+        }
     }
 }
 
-/// Whether headers or trailers have the gRPC status UNKNOWN, INTERNAL, UNAVAILABLE or DATA_LOSS. The client chooses the
-/// deadline and the method, so DEADLINE_EXCEEDED and UNIMPLEMENTED are no errors.
+/// Whether headers or trailers have the gRPC status UNKNOWN, INTERNAL, UNAVAILABLE or DATA_LOSS.
+/// The client chooses the deadline and the method, so DEADLINE_EXCEEDED and UNIMPLEMENTED are no
+/// errors.
 pub fn has_grpc_error(headers: &HeaderMap) -> bool {
     headers
         .get("grpc-status")

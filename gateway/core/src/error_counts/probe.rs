@@ -1,10 +1,11 @@
-//! The gateway's own GET requests to a route, which show whether the errors of one client are those of all.
+//! Plans *probes*: GET requests that the gateway itself sends to a route. They show whether the
+//! errors that one client sees affect all clients.
 //!
-//! Host and path come from the configuration, never from a client. A probe passes the same filters as any request, so
-//! it reaches no backend that needs a password or another source address.
+//! Host and path come from the configuration, never from a client. A probe passes the same filters
+//! as any request, so it reaches no backend that needs a password or another source address.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use http::request::Parts;
@@ -14,7 +15,8 @@ use super::outcome::Outcome;
 use crate::model::{Config, Match, PathMatch, Protocol, Route};
 use crate::plan::{Action, Check, Connection, Context, Handshake, plan_request};
 
-/// Number of requests that one query starts. With it, a path of which half of the requests fail is nearly always found.
+/// Number of probes that one query starts. This is nearly always enough to detect that half of the
+/// requests fail.
 pub const PROBES_PER_ROUND: u64 = 40;
 /// Value of the header `User-Agent`.
 const USER_AGENT: &str = "orlop-release-probe";
@@ -37,43 +39,50 @@ pub enum Probe<'a> {
     Failed,
 }
 
-/// Returns the targets by the name of the route. A route has none if it only has wildcard hosts, or if all its matches
-/// need a regular expression, a header, a query or another method.
+/// Returns the targets by the name of the route. A route has none if it only has wildcard hosts, or
+/// if all its matches need a regular expression, a header, a query or another method.
 pub fn targets(config: &Config) -> BTreeMap<&str, Arc<Target>> {
-    let hosts = config.listeners.iter().flat_map(|listener| &listener.hosts);
-    let own = hosts.filter_map(|host| match &host.protocol {
-        Protocol::Http(routes) | Protocol::Https(_, routes) => {
-            Some((host.hostname.as_str(), routes))
+    let mut targets = BTreeMap::new();
+    for host in config.listeners.iter().flat_map(|listener| &listener.hosts) {
+        if let Protocol::Http(routes) | Protocol::Https(_, routes) = &host.protocol {
+            add_targets(&mut targets, routes, &host.hostname);
         }
-        _ => None,
-    });
-    let mut targets: BTreeMap<&str, Arc<Target>> = BTreeMap::new();
-    for (hostname, routes) in own.chain(config.route_tables.values().map(|routes| ("", routes))) {
-        for route in routes
-            .iter()
-            .filter(|route| route.canary.is_none() && !route.backends.is_empty())
-        {
-            let Some((host, path)) = host_of(route, hostname).zip(path_of(route)) else {
-                continue;
-            };
-            if targets
-                .get(route.name.as_str())
-                .is_none_or(|known| path.len() < known.path.len())
-            {
-                targets.insert(
-                    &route.name,
-                    Arc::new(Target {
-                        host: host.to_owned(),
-                        path: path.to_owned(),
-                    }),
-                );
-            }
-        }
+    }
+    for routes in config.route_tables.values() {
+        add_targets(&mut targets, routes, "");
     }
     targets
 }
 
-fn host_of<'a>(route: &'a Route, virtual_host: &'a str) -> Option<&'a str> {
+/// Adds the targets of `routes`. Among routes with the same name, the shortest path wins.
+fn add_targets<'a>(
+    targets: &mut BTreeMap<&'a str, Arc<Target>>,
+    routes: &'a [Route],
+    virtual_host: &str,
+) {
+    for route in routes {
+        if route.canary.is_some() || route.backends.is_empty() {
+            continue;
+        }
+        let (Some(host), Some(path)) = (probed_host(route, virtual_host), probed_path(route))
+        else {
+            continue;
+        };
+
+        let existing = targets.get(route.name.as_str());
+        if existing.is_none_or(|target| path.len() < target.path.len()) {
+            let target = Target {
+                host: host.to_owned(),
+                path: path.to_owned(),
+            };
+            targets.insert(&route.name, Arc::new(target));
+        }
+    }
+}
+
+/// Returns the first hostname that is not a wildcard, or `localhost` if the route matches all
+/// hosts.
+fn probed_host<'a>(route: &'a Route, virtual_host: &'a str) -> Option<&'a str> {
     let names = route
         .hostnames
         .iter()
@@ -87,28 +96,39 @@ fn host_of<'a>(route: &'a Route, virtual_host: &'a str) -> Option<&'a str> {
     }
 }
 
-fn path_of(route: &Route) -> Option<&str> {
-    let is_plain = |it: &&Match| {
-        it.headers.is_empty()
-            && it.query.is_empty()
-            && it.method.as_deref().is_none_or(|it| it == "GET")
-    };
-    let paths = route
+/// Returns the shortest path at which a plain GET request matches the route.
+fn probed_path(route: &Route) -> Option<&str> {
+    if route.matches.is_empty() {
+        return Some("/");
+    }
+    route
         .matches
         .iter()
-        .filter(is_plain)
-        .filter_map(|it| match &it.path {
-            PathMatch::Exact(path) | PathMatch::Prefix(path) | PathMatch::StartsWith(path) => {
-                Some(if path.is_empty() { "/" } else { path.as_str() })
-            }
-            _ => None,
-        });
-    paths
-        .chain(route.matches.is_empty().then_some("/"))
+        .filter_map(literal_get_path)
         .min_by_key(|path| path.len())
 }
 
-/// Plans a probe of the route `name`. `None` if it is refused, redirected or taken by another route on all listeners.
+/// Returns the literal path of a match, unless a GET request for that path would not meet its other
+/// conditions.
+fn literal_get_path(conditions: &Match) -> Option<&str> {
+    let allows_get = conditions
+        .method
+        .as_deref()
+        .is_none_or(|method| method == "GET");
+    if !allows_get || !conditions.headers.is_empty() || !conditions.query.is_empty() {
+        return None;
+    }
+
+    match &conditions.path {
+        PathMatch::Exact(path) | PathMatch::Prefix(path) | PathMatch::StartsWith(path) => {
+            Some(if path.is_empty() { "/" } else { path.as_str() })
+        }
+        _ => None,
+    }
+}
+
+/// Plans a probe of the route `name`. `None` if it is refused, redirected or taken by another route
+/// on all listeners.
 pub fn plan<'a>(
     context: Context<'a>,
     config: &Config,
@@ -117,49 +137,59 @@ pub fn plan<'a>(
 ) -> Option<Probe<'a>> {
     let peer = config.node_address.unwrap_or(Ipv4Addr::LOCALHOST.into());
     config.listeners.iter().find_map(|listener| {
-        let host = context
-            .router
-            .listener(listener.address)?
-            .host(&target.host)?;
-        let hostname = host.hostname.clone();
-        let tls = host.tls.map(|_| Handshake {
-            hostname,
-            client_validation: None,
-            certificate: None,
-        });
-        let connection = Connection {
-            listener: listener.address,
-            peer: peer.into(),
-            tls,
-        };
-        let request = Request::get(&target.path).header(header::HOST, &target.host);
-        let (mut head, ()) = request
-            .header(header::USER_AGENT, USER_AGENT)
-            .body(())
-            .ok()?
-            .into_parts();
-        let mut plan = plan_request(context, &connection, &mut head, random);
-        plan.route.filter(|route| {
-            context
-                .router
-                .route_names
-                .get(route.index)
-                .is_some_and(|it| it == name)
-        })?;
-        while let Some(pending) = plan.take_pending() {
-            // Probes have a limit of their own.
-            if !matches!(pending.check, Check::Limit(_)) {
-                return None;
-            }
-            plan.resume(*pending, &mut head, random);
-        }
-        match plan.action {
-            Ok(Action::Forward(service, _)) => Some(Probe::Send(service, Box::new(head))),
-            Ok(Action::Respond(response)) => Outcome::of_filter(&response).map(|_| Probe::Failed),
-            Ok(Action::Check(_)) => None,
-            Err(failure) => Outcome::of_failure(failure).map(|_| Probe::Failed),
-        }
+        plan_on_listener(context, listener.address, peer, name, target, random)
     })
+}
+
+/// Plans a probe as if `peer` had sent it to `listener`.
+fn plan_on_listener<'a>(
+    context: Context<'a>,
+    listener: SocketAddr,
+    peer: IpAddr,
+    route_name: &str,
+    target: &Target,
+    random: &mut impl FnMut() -> u64,
+) -> Option<Probe<'a>> {
+    let host = context.router.listener(listener)?.host(&target.host)?;
+    let hostname = host.hostname.clone();
+    let tls = host.tls.map(|_| Handshake {
+        hostname,
+        client_validation: None,
+        certificate: None,
+    });
+    let connection = Connection {
+        listener,
+        peer: peer.into(),
+        tls,
+    };
+    let request = Request::get(&target.path).header(header::HOST, &target.host);
+    let (mut head, ()) = request
+        .header(header::USER_AGENT, USER_AGENT)
+        .body(())
+        .ok()?
+        .into_parts();
+
+    let mut plan = plan_request(context, &connection, &mut head, random);
+    let matched_name = context.router.route_names.get(plan.route?.index)?;
+    if matched_name != route_name {
+        return None;
+    }
+
+    while let Some(pending) = plan.take_pending() {
+        // Probes skip rate limits, because they are limited separately. They cannot pass any other
+        // check.
+        if !matches!(pending.check, Check::Limit(_)) {
+            return None;
+        }
+        plan.resume(*pending, &mut head, random);
+    }
+
+    match plan.action {
+        Ok(Action::Forward(service, _)) => Some(Probe::Send(service, Box::new(head))),
+        Ok(Action::Respond(response)) => Outcome::of_filter(&response).map(|_| Probe::Failed),
+        Ok(Action::Check(_)) => None,
+        Err(failure) => Outcome::of_failure(failure).map(|_| Probe::Failed),
+    }
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
-//! Redirects in the form in which loops are recognized: from one URL to another, as the client sees them.
+//! Extracts from a redirect what is needed to detect two common mistakes: a redirect loop, and a
+//! redirect to an *internal address* such as `localhost:3000`, which clients cannot reach.
+//!
+//! URLs are compared as the client sees them, before any filter rewrites them.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::net::SocketAddr;
@@ -23,19 +26,21 @@ pub struct Requested {
 /// Redirect of a GET request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Redirect {
-    /// Hashes of the two URLs.
+    /// Hash of the requested URL.
     pub(super) from: u64,
+    /// Hash of the URL in the `Location` header.
     pub(super) to: u64,
-    /// Path of the second one.
+    /// Path of the location.
     pub(super) path: String,
-    /// Its host and port, if they are those of the backend, which clients do not reach.
+    /// Host and port of the location, if that is an internal address.
     pub(super) internal_address: Option<String>,
 }
 
 impl Requested {
     /// Notes a request that is not planned yet.
     pub fn new(request: &Parts, has_tls: bool) -> Requested {
-        // Also the header of an untrusted proxy: that the gateway ignores it is a common cause of loops.
+        // Believe even an untrusted proxy here. Routing ignores its header, which is a common cause
+        // of loops.
         let is_https = has_tls || is_forwarded_https(&request.headers) == Some(true);
         let is_get = matches!(request.method, Method::GET | Method::HEAD);
         Requested {
@@ -50,8 +55,8 @@ impl Requested {
         self.target.as_ref().map_or("/", PathAndQuery::path)
     }
 
-    /// Returns the redirect that a response is, if it can be part of a loop or leads to an internal address. `headers`
-    /// are those of the planned request, and `endpoint` has got it.
+    /// Returns the redirect in a response, if it can be part of a loop or leads to an internal
+    /// address. `headers` belong to the request as it was sent to `endpoint`.
     pub fn redirect<B>(
         &self,
         headers: &HeaderMap,
@@ -68,7 +73,8 @@ impl Requested {
         let location = Uri::try_from(response.headers().get(header::LOCATION)?.as_bytes()).ok()?;
         let internal_address =
             endpoint.and_then(|endpoint| internal_address(&location, host, endpoint));
-        // With the cookie, the next request is another one.
+
+        // A redirect that sets a first cookie is no loop, because the next request will differ.
         let sets_cookie = response.headers().contains_key(header::SET_COOKIE)
             && !headers.contains_key(header::COOKIE);
         if sets_cookie && internal_address.is_none() {
@@ -95,18 +101,22 @@ pub(super) fn is_redirect(status: u16) -> bool {
     matches!(status, 301..=303 | 307 | 308)
 }
 
-/// Returns the host and port of a location that is on localhost, has a name without a domain, or has the address or the
-/// port of the endpoint. `requested` is the host and port that the client has used.
+/// Returns the host and port of a location that is on localhost, has a name without a domain, or
+/// has the address or the port of the endpoint. `requested` is the host and port that the client
+/// has used.
 fn internal_address(location: &Uri, requested: &str, endpoint: SocketAddr) -> Option<String> {
     let is_local = |host: &str| {
         ["localhost", "127.0.0.1", "0.0.0.0", "[::1]"].contains(&host)
             || host.ends_with(".localhost")
     };
-    let target = location
-        .authority()
-        .filter(|it| it.as_str().len() <= MAX_ADDRESS_BYTES && !it.as_str().contains('@'))?;
+    let target = location.authority()?;
+    if target.as_str().len() > MAX_ADDRESS_BYTES || target.as_str().contains('@') {
+        return None;
+    }
+
+    // A redirect to localhost is intended if the client already uses localhost, or if a login
+    // passes its code to a local program.
     let requested = Authority::try_from(requested).ok()?;
-    // A developer reaches localhost, and so does the program to which a login sends its code.
     if is_local(requested.host())
         || location
             .query()
@@ -122,7 +132,11 @@ fn internal_address(location: &Uri, requested: &str, endpoint: SocketAddr) -> Op
     } else {
         is_local(host) || !host.contains(['.', ':']) || host == endpoint.ip().to_string()
     };
-    is_internal.then(|| target.to_string())
+    if is_internal {
+        Some(target.to_string())
+    } else {
+        None
+    }
 }
 
 fn hash_url(is_https: bool, host: &str, target: &PathAndQuery) -> u64 {
@@ -130,13 +144,10 @@ fn hash_url(is_https: bool, host: &str, target: &PathAndQuery) -> u64 {
         .strip_suffix(if is_https { ":443" } else { ":80" })
         .unwrap_or(host);
     let mut hasher = DefaultHasher::new();
-    (
-        is_https,
-        host.to_ascii_lowercase(),
-        target.path(),
-        target.query(),
-    )
-        .hash(&mut hasher);
+    is_https.hash(&mut hasher);
+    host.to_ascii_lowercase().hash(&mut hasher);
+    target.path().hash(&mut hasher);
+    target.query().hash(&mut hasher);
     hasher.finish()
 }
 
@@ -184,7 +195,7 @@ mod tests {
             let requested = Requested::new(&request, has_tls);
             let redirect = requested.redirect(&request.headers, &response.body(()).unwrap(), None);
             assert_eq!(
-                redirect.is_some_and(|it| it.from == it.to),
+                redirect.is_some_and(|redirect| redirect.from == redirect.to),
                 is_loop,
                 "{method} {location} {cookie}"
             );

@@ -1,7 +1,11 @@
-//! Follows the failures of one route, each from its first request until successes show that it has ended.
+//! Tracks the ongoing failures of one route.
 //!
-//! A window of time would be too long for a busy route and too short for a quiet one, so requests are counted instead.
-//! Times are seconds of a monotonic clock.
+//! A failed request opens a [`Series`] for each [`Scope`] that it belongs to, such as its Service,
+//! its endpoint and its path. The series then counts the requests in that scope. It ends when so
+//! many requests succeed in a row that chance is an unlikely explanation.
+//!
+//! A fixed window of time would be too long for a busy route and too short for a quiet route, which
+//! is why requests are counted instead. Times are seconds of a monotonic clock.
 
 use std::collections::BTreeMap;
 use std::mem::discriminant;
@@ -17,7 +21,8 @@ const REJECTIONS: [u16; 4] = [400, 403, 404, 421];
 const MIN_FAILURES: u64 = 3;
 /// A series ends with a run of successes that is less likely than this at its share of errors.
 const END_PROBABILITY: f64 = 1e-4;
-/// Number of requests at which a series without too many errors ends, so that it cannot dilute later ones.
+/// Number of requests at which a series without too many errors ends, so that it cannot dilute
+/// later ones.
 const MAX_HARMLESS_REQUESTS: u64 = 1000;
 /// Maximum number of series of a Service with one kind of scope, and of loops.
 const MAX_SERIES: usize = 4;
@@ -29,19 +34,26 @@ const SERIES_SECONDS: u64 = 3600;
 const SERVICE_SECONDS: u64 = 24 * 3600;
 /// Number of segments of a path that count.
 const MAX_SEGMENTS: usize = 4;
+/// Length above which a path segment is assumed to be an ID or a token.
+const MAX_SEGMENT_BYTES: usize = 24;
+/// Initial value of the 32-bit FNV-1a hash.
+const FNV_OFFSET_BASIS: u32 = 0x811c_9dc5;
+/// Multiplier of the 32-bit FNV-1a hash.
+const FNV_PRIME: u32 = 0x0100_0193;
 /// Size of the Bloom filter of paths, in words of 64 bits.
 const FILTER_WORDS: usize = 64;
 
 /// Request with the head of its response.
 #[derive(Debug)]
 pub struct Sample<'a> {
-    /// Its sender.
+    /// Client that sent the request.
     pub client: ClientId,
     /// Path as the client has sent it.
     pub path: &'a str,
     /// Whether it is a GET request for the path that probes use.
     pub is_probed_path: bool,
-    /// Key of the Service's port, and the endpoint that has got the request; `None` if the gateway has responded.
+    /// Key of the Service's port, and the endpoint that received the request; `None` if the gateway
+    /// has responded.
     pub backend: Option<(&'a str, SocketAddr)>,
     /// Status of the response; 0 if there was none.
     pub status: u16,
@@ -51,18 +63,27 @@ pub struct Sample<'a> {
     pub redirect: Option<Redirect>,
 }
 
-/// Failures of a route. Recording a success allocates only for the first one of a Service.
+/// Failures of a route. Recording a success allocates only for the first request to a Service.
 #[derive(Debug, Default)]
 pub struct Tracker {
     /// By the key of the port.
     services: BTreeMap<String, ServiceState>,
     loops: Vec<OpenSeries>,
-    /// Requests that are too large, too many or not allowed. Others succeed meanwhile, so only time ends these.
+    /// Requests that are too large, too many or not allowed. Others succeed meanwhile, so only time
+    /// ends these.
     refused: Vec<OpenSeries>,
-    /// Client and URLs of the last redirect.
-    last_redirect: Option<(ClientId, u64, u64)>,
-    /// Bloom filter of the paths that have worked. Empty until there is one.
+    /// Last redirect, with which a loop between two URLs is detected.
+    last_redirect: Option<Hop>,
+    /// Bloom filter of the paths that have worked. It is allocated at the first success.
     known_paths: Vec<u64>,
+}
+
+/// Redirect of a client between two URLs, which are given as hashes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Hop {
+    client: ClientId,
+    from: u64,
+    to: u64,
 }
 
 #[derive(Debug, Default)]
@@ -75,11 +96,11 @@ struct ServiceState {
 
 #[derive(Debug)]
 struct OpenSeries {
-    /// Without its names and ages, which a report adds.
+    /// Counts so far. [`Tracker::report`] fills in the names and ages.
     series: Series,
     last_failure: u64,
-    /// Number of successes since then.
-    run: u64,
+    /// Number of successes since the last failure.
+    success_streak: u64,
 }
 
 // === impl Tracker ===
@@ -88,11 +109,13 @@ impl Tracker {
     /// Counts a request.
     pub fn record(&mut self, now: u64, sample: &Sample<'_>) {
         let is_known = self.record_path(sample);
-        let fail = |all: &mut Vec<OpenSeries>, scope: Scope| {
-            if let Some(open) = find_or_open(all, scope, now) {
+        let fail = |list: &mut Vec<OpenSeries>, scope: Scope| {
+            if let Some(open) = find_or_open(list, scope, now) {
                 open.record_failure(now, sample, is_known);
             }
         };
+
+        // Loops and refusals belong to the route, not to a Service.
         if let Some(path) = self.follow_redirects(sample) {
             fail(&mut self.loops, Scope::Loop(path));
         }
@@ -140,10 +163,9 @@ impl Tracker {
 
     /// Notes a path that works. Returns whether the path has worked, now or before.
     fn record_path(&mut self, sample: &Sample<'_>) -> bool {
-        // FNV-1a.
         let bytes = segments(sample.path).flat_map(|segment| segment.bytes().chain([b'/']));
-        let hash = bytes.fold(0x811c_9dc5_u32, |hash, byte| {
-            (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
+        let hash = bytes.fold(FNV_OFFSET_BASIS, |hash, byte| {
+            (hash ^ u32::from(byte)).wrapping_mul(FNV_PRIME)
         });
         let word = (hash >> 16) as usize % FILTER_WORDS;
         let bit = 1_u64 << (hash % 64);
@@ -157,12 +179,16 @@ impl Tracker {
             .is_some_and(|bits| bits & bit != 0)
     }
 
-    /// Returns the pattern of the path to which a redirect leads back: directly, or with the client's previous one.
-    /// For a redirect to an internal address, it is that of the request.
+    /// Updates the state of redirects, and returns a path pattern if the sample is a faulty
+    /// redirect.
+    ///
+    /// For a loop (A to A, or A to B to A), this is the path to which the redirect leads back. For
+    /// a redirect to an internal address, it is the requested path.
     fn follow_redirects(&mut self, sample: &Sample<'_>) -> Option<String> {
         if !is_redirect(sample.status) {
-            // The client has arrived, as after a login.
-            self.last_redirect.take_if(|last| last.0 == sample.client);
+            // The client's chain of redirects has ended, as it does after a login.
+            self.last_redirect
+                .take_if(|hop| hop.client == sample.client);
             self.loops.retain(|open| !open.covers(sample));
             for open in &mut self.loops {
                 open.series.successes.record(sample.client);
@@ -176,15 +202,25 @@ impl Tracker {
         self.loops
             .retain(|open| open.series.internal_address.is_none() || !open.covers(sample));
 
-        let previous = self
-            .last_redirect
-            .replace((sample.client, redirect.from, redirect.to));
-        let is_loop = redirect.from == redirect.to
-            || previous == Some((sample.client, redirect.to, redirect.from));
-        is_loop.then(|| pattern(&redirect.path))
+        let hop = Hop {
+            client: sample.client,
+            from: redirect.from,
+            to: redirect.to,
+        };
+        let reverse_hop = Hop {
+            from: hop.to,
+            to: hop.from,
+            ..hop
+        };
+        let previous = self.last_redirect.replace(hop);
+        if hop.from == hop.to || previous == Some(reverse_hop) {
+            Some(pattern(&redirect.path))
+        } else {
+            None
+        }
     }
 
-    /// Drops what is old. A route without requests in the last day has no memory afterwards.
+    /// Drops expired series and Services, and frees their memory.
     pub fn compact(&mut self, now: u64) {
         self.services
             .retain(|_, service| now < service.last_request + SERVICE_SECONDS);
@@ -192,75 +228,76 @@ impl Tracker {
             self.known_paths = Vec::new();
         }
 
-        let of_services = self
-            .services
-            .values_mut()
-            .map(|service| &mut service.series);
-        for all in of_services.chain([&mut self.loops, &mut self.refused]) {
-            all.retain(|open| now < open.last_failure + SERIES_SECONDS);
-            if all.is_empty() {
-                all.shrink_to_fit();
-            }
+        for service in self.services.values_mut() {
+            drop_expired(&mut service.series, now);
         }
+        drop_expired(&mut self.loops, now);
+        drop_expired(&mut self.refused, now);
     }
 
     /// Returns the series that have not ended. `route` is the name of the route.
     pub fn report(&self, now: u64, route: &str) -> Vec<Series> {
-        let services = self
-            .services
-            .iter()
-            .map(|(key, it)| (key.as_str(), it.last_accepted, &it.series));
         let mut report = Vec::new();
-        for (service, last_accepted, all) in
-            services.chain([("", None, &self.loops), ("", None, &self.refused)])
-        {
-            report.extend(
-                all.iter()
-                    .filter(|open| open.is_reported())
-                    .map(|open| Series {
-                        route: route.to_owned(),
-                        service: service.to_owned(),
-                        age_seconds: now.saturating_sub(open.last_failure),
-                        accepted_age_seconds: last_accepted.map(|time| now.saturating_sub(time)),
-                        ..open.series.clone()
-                    }),
-            );
+        for (key, service) in &self.services {
+            for open in service.series.iter().filter(|open| open.is_reported()) {
+                report.push(Series {
+                    service: key.clone(),
+                    accepted_age_seconds: service
+                        .last_accepted
+                        .map(|time| now.saturating_sub(time)),
+                    ..open.to_series(now, route)
+                });
+            }
+        }
+
+        for open in self.loops.iter().chain(&self.refused) {
+            if open.is_reported() {
+                report.push(open.to_series(now, route));
+            }
         }
         report
     }
 }
 
-/// Returns the series with a scope. A new one can replace that of its kind with the fewest failures.
-fn find_or_open(all: &mut Vec<OpenSeries>, scope: Scope, now: u64) -> Option<&mut OpenSeries> {
-    if let Some(index) = all.iter().position(|open| open.series.scope == scope) {
-        return all.get_mut(index);
+fn drop_expired(list: &mut Vec<OpenSeries>, now: u64) {
+    list.retain(|open| now < open.last_failure + SERIES_SECONDS);
+    if list.is_empty() {
+        list.shrink_to_fit();
+    }
+}
+
+/// Returns the series with a scope, and opens it if necessary.
+fn find_or_open(list: &mut Vec<OpenSeries>, scope: Scope, now: u64) -> Option<&mut OpenSeries> {
+    if let Some(index) = list.iter().position(|open| open.series.scope == scope) {
+        return list.get_mut(index);
     }
 
+    // If there are too many series with this kind of scope, drop the series with the fewest
+    // failures.
     let kind = discriminant(&scope);
-    let similar = all
+    let same_kind = list
         .iter()
         .enumerate()
         .filter(|(_, open)| discriminant(&open.series.scope) == kind);
-    let is_full = similar.clone().count() >= MAX_SERIES;
-    let smallest = similar
-        .min_by_key(|(_, open)| open.series.errors.total())
-        .map(|(index, _)| index);
-    if let Some(index) = smallest.filter(|_| is_full) {
-        all.remove(index);
+    if same_kind.clone().count() >= MAX_SERIES
+        && let Some((index, _)) = same_kind.min_by_key(|(_, open)| open.series.errors.total())
+    {
+        list.remove(index);
     }
 
-    all.push(OpenSeries {
+    list.push(OpenSeries {
         series: Series {
             scope,
             ..Series::default()
         },
         last_failure: now,
-        run: 0,
+        success_streak: 0,
     });
-    all.last_mut()
+    list.last_mut()
 }
 
-/// Returns the first segments of a path, with `*` for those that can be an ID or a token, or have unusual characters.
+/// Returns the first segments of a path, with `*` for segments that can be an ID or a token, or
+/// have unusual characters.
 fn segments(path: &str) -> impl Iterator<Item = &str> {
     path.split('/').skip(1).take(MAX_SEGMENTS).map(|segment| {
         let has_digit = segment.bytes().any(|byte| byte.is_ascii_digit());
@@ -268,7 +305,7 @@ fn segments(path: &str) -> impl Iterator<Item = &str> {
         let is_plain = segment
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-        if segment.len() <= 24 && is_plain && (is_version || !has_digit) {
+        if segment.len() <= MAX_SEGMENT_BYTES && is_plain && (is_version || !has_digit) {
             segment
         } else {
             "*"
@@ -276,6 +313,7 @@ fn segments(path: &str) -> impl Iterator<Item = &str> {
     })
 }
 
+/// Returns the pattern under which a path is counted, such as `/v1/users/*` for `/v1/users/42`.
 pub(super) fn pattern(path: &str) -> String {
     segments(path).flat_map(|segment| ["/", segment]).collect()
 }
@@ -283,6 +321,15 @@ pub(super) fn pattern(path: &str) -> String {
 // === impl OpenSeries ===
 
 impl OpenSeries {
+    /// Returns the series for a report, without the fields that describe its Service.
+    fn to_series(&self, now: u64, route: &str) -> Series {
+        Series {
+            route: route.to_owned(),
+            age_seconds: now.saturating_sub(self.last_failure),
+            ..self.series.clone()
+        }
+    }
+
     /// Whether a request without an error is within the scope.
     fn covers(&self, sample: &Sample<'_>) -> bool {
         match &self.series.scope {
@@ -300,7 +347,7 @@ impl OpenSeries {
     fn record_failure(&mut self, now: u64, sample: &Sample<'_>, is_known_path: bool) {
         let gap = now.saturating_sub(self.last_failure);
         self.last_failure = now;
-        self.run = 0;
+        self.success_streak = 0;
 
         let series = &mut self.series;
         series.errors.record(sample.client);
@@ -311,7 +358,7 @@ impl OpenSeries {
         series.internal_address = sample
             .redirect
             .as_ref()
-            .and_then(|it| it.internal_address.clone());
+            .and_then(|redirect| redirect.internal_address.clone());
         series.duration_seconds += gap;
         series.longest_gap_seconds = series.longest_gap_seconds.max(gap);
     }
@@ -319,7 +366,7 @@ impl OpenSeries {
     /// Counts a success. Returns whether the series goes on.
     fn record_success(&mut self, client: ClientId) -> bool {
         self.series.successes.record(client);
-        self.run += 1;
+        self.success_streak += 1;
 
         let total = self.series.total();
         if total.requests() >= MAX_HARMLESS_REQUESTS
@@ -327,17 +374,21 @@ impl OpenSeries {
         {
             return false;
         }
-        // The share before the run, with one of its successes, so that it is less than 1.
+
+        // Compute how likely this streak is at the share of errors before it. One success of the
+        // streak is included in the share, to keep the share below 1.
         let share = error_rate::share(Tally {
-            successes: total.successes + 1 - self.run,
+            successes: total.successes + 1 - self.success_streak,
             ..total
         });
-        (1.0 - share).powf(self.run as f64) >= END_PROBABILITY
+        (1.0 - share).powf(self.success_streak as f64) >= END_PROBABILITY
     }
 
     fn is_reported(&self) -> bool {
-        // After nothing but errors, the first success is probably the end. If not, the next error continues the series.
-        let has_recovered = self.run > 0 && self.run == self.series.successes.total();
+        // After nothing but errors, the first success is probably the end. If not, the next error
+        // continues the series.
+        let has_recovered =
+            self.success_streak > 0 && self.success_streak == self.series.successes.total();
         self.series.errors.total() >= MIN_FAILURES && !has_recovered
     }
 }
