@@ -1,4 +1,5 @@
-//! Cross-origin resource sharing (Fetch standard, section 3.3), as the CORS filter of Gateway API defines it.
+//! Cross-origin resource sharing (Fetch standard, section 3.3), as the CORS filter of Gateway API
+//! defines it.
 
 use http::Method;
 use http::header::{self, HeaderMap, HeaderValue};
@@ -17,23 +18,14 @@ pub(crate) struct CorsPolicy {
     headers: Option<HeaderValue>,
     expose_headers: Option<HeaderValue>,
     max_age: HeaderValue,
-    /// Whether it has the meaning of [`LiteralCors`](crate::model::Filter::LiteralCors).
+    /// Whether the policy follows ingress-nginx: see
+    /// [`LiteralCors`](crate::model::Filter::LiteralCors).
     is_literal: bool,
 }
 
 impl CorsPolicy {
     /// Compiles a policy.
     pub(crate) fn new(cors: &Cors) -> Result<CorsPolicy, RouteError> {
-        let list = |items: &[String]| {
-            let text = if items.iter().any(|item| item == "*") {
-                "*".to_owned()
-            } else {
-                items.join(", ")
-            };
-            let value =
-                HeaderValue::try_from(&text).map_err(|_| RouteError::CorsList(text.to_owned()))?;
-            Ok::<_, RouteError>(Some(value).filter(|value| !value.is_empty()))
-        };
         Ok(CorsPolicy {
             origins: cors
                 .allow_origins
@@ -41,9 +33,9 @@ impl CorsPolicy {
                 .map(|origin| origin.to_ascii_lowercase())
                 .collect(),
             allow_credentials: cors.allow_credentials,
-            methods: list(&cors.allow_methods)?,
-            headers: list(&cors.allow_headers)?,
-            expose_headers: list(&cors.expose_headers)?,
+            methods: list_header(&cors.allow_methods)?,
+            headers: list_header(&cors.allow_headers)?,
+            expose_headers: list_header(&cors.expose_headers)?,
             max_age: cors.max_age_seconds.into(),
             is_literal: false,
         })
@@ -62,26 +54,33 @@ impl CorsPolicy {
         if self.is_literal && self.origins.iter().any(|pattern| pattern == "*") {
             return Some(HeaderValue::from_static("*"));
         }
+
         let value = request.headers.get(header::ORIGIN)?;
         let origin = value.to_str().ok()?;
-        // In ingress-nginx, a wildcard stands for one label.
-        let has_labels = |pattern: &str| {
-            !self.is_literal || pattern.matches('.').count() == origin.matches('.').count()
-        };
-        self.origins
-            .iter()
-            .any(|pattern| matches_origin(pattern, origin) && has_labels(pattern))
-            .then(|| value.clone())
+        for pattern in &self.origins {
+            if !matches_origin(pattern, origin) {
+                continue;
+            }
+            // In ingress-nginx, a wildcard stands for exactly one label.
+            if !self.is_literal || pattern.matches('.').count() == origin.matches('.').count() {
+                return Some(value.clone());
+            }
+        }
+        None
     }
 
-    /// Returns the headers that only the response to a preflight request has. `None` for other requests.
+    /// Returns the headers that only the response to a preflight request has. `None` for other
+    /// requests.
     pub(crate) fn preflight_headers(&self, request: &Parts) -> Option<HeaderMap> {
         if self.is_literal {
-            return self
-                .allowed_origin(request)
-                .filter(|_| request.method == Method::OPTIONS)
-                .map(|_| HeaderMap::new());
+            // ingress-nginx treats each OPTIONS request of an allowed origin as a preflight
+            // request.
+            if request.method == Method::OPTIONS && self.allowed_origin(request).is_some() {
+                return Some(HeaderMap::new());
+            }
+            return None;
         }
+
         let method = request.headers.get(header::ACCESS_CONTROL_REQUEST_METHOD)?;
         if request.method != Method::OPTIONS || !request.headers.contains_key(header::ORIGIN) {
             return None;
@@ -90,34 +89,20 @@ impl CorsPolicy {
         if self.allowed_origin(request).is_none() {
             return Some(headers);
         }
+
+        if let Some(methods) = resolve_wildcard(self.methods.as_ref(), Some(method)) {
+            headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
+        }
         let requested_headers = request.headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS);
-        for (name, allowed, requested) in [
-            (
-                header::ACCESS_CONTROL_ALLOW_METHODS,
-                &self.methods,
-                Some(method),
-            ),
-            (
-                header::ACCESS_CONTROL_ALLOW_HEADERS,
-                &self.headers,
-                requested_headers,
-            ),
-        ] {
-            // Browsers take `*` literally if the request has credentials.
-            let value = allowed.as_ref().and_then(|allowed| {
-                if allowed == "*" {
-                    requested
-                } else {
-                    Some(allowed)
-                }
-            });
-            headers.extend(value.map(|value| (name, value.clone())));
+        if let Some(names) = resolve_wildcard(self.headers.as_ref(), requested_headers) {
+            headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, names);
         }
         headers.insert(header::ACCESS_CONTROL_MAX_AGE, self.max_age.clone());
         Some(headers)
     }
 
-    /// Replaces the permissions in a response with those of this policy. `origin` is from [`Self::allowed_origin`].
+    /// Replaces the CORS headers of a response according to this policy. `origin` is from
+    /// [`Self::allowed_origin`].
     pub(crate) fn apply(&self, origin: Option<&HeaderValue>, headers: &mut HeaderMap) {
         remove_matching(headers, |name| {
             matches!(
@@ -127,17 +112,22 @@ impl CorsPolicy {
         });
         headers.append(header::VARY, HeaderValue::from_static("Origin"));
         let Some(origin) = origin else { return };
+
         if self.is_literal {
             for (name, value) in [
                 (header::ACCESS_CONTROL_ALLOW_METHODS, self.methods.as_ref()),
                 (header::ACCESS_CONTROL_ALLOW_HEADERS, self.headers.as_ref()),
                 (header::ACCESS_CONTROL_MAX_AGE, Some(&self.max_age)),
             ] {
-                headers.extend(value.map(|value| (name, value.clone())));
+                if let Some(value) = value {
+                    headers.insert(name, value.clone());
+                }
             }
         }
+
+        // With credentials, browsers take `*` literally, so list the names instead.
         let exposed = match &self.expose_headers {
-            Some(all) if all == "*" && self.allow_credentials && !self.is_literal => {
+            Some(list) if list == "*" && self.allow_credentials && !self.is_literal => {
                 let names: Vec<&str> = headers.keys().map(|name| name.as_str()).collect();
                 HeaderValue::try_from(names.join(", ")).ok()
             }
@@ -146,6 +136,7 @@ impl CorsPolicy {
         if let Some(exposed) = exposed {
             headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, exposed);
         }
+
         headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
         if self.allow_credentials {
             headers.insert(
@@ -156,6 +147,37 @@ impl CorsPolicy {
     }
 }
 
+/// Joins a list into a header value, which is `*` if any item is `*`. Returns `None` for an empty
+/// list.
+fn list_header(items: &[String]) -> Result<Option<HeaderValue>, RouteError> {
+    let text = if items.iter().any(|item| item == "*") {
+        "*".to_owned()
+    } else {
+        items.join(", ")
+    };
+    if text.is_empty() {
+        return Ok(None);
+    }
+
+    match HeaderValue::try_from(&text) {
+        Ok(value) => Ok(Some(value)),
+        Err(_) => Err(RouteError::CorsList(text)),
+    }
+}
+
+/// Returns `allowed`, but replaces `*` with what the client requested. Browsers take `*` literally
+/// if the request has credentials.
+fn resolve_wildcard(
+    allowed: Option<&HeaderValue>,
+    requested: Option<&HeaderValue>,
+) -> Option<HeaderValue> {
+    match allowed {
+        Some(list) if list == "*" => requested.cloned(),
+        _ => allowed.cloned(),
+    }
+}
+
+/// Returns whether an origin matches a pattern such as `https://*.example.com`.
 fn matches_origin(pattern: &str, origin: &str) -> bool {
     let pattern = without_default_port(pattern);
     let origin = without_default_port(origin);

@@ -1,4 +1,9 @@
-//! Filters of routes and backends, compiled, and their effect on requests and responses.
+//! Compiled filters of routes and backends.
+//!
+//! A *filter* is one processing step for a request, such as a rewrite or an authentication. Filters
+//! are validated and compiled once per configuration. For each request, [`Effects`] runs them in
+//! order. A filter can change the request, respond to it, ask the caller for a [`Check`], or leave
+//! a change for the response.
 
 mod basic_auth;
 mod canary;
@@ -90,22 +95,23 @@ impl model::Filter {
 }
 
 impl Filter {
-    /// Compiles a list of filters. One that makes the route unavailable replaces all others.
+    /// Compiles a list of filters. A filter that makes the route unavailable replaces the whole
+    /// list.
     pub(crate) fn compile(
         filters: &[model::Filter],
         patterns: &mut Patterns,
     ) -> Result<Vec<Filter>, RouteError> {
-        let blocks = |it: &&model::Filter| {
-            matches!(
-                it,
+        for filter in filters {
+            if matches!(
+                filter,
                 model::Filter::Unavailable(_) | model::Filter::Unknown(_)
-            )
-        };
-        let used = filters
+            ) {
+                return Ok(vec![Filter::new(filter, patterns)?]);
+            }
+        }
+
+        filters
             .iter()
-            .find(blocks)
-            .map_or(filters, std::slice::from_ref);
-        used.iter()
             .map(|filter| Filter::new(filter, patterns))
             .collect()
     }
@@ -167,8 +173,8 @@ impl Filter {
         })
     }
 
-    /// Whether a connection of a client may be relayed as a whole. Filters that must see requests to protect a backend
-    /// allow none.
+    /// Returns whether a client's connection may be relayed without parsing its requests. A filter
+    /// that must see the requests to protect a backend refuses all such connections.
     pub(crate) fn admits_connection(&self, client: IpAddr) -> bool {
         match self {
             Filter::SourceRanges(ranges) => ranges.contains(client),
@@ -191,7 +197,7 @@ impl SourceRanges {
         let contains = |networks: &Vec<IpNet>| {
             networks
                 .iter()
-                .any(|it| it.contains(&client.to_canonical()))
+                .any(|network| network.contains(&client.to_canonical()))
         };
         self.allow.as_ref().is_none_or(contains) && !contains(&self.deny)
     }
@@ -201,11 +207,13 @@ impl SourceRanges {
 
 impl Page {
     fn new(page: &model::Page) -> Result<Page, RouteError> {
-        let status = StatusCode::from_u16(page.status)
-            .ok()
-            .filter(|status| !status.is_informational());
+        let status = match StatusCode::from_u16(page.status) {
+            Ok(status) if !status.is_informational() => status,
+            _ => return Err(RouteError::Status(page.status)),
+        };
+
         Ok(Page {
-            status: status.ok_or(RouteError::Status(page.status))?,
+            status,
             content_type: header_value(&page.content_type)?,
             body: page.body.clone().into(),
         })
@@ -213,12 +221,9 @@ impl Page {
 
     fn response(&self) -> Response<Bytes> {
         let mut response = empty_response(self.status).map(|_| self.body.clone());
-        response
-            .headers_mut()
-            .insert(header::CONTENT_TYPE, self.content_type.clone());
-        response
-            .headers_mut()
-            .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        let headers = response.headers_mut();
+        headers.insert(header::CONTENT_TYPE, self.content_type.clone());
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         response
     }
 }

@@ -33,18 +33,20 @@ pub struct Password<'a> {
     pub password: Vec<u8>,
     /// Hash to compare it with.
     pub hash: &'a PasswordHash,
-    /// Whether the user exists. If not, the password is refused after it was compared with the hash of another user, so
-    /// that the time of the response does not reveal the names.
+    /// Whether the user exists. If not, the password is refused after it was compared with the hash
+    /// of another user, so that the time of the response does not reveal the names.
     pub has_user: bool,
     filter: &'a BasicAuth,
 }
 
 impl model::BasicAuth {
-    /// Returns the users who cannot sign in, because their hash has an unsupported format or is too expensive.
+    /// Returns the users who cannot sign in, because their hash has an unsupported format or is too
+    /// expensive.
     pub fn unusable_users(&self) -> Vec<&str> {
         let users = htpasswd::parse(&self.htpasswd).into_iter();
         users
-            .filter_map(|(user, hash)| hash.is_none().then_some(user))
+            .filter(|(_, hash)| hash.is_none())
+            .map(|(user, _)| user)
             .collect()
     }
 }
@@ -60,6 +62,7 @@ impl BasicAuth {
         if users.is_empty() {
             return Err(RouteError::NoUsers);
         }
+
         let realm = auth.realm.replace('\\', "\\\\").replace('"', "\\\"");
         Ok(BasicAuth {
             users,
@@ -70,17 +73,24 @@ impl BasicAuth {
                 .as_deref()
                 .map(header_name)
                 .transpose()?
-                .filter(|it| !is_fixed(it)),
+                .filter(|name| !is_fixed(name)),
         })
     }
 
-    /// Returns the password of a request, and gives the request the headers that it has if the password is correct.
+    /// Returns the password to verify, or `None` if the request has no well-formed credentials.
+    ///
+    /// Already changes the headers for the backend, so the caller must refuse the request if the
+    /// password is wrong.
     pub(super) fn take_password(&self, request: &mut Parts) -> Option<Password<'_>> {
         let credentials = credentials(request)?;
-        let (user, password) =
-            credentials.split_at(credentials.iter().position(|byte| *byte == b':')?);
-        let known = self.users.get(user);
-        let hash = known.or_else(|| self.users.values().next())?;
+        let colon = credentials.iter().position(|byte| *byte == b':')?;
+        let user = &credentials[..colon];
+        let password = &credentials[colon + 1..];
+
+        // For an unknown user, take any hash, so that the response is not noticeably faster.
+        let user_hash = self.users.get(user);
+        let hash = user_hash.or_else(|| self.users.values().next())?;
+
         if self.remove_authorization {
             request.headers.remove(header::AUTHORIZATION);
         }
@@ -91,10 +101,11 @@ impl BasicAuth {
                 HeaderValue::from_bytes(user).ok(),
             );
         }
+
         Some(Password {
-            password: password[1..].to_vec(),
+            password: password.to_vec(),
             hash,
-            has_user: known.is_some(),
+            has_user: user_hash.is_some(),
             filter: self,
         })
     }
@@ -109,17 +120,18 @@ impl BasicAuth {
     }
 }
 
-/// Returns `USER:PASSWORD`. `None` also if there are several headers, of which a backend might believe another one.
+/// Decodes `USER:PASSWORD` from the `Authorization` header. Returns `None` if the header is
+/// repeated, because the backend might read a different value than the gateway verified.
 fn credentials(request: &Parts) -> Option<Vec<u8>> {
     let mut values = request.headers.get_all(header::AUTHORIZATION).iter();
     let (Some(value), None) = (values.next(), values.next()) else {
         return None;
     };
-    let (_, encoded) = value
-        .to_str()
-        .ok()?
-        .split_once(' ')
-        .filter(|(it, _)| it.eq_ignore_ascii_case("basic"))?;
+    let (scheme, encoded) = value.to_str().ok()?.split_once(' ')?;
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
+
     // Error ignored: a request without valid credentials is refused.
     STANDARD_NO_PAD
         .decode(encoded.trim().trim_end_matches('='))

@@ -1,4 +1,5 @@
-//! Conditions under which a canary gets a request, as in ingress-nginx.
+//! Decides whether a request goes to the *canary*, a second backend that tries out a new version.
+//! As in ingress-nginx, a header decides first, then a cookie, and last a weight.
 
 use std::sync::Arc;
 
@@ -40,7 +41,7 @@ impl Canary {
             header_pattern: canary
                 .header_pattern
                 .as_deref()
-                .map(|it| patterns.compile(it))
+                .map(|pattern| patterns.compile(pattern))
                 .transpose()?,
             settings: canary.clone(),
         })
@@ -48,31 +49,37 @@ impl Canary {
 
     /// Whether the canary gets a request. `random` is uniformly distributed.
     pub(crate) fn selects(&self, request: &Parts, random: u64) -> bool {
-        let model::Canary {
-            header_value,
-            cookie: cookie_name,
-            weight,
-            weight_total,
-            ..
-        } = &self.settings;
-        let header = self
-            .header
-            .as_ref()
-            .and_then(|name| request.headers.get(name));
-        let by_header = header.and_then(|value| match (header_value, &self.header_pattern) {
-            (Some(expected), _) => (value.as_bytes() == expected.as_bytes()).then_some(true),
-            (None, Some(pattern)) => pattern.is_match(value.as_bytes()).then_some(true),
-            (None, None) => choice(value.as_bytes()),
-        });
-        let by_cookie = || choice(cookie(request, cookie_name.as_ref()?)?);
-        let by_weight = random
-            .checked_rem((*weight_total).into())
-            .is_some_and(|it| it < u64::from(*weight));
-        by_header.or_else(by_cookie).unwrap_or(by_weight)
+        if let Some(is_selected) = self.decide_by_header(request) {
+            return is_selected;
+        }
+        if let Some(is_selected) = self.decide_by_cookie(request) {
+            return is_selected;
+        }
+
+        let weight = u64::from(self.settings.weight);
+        let total = u64::from(self.settings.weight_total);
+        total > 0 && random % total < weight
+    }
+
+    /// Returns `None` if the header leaves the decision open.
+    fn decide_by_header(&self, request: &Parts) -> Option<bool> {
+        let value = request.headers.get(self.header.as_ref()?)?.as_bytes();
+        let is_match = match (&self.settings.header_value, &self.header_pattern) {
+            (Some(expected), _) => value == expected.as_bytes(),
+            (None, Some(pattern)) => pattern.is_match(value),
+            (None, None) => return parse_always_or_never(value),
+        };
+        if is_match { Some(true) } else { None }
+    }
+
+    /// Returns `None` if the cookie leaves the decision open.
+    fn decide_by_cookie(&self, request: &Parts) -> Option<bool> {
+        let name = self.settings.cookie.as_ref()?;
+        parse_always_or_never(cookie(request, name)?)
     }
 }
 
-fn choice(value: &[u8]) -> Option<bool> {
+fn parse_always_or_never(value: &[u8]) -> Option<bool> {
     match value {
         b"always" => Some(true),
         b"never" => Some(false),

@@ -1,4 +1,5 @@
-//! Authentication with client certificates. The handshake verifies them; this filter decides about each request.
+//! Authentication with client certificates. The handshake verifies them; this filter decides about
+//! each request.
 
 use std::sync::Arc;
 
@@ -16,12 +17,13 @@ use crate::model::{self, ClientValidation, Verification};
 use crate::pattern::Patterns;
 use crate::route_error::RouteError;
 
-/// Certificate whose key a client has, on a virtual host with a [`ClientValidation::policy`].
+/// Certificate that a client presented on a virtual host with a [`ClientValidation::policy`]. The
+/// handshake proved that the client owns its key.
 #[derive(Debug)]
 pub struct PeerCertificate {
     /// Settings with which it was verified.
     pub validation: Arc<ClientValidation>,
-    /// Whether it is valid with these settings.
+    /// Whether the certificate is valid with these settings.
     pub is_valid: bool,
     /// Subject (RFC 2253).
     pub subject: String,
@@ -43,15 +45,15 @@ impl ClientCertificate {
         settings: &model::ClientCertificate,
         patterns: &mut Patterns,
     ) -> Result<ClientCertificate, RouteError> {
-        settings
-            .error_page
-            .as_deref()
-            .map(header_value)
-            .transpose()?;
+        // The error page must be usable in a `Location` header.
+        if let Some(page) = &settings.error_page {
+            header_value(page)?;
+        }
+
         let subject = settings
             .subject_pattern
             .as_deref()
-            .map(|it| patterns.compile(it))
+            .map(|pattern| patterns.compile(pattern))
             .transpose()?;
         Ok(ClientCertificate {
             settings: settings.clone(),
@@ -66,72 +68,86 @@ impl ClientCertificate {
         request: &mut Parts,
     ) -> Result<Option<Response<Bytes>>, Failure> {
         let certificate = matched.certificate.as_deref();
-        let is_valid = certificate.map(|it| it.is_valid && self.has_authorities_of(&it.validation));
-        let refusal = match (is_valid, self.settings.verification) {
+        let valid_certificate = certificate.filter(|certificate| {
+            certificate.is_valid && self.is_covered_by(&certificate.validation)
+        });
+        let is_valid = valid_certificate.is_some();
+
+        let refusal = match (certificate, self.settings.verification) {
             (None, Verification::Required) => Some("this route requires a client certificate\n"),
-            (Some(false), Verification::Required | Verification::Optional) => {
+            (Some(_), Verification::Required | Verification::Optional) if !is_valid => {
                 Some("the client certificate is not valid for this route\n")
             }
             _ => None,
         };
-        match (refusal, &self.settings.error_page) {
-            (Some(_), Some(page)) => return redirect_response(302, page.as_bytes()).map(Some),
-            (Some(text), None) => {
-                return Ok(Some(text_response(
-                    StatusCode::BAD_REQUEST,
-                    text.to_owned(),
-                )));
+        if let Some(text) = refusal {
+            let response = match &self.settings.error_page {
+                Some(page) => redirect_response(302, page.as_bytes())?,
+                None => text_response(StatusCode::BAD_REQUEST, text.to_owned()),
+            };
+            return Ok(Some(response));
+        }
+
+        // Only the subject of a valid certificate counts, because anybody can create a certificate
+        // with any subject.
+        if let Some(pattern) = &self.subject {
+            let is_allowed = valid_certificate
+                .is_some_and(|certificate| pattern.is_match(certificate.subject.as_bytes()));
+            if !is_allowed {
+                let text = "this route does not allow the subject of the client certificate\n";
+                return Ok(Some(text_response(StatusCode::FORBIDDEN, text.to_owned())));
             }
-            (None, _) => {}
         }
-        // Anybody can make a certificate with any subject.
-        let subject = certificate
-            .filter(|_| is_valid == Some(true))
-            .map(|it| it.subject.as_bytes());
-        if self
-            .subject
-            .as_ref()
-            .is_some_and(|pattern| !subject.is_some_and(|it| pattern.is_match(it)))
-        {
-            let text =
-                "this route does not allow the subject of the client certificate\n".to_owned();
-            return Ok(Some(text_response(StatusCode::FORBIDDEN, text)));
-        }
-        let result = is_valid.map_or(
-            "NONE",
-            |is_valid| if is_valid { "SUCCESS" } else { "FAILED" },
-        );
-        let passed = certificate.filter(|_| self.settings.pass_certificate);
+
+        self.set_headers(certificate, is_valid, request);
+        Ok(None)
+    }
+
+    /// Describes the certificate to the backend, and removes any such headers that the client sent.
+    fn set_headers(
+        &self,
+        certificate: Option<&PeerCertificate>,
+        is_valid: bool,
+        request: &mut Parts,
+    ) {
+        let result = match certificate {
+            None => "NONE",
+            Some(_) if is_valid => "SUCCESS",
+            Some(_) => "FAILED",
+        };
+        let subject = certificate.map(|certificate| certificate.subject.clone());
+        let issuer = certificate.map(|certificate| certificate.issuer.clone());
+        let pem = match certificate {
+            Some(certificate) if self.settings.pass_certificate => {
+                Some(percent_encode(certificate.pem.as_bytes(), COMPONENT).to_string())
+            }
+            _ => None,
+        };
+
         for (name, value) in [
             ("ssl-client-verify", Some(result.to_owned())),
-            (
-                "ssl-client-subject-dn",
-                certificate.map(|it| it.subject.clone()),
-            ),
-            (
-                "ssl-client-issuer-dn",
-                certificate.map(|it| it.issuer.clone()),
-            ),
-            (
-                "ssl-client-cert",
-                passed.map(|it| percent_encode(it.pem.as_bytes(), COMPONENT).to_string()),
-            ),
+            ("ssl-client-subject-dn", subject),
+            ("ssl-client-issuer-dn", issuer),
+            ("ssl-client-cert", pem),
         ] {
             let value = value.and_then(|value| HeaderValue::try_from(value).ok());
             set_header(&mut request.headers, &HeaderName::from_static(name), value);
         }
-        Ok(None)
     }
 
-    /// Whether a handshake has verified what this filter would. Routes can be reached through several virtual hosts.
-    fn has_authorities_of(&self, validation: &ClientValidation) -> bool {
-        let own = &self.settings;
-        validation.policy.as_ref().is_some_and(|it| {
-            it.ca_pem == own.ca_pem
-                && it.crl_pem == own.crl_pem
-                && own
-                    .max_intermediates
-                    .is_none_or(|limit| it.max_intermediates.is_some_and(|it| it <= limit))
-        })
+    /// Returns whether the handshake's validation checked everything that this filter requires. The
+    /// two can differ, because a route can be reached through several virtual hosts.
+    fn is_covered_by(&self, validation: &ClientValidation) -> bool {
+        let Some(checked) = &validation.policy else {
+            return false;
+        };
+        let required = &self.settings;
+
+        let is_depth_covered = match (required.max_intermediates, checked.max_intermediates) {
+            (None, _) => true,
+            (Some(_), None) => false,
+            (Some(required_limit), Some(checked_limit)) => checked_limit <= required_limit,
+        };
+        checked.ca_pem == required.ca_pem && checked.crl_pem == required.crl_pem && is_depth_covered
     }
 }

@@ -9,60 +9,85 @@ use crate::model::Compression;
 
 /// Whether the response to a request may be compressed with gzip.
 pub(super) fn is_accepted(request: &Parts) -> bool {
-    let accepts = |coding: &str| {
-        list_items(&request.headers, &header::ACCEPT_ENCODING).find_map(|item| {
-            let (name, weight) = item.split_once(';').unwrap_or((item, "q=1"));
-            let weight = weight.trim().get(2..).and_then(|it| it.parse::<f32>().ok());
-            name.trim()
-                .eq_ignore_ascii_case(coding)
-                .then_some(weight.is_some_and(|it| it > 0.0))
-        })
-    };
-    request.method != Method::HEAD && accepts("gzip").or_else(|| accepts("*")).unwrap_or(false)
+    if request.method == Method::HEAD {
+        return false;
+    }
+    accepts_coding(request, "gzip")
+        .or_else(|| accepts_coding(request, "*"))
+        .unwrap_or(false)
+}
+
+/// Returns whether `Accept-Encoding` gives a coding a positive weight, or `None` if it does not
+/// list the coding.
+fn accepts_coding(request: &Parts, coding: &str) -> Option<bool> {
+    for item in list_items(&request.headers, &header::ACCEPT_ENCODING) {
+        let (name, parameter) = item.split_once(';').unwrap_or((item, "q=1"));
+        if name.trim().eq_ignore_ascii_case(coding) {
+            let number = parameter.trim().get("q=".len()..).unwrap_or_default();
+            return Some(number.parse::<f32>().is_ok_and(|weight| weight > 0.0));
+        }
+    }
+    None
 }
 
 /// Whether a response is compressed for the clients that accept it.
 pub(super) fn applies(settings: &Compression, status: StatusCode, headers: &HeaderMap) -> bool {
-    let text = |name: header::HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-    let media_type = text(header::CONTENT_TYPE)
-        .and_then(|it| it.split(';').next())
-        .unwrap_or_default();
-    let media_type = media_type.trim().to_ascii_lowercase();
-    let is_listed = |types: &[String]| types.iter().any(|it| it.eq_ignore_ascii_case(&media_type));
-    let length = text(header::CONTENT_LENGTH).and_then(|it| it.parse::<u64>().ok());
     let has_whole_body = !status.is_informational() && !matches!(status.as_u16(), 204..=206 | 304);
-    has_whole_body
-        && !headers.contains_key(header::CONTENT_ENCODING)
-        && !list_items(headers, &header::CACHE_CONTROL)
-            .any(|it| it.eq_ignore_ascii_case("no-transform"))
-        && length.is_none_or(|length| length >= settings.min_bytes.max(1))
-        && (is_listed(&settings.types) || (settings.types.is_empty() && is_text(&media_type)))
-        && !is_listed(&settings.excluded_types)
+    let forbids_changes = list_items(headers, &header::CACHE_CONTROL)
+        .any(|directive| directive.eq_ignore_ascii_case("no-transform"));
+    if !has_whole_body || forbids_changes || headers.contains_key(header::CONTENT_ENCODING) {
+        return false;
+    }
+
+    let text = |name: header::HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
+    let length = text(header::CONTENT_LENGTH).and_then(|length| length.parse::<u64>().ok());
+    if length.is_some_and(|length| length < settings.min_bytes.max(1)) {
+        return false;
+    }
+
+    let content_type = text(header::CONTENT_TYPE).unwrap_or_default();
+    let media_type = content_type
+        .split(';')
+        .next()
+        .unwrap_or_default()
+        .trim()
+        .to_ascii_lowercase();
+    let is_listed = |types: &[String]| {
+        types
+            .iter()
+            .any(|listed| listed.eq_ignore_ascii_case(&media_type))
+    };
+    let is_included = if settings.types.is_empty() {
+        is_text(&media_type)
+    } else {
+        is_listed(&settings.types)
+    };
+    is_included && !is_listed(&settings.excluded_types)
 }
 
-/// A stream of events is left out, because it would hold the memory of a compressor for hours.
+/// Returns whether a media type is compressed by default. Event streams are not, because they would
+/// occupy a compressor for hours.
 fn is_text(media_type: &str) -> bool {
     match media_type.split_once('/') {
         Some(("text", subtype)) => subtype != "event-stream",
         Some(("application", "json" | "javascript" | "x-javascript" | "xml" | "wasm")) => true,
         _ => {
             !media_type.starts_with("application/grpc")
-                && ["+json", "+xml"].iter().any(|it| media_type.ends_with(it))
+                && (media_type.ends_with("+json") || media_type.ends_with("+xml"))
         }
     }
 }
 
-/// Changes the headers of a response to those of its compressed form.
+/// Changes the headers of a response to describe the compressed body.
 pub(super) fn set_headers(headers: &mut HeaderMap) {
     headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     headers.remove(header::CONTENT_LENGTH);
     headers.remove(header::ACCEPT_RANGES);
-    // A strong validator promises the same bytes.
-    let strong = headers
-        .get(header::ETAG)
-        .filter(|tag| !tag.as_bytes().starts_with(b"W/"));
-    if let Some(Ok(weak)) =
-        strong.map(|tag| HeaderValue::try_from(["W/".as_bytes(), tag.as_bytes()].concat()))
+
+    // A strong ETag promises identical bytes, so it must become weak.
+    if let Some(tag) = headers.get(header::ETAG)
+        && !tag.as_bytes().starts_with(b"W/")
+        && let Ok(weak) = HeaderValue::try_from(["W/".as_bytes(), tag.as_bytes()].concat())
     {
         headers.insert(header::ETAG, weak);
     }

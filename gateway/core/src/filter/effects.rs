@@ -1,4 +1,7 @@
-//! Runs the filters of a request, and keeps what they leave to do for its response.
+//! Runs the filters of a request.
+//!
+//! Some filters cannot finish their work at once, because it concerns the choice of an endpoint or
+//! the response. They record that work in [`Effects`], and the gateway applies it later.
 
 use std::net::SocketAddr;
 
@@ -17,7 +20,7 @@ use crate::cors::CorsPolicy;
 use crate::message::{BrokenRoute, Failure, empty_response, text_response};
 use crate::model::{Compression, Limit, Mirror};
 
-/// What the filters of a request leave to do.
+/// Work that the filters of a request have deferred.
 #[derive(Debug, Default)]
 pub struct Effects<'a> {
     /// Services that get a copy of the request, each with the head as it was at its filter.
@@ -44,7 +47,8 @@ enum ResponseChange<'a> {
     Cors(&'a CorsPolicy, Option<HeaderValue>),
 }
 
-/// Reason why the filters that follow one do not run, or not yet.
+/// Reason why the remaining filters do not run: the request was answered, or it must first pass a
+/// check.
 #[derive(Debug)]
 pub(crate) enum Stop<'a> {
     Respond(Response<Bytes>),
@@ -63,7 +67,8 @@ pub enum Check<'a> {
 }
 
 impl<'a> Effects<'a> {
-    /// Records the filters whose position does not matter, so that they also apply to redirects and refusals.
+    /// Records the filters whose position does not matter, so that they also apply to redirects and
+    /// refusals.
     pub(crate) fn prepare(&mut self, filters: &'a [Filter], request: &Parts) {
         for filter in filters {
             match filter {
@@ -85,7 +90,7 @@ impl<'a> Effects<'a> {
         }
     }
 
-    /// Applies a filter to a request.
+    /// Applies a filter to a request. Returns `None` if the next filter may run.
     pub(crate) fn run(
         &mut self,
         filter: &'a Filter,
@@ -125,10 +130,8 @@ impl<'a> Effects<'a> {
                 numerator,
                 denominator,
             }) => {
-                if random()
-                    .checked_rem((*denominator).into())
-                    .is_some_and(|n| n < u64::from(*numerator))
-                {
+                let draw = random().checked_rem(u64::from(*denominator));
+                if draw.is_some_and(|draw| draw < u64::from(*numerator)) {
                     self.mirrors.push((service, request.clone()));
                 }
             }
@@ -141,32 +144,36 @@ impl<'a> Effects<'a> {
             }
             Filter::HashBy(value) => {
                 let value = value.expand(matched, request, None);
-                self.hash = (!value.is_empty()).then(|| session::hash(0, &value));
+                self.hash = if value.is_empty() {
+                    None
+                } else {
+                    Some(session::hash(0, &value))
+                };
             }
             Filter::SourceRanges(ranges) if ranges.contains(matched.client) => {}
             Filter::SourceRanges(_) => {
                 let text = "this route does not allow requests from your address\n".to_owned();
-                return Ok(Some(Stop::Respond(text_response(
-                    StatusCode::FORBIDDEN,
-                    text,
-                ))));
+                let response = text_response(StatusCode::FORBIDDEN, text);
+                return Ok(Some(Stop::Respond(response)));
             }
             Filter::BasicAuth(auth) => {
-                let check = auth.take_password(request).map(Check::Password);
-                return Ok(Some(
-                    check.map_or_else(|| Stop::Respond(auth.refusal()), Stop::Check),
-                ));
+                let stop = match auth.take_password(request) {
+                    Some(password) => Stop::Check(Check::Password(password)),
+                    None => Stop::Respond(auth.refusal()),
+                };
+                return Ok(Some(stop));
             }
             Filter::ForwardAuth(auth) => return Ok(Some(Stop::Check(Check::ForwardAuth(auth)))),
             Filter::ClientCertificate(policy) => {
                 return Ok(policy.apply(matched, request)?.map(Stop::Respond));
             }
-            Filter::Limit(limit)
-                if limit
-                    .exempt
-                    .iter()
-                    .any(|it| it.contains(&matched.client.to_canonical())) => {}
-            Filter::Limit(limit) => return Ok(Some(Stop::Check(Check::Limit(limit)))),
+            Filter::Limit(limit) => {
+                let client = matched.client.to_canonical();
+                if !limit.exempt.iter().any(|network| network.contains(&client)) {
+                    return Ok(Some(Stop::Check(Check::Limit(limit))));
+                }
+            }
+            // `prepare` has already recorded these filters.
             Filter::ResponseHeaders(_)
             | Filter::UnavailablePage(_)
             | Filter::FallbackService(_)
@@ -202,14 +209,17 @@ impl<'a> Effects<'a> {
         }
     }
 
-    /// Returns the response to a failure: the page of the route if it is one of the backend.
+    /// Returns the response to a failure. If the backend is unavailable and the route has a page
+    /// for that case, returns the page.
     pub fn failure_response(&self, failure: Failure, is_grpc: bool) -> Response<Bytes> {
         let is_unavailable = matches!(
             failure,
             Failure::NoEndpoints | Failure::BackendUnavailable | Failure::Timeout
         );
-        let page = self.unavailable_page.filter(|_| is_unavailable && !is_grpc);
-        page.map_or_else(|| failure.response(is_grpc), Page::response)
+        match self.unavailable_page {
+            Some(page) if is_unavailable && !is_grpc => page.response(),
+            _ => failure.response(is_grpc),
+        }
     }
 
     /// Changes the headers of the response, whether it is from a backend or from the gateway.
@@ -225,19 +235,27 @@ impl<'a> Effects<'a> {
         }
     }
 
-    /// Changes the headers of a response for compression with gzip. If the body must be compressed, returns the result of
-    /// `compressor`; if that is `None`, the body stays as it is.
+    /// Decides whether to compress a response with gzip. If so, calls `compressor`, adjusts the
+    /// headers, and returns the compressor. If `compressor` returns `None`, the response stays
+    /// uncompressed.
     pub fn compress<T>(
         &self,
         status: StatusCode,
         headers: &mut HeaderMap,
         compressor: impl FnOnce() -> Option<T>,
     ) -> Option<T> {
-        let (_, is_accepted) = self
-            .compression
-            .filter(|(it, _)| compression::applies(it, status, headers))?;
+        let (settings, client_accepts_gzip) = self.compression?;
+        if !compression::applies(settings, status, headers) {
+            return None;
+        }
+
+        // Caches need this header even if this client gets the uncompressed form.
         headers.append(header::VARY, HeaderValue::from_static("Accept-Encoding"));
-        let compressor = is_accepted.then(compressor)??;
+        if !client_accepts_gzip {
+            return None;
+        }
+
+        let compressor = compressor()?;
         compression::set_headers(headers);
         Some(compressor)
     }

@@ -1,4 +1,10 @@
-//! Forward authentication: the request to the authentication server, and the meaning of its response.
+//! Forward authentication: another server decides whether a request is allowed.
+//!
+//! The gateway sends the head of each request to the authentication server, and turns the response
+//! into a [`Verdict`]. An allowed request receives the *identity headers* of that response, such as
+//! the user's name. The client's own values for these headers are removed.
+//!
+//! The *dialect* says whose conventions the server expects: see [`AuthDialect`].
 
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
@@ -16,8 +22,8 @@ use crate::model::{self, AuthDialect};
 use crate::path::{has_parent_segment, normalize};
 use crate::route_error::RouteError;
 
-/// Headers from which authentication servers learn what was requested. Many accept those of several dialects, so a client
-/// must not be able to send any.
+/// Headers from which authentication servers learn what was requested. Many servers understand
+/// several dialects, so a client must not be able to send any of these headers.
 const DESCRIBING_HEADERS: [&str; 7] = [
     "forwarded",
     "x-original-url",
@@ -38,7 +44,7 @@ pub struct ForwardAuth {
     method: Option<Method>,
     request_headers: Option<Vec<HeaderName>>,
     set_headers: ComputedHeaders,
-    /// In lower case.
+    /// Names of the identity headers, in lower case. A name can end with `*`.
     response_headers: Vec<String>,
     sign_in: Option<Template>,
     cookies: Vec<String>,
@@ -60,18 +66,19 @@ impl ForwardAuth {
         if !auth.url.0.contains("://") || auth.url.0.contains(char::is_whitespace) {
             return Err(RouteError::Url(auth.url.0.clone()));
         }
+
         let method = |name: &String| name.parse().map_err(|_| RouteError::Method(name.clone()));
         let names = |names: &Vec<String>| {
             names
                 .iter()
-                .map(|it| header_name(it))
+                .map(|name| header_name(name))
                 .collect::<Result<Vec<_>, _>>()
         };
         names(&auth.response_headers)?;
-        auth.sign_in
-            .as_ref()
-            .map(|location| header_value(&location.0))
-            .transpose()?;
+        if let Some(location) = &auth.sign_in {
+            header_value(&location.0)?;
+        }
+
         Ok(ForwardAuth {
             service: auth.service.clone(),
             server_namespaces: auth.server_namespaces.clone(),
@@ -96,39 +103,40 @@ impl ForwardAuth {
         literal.is_some_and(|(_, rest)| rest.contains(['/', '?'])) || self.url.is_literal()
     }
 
-    /// Returns the URL of the server, and the head of the request to it. `None` if the URL is invalid.
+    /// Returns the URL of the server, and the head of the request to it. `None` if the URL is
+    /// invalid.
     ///
-    /// The server has rules for hosts and paths, so it learns their normal form. It gets no `X-Forwarded-*` that selects
-    /// such a rule from a trusted proxy either: many pass on what their client has sent.
+    /// The server has rules for hosts and paths, so it receives both in normal form. The
+    /// `X-Forwarded-*` headers that select such rules are replaced even if a trusted proxy sent
+    /// them, because many proxies pass on the values of their client.
     pub(crate) fn request(&self, matched: &Matched<'_>, original: &Parts) -> Option<(Uri, Parts)> {
         let sent_uri = matched.request_uri().as_bytes();
         let matched = &matched.normalized()?;
         let url = Uri::try_from(self.url.expand(matched, original, None)).ok()?;
+        if has_parent_segment(url.path()) {
+            return None;
+        }
+
+        // Address a copy of the request to the server.
         let mut request = original.clone();
         let query = url
             .query()
             .map(|query| format!("?{query}"))
             .unwrap_or_default();
-        request.uri = format!("{}{query}", url.path())
-            .parse()
-            .ok()
-            .filter(|_| !has_parent_segment(url.path()))?;
-        remove_matching(&mut request.headers, |name| !self.sends(name));
-        request
-            .headers
-            .insert(header::HOST, url.authority()?.as_str().parse().ok()?);
-        request
-            .headers
-            .insert("x-forwarded-host", matched.host.clone().into_owned());
-        request
-            .headers
-            .insert("x-forwarded-for", matched.client.to_string().parse().ok()?);
+        request.uri = format!("{}{query}", url.path()).parse().ok()?;
+        let headers = &mut request.headers;
+        remove_matching(headers, |name| !self.sends(name));
+        headers.insert(header::HOST, url.authority()?.as_str().parse().ok()?);
+        headers.insert("x-forwarded-host", matched.host.clone().into_owned());
+        headers.insert("x-forwarded-for", matched.client.to_string().parse().ok()?);
         if original.extensions.get::<StrippedPrefix>().is_none() {
             request.headers.remove("x-forwarded-prefix");
         }
+
+        // Describe the original request in the server's dialect.
         let method = original.method.as_str().as_bytes();
         let original_url = matched.url();
-        // As in Traefik, earlier filters have changed it.
+        // Traefik sends the URI as earlier filters have left it.
         let current_uri =
             with_path(&original.uri, normalize(original.uri.path())?.into_owned())?.to_string();
         let described: Vec<(&'static str, &[u8])> = match self.dialect {
@@ -151,6 +159,7 @@ impl ForwardAuth {
                 .headers
                 .insert(name, HeaderValue::from_bytes(value).ok()?);
         }
+
         self.set_headers
             .apply(matched, original, &mut request.headers);
         if self.dialect != AuthDialect::GatewayApi || self.method.is_some() {
@@ -162,19 +171,23 @@ impl ForwardAuth {
     /// Whether the server gets a header of the request.
     fn sends(&self, name: &str) -> bool {
         if matches!(name, "content-length" | "connection" | "upgrade" | "te")
-            || DESCRIBING_HEADERS.iter().any(|it| is_spelling_of(name, it))
+            || DESCRIBING_HEADERS
+                .iter()
+                .any(|header| is_spelling_of(name, header))
         {
             return false;
         }
+
         self.request_headers
             .as_ref()
-            .is_none_or(|names| names.iter().any(|it| it.as_str() == name))
+            .is_none_or(|names| names.iter().any(|listed| listed.as_str() == name))
             || name.starts_with("x-forwarded-")
             || name == CDN_LOOP.as_str()
             || (name == "authorization" && self.dialect == AuthDialect::GatewayApi)
     }
 
-    /// Removes the headers that the backend must get only from the server. A bare `*` names none in particular.
+    /// Removes the identity headers, so that a client cannot forge them. A bare `*` is skipped,
+    /// because it would remove all headers.
     pub(crate) fn remove_identity(&self, headers: &mut HeaderMap) {
         let patterns = || {
             self.response_headers
@@ -182,11 +195,12 @@ impl ForwardAuth {
                 .filter(|pattern| *pattern != "*")
         };
         remove_matching(headers, |name| {
-            name != "host" && patterns().any(|it| names_header(it, name))
+            name != "host" && patterns().any(|pattern| names_header(pattern, name))
         });
     }
 
-    /// Decides about a request. If it is allowed, it gets headers from the response, and `cookies` those for the client.
+    /// Interprets the server's response. Copies the identity headers to an allowed request, and
+    /// adds the cookies that the client should receive to `cookies`.
     pub(crate) fn conclude(
         &self,
         (status, headers): (StatusCode, &HeaderMap),
@@ -200,19 +214,21 @@ impl ForwardAuth {
             status.is_success()
         };
         let is_relayed = self.dialect != AuthDialect::Nginx && !status.is_informational();
-        let sign_in = self
-            .sign_in
-            .as_ref()
-            .filter(|_| status == StatusCode::UNAUTHORIZED);
+        let sign_in = if status == StatusCode::UNAUTHORIZED {
+            self.sign_in.as_ref()
+        } else {
+            None
+        };
         if !is_allowed && is_relayed && sign_in.is_none() {
             return Verdict::Relay;
         }
-        let set_cookies = headers.get_all(header::SET_COOKIE).iter();
-        cookies.extend(
-            set_cookies
-                .filter(|it| !is_allowed || self.passes_cookie(it))
-                .cloned(),
-        );
+
+        for cookie in headers.get_all(header::SET_COOKIE) {
+            if !is_allowed || self.passes_cookie(cookie) {
+                cookies.push(cookie.clone());
+            }
+        }
+
         if is_allowed {
             self.copy_identity(headers, &mut request.headers);
             return Verdict::Allow;
@@ -221,13 +237,14 @@ impl ForwardAuth {
             let redirect = redirect_response(302, &location.expand(matched, request, None));
             return Verdict::Respond(redirect.unwrap_or_else(|failure| failure.response(false)));
         }
-        let is_refusal = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+
+        // As in nginx, any status other than 401 and 403 counts as an error of the server.
+        let client_status = match status {
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => status,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        };
         let mut response = text_response(
-            if is_refusal {
-                status
-            } else {
-                StatusCode::INTERNAL_SERVER_ERROR
-            },
+            client_status,
             format!(
                 "the authentication server has responded with status {}\n",
                 status.as_u16()
@@ -243,18 +260,19 @@ impl ForwardAuth {
 
     fn copy_identity(&self, response: &HeaderMap, request: &mut HeaderMap) {
         self.remove_identity(request);
-        // These describe the response itself.
-        let is_own = |name: &str| {
-            matches!(name, "host" | "date" | "set-cookie") || name.starts_with("content-")
-        };
-        let is_copied = |name: &&HeaderName| {
-            let is_named = self
+
+        for name in response.keys() {
+            let text = name.as_str();
+            let is_identity = self
                 .response_headers
                 .iter()
-                .any(|it| names_header(it, name.as_str()));
-            is_named && !is_fixed(name) && !is_own(name.as_str())
-        };
-        for name in response.keys().filter(is_copied) {
+                .any(|pattern| names_header(pattern, text));
+            let describes_response =
+                matches!(text, "host" | "date" | "set-cookie") || text.starts_with("content-");
+            if !is_identity || is_fixed(name) || describes_response {
+                continue;
+            }
+
             remove_spellings(request, name);
             for value in response.get_all(name) {
                 request.append(name, value.clone());
@@ -266,7 +284,7 @@ impl ForwardAuth {
         let name = set_cookie.as_bytes().split(|byte| *byte == b'=').next();
         self.cookies
             .iter()
-            .any(|it| it == "*" || Some(it.as_bytes()) == name)
+            .any(|allowed| allowed == "*" || Some(allowed.as_bytes()) == name)
     }
 }
 

@@ -1,4 +1,8 @@
-//! Changes of the headers of requests and responses.
+//! Filters that change the headers of requests and responses.
+//!
+//! Some backends treat `X_User` and `X-User` as the same header. A filter that sets or removes a
+//! request header therefore also removes all such other *spellings*, which a client could use to
+//! bypass it.
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
@@ -31,8 +35,8 @@ pub(super) fn header_value(text: &str) -> Result<HeaderValue, RouteError> {
         .map_err(|_| RouteError::HeaderValue(text.to_owned()))
 }
 
-/// Whether filters must leave a header alone. With those that delimit messages, a route could make one message look like
-/// two; with the one that detects loops, it could keep a request circulating.
+/// Returns whether filters must not change a header. By changing the framing headers, a route could
+/// make one message look like two. By changing `CDN-Loop`, it could keep a request circulating.
 pub(super) fn is_fixed(name: &HeaderName) -> bool {
     *name == header::CONTENT_LENGTH || *name == CDN_LOOP || is_hop_by_hop(name.as_str())
 }
@@ -45,10 +49,23 @@ pub(super) fn set_header(headers: &mut HeaderMap, name: &HeaderName, value: Opti
     }
 }
 
+/// Parses the names and values of headers, and omits the [fixed](is_fixed) headers.
+fn parse_headers(pairs: &[(String, String)]) -> Result<Vec<(HeaderName, HeaderValue)>, RouteError> {
+    let mut headers = Vec::new();
+    for (name, value) in pairs {
+        let name = header_name(name)?;
+        let value = header_value(value)?;
+        if !is_fixed(&name) {
+            headers.push((name, value));
+        }
+    }
+    Ok(headers)
+}
+
 // === impl ComputedHeaders ===
 
 impl ComputedHeaders {
-    /// Omits the [fixed](is_fixed) headers.
+    /// Compiles the templates, and omits the [fixed](is_fixed) headers.
     pub(super) fn new(
         headers: &[(String, model::Template)],
     ) -> Result<ComputedHeaders, RouteError> {
@@ -61,7 +78,8 @@ impl ComputedHeaders {
         Ok(ComputedHeaders(compiled))
     }
 
-    /// Sets `headers` to their values for `request`.
+    /// Expands the templates for `request`, and writes the results to `headers`. An empty or
+    /// invalid value removes the header.
     pub(super) fn apply(&self, matched: &Matched<'_>, request: &Parts, headers: &mut HeaderMap) {
         for (name, value) in &self.0 {
             let value = HeaderValue::try_from(value.expand(matched, request, None)).ok();
@@ -73,30 +91,25 @@ impl ComputedHeaders {
 // === impl HeaderChanges ===
 
 impl HeaderChanges {
-    /// Omits changes of the [fixed](is_fixed) headers.
+    /// Compiles the changes, and omits changes of the [fixed](is_fixed) headers.
     pub(super) fn new(modifier: &HeaderModifier) -> Result<HeaderChanges, RouteError> {
-        let name =
-            |text: &String| header_name(text).map(|name| Some(name).filter(|name| !is_fixed(name)));
-        let headers = |pairs: &[(String, String)]| {
-            let mut headers = Vec::new();
-            for (key, value) in pairs {
-                headers.extend(name(key)?.zip(Some(header_value(value)?)));
+        let mut remove = Vec::new();
+        for name in &modifier.remove {
+            let name = header_name(name)?;
+            if !is_fixed(&name) {
+                remove.push(name);
             }
-            Ok::<_, RouteError>(headers)
-        };
-        let remove = modifier
-            .remove
-            .iter()
-            .filter_map(|key| name(key).transpose())
-            .collect::<Result<_, _>>()?;
+        }
+
         Ok(HeaderChanges {
-            set: headers(&modifier.set)?,
-            add: headers(&modifier.add)?,
+            set: parse_headers(&modifier.set)?,
+            add: parse_headers(&modifier.add)?,
             remove,
         })
     }
 
-    /// Also removes the other spellings of the headers that are set or removed.
+    /// Like [`Self::apply`], but also removes the other spellings of the headers that are set or
+    /// removed.
     pub(super) fn apply_to_request(&self, headers: &mut HeaderMap) {
         for name in self.set.iter().map(|(name, _)| name).chain(&self.remove) {
             remove_spellings(headers, name);

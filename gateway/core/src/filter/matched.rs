@@ -1,4 +1,7 @@
 //! A request as it was matched, and the URLs that filters derive from it.
+//!
+//! The path is kept in two forms: as the client *sent* it, such as `/a//%62`, and in the *normal
+//! form* that selected the route, such as `/a/b`. See [`crate::path`].
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -22,6 +25,7 @@ pub(crate) struct Matched<'a> {
     pub(crate) forwarded_scheme: Option<&'static str>,
     /// Value of the `Host` header.
     pub(crate) host: Cow<'a, HeaderValue>,
+    /// Host in lower case, without the port.
     pub(crate) host_name: Cow<'a, str>,
     /// Port of the listener.
     pub(crate) port: u16,
@@ -88,8 +92,11 @@ impl Matched<'_> {
         })
     }
 
-    /// Returns the URL with host and path in the normal form, if the client has spelled them in another way.
+    /// Returns the URL with host and path in the normal form, if the client has spelled them in
+    /// another way.
     pub(super) fn differing_normal_url(&self) -> Option<Vec<u8>> {
+        // A normal host is the host name itself, optionally followed by a port without leading
+        // zeros.
         let port = self.host.as_bytes().strip_prefix(self.host_name.as_bytes());
         let is_normal = matches!(port, Some([] | [b':', b'1'..=b'9', ..]))
             && self.sent.path() == self.uri.path();
@@ -105,14 +112,15 @@ impl Matched<'_> {
         self.forwarded_scheme.unwrap_or(self.scheme)
     }
 
-    /// Returns path and query for others to decide about. They must not take `/public/../admin` for a public path.
+    /// Returns the path and query as sent, or in normal form if the path contains `..`. Otherwise
+    /// an authentication server could mistake `/public/../admin` for a public path.
     pub(super) fn request_uri(&self) -> &str {
         let uri = if has_parent_segment(self.sent.path()) {
             &self.uri
         } else {
             &self.sent
         };
-        uri.path_and_query().map_or("/", |it| it.as_str())
+        uri.path_and_query().map_or("/", |target| target.as_str())
     }
 
     /// Returns the URL that the client has requested.
@@ -135,14 +143,17 @@ impl Matched<'_> {
         }
     }
 
-    /// Returns what follows the first `length` bytes of the normal path, if possible as the client has spelled it.
+    /// Returns what follows the first `length` bytes of the normal path, if possible as the client
+    /// has spelled it.
     pub(super) fn path_after(&self, length: usize) -> &str {
         let (prefix, normal) = self.uri.path().split_at(length);
-        let sent = self.sent.path().strip_prefix(prefix);
-        sent.filter(|rest| rest.starts_with('/') && !has_parent_segment(rest))
-            .unwrap_or(normal)
+        match self.sent.path().strip_prefix(prefix) {
+            Some(rest) if rest.starts_with('/') && !has_parent_segment(rest) => rest,
+            _ => normal,
+        }
     }
 
+    /// Returns the URI with its path changed by `modifier`.
     pub(super) fn modified_uri(&self, modifier: &PathModifier) -> Result<Uri, Failure> {
         let mut path = match (modifier, self.prefix_length) {
             (PathModifier::ReplacePrefix(prefix), Some(length)) => match self.path_after(length) {
@@ -159,30 +170,32 @@ impl Matched<'_> {
         with_path(&self.uri, path).ok_or(Failure::InvalidRoute)
     }
 
+    /// Returns the response of a redirect filter. Parts of the location that the filter does not
+    /// set come from the request.
     pub(super) fn redirect(&self, redirect: &Redirect) -> Result<Response<Bytes>, Failure> {
         let scheme = redirect.scheme.as_deref().unwrap_or(self.scheme);
         let default_port = if scheme == "https" { 443 } else { 80 };
-        let port = redirect.port.unwrap_or(if redirect.scheme.is_some() {
-            default_port
-        } else {
-            self.port
-        });
+        let port = match redirect.port {
+            Some(port) => port,
+            None if redirect.scheme.is_some() => default_port,
+            None => self.port,
+        };
         let port = if port == default_port {
             String::new()
         } else {
             format!(":{port}")
         };
+
         let host = redirect.hostname.as_deref().unwrap_or(&self.host_name);
         if host.is_empty() {
             return Err(Failure::BadRequest("it must name exactly one host"));
         }
-        let uri = redirect
-            .path
-            .as_ref()
-            .map_or_else(|| Ok(self.sent.clone()), |path| self.modified_uri(path))?;
-        redirect_response(
-            redirect.status,
-            format!("{scheme}://{host}{port}{uri}").as_bytes(),
-        )
+        let uri = match &redirect.path {
+            Some(modifier) => self.modified_uri(modifier)?,
+            None => self.sent.clone(),
+        };
+
+        let location = format!("{scheme}://{host}{port}{uri}");
+        redirect_response(redirect.status, location.as_bytes())
     }
 }

@@ -16,7 +16,8 @@ use crate::model::{self, RedirectCondition};
 use crate::pattern::{self, Patterns};
 use crate::route_error::RouteError;
 
-/// Maximum number of matches that are replaced. Each replacement can be as long as the head of the request.
+/// Maximum number of matches that are replaced. Each replacement can be as long as the head of the
+/// request.
 const MAX_REPLACEMENTS: usize = 32;
 const INVALID_PATH: Failure = Failure::BadRequest("the rewritten path is malformed");
 
@@ -49,28 +50,34 @@ enum Condition {
 #[derive(Clone, Copy)]
 pub(super) struct StrippedPrefix;
 
-/// Removes the first of the `prefixes` that the path begins with, and names it in `X-Forwarded-Prefix`.
+/// Removes the first of the `prefixes` that the path begins with, and names it in
+/// `X-Forwarded-Prefix`.
 pub(super) fn strip_prefix(
     prefixes: &[String],
     matched: &Matched<'_>,
     request: &mut Parts,
 ) -> Result<(), Failure> {
     let path = matched.current_path(request);
-    let Some((prefix, mut rest)) = prefixes
+    let Some(prefix) = prefixes
         .iter()
-        .find_map(|it| Some((it, path.strip_prefix(it.as_str())?)))
+        .find(|prefix| path.starts_with(prefix.as_str()))
     else {
         return Ok(());
     };
-    if path == matched.uri.path() {
-        rest = matched.path_after(prefix.len());
-    }
+
+    // Unless an earlier filter has changed the path, keep the client's spelling of the rest.
+    let rest = if path == matched.uri.path() {
+        matched.path_after(prefix.len())
+    } else {
+        &path[prefix.len()..]
+    };
     let path = if rest.starts_with('/') {
         rest.to_owned()
     } else {
         format!("/{rest}")
     };
     request.uri = with_path(&request.uri, path).ok_or(INVALID_PATH)?;
+
     let prefix = header_value(prefix).map_err(|_| Failure::InvalidRoute)?;
     set_header(
         &mut request.headers,
@@ -106,6 +113,7 @@ impl RegexRewrite {
         let Some(groups) = self.pattern.captures(path) else {
             return Ok(());
         };
+
         let expand =
             |groups: &Captures<'_>| self.replacement.expand(matched, request, Some(groups));
         let mut target = if self.replaces_matches {
@@ -116,12 +124,15 @@ impl RegexRewrite {
         if !target.starts_with(b"/") {
             target.insert(0, b'/');
         }
+
+        // As in nginx, a final `?` drops the query of the request. Otherwise the query is appended.
         if target.ends_with(b"?") {
             target.pop();
         } else if let Some(query) = request.uri.query() {
             target.push(if target.contains(&b'?') { b'&' } else { b'?' });
             target.extend_from_slice(query.as_bytes());
         }
+
         request.uri = PathAndQuery::try_from(target)
             .map_err(|_| INVALID_PATH)?
             .into();
@@ -146,6 +157,7 @@ impl RedirectTo {
             return Err(RouteError::Status(*status));
         }
         header_value(&location.0)?;
+
         let condition = match condition {
             RedirectCondition::Always => Condition::Always,
             RedirectCondition::Path(text) => {
@@ -172,6 +184,9 @@ impl RedirectTo {
         let Some(location) = self.location(matched, request) else {
             return Ok(None);
         };
+
+        // After 301 and 302, clients may switch to GET. After 308 and 307, they must keep the
+        // method.
         let must_preserve =
             self.preserves_method && ![Method::GET, Method::HEAD].contains(&request.method);
         let status = match self.status {
@@ -182,26 +197,33 @@ impl RedirectTo {
         redirect_response(status, &location).map(Some)
     }
 
+    /// Returns the location, or `None` if the request does not meet the condition.
     fn location(&self, matched: &Matched<'_>, request: &Parts) -> Option<Vec<u8>> {
-        let plain = || self.location.expand(matched, request, None);
         let expand = |groups: &Captures<'_>| self.location.expand(matched, request, Some(groups));
         match &self.condition {
-            Condition::Always => Some(plain()),
-            Condition::SchemeIsNot(scheme) => (scheme != matched.client_scheme()).then(plain),
-            Condition::Path(pattern) => Some(expand(
-                &pattern.captures(matched.current_path(request).as_bytes())?,
-            )),
-            // A redirect to the same URL would never end.
+            Condition::SchemeIsNot(scheme) if scheme == matched.client_scheme() => None,
+            Condition::Always | Condition::SchemeIsNot(_) => {
+                Some(self.location.expand(matched, request, None))
+            }
+            Condition::Path(pattern) => {
+                let groups = pattern.captures(matched.current_path(request).as_bytes())?;
+                Some(expand(&groups))
+            }
             Condition::Url(pattern) => {
+                // Redirect only to a different URL, because the client would loop otherwise.
                 let url = matched.url();
-                Some(replace(pattern, &url, expand))
-                    .filter(|location| *location != url)
-                    .or_else(|| {
-                        // Otherwise `//admin` would avoid a redirect of `/admin`.
-                        let normal = matched.differing_normal_url()?;
-                        Some(replace(pattern, &normal, expand))
-                            .filter(|it| *it != normal && *it != url)
-                    })
+                let location = replace(pattern, &url, expand);
+                if location != url {
+                    return Some(location);
+                }
+
+                // Also try the normal form, so that `//admin` cannot bypass a redirect of `/admin`.
+                let normal_url = matched.differing_normal_url()?;
+                let location = replace(pattern, &normal_url, expand);
+                if location == normal_url || location == url {
+                    return None;
+                }
+                Some(location)
             }
         }
     }

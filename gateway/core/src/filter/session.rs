@@ -1,4 +1,8 @@
-//! Session persistence and consistent hashing. Both give the same result on all nodes, which share no state.
+//! Session persistence and consistent hashing, which both keep a client with one endpoint.
+//!
+//! The nodes share no state. Instead, the client stores a *token* in a cookie or header: hashes of
+//! the service and the endpoint. Any node finds the endpoint again by hashing the current
+//! endpoints.
 
 use std::net::SocketAddr;
 
@@ -17,6 +21,7 @@ pub(crate) struct SessionPolicy {
     lifetime_seconds: Option<u64>,
 }
 
+/// Place in which the client sends its token.
 #[derive(Debug)]
 enum Carrier {
     Cookie {
@@ -27,18 +32,26 @@ enum Carrier {
     Header(HeaderName),
 }
 
+/// Identifies the endpoint of a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Token {
+    service_hash: u64,
+    endpoint_hash: u64,
+}
+
 /// Session of one request.
 #[derive(Debug)]
 pub(crate) struct Session<'a> {
     policy: &'a SessionPolicy,
-    /// Hashes of the service and the endpoint that the client asks for.
-    token: Option<(u64, u64)>,
+    /// Token that the client sent, if it is well-formed and has not expired.
+    token: Option<Token>,
     is_https: bool,
     /// Seconds since 1970.
     now: u64,
 }
 
-/// Returns a hash that is the same in all versions: FNV-1a, followed by the finalizer of SplitMix64.
+/// Returns a hash that is the same in all versions: FNV-1a, followed by the finalizer of
+/// SplitMix64.
 pub(super) fn hash(seed: u64, bytes: &[u8]) -> u64 {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
     let hash = bytes.iter().fold(seed ^ 0xcbf2_9ce4_8422_2325, step);
@@ -47,7 +60,8 @@ pub(super) fn hash(seed: u64, bytes: &[u8]) -> u64 {
     hash ^ (hash >> 31)
 }
 
-/// Returns the hash of an endpoint. The highest one for a seed selects an endpoint consistently (rendezvous hashing).
+/// Returns the hash of an endpoint. The highest one for a seed selects an endpoint consistently
+/// (rendezvous hashing).
 pub(super) fn endpoint_hash(seed: u64, endpoint: SocketAddr) -> u64 {
     let seed = hash(seed, &endpoint.port().to_be_bytes());
     match endpoint {
@@ -56,9 +70,16 @@ pub(super) fn endpoint_hash(seed: u64, endpoint: SocketAddr) -> u64 {
     }
 }
 
-fn token(service: &str, endpoint: SocketAddr) -> (u64, u64) {
-    let service = hash(0, service.as_bytes());
-    (service, endpoint_hash(service, endpoint))
+// === impl Token ===
+
+impl Token {
+    fn new(service: &str, endpoint: SocketAddr) -> Token {
+        let service_hash = hash(0, service.as_bytes());
+        Token {
+            service_hash,
+            endpoint_hash: endpoint_hash(service_hash, endpoint),
+        }
+    }
 }
 
 // === impl SessionPolicy ===
@@ -96,22 +117,27 @@ impl SessionPolicy {
         }
     }
 
-    /// Parses `SERVICE.ENDPOINT.TIME`, unless it has expired.
-    fn parse(&self, value: &[u8], now: u64) -> Option<(u64, u64)> {
-        let mut numbers = str::from_utf8(value)
-            .ok()?
-            .split('.')
-            .map(|it| u64::from_str_radix(it, 16).ok());
-        let service = numbers.next()??;
-        let endpoint = numbers.next()??;
-        let issued = numbers.next()??;
-        let is_current = self
-            .lifetime_seconds
-            .is_none_or(|lifetime| now.saturating_sub(issued) < lifetime);
-        is_current.then_some((service, endpoint))
+    /// Parses the three hexadecimal numbers `SERVICE.ENDPOINT.TIME`. Returns `None` if the token is
+    /// malformed or has expired.
+    fn parse(&self, value: &[u8], now: u64) -> Option<Token> {
+        let mut fields = str::from_utf8(value).ok()?.split('.');
+        let mut next_number = || u64::from_str_radix(fields.next()?, 16).ok();
+        let token = Token {
+            service_hash: next_number()?,
+            endpoint_hash: next_number()?,
+        };
+        let issued_at = next_number()?;
+
+        if let Some(lifetime) = self.lifetime_seconds
+            && now.saturating_sub(issued_at) >= lifetime
+        {
+            return None;
+        }
+        Some(token)
     }
 }
 
+/// Formats the attributes of the cookie, such as `; Path=/; HttpOnly`.
 fn attributes(cookie: &CookieAttributes) -> Result<String, RouteError> {
     let max_age = cookie.max_age_seconds.map(|seconds| seconds.to_string());
     let mut text = String::new();
@@ -122,7 +148,7 @@ fn attributes(cookie: &CookieAttributes) -> Result<String, RouteError> {
         ("SameSite", cookie.same_site.as_deref()),
     ] {
         let Some(value) = value else { continue };
-        if value.contains(|it: char| it == ';' || !it.is_ascii_graphic()) {
+        if value.contains(|character: char| character == ';' || !character.is_ascii_graphic()) {
             return Err(RouteError::CookieAttribute(value.to_owned()));
         }
         text.extend(["; ", name, "=", value]);
@@ -136,24 +162,31 @@ fn attributes(cookie: &CookieAttributes) -> Result<String, RouteError> {
 // === impl Session ===
 
 impl Session<'_> {
-    /// Returns the endpoint of the session, if it is among these of a service.
+    /// Returns the endpoint of the session, if it is still among the `endpoints` of `service`.
     pub(crate) fn endpoint(&self, service: &str, endpoints: &[SocketAddr]) -> Option<SocketAddr> {
-        let (service, wanted) = self
-            .token
-            .filter(|token| token.0 == hash(0, service.as_bytes()))?;
+        let token = self.token?;
+        if token.service_hash != hash(0, service.as_bytes()) {
+            return None;
+        }
+
         endpoints
             .iter()
             .copied()
-            .find(|endpoint| endpoint_hash(service, *endpoint) == wanted)
+            .find(|endpoint| endpoint_hash(token.service_hash, *endpoint) == token.endpoint_hash)
     }
 
-    /// Adds the cookie or header for the endpoint that has responded, unless the client has it already.
+    /// Adds the cookie or header for the endpoint that has responded, unless the client has it
+    /// already.
     pub(super) fn persist(&self, service: &str, endpoint: SocketAddr, headers: &mut HeaderMap) {
-        let token = token(service, endpoint);
+        let token = Token::new(service, endpoint);
         if self.token == Some(token) {
             return;
         }
-        let value = format!("{:x}.{:x}.{:x}", token.0, token.1, self.now);
+
+        let value = format!(
+            "{:x}.{:x}.{:x}",
+            token.service_hash, token.endpoint_hash, self.now
+        );
         let (name, value) = match &self.policy.carrier {
             Carrier::Cookie {
                 name,

@@ -1,4 +1,6 @@
 //! Compiled [`model::Template`]s, and their expansion for a request.
+//!
+//! A template is a text with nginx variables, such as `https://$host$request_uri`.
 
 use http::HeaderName;
 use http::request::Parts;
@@ -9,7 +11,8 @@ use super::matched::{Matched, cookie};
 use crate::model;
 use crate::route_error::RouteError;
 
-/// Characters that are encoded in a component of a URI: all but the unreserved ones (RFC 3986, section 2.3).
+/// Characters that are encoded in a component of a URI: all but the unreserved ones (RFC 3986,
+/// section 2.3).
 pub(super) const COMPONENT: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
@@ -20,6 +23,7 @@ pub(super) const COMPONENT: &AsciiSet = &NON_ALPHANUMERIC
 #[derive(Debug)]
 pub(crate) struct Template(Vec<Part>);
 
+/// Literal text or a variable. [`Part::variable`] lists the names of the variables.
 #[derive(Debug)]
 enum Part {
     Text(String),
@@ -48,11 +52,11 @@ impl Template {
         let mut rest = template.0.as_str();
         while let Some((text, variable)) = rest.split_once('$') {
             parts.push(Part::Text(text.to_owned()));
-            let name;
-            (name, rest) = split_name(variable);
-            parts.push(
-                Part::variable(name).ok_or_else(|| RouteError::Variable(format!("${name}")))?,
-            );
+            let (name, after_name) = split_name(variable);
+            let part =
+                Part::variable(name).ok_or_else(|| RouteError::Variable(format!("${name}")))?;
+            parts.push(part);
+            rest = after_name;
         }
         parts.push(Part::Text(rest.to_owned()));
         Ok(Template(parts))
@@ -86,8 +90,8 @@ impl Template {
             text.extend_from_slice(match part {
                 Part::Text(text) => text.as_bytes(),
                 Part::Group(index) => groups
-                    .and_then(|it| it.get(*index))
-                    .map(|it| it.as_bytes())
+                    .and_then(|groups| groups.get(*index))
+                    .map(|group| group.as_bytes())
                     .unwrap_or_default(),
                 Part::Scheme => matched.client_scheme().as_bytes(),
                 Part::HostName => matched.host_name.as_bytes(),
@@ -101,14 +105,14 @@ impl Template {
                 Part::Header(name) => request
                     .headers
                     .get(name)
-                    .map(|it| it.as_bytes())
+                    .map(|value| value.as_bytes())
                     .unwrap_or_default(),
                 Part::Cookie(name) => cookie(request, name).unwrap_or_default(),
                 Part::Parameter(name) => {
                     let mut pairs = query.split('&').filter_map(|pair| pair.split_once('='));
                     pairs
                         .find(|(key, _)| key.eq_ignore_ascii_case(name))
-                        .map_or("", |it| it.1)
+                        .map_or("", |(_, value)| value)
                         .as_bytes()
                 }
                 Part::Port => {
@@ -135,18 +139,21 @@ fn split_name(text: &str) -> (&str, &str) {
     if let Some(parts) = text.strip_prefix('{').and_then(|text| text.split_once('}')) {
         return parts;
     }
-    if text.starts_with(|it: char| it == '$' || it.is_ascii_digit()) {
+
+    // `$$` and the groups such as `$1` have names of one character.
+    if text.starts_with(|first: char| first == '$' || first.is_ascii_digit()) {
         return text.split_at(1);
     }
-    text.split_at(
-        text.find(|it: char| !it.is_ascii_alphanumeric() && it != '_')
-            .unwrap_or(text.len()),
-    )
+
+    let name_end =
+        text.find(|character: char| !character.is_ascii_alphanumeric() && character != '_');
+    text.split_at(name_end.unwrap_or(text.len()))
 }
 
 // === impl Part ===
 
 impl Part {
+    /// Returns the part for the name of a variable, or `None` if the variable is not supported.
     fn variable(name: &str) -> Option<Part> {
         Some(match name {
             "$" => Part::Text("$".to_owned()),
