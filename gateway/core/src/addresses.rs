@@ -8,34 +8,33 @@ use crate::model::{Config, IpNet, Listener};
 /// Predecessor of a Service's `loadBalancerSourceRanges`: CIDRs, separated by commas.
 pub const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
-/// Returns the networks that may connect to a load balancer, from the field of its Service or else from
-/// [`SOURCE_RANGES_ANNOTATION`]. `None` allows all clients; an invalid range matches none.
+/// Returns the networks that may connect to a load balancer, from the field of its Service or else
+/// from [`SOURCE_RANGES_ANNOTATION`]. `None` allows all clients; an invalid range matches none.
 pub fn source_ranges(field: Option<&[String]>, annotation: Option<&str>) -> Option<Vec<IpNet>> {
-    let texts: Vec<&str> = match field.filter(|ranges| !ranges.is_empty()) {
-        Some(ranges) => ranges.iter().map(String::as_str).collect(),
-        None => annotation
-            .filter(|text| !text.trim().is_empty())?
-            .split(',')
-            .collect(),
+    let texts: Vec<&str> = match (field, annotation) {
+        (Some(ranges), _) if !ranges.is_empty() => ranges.iter().map(String::as_str).collect(),
+        (_, Some(list)) if !list.trim().is_empty() => list.split(',').collect(),
+        _ => return None,
     };
-    Some(
-        texts
-            .iter()
-            .filter_map(|text| text.trim().parse().ok())
-            .collect(),
-    )
+
+    let networks = texts.iter().filter_map(|text| text.trim().parse().ok());
+    Some(networks.collect())
 }
 
-/// Addresses of a node besides its main one.
+/// Addresses of a node besides its main address.
 #[derive(Clone, Debug, Default)]
 pub struct OtherAddresses {
-    /// Those on which it serves Gateways and load balancers.
+    /// Addresses on which the node also serves Gateways and load balancers.
     pub served: BTreeSet<IpAddr>,
     /// Whether the host has any IPv6 address. Ingresses listen on all addresses.
     pub has_ipv6: bool,
 }
 
-/// Returns a socket and those that serve the same on the `others` addresses of a node, besides its `main` one.
+/// Returns `socket`, followed by the sockets that must serve the same hosts on the node's other
+/// addresses.
+///
+/// A socket on the `main` address is repeated on each served address. A socket on `0.0.0.0` is
+/// repeated on `[::]` if the node has IPv6.
 pub fn equivalent_sockets(
     socket: SocketAddr,
     main: Option<IpAddr>,
@@ -53,18 +52,26 @@ pub fn equivalent_sockets(
         .collect()
 }
 
-/// Adds the listeners for the `others` addresses of a node to its configuration.
+/// Copies each listener to its [equivalent sockets](equivalent_sockets), unless they already have a
+/// listener.
 pub fn add_listeners(config: &mut Config, others: &OtherAddresses) {
     let mut added = Vec::new();
-    let mut taken = BTreeSet::from_iter(config.listeners.iter().map(|it| it.address));
+    let mut taken: BTreeSet<_> = config
+        .listeners
+        .iter()
+        .map(|listener| listener.address)
+        .collect();
     for listener in &config.listeners {
-        let sockets = equivalent_sockets(listener.address, config.node_address, others);
-        let missing = sockets.into_iter().filter(|socket| taken.insert(*socket));
-        added.extend(missing.map(|address| Listener {
-            address,
-            hosts: listener.hosts.clone(),
-        }));
+        for address in equivalent_sockets(listener.address, config.node_address, others) {
+            if taken.insert(address) {
+                added.push(Listener {
+                    address,
+                    hosts: listener.hosts.clone(),
+                });
+            }
+        }
     }
+
     config.listeners.append(&mut added);
     config.other_node_addresses.clone_from(&others.served);
 }
@@ -96,11 +103,14 @@ mod tests {
                 node_address: Some([10, 0, 0, 1].into()),
                 ..Config::default()
             };
-            let served = served.iter().map(|it| it.parse().unwrap()).collect();
+            let served = served
+                .iter()
+                .map(|address| address.parse().unwrap())
+                .collect();
             add_listeners(&mut config, &OtherAddresses { served, has_ipv6 });
             let added: Vec<String> = config.listeners[3..]
                 .iter()
-                .map(|it| it.address.to_string())
+                .map(|listener| listener.address.to_string())
                 .collect();
             assert_eq!(added.join(" "), expected);
         }

@@ -1,6 +1,11 @@
-//! Decides which connections are closed when data that waits for slow peers fills the memory of the gateway.
+//! Decides which connections are closed when data that waits for slow peers fills the memory of the
+//! gateway.
 //!
-//! The share of a client (`client_share`) counts connections. It does not help against many addresses, or against a proxy.
+//! The *backlog* of a connection is the data that waits in its buffers. A connection is *stalled*
+//! if its backlog has not moved for a second.
+//!
+//! This complements [`crate::client_share`], which limits the connections per client address, and
+//! so does not help if the slow clients have many addresses or are behind a proxy.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -8,14 +13,16 @@ use std::time::Duration;
 
 use crate::client_share::{ClientKey, MAX_BUFFER_BYTES};
 
-/// Usage of the memory limit above which stalled connections are closed. New connections are still accepted then.
+/// Usage of the memory limit above which stalled connections are closed. New connections are still
+/// accepted then.
 pub const STALLED_PERCENT: u64 = 70;
 /// Usage of the memory limit above which any connection with a backlog is closed.
 const BUSY_PERCENT: u64 = 85;
 /// Time without progress after which a connection with a backlog counts as stalled.
 const STALL_TIME: Duration = Duration::from_secs(1);
-/// Minimum sizes of the queues of a socket that show a slow client and a slow backend, in bytes.
+/// Size of a socket's send queue from which the client counts as slow, in bytes.
 const MIN_SEND_QUEUE: u64 = 32 << 10;
+/// Size of a socket's receive queue from which the backend counts as slow, in bytes.
 const MIN_RECEIVE_QUEUE: u64 = 256 << 10;
 
 /// Data that waits on the connection of a client.
@@ -32,14 +39,16 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// Estimates the memory that closing the connection frees, including the buffers towards backends. Zero for a
-    /// connection without a backlog.
+    /// Estimates the memory that closing the connection frees, including the buffers towards
+    /// backends. Zero for a connection without a backlog.
     pub fn bytes(&self) -> u64 {
         let is_full = self.send_queue >= MIN_SEND_QUEUE || self.receive_queue >= MIN_RECEIVE_QUEUE;
-        match self.responses.max(is_full.into()) {
-            0 => 0,
-            streams => streams * MAX_BUFFER_BYTES + self.send_queue + self.receive_queue,
+        if self.responses == 0 && !is_full {
+            return 0;
         }
+
+        let streams = self.responses.max(1);
+        streams * MAX_BUFFER_BYTES + self.send_queue + self.receive_queue
     }
 
     fn is_stalled(&self) -> bool {
@@ -47,14 +56,17 @@ impl Backlog {
     }
 }
 
-/// Returns the connections to close: stalled ones first, and then those of the client with the largest backlog, the newest
-/// first. `connections` has the oldest first. `used` and `limit` are in bytes.
+/// Returns the connections to close so that enough memory is free. `connections` must be sorted
+/// from oldest to newest. `used` and `limit` are in bytes.
 pub fn select<T>(
     mut connections: Vec<(Option<ClientKey>, Backlog, T)>,
     mut used: u64,
     limit: u64,
 ) -> Vec<T> {
     connections.retain(|(_, backlog, _)| backlog.bytes() > 0);
+
+    // Order the candidates: stalled connections first, then by the total backlog of their client,
+    // and then the newest first.
     connections.reverse();
     let mut totals = BTreeMap::<_, u64>::new();
     for (client, backlog, _) in &connections {
@@ -63,6 +75,7 @@ pub fn select<T>(
     connections.sort_by_key(|(client, backlog, _)| {
         Reverse((backlog.is_stalled(), totals.get(client).copied()))
     });
+
     let mut selected = Vec::new();
     for (_, backlog, connection) in connections {
         let percent = if backlog.is_stalled() {
@@ -103,7 +116,7 @@ mod tests {
             (3, idle, 'e'),
         ];
         let connections = connections
-            .map(|(host, it, name)| (Some(ClientKey([10, 0, 0, host].into())), it, name));
+            .map(|(host, backlog, name)| (Some(ClientKey([10, 0, 0, host].into())), backlog, name));
         let limit = 20 * MAX_BUFFER_BYTES;
         for (percent, expected) in [(69, ""), (75, "d"), (94, "d"), (100, "db"), (120, "dbac")] {
             let selected = select(connections.to_vec(), limit / 100 * percent, limit);

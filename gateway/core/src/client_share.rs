@@ -1,7 +1,7 @@
 //! Keeps one client from using up the memory or the file descriptors of the gateway.
 //!
-//! Each client has a *share*: a number of connections and in-flight requests. It applies only while the gateway is under
-//! pressure, because one address can also be a NAT with thousands of users.
+//! Each client has a *share*: a number of connections and in-flight requests. It applies only while
+//! the gateway is under pressure, because one address can also be a NAT with thousands of users.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -12,7 +12,8 @@ pub const PRESSURE_PERCENT: u64 = 60;
 /// Approximate maximum of the buffers of one connection or request, in bytes.
 pub(crate) const MAX_BUFFER_BYTES: u64 = 512 << 10;
 
-/// Address of a client, or its /64 with IPv6, where a host can choose any address of its network.
+/// Identity of a client: its IPv4 address, or its IPv6 /64 network, because an IPv6 host can choose
+/// any address in that network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClientKey(pub IpAddr);
 
@@ -28,8 +29,8 @@ pub struct Limits {
 // === impl ClientKey ===
 
 impl ClientKey {
-    /// Returns the client of a connection, whose peer is `address` after the PROXY protocol. `None` for a trusted proxy:
-    /// its connections carry the requests of many clients.
+    /// Returns the client of a connection, whose peer is `address` after the PROXY protocol. `None`
+    /// for a trusted proxy: its connections carry the requests of many clients.
     pub fn new(address: IpAddr, proxies: &TrustedProxies) -> Option<ClientKey> {
         if proxies.sends_headers(address) || proxies.sends_proxy_protocol(address) {
             return None;
@@ -50,26 +51,31 @@ impl From<IpAddr> for ClientKey {
 // === impl Limits ===
 
 impl Limits {
-    /// Returns the share of a client. With it, the client can use at most a quarter of each resource.
+    /// Returns the share of a client. With it, the client can use at most a quarter of each
+    /// resource.
     pub fn share(self) -> u64 {
         (self.memory / MAX_BUFFER_BYTES).min(self.descriptors) / 4
     }
 
-    /// Whether this number of connections and requests, each of which needs a socket, puts the gateway under pressure.
+    /// Whether this number of connections and requests, each of which needs a socket, puts the
+    /// gateway under pressure.
     pub fn lacks_descriptors(self, used: u64) -> bool {
         used >= self.descriptors / 100 * PRESSURE_PERCENT
     }
 
-    /// Returns the connections that exceed the share of their client. `connections` is sorted by client, the oldest
-    /// first, and has the cost of each: 1, plus its in-flight requests.
+    /// Returns the connections that exceed the share of their client.
+    ///
+    /// `connections` must be sorted by client, and then from oldest to newest. Each item includes
+    /// the cost of the connection, which is 1 plus its in-flight requests.
     pub fn surplus<T>(
         self,
         connections: impl Iterator<Item = (ClientKey, u64, T)>,
     ) -> impl Iterator<Item = (ClientKey, T)> {
-        let mut current = None;
+        let mut current_client = None;
         let mut used = 0;
         connections.filter_map(move |(client, cost, connection)| {
-            if current.replace(client) != Some(client) {
+            if current_client != Some(client) {
+                current_client = Some(client);
                 used = 0;
             }
             if used + cost > self.share() {

@@ -1,4 +1,8 @@
-//! Address of the client: who may name it, and the headers that pass it on to backends.
+//! Determines the address of the client, and passes it on in the `X-Forwarded-*` headers.
+//!
+//! The *peer* is the other end of the connection. It is also the *client*, unless it is a trusted
+//! proxy, whose headers then name the client. The forwarding headers of any other peer are removed,
+//! because they could be forged.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -58,14 +62,15 @@ impl TrustedProxies {
             .any(|network| network.contains(&address))
     }
 
+    /// Returns whether the forwarding headers of a peer are trusted.
     pub(crate) fn sends_headers(&self, address: IpAddr) -> bool {
         self.forwarded_headers
             .iter()
             .any(|network| network.contains(&address))
     }
 
-    /// Sets the headers that describe the original request, and returns the address of the client: the last one in the
-    /// chain that is not a trusted proxy. `port` is that of the listener.
+    /// Sets the headers that describe the original request, and returns the address of the client:
+    /// the last address in the chain that is not a trusted proxy. `port` is the listener's port.
     pub(crate) fn set_headers(
         &self,
         headers: &mut HeaderMap,
@@ -77,10 +82,11 @@ impl TrustedProxies {
         let mut client = peer.address;
         let mut chain = Vec::new();
         if self.sends_headers(peer.address) {
-            // The proxy has replaced only the usual spelling. Any other is from its client.
+            // The proxy only replaces the usual spelling. A header such as `X_Real_IP` comes from
+            // its client.
             remove_matching(headers, |name| {
                 describes_original_request(name)
-                    && name.contains(|it| is_punctuation(it) && it != '-')
+                    && name.contains(|character| is_punctuation(character) && character != '-')
             });
             chain.extend(list_items(headers, &X_FORWARDED_FOR).map(str::to_owned));
             for address in chain.iter().rev().map(|item| parse_address(item)) {
@@ -92,6 +98,7 @@ impl TrustedProxies {
         } else {
             remove_matching(headers, describes_original_request);
         }
+
         if chain.is_empty() {
             headers.insert(X_FORWARDED_FOR, peer.header_value.clone());
             headers.insert(X_REAL_IP, peer.header_value.clone());
@@ -103,6 +110,8 @@ impl TrustedProxies {
             );
             headers.insert(X_REAL_IP, header_value(client));
         }
+
+        // For the remaining headers, keep the values of a trusted proxy.
         let port = original_port(headers, scheme, host, port);
         headers.entry(X_FORWARDED_PORT).or_insert(port);
         headers
@@ -115,19 +124,26 @@ impl TrustedProxies {
     }
 }
 
-/// Returns the address in an item of `X-Forwarded-For`, to which some proxies add the port. Any other item becomes
-/// `0.0.0.0`: the client must not get the permissions of the proxy.
+/// Returns the address in an item of `X-Forwarded-For`, to which some proxies add the port. Any
+/// other item becomes `0.0.0.0`: the client must not get the permissions of the proxy.
 fn parse_address(item: &str) -> IpAddr {
-    let with_port = || item.parse::<SocketAddr>().ok().map(|address| address.ip());
-    let in_brackets = || item.strip_prefix('[')?.strip_suffix(']')?.parse().ok();
-    item.parse()
-        .ok()
-        .or_else(with_port)
-        .or_else(in_brackets)
-        .unwrap_or(Ipv4Addr::UNSPECIFIED.into())
+    if let Ok(address) = item.parse() {
+        return address;
+    }
+    if let Ok(socket) = item.parse::<SocketAddr>() {
+        return socket.ip();
+    }
+    if let Some(rest) = item.strip_prefix('[')
+        && let Some(in_brackets) = rest.strip_suffix(']')
+        && let Ok(address) = in_brackets.parse()
+    {
+        return address;
+    }
+    Ipv4Addr::UNSPECIFIED.into()
 }
 
-/// Returns the port to which the client has connected. A NAT or a trusted proxy may use another one than the listener.
+/// Returns the port to which the client has connected. A NAT or a trusted proxy may use a different
+/// port than the listener.
 fn original_port(
     headers: &HeaderMap,
     scheme: &str,
@@ -135,34 +151,40 @@ fn original_port(
     listener: u16,
 ) -> HeaderValue {
     let host = headers.get(X_FORWARDED_HOST).unwrap_or(host);
-    let named = host
-        .to_str()
-        .ok()
-        .and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok());
-    // Backends take the default port of the other scheme for a statement about the scheme.
-    let is_https = || {
-        headers
-            .get(X_FORWARDED_PROTO)
-            .map_or(scheme == "https", |it| it == "https")
+    let forwarded_scheme = headers.get(X_FORWARDED_PROTO);
+    let is_https = match forwarded_scheme {
+        Some(forwarded_scheme) => forwarded_scheme == "https",
+        None => scheme == "https",
     };
-    let named = named.filter(|port| *port != if is_https() { 80 } else { 443 });
-    let default = || {
-        headers
-            .get(X_FORWARDED_PROTO)
-            .map(|scheme| if scheme == "https" { 443 } else { 80 })
+    let default_port = if is_https { 443 } else { 80 };
+    // Backends would infer the wrong scheme from the default port of the other scheme.
+    let misleading_port = if is_https { 80 } else { 443 };
+
+    let port = match port_in_host(host) {
+        Some(port) if port != misleading_port => port,
+        _ if forwarded_scheme.is_some() => default_port,
+        _ => listener,
     };
-    match named.or_else(default).unwrap_or(listener) {
+
+    // The usual ports need no allocation.
+    match port {
         80 => HeaderValue::from_static("80"),
         443 => HeaderValue::from_static("443"),
         port => port.into(),
     }
 }
 
+fn port_in_host(host: &HeaderValue) -> Option<u16> {
+    let (_, port) = host.to_str().ok()?.rsplit_once(':')?;
+    port.parse().ok()
+}
+
 fn is_punctuation(character: char) -> bool {
     !character.is_ascii_alphanumeric()
 }
 
-/// Whether backends expect this header from a proxy. CGI, WSGI and PHP do not distinguish other punctuation from `-`.
+/// Whether backends expect this header from a proxy. CGI, WSGI and PHP do not distinguish other
+/// punctuation from `-`.
 fn describes_original_request(name: &str) -> bool {
     let mut words = name.split(is_punctuation);
     match words.next() {

@@ -1,7 +1,9 @@
-//! Fragments: the parts of the configuration that single API objects contribute, and how a node combines them.
+//! Fragments: the parts of the configuration that single API objects contribute, and how a node
+//! combines them.
 //!
-//! Controllers translate each Ingress, Gateway, ListenerSet and route into a [`Fragment`], and publish it in a Secret of
-//! its own. Nodes read only these Secrets, and add the endpoints of Services (docs/adr/018-gateway-fragments.md).
+//! Controllers translate each Ingress, Gateway, ListenerSet and route into a [`Fragment`], and
+//! publish it in a Secret of its own. Nodes read only these Secrets, and add the endpoints of
+//! Services (docs/adr/018-gateway-fragments.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -19,8 +21,8 @@ pub const NAMESPACE: &str = "kube-system";
 pub const SECRET_TYPE: &str = "orlop.dev/gateway";
 /// Key in such a Secret whose value is the fragment, as JSON.
 pub const SECRET_KEY: &str = "fragment.json";
-/// Maximum number of endpoints in the configuration of a node, for all Service ports of a namespace. Beyond it, each
-/// port gets only one.
+/// Maximum number of endpoints in the configuration of a node, for all Service ports of a
+/// namespace. Beyond it, each port gets only one endpoint.
 const MAX_ENDPOINTS_PER_NAMESPACE: usize = 50_000;
 
 /// Part of the configuration that one API object contributes. It is the same for all nodes.
@@ -37,13 +39,15 @@ pub struct Fragment {
     pub services: BTreeMap<String, ServicePort>,
     /// Certificates of the virtual hosts and services, by their key in [`Config::certificates`].
     pub certificates: BTreeMap<String, Certificate>,
-    /// Responses to the challenges of an ACME order. Each order has a fragment of its own, without a source.
+    /// Responses to the challenges of an ACME order. Each order has a fragment of its own, without
+    /// a source.
     pub acme: AcmeChallenges,
     /// Entries of [`Config::hostname_users`].
     pub hostname_users: BTreeMap<String, BTreeSet<String>>,
 }
 
-/// Object that a fragment was translated from. The order is that of precedence: by age, then namespace and name.
+/// Object that a fragment was translated from. Sources sort by precedence: the oldest first, then
+/// by namespace and name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Source {
     /// Creation time, in seconds since 1970.
@@ -63,7 +67,8 @@ pub struct Source {
 /// Virtual host with the sockets that serve it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Host {
-    /// Name that attachments refer to. Hosts with the same one are combined, and have the certificates and users of all.
+    /// Name that attachments refer to. Hosts with the same ID are merged, including their
+    /// certificates and users.
     pub id: String,
     /// Local address.
     pub address: Address,
@@ -78,7 +83,8 @@ pub struct Host {
 pub enum Address {
     /// All addresses of each node.
     All,
-    /// Main address of each node. It also serves those hosts of [`Address::All`] that have a compatible protocol.
+    /// Main address of each node. It also serves those hosts of [`Address::All`] that have a
+    /// compatible protocol.
     Node,
     /// Address that can move between nodes.
     Floating(IpAddr),
@@ -113,7 +119,8 @@ pub struct ServicePort {
     pub service: Service,
 }
 
-/// Returns the configuration of the node with the address `node`. `endpoints` returns those of a Service's port.
+/// Combines fragments into the configuration of the node with the address `node`. `endpoints` looks
+/// up the endpoints of a Service port.
 pub fn combine<'a>(
     fragments: impl IntoIterator<Item = &'a Fragment>,
     node: IpAddr,
@@ -135,7 +142,8 @@ pub fn combine<'a>(
         ..Config::default()
     };
 
-    // Merge the rest. The endpoints of a namespace are limited, but each Service keeps at least one.
+    // Merge the rest. The endpoints of a namespace are limited, but each Service keeps at least
+    // one endpoint.
     let mut remaining = BTreeMap::<&str, usize>::new();
     for fragment in fragments {
         config.certificates.extend(fragment.certificates.clone());
@@ -179,7 +187,8 @@ pub fn combine<'a>(
 
 /// Returns the virtual hosts of all fragments, with their routes.
 fn virtual_hosts(fragments: &[&Fragment], attachments: &[&Attachment]) -> Vec<Host> {
-    // Several fragments can have the same host. The first one gets the users and certificates of the others.
+    // Several fragments can define the same host. Merge their users and certificates into the first
+    // definition.
     let mut hosts: BTreeMap<&str, Host> = BTreeMap::new();
     for host in fragments.iter().flat_map(|fragment| &fragment.hosts) {
         let Some(first) = hosts.get_mut(&*host.id) else {
@@ -198,16 +207,18 @@ fn virtual_hosts(fragments: &[&Fragment], attachments: &[&Attachment]) -> Vec<Ho
             let is_new = |key: &&String| !first.certificates.contains(key);
             let added: Vec<String> = tls.certificates.iter().filter(is_new).cloned().collect();
             first.certificates.extend(added);
-            first.client_validation = first
-                .client_validation
-                .take()
-                .or_else(|| tls.client_validation.clone());
+            if first.client_validation.is_none() {
+                first.client_validation.clone_from(&tls.client_validation);
+            }
         }
     }
 
     for attachment in attachments {
         for id in &attachment.hosts {
-            match hosts.get_mut(&**id).map(|host| &mut host.host.protocol) {
+            match hosts
+                .get_mut(id.as_str())
+                .map(|host| &mut host.host.protocol)
+            {
                 Some(Protocol::Http(routes) | Protocol::Https(_, routes)) => {
                     routes.extend_from_slice(&attachment.routes);
                 }
@@ -249,15 +260,16 @@ fn listeners(hosts: Vec<Host>, node: IpAddr) -> Vec<Listener> {
         add_if_compatible(sockets.entry(host.socket(node)).or_default(), host.host);
     }
 
-    // A socket with the node's address receives the connections that the one for all addresses would get.
+    // A socket on the node's address takes connections away from the wildcard socket on the same
+    // port, so it must serve the hosts of the wildcard socket too.
     let shadowing: Vec<SocketAddr> = sockets
         .keys()
         .copied()
         .filter(|socket| socket.ip() == node)
         .collect();
     for socket in shadowing {
-        let all = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), socket.port());
-        for host in sockets.get(&all).cloned().unwrap_or_default() {
+        let wildcard = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), socket.port());
+        for host in sockets.get(&wildcard).cloned().unwrap_or_default() {
             add_if_compatible(sockets.entry(socket).or_default(), host);
         }
     }
@@ -268,7 +280,8 @@ fn listeners(hosts: Vec<Host>, node: IpAddr) -> Vec<Listener> {
         .collect()
 }
 
-/// Adds a virtual host to those of a socket, unless the socket could not tell their protocols apart.
+/// Adds a virtual host to the hosts of a socket, if they can share the socket. That is the case if
+/// all use plain HTTP, or all use TLS.
 fn add_if_compatible(hosts: &mut Vec<VirtualHost>, host: VirtualHost) {
     let is_compatible = |first: &VirtualHost| match (&first.protocol, &host.protocol) {
         (Protocol::Http(_), Protocol::Http(_)) => true,

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-/// Values by the hostnames of the [model](crate::model).
+/// Map whose keys are [hostnames](crate::model): exact names, wildcards, or the empty name that
+/// matches everything.
 #[derive(Debug)]
 pub(crate) struct HostnameMap<T> {
     /// The key of `*.example.com` is `.example.com`.
@@ -18,16 +19,18 @@ impl<T> Default for HostnameMap<T> {
 }
 
 impl<T> HostnameMap<T> {
-    /// Returns the value of a hostname. A missing one is created.
+    /// Returns the value of a hostname, and inserts the result of `create` if there is no value
+    /// yet.
     pub(crate) fn entry(&mut self, hostname: &str, create: impl FnOnce() -> T) -> &mut T {
         self.entries
             .entry(hostname.trim_start_matches('*').to_owned())
             .or_insert_with(create)
     }
 
-    /// Returns the values whose hostname matches a lower-case `name`, the most specific first. The flag says that the
-    /// hostname is a wildcard which stands for more than one label.
+    /// Returns the values whose hostname matches a lower-case `name`, the most specific first. The
+    /// flag says that the hostname is a wildcard which stands for more than one label.
     pub(crate) fn matches<'a>(&'a self, name: &str) -> impl Iterator<Item = (&'a T, bool)> {
+        // For `a.example.com`, look up `a.example.com`, `.example.com`, `.com` and the empty key.
         let wildcards = name
             .match_indices('.')
             .enumerate()
@@ -35,6 +38,7 @@ impl<T> HostnameMap<T> {
         let keys = std::iter::once((name, false))
             .chain(wildcards)
             .chain([("", false)]);
+
         keys.filter_map(|(key, has_several_labels)| {
             Some((self.entries.get(key)?, has_several_labels))
         })

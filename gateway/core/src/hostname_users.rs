@@ -1,7 +1,8 @@
-//! Keeps wildcards, and rules without a hostname, from getting the requests for a hostname of another namespace.
+//! Keeps wildcards, and rules without a hostname, from getting the requests for a hostname of
+//! another namespace.
 //!
-//! A *user* is a namespace, a Gateway, or the shared route tables of Ingresses. The controllers publish the users of each
-//! hostname that has an owner (docs/adr/042-hostname-owners.md).
+//! A *user* is a namespace, a Gateway, or the shared route tables of Ingresses. The controllers
+//! publish the users of each hostname that has an owner (docs/adr/042-hostname-owners.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,13 +39,14 @@ impl HostnameUsers {
 
     /// Returns whether `user` may serve a name. Everybody may serve a name without an owner.
     pub(crate) fn allows(&self, name: &str, user: &str) -> bool {
-        // The wildcard of an Ingress stands for one label.
-        let mut matching = self
-            .0
-            .matches(name)
-            .filter(|(users, several)| !(*several && users.contains(INGRESSES)));
-        matching
-            .next()
-            .is_none_or(|(users, _)| users.contains(user))
+        // The most specific hostname decides.
+        for (users, spans_several_labels) in self.0.matches(name) {
+            // The wildcard of an Ingress stands for exactly one label.
+            if spans_several_labels && users.contains(INGRESSES) {
+                continue;
+            }
+            return users.contains(user);
+        }
+        true
     }
 }

@@ -17,6 +17,11 @@ const MAX_ROUNDS: u32 = 1_000_000;
 /// Maximum length of a password, in bytes, as in `htpasswd`. The time of some hashes grows with it.
 const MAX_PASSWORD_BYTES: usize = 256;
 const SHA1_BYTES: usize = 20;
+/// Length of the salt and digest of a bcrypt hash, in characters.
+const BCRYPT_TAIL_LENGTH: usize = 53;
+const MD5_MAX_SALT_LENGTH: usize = 8;
+const MD5_DIGEST_LENGTH: usize = 22;
+const MD5_ROUNDS: u32 = 1000;
 /// Digits of the variant of base 64 in `crypt(3)`.
 const CRYPT_DIGITS: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
@@ -41,14 +46,15 @@ enum Scheme {
     Plain,
 }
 
-/// Returns the hash of each user, or `None` if it is unusable. Of several lines for a user, the first counts.
+/// Returns the hash of each user, or `None` if it is unusable. Of several lines for a user, the
+/// first counts.
 pub(crate) fn parse(text: &str) -> BTreeMap<&str, Option<PasswordHash>> {
     let mut users = BTreeMap::new();
-    for line in text
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.starts_with('#'))
-    {
+    for line in text.lines().map(str::trim) {
+        if line.starts_with('#') {
+            continue;
+        }
+
         // A third field is a comment.
         let mut fields = line.split(':');
         if let (Some(user), Some(hash)) = (fields.next(), fields.next()) {
@@ -58,25 +64,30 @@ pub(crate) fn parse(text: &str) -> BTreeMap<&str, Option<PasswordHash>> {
     users
 }
 
-/// Returns the line for a user with any password, or `None` if the format cannot express the name.
+/// Formats the `htpasswd` line for a user. Returns `None` if the name would not be read back
+/// unchanged, for example because it contains a colon.
 pub fn line(user: &str, password: &str) -> Option<String> {
     let line = format!("{user}:{{SHA}}{}", STANDARD.encode(Sha1::digest(password)));
     let is_readable = parse(&line).into_keys().eq([user]);
-    is_readable.then_some(line)
+    if is_readable { Some(line) } else { None }
 }
 
 // === impl PasswordHash ===
 
 impl PasswordHash {
+    /// Recognizes the scheme of a hash. Returns `None` if it is unsupported or too expensive.
     fn new(text: &str) -> Option<PasswordHash> {
-        let is_at_most = |number: &str, limit: u32| number.parse().is_ok_and(|it: u32| it <= limit);
+        let is_at_most =
+            |digits: &str, limit: u32| digits.parse().is_ok_and(|number: u32| number <= limit);
         let scheme = match text.split('$').collect::<Vec<_>>()[..] {
             ["", "2a" | "2b" | "2y", cost, rest]
-                if is_at_most(cost, MAX_BCRYPT_COST) && rest.len() == 53 =>
+                if is_at_most(cost, MAX_BCRYPT_COST) && rest.len() == BCRYPT_TAIL_LENGTH =>
             {
                 Scheme::Bcrypt
             }
-            ["", "apr1" | "1", salt, digest] if salt.len() <= 8 && digest.len() == 22 => {
+            ["", "apr1" | "1", salt, digest]
+                if salt.len() <= MD5_MAX_SALT_LENGTH && digest.len() == MD5_DIGEST_LENGTH =>
+            {
                 Scheme::Md5Crypt
             }
             ["", "5" | "6", salt, _] if !salt.starts_with("rounds=") => Scheme::ShaCrypt,
@@ -106,6 +117,7 @@ impl PasswordHash {
         if password.len() > MAX_PASSWORD_BYTES {
             return false;
         }
+
         match self.scheme {
             Scheme::Bcrypt => bcrypt::verify(password, text).unwrap_or(false),
             Scheme::Md5Crypt => match text.split('$').collect::<Vec<_>>()[..] {
@@ -117,69 +129,65 @@ impl PasswordHash {
             Scheme::ShaCrypt => PasswordHashRef::new(text)
                 .is_ok_and(|hash| ShaCrypt::default().verify_password(password, hash).is_ok()),
             Scheme::Sha1 => sha1_parts(text).is_some_and(|(digest, salt)| {
-                is_equal(
-                    &Sha1::new()
-                        .chain_update(password)
-                        .chain_update(salt)
-                        .finalize(),
-                    &digest,
-                )
+                let hasher = Sha1::new().chain_update(password).chain_update(salt);
+                is_equal(&hasher.finalize(), &digest)
             }),
             Scheme::Plain => text
                 .strip_prefix("{PLAIN}")
-                .is_some_and(|it| is_equal(it.as_bytes(), password)),
+                .is_some_and(|expected| is_equal(expected.as_bytes(), password)),
         }
     }
 }
 
+/// Compares in constant time, so that the duration does not reveal how many bytes match.
 fn is_equal(first: &[u8], second: &[u8]) -> bool {
     first.ct_eq(second).into()
 }
 
 /// Returns the digest and the salt of `{SHA}` or `{SSHA}`.
 fn sha1_parts(text: &str) -> Option<(Vec<u8>, Vec<u8>)> {
+    let encoded = text
+        .strip_prefix("{SHA}")
+        .or_else(|| text.strip_prefix("{SSHA}"))?;
     // Error ignored: an invalid hash matches no password.
-    let bytes = STANDARD
-        .decode(
-            text.strip_prefix("{SHA}")
-                .or_else(|| text.strip_prefix("{SSHA}"))?,
-        )
-        .ok()?;
-    bytes
-        .split_at_checked(SHA1_BYTES)
-        .map(|(digest, salt)| (digest.to_vec(), salt.to_vec()))
+    let bytes = STANDARD.decode(encoded).ok()?;
+    let (digest, salt) = bytes.split_at_checked(SHA1_BYTES)?;
+    Some((digest.to_vec(), salt.to_vec()))
 }
 
-/// Returns the encoded digest of the MD5-based `crypt(3)` of FreeBSD. Apache's variant differs only in `id`.
+/// Returns the encoded digest of the MD5-based `crypt(3)` of FreeBSD. Apache's variant differs only
+/// in `id`.
 fn md5_crypt(password: &[u8], id: &str, salt: &[u8]) -> Vec<u8> {
+    // Build the input of the first digest. The format prescribes each of these steps.
     let alternate = Md5::digest([password, salt, password].concat());
     let mut input = [password, format!("${id}$").as_bytes(), salt].concat();
     input.extend(alternate.iter().cycle().take(password.len()));
     if let Some(&first) = password.first() {
-        let bits = 0..=password.len().ilog2();
-        input.extend(bits.map(|bit| {
-            if (password.len() >> bit) & 1 == 1 {
-                0
-            } else {
-                first
-            }
-        }));
+        for bit in 0..=password.len().ilog2() {
+            let is_set = (password.len() >> bit) & 1 == 1;
+            input.push(if is_set { 0 } else { first });
+        }
     }
+
+    // Hash repeatedly to make guessing slower.
     let mut digest = Md5::digest(input);
-    for round in 0..1000_u32 {
+    for round in 0..MD5_ROUNDS {
         let (first, last) = if round.is_multiple_of(2) {
             (&digest[..], password)
         } else {
             (password, &digest[..])
         };
         let mut hasher = Md5::new().chain_update(first);
-        for (divisor, part) in [(3, salt), (7, password)] {
-            if !round.is_multiple_of(divisor) {
-                hasher.update(part);
-            }
+        if !round.is_multiple_of(3) {
+            hasher.update(salt);
+        }
+        if !round.is_multiple_of(7) {
+            hasher.update(password);
         }
         digest = hasher.chain_update(last).finalize();
     }
+
+    // Encode the bytes in the format's shuffled order, six bits per digit, the lowest bits first.
     let groups: [&[usize]; 6] = [
         &[0, 6, 12],
         &[1, 7, 13],

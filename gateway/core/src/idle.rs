@@ -1,8 +1,19 @@
-//! Scale to zero: the messages between the controller and the gateways (docs/adr/058-scale-to-zero.md).
+//! Scale to zero: the messages between the controller and the gateways
+//! (docs/adr/058-scale-to-zero.md).
 //!
-//! The controller writes a [`State`] into each Service that can be scaled to zero. A [`Gate`] in each gateway counts and
-//! holds the requests of that Service, and has a [`Report`], which the agent writes into the Lease of its node. A report
-//! counts only in the round that it names, so neither side depends on the time at which a message arrives.
+//! The controller writes a [`State`] into each Service that can be scaled to zero. In each gateway,
+//! a [`Gate`] counts the requests of that Service and *holds* them, which means that they wait. The
+//! gate produces a [`Report`], which the agent writes into the Lease of its node.
+//!
+//! 1. In [`Phase::Running`], a gateway that has seen no request for the idle time reports
+//!    [`Usage::Idle`].
+//! 2. When all gateways agree, the controller enters [`Phase::Confirming`]. The gateways now hold
+//!    new requests, and report [`Usage::Holding`].
+//! 3. When all have confirmed, the controller enters [`Phase::Zero`], and stops the pods.
+//! 4. A request in either of these two phases makes its gateway report [`Usage::Needed`].
+//!
+//! A new *round* starts whenever `Running` begins or ends. A report counts only in the round that
+//! it names, so delayed messages do no harm.
 
 mod gate;
 
@@ -20,7 +31,7 @@ pub const REPORTS_ANNOTATION: &str = "orlop.dev/idle-reports";
 pub const MAX_HOLD: Duration = Duration::from_secs(30);
 /// Maximum number of reports of a node. They must fit into an annotation.
 const MAX_REPORTS: usize = 1000;
-/// Maximum number of these for one namespace.
+/// Maximum number of reports of a node for one namespace.
 const MAX_REPORTS_PER_NAMESPACE: usize = 100;
 
 /// State of a Service that the controller publishes to the gateways.
@@ -48,7 +59,8 @@ pub enum Phase {
     Zero,
 }
 
-/// Report of a gateway to the controller about a Service. Without one, the Service may be in use.
+/// Report of a gateway to the controller about a Service. Without a report, the Service may be in
+/// use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// [`State::round`] that the gateway knows.
@@ -76,20 +88,24 @@ pub type Reports = BTreeMap<String, Report>;
 impl State {
     /// Parses the value of [`STATE_ANNOTATION`].
     pub fn parse(annotation: Option<&str>) -> Option<State> {
-        // Error ignored: the Service counts as one that is not scaled to zero, until the controller writes its state
-        // again.
+        // Error ignored: the Service counts as one that is not scaled to zero, until the controller
+        // writes its state again.
         serde_json::from_str(annotation?).ok()
     }
 
-    /// Returns whether a node may use the endpoints of its EndpointSlices, whose highest resource version is `revision`.
-    /// Older ones can still list the pods that the last round has stopped.
+    /// Returns whether a node may use the endpoints of its EndpointSlices, whose highest resource
+    /// version is `revision`. Older ones can still list the pods that the last round has stopped.
     pub fn accepts_slices(&self, revision: u64) -> bool {
         revision >= self.slice_revision
     }
 }
 
-/// Returns the reports of a node. `current` are those of its gateway process. `replaced` are the Services for which
-/// processes that it has replaced still have open requests, and `unrouted` those that no route uses.
+/// Returns the reports of a node.
+///
+/// - `current` contains the reports of the serving gateway process.
+/// - `replaced` lists the Services for which replaced processes still have open requests. They are
+///   not idle.
+/// - `unrouted` lists the Services that no route uses.
 pub fn node_reports<'a>(
     mut current: Reports,
     replaced: &BTreeSet<&String>,
@@ -106,22 +122,24 @@ pub fn node_reports<'a>(
         );
     }
 
-    // Limit the number of reports. They are sorted first, so that the least important ones are dropped.
-    let mut reports = Vec::from_iter(current);
+    // Limit the number of reports. They are sorted first, so that the least important ones are
+    // dropped.
+    let mut reports: Vec<_> = current.into_iter().collect();
     reports.sort_by_key(|(_, report)| report.usage);
     let mut counts = BTreeMap::<String, usize>::new();
-    let is_within_limit = |(name, _): &(String, Report)| {
-        let count = counts
-            .entry(name.split('/').next().unwrap_or_default().to_owned())
-            .or_default();
+    let mut selected = Reports::new();
+    for (name, report) in reports {
+        if selected.len() == MAX_REPORTS {
+            break;
+        }
+        let namespace = name.split('/').next().unwrap_or_default();
+        let count = counts.entry(namespace.to_owned()).or_default();
         *count += 1;
-        *count <= MAX_REPORTS_PER_NAMESPACE
-    };
-    reports
-        .into_iter()
-        .filter(is_within_limit)
-        .take(MAX_REPORTS)
-        .collect()
+        if *count <= MAX_REPORTS_PER_NAMESPACE {
+            selected.insert(name, report);
+        }
+    }
+    selected
 }
 
 #[cfg(test)]

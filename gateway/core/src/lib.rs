@@ -1,7 +1,8 @@
 //! Configuration of the gateway, and its decisions about connections and requests.
 //!
-//! A [`model::Config`] is compiled into a [`router::Router`]. With it, [`plan::plan_request`] turns the head of a request
-//! into a response, or into the request for a service. [`retry::Retries`] decides what follows a failed attempt.
+//! A [`model::Config`] is compiled into a [`router::Router`]. With it, [`plan::plan_request`] turns
+//! the head of a request into a response, or into the request for a service. [`retry::Retries`]
+//! decides what follows a failed attempt.
 
 pub mod addresses;
 pub mod backlog;
@@ -33,6 +34,7 @@ mod spelling;
 pub mod upgrade;
 pub mod watchdog;
 
-/// User and group of the gateway process, by which NetworkPolicies recognize its connections. Distributions and systemd do
-/// not assign this ID. That of `nobody` would let other daemons send signals to the process.
+/// User and group ID of the gateway process, by which NetworkPolicies recognize its connections.
+/// Distributions and systemd do not assign this ID. Running as `nobody` instead would let other
+/// daemons send signals to the process.
 pub const USER_ID: u32 = 65520;

@@ -1,4 +1,8 @@
-//! Counters of the [`Limit`]s of routes, for each zone and client.
+//! Enforces the [`Limit`]s of routes for each client.
+//!
+//! A *zone* is a named set of counters, which several routes can share. A rate limit is a token
+//! bucket that is stored as a single value: the time at which the bucket is full again. Each
+//! request moves that time forward by the refill time of one token.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,7 +11,8 @@ use std::time::Duration;
 use crate::client_share::ClientKey;
 use crate::model::{Limit, Quota};
 
-/// Maximum number of clients whose rate is counted in a zone. A further one replaces another.
+/// Maximum number of token buckets in a zone. Beyond it, a new client replaces the client with the
+/// highest address.
 const MAX_CLIENTS: usize = 10_000;
 
 /// Counters of one node. Times are durations since any fixed point of a monotonic clock.
@@ -24,7 +29,8 @@ struct Zone {
 }
 
 impl Limiter {
-    /// Counts a request, unless it exceeds the limit. With [`Quota::InFlight`], [`Self::release`] must follow.
+    /// Counts a request and returns `true`, unless the request exceeds the limit. With
+    /// [`Quota::InFlight`], the caller must call [`Self::release`] when an admitted request ends.
     pub fn admit(&mut self, limit: &Limit, client: IpAddr, now: Duration) -> bool {
         let zone = self.zones.entry(limit.zone.clone()).or_default();
         let client = ClientKey::from(client);
@@ -34,15 +40,20 @@ impl Limiter {
                 period,
                 burst,
             } => {
-                let Some(interval) = period.checked_div(requests) else {
+                let Some(time_per_token) = period.checked_div(requests) else {
                     return false;
                 };
-                let known = zone.full_at.get(&client).copied();
-                let full_at = known.unwrap_or(now).max(now).saturating_add(interval);
-                if full_at - now > interval.saturating_mul(burst.max(1)) {
+                let previous = zone.full_at.get(&client).copied();
+                let full_at = previous
+                    .unwrap_or(now)
+                    .max(now)
+                    .saturating_add(time_per_token);
+                let time_to_fill_bucket = time_per_token.saturating_mul(burst.max(1));
+                if full_at - now > time_to_fill_bucket {
                     return false;
                 }
-                if known.is_none() && zone.full_at.len() >= MAX_CLIENTS {
+
+                if previous.is_none() && zone.full_at.len() >= MAX_CLIENTS {
                     zone.full_at.pop_last();
                 }
                 zone.full_at.insert(client, full_at);
@@ -50,10 +61,11 @@ impl Limiter {
             }
             Quota::InFlight(maximum) => {
                 let count = zone.in_flight.get(&client).copied().unwrap_or(0);
-                if count < maximum {
-                    zone.in_flight.insert(client, count + 1);
+                if count >= maximum {
+                    return false;
                 }
-                count < maximum
+                zone.in_flight.insert(client, count + 1);
+                true
             }
         }
     }
@@ -64,7 +76,9 @@ impl Limiter {
             return;
         };
         let client = ClientKey::from(client);
-        if let Some(count @ 2..) = zone.in_flight.remove(&client) {
+        if let Some(count) = zone.in_flight.remove(&client)
+            && count > 1
+        {
             zone.in_flight.insert(client, count - 1);
         }
     }

@@ -1,4 +1,5 @@
-//! Conditions of routes, compiled, and their precedence.
+//! Compiled conditions of routes: whether a request meets them, and which route wins if several
+//! match.
 
 use std::sync::Arc;
 
@@ -25,12 +26,23 @@ pub(crate) struct Matcher {
 
 #[derive(Debug)]
 enum PathMatcher {
+    /// Condition for the whole path.
     Whole(ValueMatcher),
-    /// Without a trailing slash, so `/` is empty.
+    /// Prefix of whole segments. It is stored without a trailing slash, so `/` is the empty string.
     Prefix(String),
     /// Expression that has the precedence of a prefix.
     Start(ValueMatcher),
     GrpcMethod(String),
+}
+
+/// Kind of a path condition, from the lowest to the highest precedence.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum PathRank {
+    Root,
+    GrpcMethod,
+    Prefix,
+    Regex,
+    Exact,
 }
 
 #[derive(Debug)]
@@ -56,7 +68,8 @@ impl Match {
 // === impl PathMatch ===
 
 impl PathMatch {
-    /// Returns whether it matches the path of a request. Compiles it.
+    /// Returns whether the condition matches the path of a request. This is slow, because it
+    /// compiles the condition on each call.
     pub fn matches(&self, request_path: &str) -> bool {
         let Ok(matcher) = self.compile() else {
             return false;
@@ -74,19 +87,26 @@ impl PathMatch {
         )
     }
 
-    /// Returns whether it matches some of the `paths`, and `other` matches all these with a higher precedence. Compiles both.
+    /// Returns whether `other` takes away all requests of this condition, judging by the sample
+    /// `paths`. That is the case if `other` has a higher precedence and matches each sample that
+    /// this condition matches, of which there must be at least one.
     pub fn is_shadowed_by(&self, other: &PathMatch, paths: &[&str]) -> bool {
-        let (Ok(own), Ok(other)) = (self.compile(), other.compile()) else {
+        let (Ok(matcher), Ok(rival)) = (self.compile(), other.compile()) else {
             return false;
         };
-        other.precedence() > own.precedence()
-            && paths.iter().any(|path| own.matches_path(path))
-            && paths
-                .iter()
-                .all(|path| !own.matches_path(path) || other.matches_path(path))
+        if rival.precedence() <= matcher.precedence() {
+            return false;
+        }
+
+        let mut matched_paths = paths
+            .iter()
+            .filter(|path| matcher.matches_path(path))
+            .peekable();
+        matched_paths.peek().is_some() && matched_paths.all(|path| rival.matches_path(path))
     }
 
-    /// Returns the regular expression that a node compiles for this condition. Plain text before `.*` needs none.
+    /// Returns the regular expression that a node compiles for this condition. Plain text before
+    /// `.*` needs none.
     pub fn expression(&self) -> Option<&str> {
         match self {
             PathMatch::Regex(text)
@@ -106,16 +126,19 @@ impl PathMatch {
     }
 }
 
-// === impl Matcher ===
+// === impl PathMatcher ===
 
-impl Matcher {
-    /// Compiles a match.
-    pub(crate) fn new(conditions: &Match, patterns: &mut Patterns) -> Result<Matcher, RouteError> {
-        let normal =
-            |text: &String| path::normalize(text).map_or_else(|| text.clone(), String::from);
+impl PathMatcher {
+    fn new(condition: &PathMatch, patterns: &mut Patterns) -> Result<PathMatcher, RouteError> {
+        let normal = |text: &String| match path::normalize(text) {
+            Some(normal) => normal.into_owned(),
+            None => text.clone(),
+        };
         let start = |text: &str| pattern::plain_start(text).unwrap_or_default().to_owned();
-        let is_plain = conditions.path.expression().is_none();
-        let path = match &conditions.path {
+
+        // An expression such as `/api/.*` is matched as plain text, which saves compiling it.
+        let is_plain = condition.expression().is_none();
+        let matcher = match condition {
             PathMatch::Regex(text) if is_plain => {
                 PathMatcher::Whole(ValueMatcher::StartsWith(start(text)))
             }
@@ -148,6 +171,16 @@ impl Matcher {
             }
             PathMatch::GrpcMethod(method) => PathMatcher::GrpcMethod(method.clone()),
         };
+        Ok(matcher)
+    }
+}
+
+// === impl Matcher ===
+
+impl Matcher {
+    /// Compiles a match.
+    pub(crate) fn new(conditions: &Match, patterns: &mut Patterns) -> Result<Matcher, RouteError> {
+        let path = PathMatcher::new(&conditions.path, patterns)?;
         let prefix_text = match (&conditions.path, &path) {
             (_, PathMatcher::Prefix(text)) | (PathMatch::StartsWith(text), _) => {
                 percent_encoding::percent_decode_str(text).collect()
@@ -157,11 +190,13 @@ impl Matcher {
             }
             _ => Vec::new(),
         };
+
         let method = |name: &String| {
             name.parse()
                 .map_err(|_| RouteError::Method(name.to_owned()))
         };
         let method = conditions.method.as_ref().map(method).transpose()?;
+
         let mut matcher = Matcher {
             path,
             prefix_text,
@@ -215,15 +250,15 @@ impl Matcher {
         )
     }
 
-    /// Returns the precedence: of two matchers, the greater wins. As in ingress-nginx, the text decides between an
-    /// expression and another path of the same length.
+    /// Returns the precedence: of two matchers, the greater wins. As in ingress-nginx, the text
+    /// decides between an expression and another path of the same length.
     pub(crate) fn precedence(&self) -> impl Ord + use<'_> {
         let kind = match &self.path {
-            PathMatcher::Whole(ValueMatcher::Exact(_)) => 4,
-            PathMatcher::Whole(_) => 3,
-            PathMatcher::Prefix(prefix) if prefix.is_empty() => 0,
-            PathMatcher::Prefix(_) | PathMatcher::Start(_) => 2,
-            PathMatcher::GrpcMethod(_) => 1,
+            PathMatcher::Whole(ValueMatcher::Exact(_)) => PathRank::Exact,
+            PathMatcher::Whole(_) => PathRank::Regex,
+            PathMatcher::Prefix(prefix) if prefix.is_empty() => PathRank::Root,
+            PathMatcher::Prefix(_) | PathMatcher::Start(_) => PathRank::Prefix,
+            PathMatcher::GrpcMethod(_) => PathRank::GrpcMethod,
         };
         let path = (kind, self.prefix_text.len(), &self.prefix_text);
         (
@@ -234,7 +269,8 @@ impl Matcher {
         )
     }
 
-    /// Returns the number of bytes at the start of a path that a prefix matches. `None` for other kinds of matches.
+    /// Returns the number of bytes at the start of a path that a prefix matches. `None` for other
+    /// kinds of matches.
     pub(crate) fn prefix_length(&self) -> Option<usize> {
         match &self.path {
             PathMatcher::Prefix(prefix) => Some(prefix.len()),
@@ -274,8 +310,8 @@ impl Matcher {
         }
     }
 
-    /// Whether a request with this path meets all conditions. The values of a repeated header are joined with commas; of
-    /// a repeated query parameter, the first counts.
+    /// Whether a request with this path meets all conditions. The values of a repeated header are
+    /// joined with commas; of a repeated query parameter, the first counts.
     pub(crate) fn matches(&self, request: &Parts, path: &str) -> bool {
         let matches_header = |(name, value): &(HeaderName, ValueMatcher)| {
             request.headers.contains_key(name)
@@ -286,8 +322,9 @@ impl Matcher {
                 form_urlencoded::parse(request.uri.query().unwrap_or_default().as_bytes());
             parameters
                 .find(|(key, _)| key == name)
-                .is_some_and(|(_, found)| value.matches(found.as_bytes()))
+                .is_some_and(|(_, actual)| value.matches(actual.as_bytes()))
         };
+
         self.matches_path(path)
             && self
                 .method

@@ -1,10 +1,11 @@
-//! Configuration of the gateway of one node. Ingress and Gateway API objects are both translated into it.
+//! Configuration of the gateway of one node. Ingress and Gateway API objects are both translated
+//! into it.
 //!
-//! A connection arrives at a [`Listener`]. Its server name (SNI) or the host of a request selects a [`VirtualHost`], and
-//! a [`Route`] of that host selects a [`Backend`], which names a [`Service`].
+//! A connection arrives at a [`Listener`]. Its server name (SNI) or the host of a request selects a
+//! [`VirtualHost`], and a [`Route`] of that host selects a [`Backend`], which names a [`Service`].
 //!
-//! A *hostname* here is a lower-case DNS name, a wildcard such as `*.example.com` that stands for one or more labels, or
-//! the empty string, which matches everything.
+//! A *hostname* here is a lower-case DNS name, a wildcard such as `*.example.com` that stands for
+//! one or more labels, or the empty string, which matches everything.
 
 mod access;
 mod route;
@@ -42,17 +43,18 @@ pub const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
 pub struct Config {
     /// Listeners, each with a different address. Without any, no gateway process runs.
     pub listeners: Vec<Listener>,
-    /// Main address of the node. If its listener on a port is removed, the one for all addresses takes over the open
-    /// connections.
+    /// Main address of the node. If a listener on this address is removed, the wildcard listener on
+    /// the same port takes over its open connections.
     pub node_address: Option<IpAddr>,
-    /// Further addresses of the node, for which the same holds.
+    /// Further addresses of the node. Their listeners are treated like the listeners on
+    /// `node_address`.
     pub other_node_addresses: BTreeSet<IpAddr>,
     /// Routes that several virtual hosts share, by [`VirtualHost::route_table`].
     pub route_tables: BTreeMap<String, Vec<Route>>,
     /// Services by a name such as `NAMESPACE/NAME:PORT`.
     pub services: BTreeMap<String, Service>,
-    /// Addresses of endpoints on unreachable nodes. When a service loses such an endpoint, requests that wait for it
-    /// are sent to another one, if that is safe.
+    /// Addresses of endpoints on unreachable nodes. When a service loses such an endpoint, requests
+    /// that wait for it are sent to another endpoint, if that is safe.
     pub unreachable_addresses: BTreeSet<IpAddr>,
     /// Certificates by a name such as `NAMESPACE/SECRET`.
     pub certificates: BTreeMap<String, Certificate>,
@@ -67,28 +69,29 @@ pub struct Config {
 /// Listening TCP socket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listener {
-    /// Local address, which the node does not need to have yet. `0.0.0.0` stands for all addresses that have no listener
-    /// of their own on this port.
+    /// Local address, which the node does not need to have yet. `0.0.0.0` stands for all addresses
+    /// that have no listener of their own on this port.
     pub address: SocketAddr,
-    /// Virtual hosts. Only the one with the most specific matching hostname handles a request. Either all of them use
-    /// TLS, or none.
+    /// Virtual hosts. Only the host with the most specific matching hostname handles a request.
+    /// Either all of them use TLS, or none.
     pub hosts: Vec<VirtualHost>,
 }
 
 /// Handling of one hostname on a listener.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VirtualHost {
-    /// Hostname. Of several virtual hosts with the same one, the first is used.
+    /// Hostname. If several virtual hosts have the same hostname, the first is used.
     pub hostname: String,
     /// Protocol, with its routes.
     pub protocol: Protocol,
-    /// Key of [`Config::route_tables`]. If there is such a table, it replaces the routes in `protocol`.
+    /// Key of [`Config::route_tables`]. If there is such a table, it replaces the routes in
+    /// `protocol`.
     pub route_table: Option<String>,
-    /// [Users](crate::hostname_users) that it belongs to. Unless this is empty, it is skipped for a more specific hostname
-    /// that has none of them.
+    /// [Users](crate::hostname_users) that the host belongs to. A wildcard host does not serve a
+    /// more specific hostname that belongs only to other users. An empty list disables this check.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub users: Vec<String>,
-    /// Networks of the clients that may use it. `None`: all.
+    /// Networks of the clients that may use the host. `None` allows all clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source_ranges: Option<Vec<IpNet>>,
 }
@@ -98,7 +101,8 @@ pub struct VirtualHost {
 pub enum Protocol {
     /// HTTP/1.1 and HTTP/2 without TLS.
     Http(Vec<Route>),
-    /// HTTP/1.1 and HTTP/2 with TLS. A request for another virtual host than that of its connection gets status 421.
+    /// HTTP/1.1 and HTTP/2 with TLS. A request gets status 421 if its connection was established
+    /// for a different virtual host.
     Https(ServerTls, Vec<Route>),
     /// TLS that the backend terminates.
     TlsPassthrough(Vec<StreamRoute>),
@@ -115,16 +119,16 @@ pub struct StreamRoute {
     pub name: String,
     /// Hostnames that the server name must match. Empty: all.
     pub hostnames: Vec<String>,
-    /// Backends. Of their filters, [`Filter::SourceRanges`] is applied; any other that restricts access refuses all
-    /// connections.
+    /// Backends. Of their filters, [`Filter::SourceRanges`] is applied; any other that restricts
+    /// access refuses all connections.
     pub backends: Vec<Backend>,
 }
 
 /// Settings for terminating TLS.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ServerTls {
-    /// Keys of [`Config::certificates`]. The gateway uses the first that is valid for the server name, or else the first.
-    /// Without a usable certificate, handshakes fail.
+    /// Keys of [`Config::certificates`]. The gateway uses the first that is valid for the server
+    /// name, or else the first. Without a usable certificate, handshakes fail.
     pub certificates: Vec<String>,
     /// Validation of client certificates.
     pub client_validation: Option<ClientValidation>,
@@ -137,8 +141,8 @@ pub struct ClientValidation {
     pub ca_pem: String,
     /// Whether clients with an invalid certificate, or without one, are accepted too.
     pub insecure_fallback: bool,
-    /// Filter for all routes of the virtual host. With it, the handshake only asks for a certificate, and a request
-    /// without a valid one gets an error response.
+    /// Filter for all routes of the virtual host. With it, the handshake only asks for a
+    /// certificate, and a request without a valid certificate gets an error response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<ClientCertificate>,
 }
@@ -157,8 +161,8 @@ pub struct Certificate {
 /// Responses to ACME challenges. They take precedence over all routes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcmeChallenges {
-    /// Key authorizations by DNS name and token, served under `/.well-known/acme-challenge/` (RFC 8555, section 8.3).
-    /// Requests for other tokens are routed as usual.
+    /// Key authorizations by DNS name and token, served under `/.well-known/acme-challenge/` (RFC
+    /// 8555, section 8.3). Requests for other tokens are routed as usual.
     pub http01: BTreeMap<String, BTreeMap<String, String>>,
     /// Certificates by DNS name, for handshakes with the protocol `acme-tls/1` (RFC 8737).
     pub tls_alpn01: BTreeMap<String, Certificate>,
@@ -171,12 +175,13 @@ pub struct Service {
     pub endpoints: Vec<SocketAddr>,
     /// HTTP version of the endpoints.
     pub protocol: BackendProtocol,
-    /// Settings for TLS to the endpoints. `None`: no TLS.
+    /// Settings for TLS to the endpoints. `None` disables TLS.
     pub tls: Option<BackendTls>,
     /// Key of [`Config::idle_services`]. With it, requests wait for an endpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_service: Option<String>,
-    /// Whether it has no endpoints because its pods are being [replaced](crate::replacement). Then requests wait for one.
+    /// Whether the service has no endpoints because its pods are being
+    /// [replaced](crate::replacement). Requests then wait for an endpoint.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_pod: bool,
 }
@@ -194,7 +199,8 @@ pub enum BackendProtocol {
 /// Settings for TLS to the endpoints of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackendTls {
-    /// Server name to send. The certificate must be valid for it, unless `subject_alt_names` is set.
+    /// Server name to send. The certificate must be valid for it, unless `subject_alt_names` is
+    /// set.
     pub server_name: String,
     /// Trusted CA certificates, PEM.
     pub ca_pem: String,
@@ -202,7 +208,8 @@ pub struct BackendTls {
     pub subject_alt_names: Vec<String>,
     /// Client certificate of the gateway: a key of [`Config::certificates`].
     pub client_certificate: Option<String>,
-    /// Whether any certificate is accepted, as ingress-nginx does by default. Then `server_name` can be empty.
+    /// Whether any certificate is accepted, as ingress-nginx does by default. Then `server_name`
+    /// can be empty.
     #[serde(default)]
     pub skip_verification: bool,
 }
@@ -224,7 +231,7 @@ impl Config {
         let routed: BTreeSet<_> = self
             .services
             .values()
-            .filter_map(|it| it.idle_service.as_ref())
+            .filter_map(|service| service.idle_service.as_ref())
             .collect();
         self.idle_services
             .iter()
@@ -234,17 +241,10 @@ impl Config {
     /// Returns whether both configurations compile to the same [`Router`](crate::router::Router).
     pub fn has_same_routing(&self, other: &Config) -> bool {
         self.other_node_addresses == other.other_node_addresses
-            && (
-                &self.listeners,
-                self.node_address,
-                &self.route_tables,
-                &self.hostname_users,
-            ) == (
-                &other.listeners,
-                other.node_address,
-                &other.route_tables,
-                &other.hostname_users,
-            )
+            && self.listeners == other.listeners
+            && self.node_address == other.node_address
+            && self.route_tables == other.route_tables
+            && self.hostname_users == other.hostname_users
     }
 }
 

@@ -1,7 +1,17 @@
 //! Ownership of hostnames and ports (docs/adr/042-hostname-owners.md).
 //!
-//! Each Ingress, Gateway, ListenerSet and route has a [`Record`] of the names that it holds, in an annotation of the
-//! Secret with its fragment. [`Owners`] indexes these records, and decides about further claims.
+//! Each Ingress, Gateway, ListenerSet and route has a [`Record`] of the names that it holds, in an
+//! annotation of the Secret with its fragment. [`Owners`] indexes these records, and decides about
+//! further claims.
+//!
+//! - A *name* ([`Name`]) is a hostname or a port.
+//! - An object, the *claimant*, makes a [`Claim`] for each name that it wants to serve. Once the
+//!   claim is granted, the object is a *holder* of the name.
+//! - The *rank* of a claim orders it by age: the lowest rank is the oldest. Claims of one namespace
+//!   for the same name share their rank.
+//! - A *rival* of a claim is an older holder of the same name, or of a wildcard that matches it.
+//! - The oldest rival is the *owner*. It keeps other namespaces from using the name, unless it
+//!   lists them in [`SHARE_ANNOTATION`] or uses the same Gateway.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,12 +20,14 @@ use serde::{Deserialize, Serialize};
 use crate::fragment::Address;
 use crate::model::Protocol;
 
-/// Annotation of an object: the namespaces that may use its hostnames, separated by commas, or `*` for all.
+/// Annotation of an object: the namespaces that may use its hostnames, separated by commas, or `*`
+/// for all.
 pub const SHARE_ANNOTATION: &str = "orlop.dev/share-hostnames-with";
 /// Annotation of the Secret with a fragment: its [`Record`], as JSON.
 pub const RECORD_ANNOTATION: &str = "orlop.dev/gateway-claims";
 
-/// Top-level domains that are not in the public DNS. The wildcard of any other one owns no further names.
+/// Top-level domains that are not in the public DNS. A wildcard such as `*.internal` owns the names
+/// below it, whereas `*.com` does not.
 pub const PRIVATE_DOMAINS: [&str; 9] = [
     "corp",
     "example",
@@ -31,7 +43,8 @@ pub const PRIVATE_DOMAINS: [&str; 9] = [
 /// Start of the types of a load balancer's conditions for single ports; see [`port_condition`].
 pub const PORT_CONDITION_PREFIX: &str = "orlop.dev/Port-";
 
-/// Returns the type of the condition whose transition time says since when a load balancer has a port of the nodes.
+/// Returns the type of the condition whose transition time says since when a load balancer has a
+/// port of the nodes.
 pub fn port_condition(protocol: &str, port: i32) -> String {
     format!("{PORT_CONDITION_PREFIX}{port}-{protocol}")
 }
@@ -44,8 +57,9 @@ pub enum Name {
     /// DNS name or wildcard, on all ports.
     #[display("the hostname {_0}")]
     Hostname(String),
-    /// Wildcard in `spec.tls` of an Ingress. It is never refused and gets no requests: many namespaces can have a copy of
-    /// one certificate. Its rank decides who may order such a certificate.
+    /// Wildcard in `spec.tls` of an Ingress. It is never refused and gets no requests: many
+    /// namespaces can have a copy of one certificate. Its rank decides who may order such a
+    /// certificate.
     #[display("the hostname {_0}")]
     TlsWildcard(String),
     /// Port of the nodes, with the protocol that it expects.
@@ -83,11 +97,12 @@ pub struct Claim {
 /// Reason why a claim is refused, with the object that has the name.
 #[derive(Clone, Debug)]
 pub enum Conflict {
-    /// It is in another namespace, and does not allow the claim.
+    /// The owner is in another namespace, and does not allow the claim.
     Namespace(Claimant),
-    /// It uses the port with another protocol.
+    /// The owner uses the port with another protocol.
     Protocol(Claimant),
-    /// It has the name on the same port, and only one of the two is an Ingress. Their routes cannot be combined.
+    /// The owner holds the name on the same port, and only one of the two objects is an Ingress.
+    /// Their routes cannot be combined.
     Kind(Claimant),
 }
 
@@ -115,8 +130,8 @@ pub struct Record {
     pub held: Vec<(Claim, i64)>,
     /// Refused names, each with the UID of the owner.
     pub refused: BTreeSet<(Name, String)>,
-    /// Ports of the nodes that the object uses, each with the time since which any Ingress or Gateway has used it without
-    /// a break, in seconds since 1970.
+    /// Ports of the nodes that the object uses, each with the time since which any Ingress or
+    /// Gateway has used it without a break, in seconds since 1970.
     pub ports_since: Vec<(u16, i64)>,
 }
 
@@ -137,54 +152,62 @@ pub struct Owners {
     highest_rank: i64,
 }
 
-/// Returns the owner that does not allow a claim. `levels` has the holders of a name and of the wildcards that match it,
-/// the most specific first.
+/// Returns the owner that does not allow a claim. `levels` has the holders of a name and of the
+/// wildcards that match it, the most specific first.
 ///
-/// The oldest rival of all levels decides first. If it allows the claim, so must the oldest one of the more specific
-/// levels, and so on. A rival that these older owners do not allow has no say.
+/// The oldest rival of all levels decides first. If it allows the claim, so must the oldest rival
+/// of the more specific levels, and so on. A rival that these older owners do not allow has no say.
 fn refusal<'a>(
     mut levels: &[Vec<&'a Holding>],
     namespace: &str,
     gateway: Option<&str>,
     is_rival: &dyn Fn(&Holding) -> bool,
 ) -> Option<&'a Holding> {
-    let allows = |owner: &[&Holding], namespace: &str, gateway: Option<&str>| {
-        owner
-            .iter()
-            .any(|each| each.admits(namespace) || each.has_gateway(gateway))
-    };
+    // For each owner that has allowed the claim so far, the holdings of its namespace.
     let mut older_owners: Vec<Vec<&Holding>> = Vec::new();
     loop {
-        let is_entitled = |rival: &Holding| {
-            older_owners.iter().all(|it| {
-                allows(
-                    it,
-                    &rival.claimant.namespace,
-                    rival.claim.gateway.as_deref(),
-                )
-            })
-        };
-        let all = levels
-            .iter()
-            .enumerate()
-            .flat_map(|(index, level)| level.iter().map(move |it| (index, *it)));
-        let rivals = all
-            .clone()
-            .filter(|(_, each)| is_rival(each) && is_entitled(each));
-        let (index, owner) = rivals.min_by_key(|(_, each)| each.age())?;
+        // Find the oldest rival that all older owners allow.
+        let mut rivals = Vec::new();
+        for (level, holdings) in levels.iter().enumerate() {
+            for &holding in holdings {
+                let rival_namespace = &holding.claimant.namespace;
+                let rival_gateway = holding.claim.gateway.as_deref();
+                if is_rival(holding)
+                    && older_owners
+                        .iter()
+                        .all(|owner| any_allows(owner, rival_namespace, rival_gateway))
+                {
+                    rivals.push((level, holding));
+                }
+            }
+        }
+        let (level, owner) = rivals.into_iter().min_by_key(|(_, rival)| rival.age())?;
         if owner.claimant.namespace == namespace {
             return None;
         }
-        let of_owner = all.filter(|(at, each)| {
-            *at <= index && each.claimant.namespace == owner.claimant.namespace
-        });
-        let of_owner: Vec<&Holding> = of_owner.map(|(_, each)| each).collect();
-        if !allows(&of_owner, namespace, gateway) {
+
+        // Any object in the owner's namespace can allow the claim, on this or a more specific
+        // level.
+        let owner_holdings: Vec<&Holding> = levels[..=level]
+            .iter()
+            .flatten()
+            .copied()
+            .filter(|holding| holding.claimant.namespace == owner.claimant.namespace)
+            .collect();
+        if !any_allows(&owner_holdings, namespace, gateway) {
             return Some(owner);
         }
-        older_owners.push(of_owner);
-        levels = levels.get(..index)?;
+
+        older_owners.push(owner_holdings);
+        levels = &levels[..level];
     }
+}
+
+/// Returns whether any of the holdings allows a claim from this namespace and Gateway.
+fn any_allows(holdings: &[&Holding], namespace: &str, gateway: Option<&str>) -> bool {
+    holdings
+        .iter()
+        .any(|holding| holding.admits(namespace) || holding.has_gateway(gateway))
 }
 
 // === impl Name ===
@@ -226,18 +249,23 @@ impl Claim {
 
     /// Returns whether connections for one claim can arrive at a socket of the other.
     fn shares_address_with(&self, other: &Claim) -> bool {
-        // The socket for all addresses also gets the connections to a floating one, on the ports that it lacks.
-        let has_all = [self.address, other.address].contains(&Address::All);
-        self.address == other.address
-            || has_all
-                && (matches!(self.name, Name::Hostname(_))
-                    || self.is_on_nodes() && other.is_on_nodes())
+        if self.address == other.address {
+            return true;
+        }
+        if self.address != Address::All && other.address != Address::All {
+            return false;
+        }
+
+        // The wildcard socket also receives the connections to a floating address, on ports for
+        // which that address has no socket. So hostnames overlap even with floating addresses.
+        matches!(self.name, Name::Hostname(_)) || (self.is_on_nodes() && other.is_on_nodes())
     }
 }
 
 // === impl Holding ===
 
 impl Holding {
+    /// Returns the key that sorts holdings from oldest to newest. The namespace breaks ties.
     fn age(&self) -> (i64, &str) {
         (self.rank, &self.claimant.namespace)
     }
@@ -246,7 +274,7 @@ impl Holding {
     fn admits(&self, namespace: &str) -> bool {
         let mut shared_with = self.claimant.shared_with.split(',').map(str::trim);
         self.claimant.namespace == namespace
-            || shared_with.any(|each| each == "*" || each == namespace)
+            || shared_with.any(|allowed| allowed == "*" || allowed == namespace)
     }
 
     /// Returns whether both claims are served by one Gateway, whose `allowedRoutes` decide then.
@@ -276,10 +304,11 @@ impl Owners {
         self.highest_rank.saturating_add(1)
     }
 
-    /// Grants a claim and returns its rank. That is the rank with which the namespace holds the name, or else `rank`.
+    /// Grants a claim and returns its rank. That is the rank with which the namespace holds the
+    /// name, or else `rank`.
     ///
     /// # Errors
-    /// The object that keeps the claimant from getting the name.
+    /// Returns a [`Conflict`] if another object holds the name and does not allow this claim.
     pub fn claim(
         &mut self,
         claimant: &Claimant,
@@ -294,6 +323,7 @@ impl Owners {
             |other: &Holding| other.age() < age && other.claim.shares_address_with(claim);
         let namespace = &*claimant.namespace;
         let gateway = claim.gateway.as_deref();
+
         let owner = match &claim.name {
             Name::Hostname(hostname) => {
                 refusal(&self.covering(hostname), namespace, gateway, &is_rival)
@@ -312,7 +342,7 @@ impl Owners {
                 let is_rival =
                     |other: &Holding| is_rival(other) && other.claim.gateway != claim.gateway;
                 refusal(
-                    &[Vec::from_iter(self.holders(&claim.name))],
+                    &[self.holders(&claim.name).collect()],
                     namespace,
                     gateway,
                     &is_rival,
@@ -320,27 +350,30 @@ impl Owners {
             }
         };
         if let Some(owner) = owner {
-            let conflict = if matches!(claim.name, Name::Port(..)) {
-                Conflict::Protocol
-            } else {
-                Conflict::Namespace
+            let owner = owner.claimant.clone();
+            return match claim.name {
+                Name::Port(..) => Err(Conflict::Protocol(owner)),
+                _ => Err(Conflict::Namespace(owner)),
             };
-            return Err(conflict(owner.claimant.clone()));
         }
         if let Some(other) = self.holder_of_other_kind(claimant, claim) {
             return Err(Conflict::Kind(other.claimant.clone()));
         }
+
         self.hold(claimant, claim, rank);
         Ok(rank)
     }
 
-    /// Returns the first Ingress with the wildcard for a hostname, if its rank is lower than `rank`.
+    /// Returns the first Ingress with the wildcard for a hostname, if its rank is lower than
+    /// `rank`.
     pub fn older_ingress_wildcard(&self, hostname: &str, rank: i64) -> Option<&Claimant> {
+        // Level 1 contains the holders of the wildcard that replaces the first label.
         let holders = self.covering(hostname).into_iter().nth(1)?.into_iter();
-        let older = holders.filter(|each| each.claim.gateway.is_none() && each.rank < rank);
+        let older =
+            holders.filter(|holding| holding.claim.gateway.is_none() && holding.rank < rank);
         older
-            .min_by_key(|each| each.age())
-            .map(|each| &each.claimant)
+            .min_by_key(|holding| holding.age())
+            .map(|holding| &holding.claimant)
     }
 
     /// Returns the rank with which a namespace holds a name of a certificate.
@@ -355,8 +388,9 @@ impl Owners {
             .min()
     }
 
-    /// Returns the owner because of which a namespace gets no certificate for a hostname. `gateway` is the UID of the
-    /// Gateway that asks for it. Addresses do not matter: a certificate is valid on all.
+    /// Returns the owner because of which a namespace gets no certificate for a hostname. `gateway`
+    /// is the UID of the Gateway that asks for it. Addresses do not matter: a certificate is valid
+    /// on all.
     pub fn certificate_refusal(
         &self,
         namespace: &str,
@@ -367,27 +401,45 @@ impl Owners {
             .certificate_rank(namespace, hostname)
             .unwrap_or(i64::MAX);
         let is_older = |other: &Holding| other.age() < (rank, namespace);
-        let owner = refusal(&self.covering(hostname), namespace, gateway, &is_older).or_else(|| {
-            let domain = hostname.strip_prefix("*.")?;
-            let is_covered = |name: &Name| {
-                matches!(name, Name::Hostname(name) if name.split_once('.').is_some_and(|it| it.1 == domain))
+        if let Some(owner) = refusal(&self.covering(hostname), namespace, gateway, &is_older) {
+            return Some(&owner.claimant);
+        }
+
+        // A wildcard certificate is also valid for each name directly below its domain, so the
+        // owners of these names must allow it too.
+        let domain = hostname.strip_prefix("*.")?;
+        for (name, holdings) in &self.holdings {
+            let Name::Hostname(name) = name else {
+                continue;
             };
-            let mut covered = self.holdings.iter().filter(|(name, _)| is_covered(name));
-            covered.find_map(|(_, all)| refusal(&[Vec::from_iter(all)], namespace, gateway, &is_older))
-        });
-        owner.map(|owner| &owner.claimant)
+            if name
+                .split_once('.')
+                .is_none_or(|(_, parent)| parent != domain)
+            {
+                continue;
+            }
+
+            let levels = [holdings.iter().collect()];
+            if let Some(owner) = refusal(&levels, namespace, gateway, &is_older) {
+                return Some(&owner.claimant);
+            }
+        }
+        None
     }
 
-    /// Returns the Ingress that keeps a name on a port of the nodes from a Gateway, or the reverse. Ranks cannot decide
-    /// this, because they belong to namespaces: the holder stays, and a Gateway if both are holders.
+    /// Returns the Ingress that keeps a Gateway from using a name on a port of the nodes, or the
+    /// reverse.
+    ///
+    /// Ranks cannot decide this, because they belong to namespaces. Instead, the current holder
+    /// keeps the name. If both already hold it, the Gateway wins.
     fn holder_of_other_kind(&self, claimant: &Claimant, claim: &Claim) -> Option<&Holding> {
         let is_gateway = claim.gateway.is_some();
         let is_exempt = match claim.name {
             Name::Hostname(_) => {
                 is_gateway
-                    && self
-                        .holders(&claim.name)
-                        .any(|it| it.claimant.uid == claimant.uid && it.claim == *claim)
+                    && self.holders(&claim.name).any(|holding| {
+                        holding.claimant.uid == claimant.uid && holding.claim == *claim
+                    })
             }
             // A default backend must not stop all routes of a listener.
             Name::OtherHostnames(_) => is_gateway,
@@ -396,6 +448,7 @@ impl Owners {
         if is_exempt || claim.port.is_none() || !claim.is_on_nodes() {
             return None;
         }
+
         self.holders(&claim.name)
             .find(|Holding { claim: other, .. }| {
                 other.gateway.is_some() != is_gateway
@@ -407,21 +460,22 @@ impl Owners {
     fn holders(&self, name: &Name) -> std::slice::Iter<'_, Holding> {
         self.holdings
             .get(name)
-            .map_or(&[][..], Vec::as_slice)
+            .map(Vec::as_slice)
+            .unwrap_or_default()
             .iter()
     }
 
     fn rank_of(&self, namespace: &str, name: &Name) -> Option<i64> {
         self.holders(name)
-            .filter(|each| each.claimant.namespace == namespace)
-            .map(|each| each.rank)
+            .filter(|holding| holding.claimant.namespace == namespace)
+            .map(|holding| holding.rank)
             .min()
     }
 
     fn hold(&mut self, claimant: &Claimant, claim: &Claim, rank: i64) {
         self.highest_rank = self.highest_rank.max(rank);
         let holdings = self.holdings.entry(claim.name.clone()).or_default();
-        holdings.retain(|each| each.claimant.uid != claimant.uid || each.claim != *claim);
+        holdings.retain(|holding| holding.claimant.uid != claimant.uid || holding.claim != *claim);
         holdings.push(Holding {
             claimant: claimant.clone(),
             claim: claim.clone(),
@@ -429,11 +483,12 @@ impl Owners {
         });
     }
 
-    /// Returns the holders of a hostname, and then those of each wildcard that matches it, the most specific first.
+    /// Returns the holders by *level*: first the holders of the hostname itself, and then the
+    /// holders of each matching wildcard, the most specific first.
     fn covering(&self, hostname: &str) -> Vec<Vec<&Holding>> {
-        let mut levels = vec![Vec::from_iter(
-            self.holders(&Name::Hostname(hostname.to_owned())),
-        )];
+        let exact_holders = self.holders(&Name::Hostname(hostname.to_owned()));
+        let mut levels = vec![exact_holders.collect()];
+
         for (labels, (dot, _)) in hostname.match_indices('.').enumerate() {
             let domain = &hostname[dot + 1..];
             if !domain.contains('.') && !PRIVATE_DOMAINS.contains(&domain) {
@@ -443,7 +498,7 @@ impl Owners {
             // The wildcard of an Ingress stands for one label.
             levels.push(
                 holders
-                    .filter(|each| labels == 0 || each.claim.gateway.is_some())
+                    .filter(|holding| labels == 0 || holding.claim.gateway.is_some())
                     .collect(),
             );
         }
@@ -455,7 +510,8 @@ impl Owners {
 mod tests {
     use super::*;
 
-    /// Claims a hostname for a Gateway with the address `192.0.2.HOST`, or for an Ingress if `host` is 0.
+    /// Claims a hostname for a Gateway with the address `192.0.2.HOST`, or for an Ingress if `host`
+    /// is 0.
     fn claim(
         owners: &mut Owners,
         namespace: &str,

@@ -1,23 +1,35 @@
-//! Forms of a path: the normal one, which routes match, and the others in which a backend may understand it.
+//! The forms in which the gateway and its backends can understand a path.
+//!
+//! - The *normal form* ([`normalize`]) is what routes match. For `/a//./%62` it is `/a/b`.
+//! - A *reading* ([`readings`]) is a path that some backend may understand. For example, a servlet
+//!   container reads `/a;x/b` as `/a/b`.
+//! - The *folded form* ([`fold`]) omits the differences that lenient backends ignore. For
+//!   `/Admin./` it is `/admin`.
+//!
+//! [`crate::spelling`] uses these forms to keep clients from bypassing a protected route.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-/// Characters besides letters and digits that mean the same to backends whether they are percent-encoded or not.
+/// Characters besides letters and digits that mean the same to backends whether they are
+/// percent-encoded or not.
 const ORDINARY: &[u8] = b"-._~!$&'()*+,=:@";
-/// Characters that separate the parts of a path, but only on some backends if they are percent-encoded.
+/// Characters that separate the parts of a path, but only on some backends if they are
+/// percent-encoded.
 const SEPARATORS: &[u8] = b"/;";
 
-/// Beginnings of what some backends cut off a segment: parameters, a query, a fragment and white space.
+/// Beginnings of what some backends cut off a segment: parameters, a query, a fragment and white
+/// space.
 const IGNORED_SUFFIXES: [&str; 8] = [";", "%3B", "%3F", "%23", "%20", "%09", "%0A", "%0D"];
 
 /// Maximum number of readings. Only a path with many kinds of irregular spellings has more.
 pub(crate) const MAX_READINGS: usize = 32;
 
-/// Texts of which a path must have one for a function to change it, and that function.
+/// Transformation of a path: the substrings that trigger it, and the function that applies it.
 type Step = (&'static [&'static str], fn(&str) -> String);
 
-/// Steps with which some backends interpret a path and others do not, in the order in which they take them.
+/// Steps with which some backends interpret a path and others do not, in the order in which they
+/// take them.
 const OPTIONAL_STEPS: [Step; 8] = [
     (&["//"], remove_authority),
     (&[";"], remove_parameters),
@@ -31,10 +43,12 @@ const OPTIONAL_STEPS: [Step; 8] = [
     (&["/."], resolve_dot_segments),
 ];
 
-/// Returns the normal form of an absolute path (RFC 3986, section 6.2.2), in which adjacent slashes are also merged.
+/// Returns the normal form of an absolute path (RFC 3986, section 6.2.2), in which adjacent slashes
+/// are also merged.
 ///
-/// Returns `None` for a path that is malformed, or that leads to a parent directory on some backends only: those that
-/// decode `%2F`, take a backslash as a separator, or ignore `;` and what follows it in a segment.
+/// Returns `None` for a path that is malformed, or that leads to a parent directory on some
+/// backends only: those that decode `%2F`, take a backslash as a separator, or ignore `;` and what
+/// follows it in a segment.
 pub(crate) fn normalize(path: &str) -> Option<Cow<'_, str>> {
     if !path.starts_with('/') {
         return None;
@@ -42,11 +56,15 @@ pub(crate) fn normalize(path: &str) -> Option<Cow<'_, str>> {
     if is_plain(path) {
         return Some(Cow::Borrowed(path));
     }
+
     let decoded = normalize_escapes(path)?;
     let hides_parent = decoded
         .split('/')
         .any(|segment| segment != ".." && names_parent(segment));
-    (!hides_parent).then(|| Cow::Owned(resolve_dot_segments(&merge_slashes(&decoded))))
+    if hides_parent {
+        return None;
+    }
+    Some(Cow::Owned(resolve_dot_segments(&merge_slashes(&decoded))))
 }
 
 /// Whether a path is in normal form, and has no other reading.
@@ -59,14 +77,19 @@ pub(crate) fn is_plain(path: &str) -> bool {
     path.as_bytes().windows(2).all(is_plain)
 }
 
-/// Returns all paths as which backends may understand a valid path. If these are more than [`MAX_READINGS`], so is the
-/// result, but it can be incomplete.
+/// Returns all readings of a valid path. The search stops early once it has found more than
+/// [`MAX_READINGS`], so such a result can be incomplete.
 pub(crate) fn readings(path: &str) -> BTreeSet<String> {
-    let mut readings = BTreeSet::from_iter(normalize_escapes(path));
+    let Some(path) = normalize_escapes(path) else {
+        return BTreeSet::new();
+    };
+
+    // A backend may take or skip each step, so keep both results.
+    let mut readings = BTreeSet::from([path]);
     for (triggers, step) in OPTIONAL_STEPS {
         let affected = readings
             .iter()
-            .filter(|reading| triggers.iter().any(|it| reading.contains(it)));
+            .filter(|reading| triggers.iter().any(|trigger| reading.contains(trigger)));
         let more: Vec<String> = affected.map(|reading| step(reading)).collect();
         readings.extend(more);
         if readings.len() > MAX_READINGS {
@@ -76,21 +99,25 @@ pub(crate) fn readings(path: &str) -> BTreeSet<String> {
     readings
 }
 
-/// Whether the meaning of `..` in a valid path is open to more doubts than [`readings`] covers: it leaves the root, or is
-/// combined with other irregular spellings, which backends resolve in any order.
+/// Returns whether a valid path uses `..` in a way that [`readings`] does not cover. That is the
+/// case if `..` leaves the root, or is combined with other irregular spellings, which backends
+/// resolve in any order.
 pub(crate) fn has_irregular_parent(path: &str) -> bool {
-    let mut depth = Some(0_usize);
-    for segment in path.split('/').skip(1).filter(|segment| *segment != ".") {
-        depth = depth.and_then(|it| {
-            if segment == ".." {
-                it.checked_sub(1)
-            } else {
-                Some(it + 1)
-            }
-        });
-    }
     has_parent_segment(path)
-        && (depth.is_none() || path.contains(['%', ';']) || path.contains("//"))
+        && (leaves_root(path) || path.contains(['%', ';']) || path.contains("//"))
+}
+
+fn leaves_root(path: &str) -> bool {
+    let mut depth = 0_usize;
+    for segment in path.split('/').skip(1) {
+        match segment {
+            "." => {}
+            ".." if depth == 0 => return true,
+            ".." => depth -= 1,
+            _ => depth += 1,
+        }
+    }
+    false
 }
 
 /// Whether a backend may find the segment `..` in a path.
@@ -98,40 +125,50 @@ pub(crate) fn has_parent_segment(path: &str) -> bool {
     !is_plain(path) && normalize_escapes(path).is_some_and(|path| path.split('/').any(names_parent))
 }
 
-/// Returns a path without the differences that lenient backends ignore: case, a trailing slash, dots and white space
-/// around a segment, and all that follows an encoded `?` or `#`. The escapes of `path` must be normalized.
+/// Returns a path without the differences that lenient backends ignore: case, a trailing slash,
+/// dots and white space around a segment, and all that follows an encoded `?` or `#`. The escapes
+/// of `path` must be normalized.
 pub(crate) fn fold(path: &str) -> String {
-    let path = path
-        .split("%3F")
-        .next()
-        .and_then(|it| it.split("%23").next())
-        .unwrap_or(path);
+    let path = text_before(path, "%3F");
+    let path = text_before(path, "%23");
+
     let mut folded = String::with_capacity(path.len());
     for segment in path.split('/') {
         let text = percent_encoding::percent_decode_str(segment).decode_utf8_lossy();
         let is_padding = |character: char| character.is_whitespace() || character.is_control();
         let text = text
             .trim_start_matches(is_padding)
-            .trim_end_matches(|it| it == '.' || is_padding(it));
+            .trim_end_matches(|character| character == '.' || is_padding(character));
         if text.is_empty() {
             continue;
         }
+
         folded.push('/');
         if text.is_ascii() {
-            text.bytes()
-                .for_each(|byte| push_encoded(&mut folded, byte.to_ascii_lowercase()));
+            for byte in text.bytes() {
+                push_encoded(&mut folded, byte.to_ascii_lowercase());
+            }
         } else {
-            // Through upper case, because Java and .NET take letters such as the dotless `ı` for those of ASCII.
-            text.to_uppercase()
-                .to_lowercase()
-                .bytes()
-                .for_each(|byte| push_encoded(&mut folded, byte));
+            // Convert to upper case first, because Java and .NET treat letters such as the dotless
+            // `ı` as equal to ASCII letters.
+            for byte in text.to_uppercase().to_lowercase().bytes() {
+                push_encoded(&mut folded, byte);
+            }
         }
     }
+
     if folded.is_empty() {
         "/".to_owned()
     } else {
         folded
+    }
+}
+
+/// Returns the text before the first `delimiter`, or the whole text if there is no delimiter.
+fn text_before<'a>(text: &'a str, delimiter: &str) -> &'a str {
+    match text.split_once(delimiter) {
+        Some((start, _)) => start,
+        None => text,
     }
 }
 
@@ -152,7 +189,8 @@ fn push_encoded(path: &mut String, byte: u8) {
     }
 }
 
-/// Decodes ordinary characters, keeps separators as they are, and encodes other bytes with upper-case digits.
+/// Decodes ordinary characters, keeps separators as they are, and encodes other bytes with
+/// upper-case digits.
 fn normalize_escapes(path: &str) -> Option<String> {
     let mut normal = String::with_capacity(path.len());
     let mut bytes = path.bytes();
@@ -171,35 +209,40 @@ fn normalize_escapes(path: &str) -> Option<String> {
     Some(normal)
 }
 
+/// Returns whether some backend finds `..` in a segment, as in `..;x` or `a%2F..`.
 fn names_parent(segment: &str) -> bool {
     let mut parts = segment.split("%2F").flat_map(|part| part.split("%5C"));
-    let is_ignored =
-        |rest: &str| rest.is_empty() || IGNORED_SUFFIXES.iter().any(|it| rest.starts_with(it));
+    let is_ignored = |rest: &str| {
+        rest.is_empty()
+            || IGNORED_SUFFIXES
+                .iter()
+                .any(|suffix| rest.starts_with(suffix))
+    };
     parts.any(|part| part.strip_prefix("..").is_some_and(is_ignored))
 }
 
-/// Parsers of URLs take what follows two leading slashes for a host.
+/// Turns `//host/a` into `/a`, as URL parsers do.
 fn remove_authority(path: &str) -> String {
-    match path.strip_prefix("//") {
-        Some(rest) => format!(
-            "/{}",
-            rest.trim_start_matches('/')
-                .split_once('/')
-                .map_or("", |it| it.1)
-        ),
-        None => path.to_owned(),
+    let Some(rest) = path.strip_prefix("//") else {
+        return path.to_owned();
+    };
+    match rest.trim_start_matches('/').split_once('/') {
+        Some((_host, path)) => format!("/{path}"),
+        None => "/".to_owned(),
     }
 }
 
-/// Servlet containers ignore `;` and the rest of its segment.
+/// Removes `;` and the rest of its segment, as servlet containers do.
 fn remove_parameters(path: &str) -> String {
-    let names = path
+    let segments: Vec<_> = path
         .split('/')
-        .map(|segment| segment.split_once(';').map_or(segment, |it| it.0));
-    Vec::from_iter(names).join("/")
+        .map(|segment| text_before(segment, ";"))
+        .collect();
+    segments.join("/")
 }
 
-/// A further proxy and the application behind it may each decode the path.
+/// Decodes a path a second time, so that `%2561` becomes `a`. This happens if a further proxy and
+/// the application behind it both decode the path.
 fn decode_again(path: &str) -> String {
     let mut parts = path.split("%25");
     let mut decoded = parts.next().unwrap_or_default().to_owned();
@@ -207,29 +250,39 @@ fn decode_again(path: &str) -> String {
         let escape = part
             .get(..2)
             .and_then(|digits| normalize_escapes(&format!("%{digits}")));
-        let rest = if escape.is_some() { &part[2..] } else { part };
-        decoded.extend([escape.as_deref().unwrap_or("%25"), rest]);
+        match escape {
+            Some(escape) => decoded.extend([escape.as_str(), &part[2..]]),
+            None => decoded.extend(["%25", part]),
+        }
     }
     decoded
 }
 
 fn merge_slashes(path: &str) -> String {
-    let mut previous = None;
-    path.chars()
-        .filter(|character| previous.replace(*character) != Some('/') || *character != '/')
-        .collect()
+    let mut merged = String::with_capacity(path.len());
+    for character in path.chars() {
+        let is_repeated_slash = character == '/' && merged.ends_with('/');
+        if !is_repeated_slash {
+            merged.push(character);
+        }
+    }
+    merged
 }
 
-/// Implements RFC 3986, section 5.2.4.
+/// Resolves the segments `.` and `..` (RFC 3986, section 5.2.4).
 fn resolve_dot_segments(path: &str) -> String {
     let mut segments = Vec::new();
     for segment in path.split('/').skip(1) {
         match segment {
             "." => {}
-            ".." => drop(segments.pop()),
+            ".." => {
+                segments.pop();
+            }
             _ => segments.push(segment),
         }
     }
+
+    // A final dot segment names a directory, so the result ends with a slash.
     if matches!(path.rsplit('/').next(), Some("." | "..")) {
         segments.push("");
     }

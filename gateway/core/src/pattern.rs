@@ -11,8 +11,8 @@ use regex_syntax::hir::translate::TranslatorBuilder;
 use crate::path;
 use crate::route_error::RouteError;
 
-/// Maximum [`size`] of a regular expression. It is far below the limit of the crate `regex`, so that whatever passes
-/// [`check`] can be compiled.
+/// Maximum [`size`] of a regular expression. It is far below the limit of the crate `regex`, so
+/// that whatever passes [`check`] can be compiled.
 const MAX_SIZE: u64 = 5000;
 /// Maximum number of capture groups. A search needs memory for each group in each state.
 const MAX_GROUPS: usize = 32;
@@ -25,16 +25,18 @@ const CACHE_LIMIT: usize = 256 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct Patterns {
     compiled: BTreeMap<String, Arc<Regex>>,
-    /// Those of the previous configuration that were not needed so far.
+    /// Expressions of the previous configuration that this configuration has not needed so far.
     reusable: BTreeMap<String, Arc<Regex>>,
+    /// Whether expressions are only validated. See [`Patterns::for_validation`].
     only_checks: bool,
 }
 
 // === impl Patterns ===
 
 impl Patterns {
-    /// Returns an instance that finds all errors, but compiles the empty expression in place of each valid one.
-    /// Controllers validate all routes in each reconcile.
+    /// Returns an instance that finds all errors, but compiles the empty expression in place of
+    /// each valid expression. This saves time, because controllers validate all routes in each
+    /// reconcile.
     pub(crate) fn for_validation() -> Patterns {
         Patterns {
             only_checks: true,
@@ -55,11 +57,13 @@ impl Patterns {
         self.reusable.clear();
     }
 
-    /// Compiles a regular expression, without implied anchors. All uses share it, because each clone has its own caches.
+    /// Compiles a regular expression, without implied anchors. All uses share it, because each
+    /// clone has its own caches.
     pub(crate) fn compile(&mut self, pattern: &str) -> Result<Arc<Regex>, RouteError> {
         if let Some(known) = self.compiled.get(pattern) {
             return Ok(Arc::clone(known));
         }
+
         let regex = if let Some(known) = self.reusable.remove(pattern) {
             known
         } else {
@@ -80,31 +84,50 @@ impl Patterns {
 
 /// Checks the syntax and the size of a regular expression, without compiling it.
 pub(crate) fn check(pattern: &str) -> Result<(), RouteError> {
-    let mut translator = TranslatorBuilder::new().unicode(false).utf8(false).build();
-    let tree = parse(pattern).filter(|tree| size(tree) <= MAX_SIZE);
-    let translated = tree.and_then(|tree| translator.translate(pattern, &tree).ok());
-    let is_valid =
-        translated.is_some_and(|it| it.properties().explicit_captures_len() <= MAX_GROUPS);
-    if is_valid {
-        Ok(())
-    } else {
-        Err(RouteError::Regex(pattern.to_owned()))
+    let invalid = || RouteError::Regex(pattern.to_owned());
+
+    let tree = parse(pattern).ok_or_else(invalid)?;
+    if size(&tree) > MAX_SIZE {
+        return Err(invalid());
     }
+
+    let mut translator = TranslatorBuilder::new().unicode(false).utf8(false).build();
+    let translated = translator
+        .translate(pattern, &tree)
+        .map_err(|_| invalid())?;
+    if translated.properties().explicit_captures_len() > MAX_GROUPS {
+        return Err(invalid());
+    }
+    Ok(())
 }
 
-/// Returns a measure of the time and memory that a node needs to compile a regular expression: 50, and about 1 for each
-/// character after repetitions are written out.
+/// Returns a measure of the time and memory that a node needs to compile a regular expression: 50,
+/// and about 1 for each character after repetitions are written out.
 pub fn cost(pattern: &str) -> u64 {
-    let size_of_text = |text: &str| parse(text).map_or(MAX_SIZE, |tree| size(&tree).min(MAX_SIZE));
-    let as_path = for_normal_path(pattern).ok().filter(|text| text != pattern);
-    BASE_COST + size_of_text(pattern).max(as_path.map_or(0, |text| size_of_text(&text)))
+    // An expression for a path is compiled in its translated form, which can be larger.
+    let mut size = capped_size(pattern);
+    if let Ok(translated) = for_normal_path(pattern)
+        && translated != pattern
+    {
+        size = size.max(capped_size(&translated));
+    }
+    BASE_COST + size
+}
+
+/// Returns the [`size`] of an expression, or [`MAX_SIZE`] if it is larger or invalid.
+fn capped_size(pattern: &str) -> u64 {
+    match parse(pattern) {
+        Some(tree) => size(&tree).min(MAX_SIZE),
+        None => MAX_SIZE,
+    }
 }
 
 fn parse(pattern: &str) -> Option<Ast> {
     ast::parse::Parser::new().parse(pattern).ok()
 }
 
-/// Estimates the number of states of an expression. The flag `u` exceeds every limit. The parser limits the depth.
+/// Estimates the number of states of an expression. With the Unicode flag, the result exceeds every
+/// limit. The recursion is bounded, because the parser limits the nesting depth.
 fn size(tree: &Ast) -> u64 {
     let is_unicode = |flags: &ast::Flags| flags.flag_state(ast::Flag::Unicode) == Some(true);
     let sum = |parts: &[Ast]| parts.iter().map(size).fold(0, u64::saturating_add);
@@ -137,31 +160,38 @@ fn size(tree: &Ast) -> u64 {
 /// Returns the text of an expression that is only plain text, followed by any number of `.*`.
 pub(crate) fn plain_start(pattern: &str) -> Option<&str> {
     let start = pattern.trim_end_matches(".*");
-    start
+    let is_plain = start
         .bytes()
-        .all(|byte| byte.is_ascii_alphanumeric() || b"/-_~".contains(&byte))
-        .then_some(start)
+        .all(|byte| byte.is_ascii_alphanumeric() || b"/-_~".contains(&byte));
+    if is_plain { Some(start) } else { None }
 }
 
-/// Translates an expression for decoded paths into one for their normal form, in which characters such as a space are
-/// percent-encoded. A character class that lists such a character is an error, because it could never match it.
+/// Translates an expression for decoded paths into one for their normal form, in which characters
+/// such as a space are percent-encoded. A character class that lists such a character is an error,
+/// because it could never match it.
 pub(crate) fn for_normal_path(pattern: &str) -> Result<String, RouteError> {
     let mut translated = String::new();
     let mut characters = pattern.chars().peekable();
     // Nesting depth of character classes, and whether the outermost is negated.
     let mut depth = 0_usize;
     let mut is_negated = false;
+
     while let Some(first) = characters.next() {
-        let escaped = characters.next_if(|_| first == '\\');
+        let escaped = if first == '\\' {
+            characters.next()
+        } else {
+            None
+        };
+
+        // Determine which character this token matches literally, if any.
         let literal = match (first, escaped) {
             (_, Some('s')) if depth == 0 => Some(' '),
-            (_, Some(it)) => Some(it).filter(|it| *it != '%'),
+            (_, Some('%')) => None,
+            (_, Some(character)) => Some(character),
             ('[', None) => {
-                is_negated = if depth == 0 {
-                    characters.peek() == Some(&'^')
-                } else {
-                    is_negated
-                };
+                if depth == 0 {
+                    is_negated = characters.peek() == Some(&'^');
+                }
                 depth += 1;
                 None
             }
@@ -169,16 +199,26 @@ pub(crate) fn for_normal_path(pattern: &str) -> Result<String, RouteError> {
                 depth = depth.saturating_sub(1);
                 None
             }
-            _ => Some(first).filter(|it| !"%<>?^{|}".contains(*it)),
+            ('%' | '<' | '>' | '?' | '^' | '{' | '|' | '}', None) => None,
+            (character, None) => Some(character),
         };
-        match literal.filter(|it| path::is_always_encoded(*it)) {
-            Some(it) if depth == 0 => {
+
+        match literal.filter(|character| path::is_always_encoded(*character)) {
+            Some(character) if depth == 0 => {
                 translated.push_str("(?:");
-                translated.extend(utf8_percent_encode(&it.to_string(), NON_ALPHANUMERIC));
+                translated.extend(utf8_percent_encode(
+                    &character.to_string(),
+                    NON_ALPHANUMERIC,
+                ));
                 translated.push(')');
             }
             Some(_) if !is_negated => return Err(RouteError::Regex(pattern.to_owned())),
-            _ => translated.extend([first].into_iter().chain(escaped)),
+            _ => {
+                translated.push(first);
+                if let Some(escaped) = escaped {
+                    translated.push(escaped);
+                }
+            }
         }
     }
     Ok(translated)

@@ -1,4 +1,10 @@
 //! Decides what happens to a request: the gateway responds, or forwards it to a service.
+//!
+//! [`plan_request`] validates the request, selects its virtual host and route, and runs their
+//! filters. It then selects a backend, and runs the backend's filters. The result is a [`Plan`].
+//!
+//! Planning does no I/O. At a filter that needs I/O or shared state, the plan pauses with
+//! [`Action::Check`]. The caller runs the check, and calls [`Plan::resume`] if the request passes.
 
 mod pending;
 #[cfg(test)]
@@ -96,8 +102,9 @@ struct Cursor<'a> {
     listener: SocketAddr,
     host: &'a VirtualHost,
     candidate: &'a Candidate,
-    /// Whether the request asks an authentication server. Only the backends of the route may get it: a fallback Service
-    /// would allow everybody, and with a canary or a session the client would choose the server.
+    /// Whether the request asks an authentication server. Only the backends of the route may get
+    /// it: a fallback Service would allow everybody, and with a canary or a session the client
+    /// would choose the server.
     is_auth_request: bool,
     /// Backend, once the filters of the route have run.
     backend: Option<&'a Backend>,
@@ -105,8 +112,8 @@ struct Cursor<'a> {
     filters: Chain<slice::Iter<'a, Filter>, slice::Iter<'a, Filter>>,
 }
 
-/// Decides about a request, and changes its head to the one that the backend gets. `random` returns uniformly
-/// distributed numbers.
+/// Decides about a request, and changes its head into the head that the backend receives. `random`
+/// returns uniformly distributed numbers.
 pub fn plan_request<'a>(
     context: Context<'a>,
     connection: &Connection,
@@ -130,7 +137,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Takes the check that the request waits for. Until [`Self::resume`] is called, the action is a failure.
+    /// Takes the check that the request waits for. Until [`Self::resume`] is called, the action is
+    /// a failure.
     pub fn take_pending(&mut self) -> Option<Box<Pending<'a>>> {
         match std::mem::replace(&mut self.action, Err(Failure::InvalidRoute)) {
             Ok(Action::Check(pending)) => Some(pending),
@@ -151,6 +159,7 @@ impl<'a> Plan<'a> {
         self.action = self.run(pending.cursor, pending.matched, request, random);
     }
 
+    /// Validates the request, selects its route, and starts to run the filters.
     fn decide(
         &mut self,
         context: Context<'a>,
@@ -170,25 +179,21 @@ impl<'a> Plan<'a> {
         // Determine the client. Forwarding headers count only if a trusted proxy has sent them.
         let proxies = context.trusted_proxies;
         let port = connection.listener.port();
-        let trusted = proxies
-            .sends_headers(connection.peer.address)
-            .then_some(&request.headers);
-        let is_forwarded_https = trusted.and_then(https_redirect::is_forwarded_https);
+        let is_forwarded_https = if proxies.sends_headers(connection.peer.address) {
+            https_redirect::is_forwarded_https(&request.headers)
+        } else {
+            None
+        };
         self.client =
             proxies.set_headers(&mut request.headers, &connection.peer, scheme, &host, port);
 
         // ACME challenges are answered before any route is considered.
         if let Some(token) = request.uri.path().strip_prefix(ACME_PATH)
-            && let Some(authorization) = context
-                .acme
-                .http01
-                .get(&*host_name)
-                .and_then(|it| it.get(token))
+            && let Some(tokens) = context.acme.http01.get(&*host_name)
+            && let Some(authorization) = tokens.get(token)
         {
-            return Ok(Action::Respond(message::text_response(
-                StatusCode::OK,
-                authorization.clone(),
-            )));
+            let response = message::text_response(StatusCode::OK, authorization.clone());
+            return Ok(Action::Respond(response));
         }
 
         // Select the route.
@@ -198,6 +203,8 @@ impl<'a> Plan<'a> {
             .ok_or(Failure::NoRoute)?;
         let route: &'a Route = &candidate.route;
         self.route = Some(route);
+
+        // The backend receives the path as the client spelled it, if that is safe.
         let selection = Selection {
             host: virtual_host,
             host_name: &host_name,
@@ -232,7 +239,7 @@ impl<'a> Plan<'a> {
                 .and_then(|handshake| handshake.certificate.clone()),
         };
 
-        // Run the filters of the virtual host, then those of the route.
+        // Run the filters of the virtual host, and then the filters of the route.
         self.effects.prepare(filters, request);
         let filters = virtual_host.filters.iter().chain(filters);
         let cursor = Cursor {
@@ -276,25 +283,21 @@ impl<'a> Plan<'a> {
                 break backend;
             }
 
-            // All filters of the route have passed. Select a backend, and continue with its filters.
-            if route
-                .max_body_bytes
-                .is_some_and(|limit| content_length(request).is_some_and(|it| it > limit))
+            // All filters of the route have passed. Select a backend, and continue with its
+            // filters.
+            if let Some(limit) = route.max_body_bytes
+                && content_length(request).is_some_and(|length| length > limit)
             {
                 return Err(Failure::BodyTooLarge);
             }
-            if let Some(policy) = self
-                .effects
-                .session_policy
-                .filter(|_| !cursor.is_auth_request)
+            if let Some(policy) = self.effects.session_policy
+                && !cursor.is_auth_request
             {
-                let session = policy.session(
-                    request,
-                    matched.client_scheme() == "https",
-                    (context.unix_time)(),
-                );
+                let is_https = matched.client_scheme() == "https";
+                let session = policy.session(request, is_https, (context.unix_time)());
                 self.effects.session = Some(Box::new(session));
             }
+
             let backend = if cursor.is_auth_request {
                 route.backend(random())
             } else {
@@ -306,6 +309,7 @@ impl<'a> Plan<'a> {
             cursor.filters = backend.filters.iter().chain(slice::Iter::default());
         };
 
+        // A rewritten path must not lead into a protected route.
         if request.uri.path() != matched.sent.path() {
             let selection = Selection {
                 host: cursor.host,
@@ -317,18 +321,20 @@ impl<'a> Plan<'a> {
         }
 
         // Forward to the service of the backend, or to the fallback if that service is unavailable.
-        let service = backend.service.as_deref().ok_or(Failure::InvalidRoute)?;
-        let fallback = self
-            .effects
-            .fallback_service
-            .filter(|_| !cursor.is_auth_request && !context.is_available(service));
-        let service = fallback.unwrap_or(service);
+        let mut service = backend.service.as_deref().ok_or(Failure::InvalidRoute)?;
+        if let Some(fallback) = self.effects.fallback_service
+            && !cursor.is_auth_request
+            && !context.is_available(service)
+        {
+            service = fallback;
+        }
         self.effects
             .select_endpoint(service, || context.endpoints(service));
         Ok(Action::Forward(service, route))
     }
 
-    /// Selects the backend of the session, or else the canary, or else one by weight. The first two must have endpoints.
+    /// Selects a backend: the backend of the client's session if its endpoint still exists, or else
+    /// the canary if it is chosen and available, or else a random backend by weight.
     fn select_backend(
         &self,
         context: Context<'a>,
@@ -336,24 +342,26 @@ impl<'a> Plan<'a> {
         request: &Parts,
         random: &mut impl FnMut() -> u64,
     ) -> Option<&'a Backend> {
-        let by_session = self.effects.session.as_ref().and_then(|session| {
-            let has_endpoint =
-                |name: &str| session.endpoint(name, context.endpoints(name)).is_some();
-            route
-                .backends
-                .iter()
-                .find(|backend| backend.service.as_deref().is_some_and(has_endpoint))
-        });
+        if let Some(session) = &self.effects.session {
+            for backend in &route.backends {
+                if let Some(service) = &backend.service
+                    && session
+                        .endpoint(service, context.endpoints(service))
+                        .is_some()
+                {
+                    return Some(backend);
+                }
+            }
+        }
 
-        let is_ready = |backend: &&Backend| {
-            backend
-                .service
-                .as_deref()
-                .is_some_and(|it| context.is_available(it))
-        };
-        by_session
-            .or_else(|| route.canary_backend(request, random).filter(is_ready))
-            .or_else(|| route.backend(random()))
+        if let Some(canary) = route.canary_backend(request, random)
+            && let Some(service) = &canary.service
+            && context.is_available(service)
+        {
+            return Some(canary);
+        }
+
+        route.backend(random())
     }
 }
 
@@ -367,32 +375,34 @@ impl<'a> Context<'a> {
             .unwrap_or_default()
     }
 
-    /// Whether a service has endpoints, or gets some for a request.
+    /// Returns whether a service has endpoints, or would be scaled up from zero by a request.
     fn is_available(&self, service: &str) -> bool {
         self.services
             .get(service)
-            .is_some_and(|it| !it.endpoints.is_empty() || it.idle_service.is_some())
+            .is_some_and(|service| !service.endpoints.is_empty() || service.idle_service.is_some())
     }
 }
 
-/// Returns the virtual host of a request. A handshake now must have the same result as that of the connection: otherwise
-/// a client could avoid the validation of its certificate, with another server name or an old connection.
+/// Returns the virtual host of a request.
+///
+/// The connection's handshake must have used this host's current TLS settings. Otherwise a client
+/// could bypass the validation of its certificate, by sending another server name or by keeping an
+/// old connection open.
 fn virtual_host<'a>(
     router: &'a Router,
     connection: &Connection,
     name: &str,
 ) -> Result<&'a VirtualHost, Failure> {
-    let host = router
+    let listener = router
         .listener(connection.listener)
-        .and_then(|it| it.host(name));
-    let host = host
-        .filter(|host| host.admits(connection.peer.address))
         .ok_or(Failure::NoRoute)?;
+    let host = listener.host(name).ok_or(Failure::NoRoute)?;
+    if !host.admits(connection.peer.address) {
+        return Err(Failure::NoRoute);
+    }
 
-    let is_same = match (
-        &connection.tls,
-        host.tls.and_then(|index| router.server_tls.get(index)),
-    ) {
+    let tls_settings = host.tls.and_then(|index| router.server_tls.get(index));
+    let handshake_matches = match (&connection.tls, tls_settings) {
         (None, None) => true,
         (Some(handshake), Some(settings)) => {
             handshake.hostname == host.hostname
@@ -400,7 +410,7 @@ fn virtual_host<'a>(
         }
         _ => false,
     };
-    if is_same && host.is_http {
+    if handshake_matches && host.is_http {
         Ok(host)
     } else {
         Err(Failure::Misdirected)
@@ -408,11 +418,6 @@ fn virtual_host<'a>(
 }
 
 fn content_length(request: &Parts) -> Option<u64> {
-    request
-        .headers
-        .get(header::CONTENT_LENGTH)?
-        .to_str()
-        .ok()?
-        .parse()
-        .ok()
+    let value = request.headers.get(header::CONTENT_LENGTH)?;
+    value.to_str().ok()?.parse().ok()
 }

@@ -1,4 +1,8 @@
-//! Header of the PROXY protocol, versions 1 and 2 (<https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt>).
+//! Header of the PROXY protocol, versions 1 and 2
+//! (<https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt>).
+//!
+//! A load balancer sends this header at the start of a connection to pass on the address of its
+//! client. Version 1 is a line of text, and version 2 is binary.
 
 use std::net::IpAddr;
 
@@ -13,9 +17,11 @@ const V2_FIXED_LENGTH: usize = 16;
 /// Result of parsing the first bytes of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Parsed {
-    /// The header has at least this many more bytes. Reading exactly these never consumes what follows it.
+    /// The header has at least this many more bytes. Reading exactly these never consumes what
+    /// follows it.
     Incomplete(usize),
-    /// The header is complete. It has no client address if the proxy connects for itself, as in a health check.
+    /// The header is complete. It has no client address if the proxy connects for itself, as in a
+    /// health check.
     Complete(Option<IpAddr>),
     /// The bytes are not a header.
     Invalid,
@@ -34,17 +40,20 @@ pub fn parse(bytes: &[u8]) -> Parsed {
 
 fn parse_v1(bytes: &[u8]) -> Parsed {
     if !bytes.ends_with(v1::PROTOCOL_SUFFIX.as_bytes()) {
+        // At least the rest of the final CRLF is missing.
         let missing = if bytes.ends_with(b"\r") { 1 } else { 2 };
-        return if bytes.len() + missing <= V1_MAX_LENGTH {
-            Parsed::Incomplete(missing)
-        } else {
-            Parsed::Invalid
-        };
+        if bytes.len() + missing > V1_MAX_LENGTH {
+            return Parsed::Invalid;
+        }
+        return Parsed::Incomplete(missing);
     }
-    // The specification tells the receiver to ignore the rest of this line, but the library counts its fields.
+
+    // The specification tells the receiver to ignore the rest of this line, but the library counts
+    // its fields.
     if bytes.starts_with(b"PROXY UNKNOWN ") {
         return Parsed::Complete(None);
     }
+
     match v1::Header::try_from(bytes).map(|header| header.addresses) {
         Ok(v1::Addresses::Tcp4(addresses)) => {
             Parsed::Complete(Some(addresses.source_address.into()))
@@ -58,14 +67,17 @@ fn parse_v1(bytes: &[u8]) -> Parsed {
 }
 
 fn parse_v2(bytes: &[u8]) -> Parsed {
-    const COMMAND: usize = v2::PROTOCOL_PREFIX.len();
-    // With LOCAL, the specification tells the receiver to ignore the address family, but the library checks it.
+    const COMMAND_OFFSET: usize = v2::PROTOCOL_PREFIX.len();
+
+    // With the command LOCAL, the receiver must ignore the address family. The library checks it
+    // anyway, so overwrite it with a valid value.
     let mut bytes = bytes.to_vec();
-    if let Some([command, family, ..]) = bytes.get_mut(COMMAND..)
+    if let Some([command, family, ..]) = bytes.get_mut(COMMAND_OFFSET..)
         && *command == v2::Version::Two | v2::Command::Local
     {
         *family = v2::AddressFamily::Unspecified | v2::Protocol::Unspecified;
     }
+
     match v2::Header::try_from(bytes.as_slice()) {
         Ok(header) => Parsed::Complete(match (header.protocol, header.addresses) {
             (v2::Protocol::Stream, v2::Addresses::IPv4(addresses)) => {
@@ -86,7 +98,8 @@ fn parse_v2(bytes: &[u8]) -> Parsed {
 mod tests {
     use super::*;
 
-    /// Reads as the gateway does. Returns the result, and the bytes that remain for the application.
+    /// Reads as the gateway does. Returns the result, and the bytes that remain for the
+    /// application.
     fn read(stream: &[u8]) -> (Parsed, &[u8]) {
         let mut length = 0;
         loop {

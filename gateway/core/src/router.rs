@@ -1,4 +1,11 @@
 //! Listeners, virtual hosts and routes, compiled for lookup.
+//!
+//! A lookup goes from the socket address to a [`Listener`], from the hostname to a [`VirtualHost`],
+//! and from the request to a [`Route`]. Each match of a route is stored as a *candidate*.
+//! Candidates are sorted by precedence, so the first candidate that matches a request wins.
+//!
+//! Compiling never fails. An invalid part only affects its own route, and is listed in
+//! [`Router::problems`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -25,7 +32,8 @@ pub struct Router {
     pub route_names: Vec<String>,
     /// TLS settings of the virtual hosts, by [`VirtualHost::tls`].
     pub server_tls: Vec<ServerTls>,
-    /// Messages about invalid parts of routes. An invalid match never matches; an invalid filter causes status 500.
+    /// Messages about invalid parts of routes. An invalid match never matches; an invalid filter
+    /// causes status 500.
     pub problems: BTreeSet<String>,
 }
 
@@ -50,13 +58,13 @@ pub struct VirtualHost {
     pub tls: Option<usize>,
     /// Whether routes are selected for requests, and not for whole connections.
     pub is_http: bool,
-    /// Filters that run before those of each route.
+    /// Filters that run before the filters of each route.
     pub(crate) filters: Vec<Filter>,
     candidates: Arc<RouteTable>,
     source_ranges: Option<Vec<model::IpNet>>,
     /// Value of [`model::VirtualHost::users`].
     users: Vec<String>,
-    /// Whether its routes are those of a route table, which all namespaces share.
+    /// Whether the routes come from a route table, which all namespaces share.
     is_shared: bool,
     hostname_users: Arc<HostnameUsers>,
 }
@@ -99,7 +107,7 @@ pub struct Route {
     /// Filters of the route that keep all requests from its backends by a redirect.
     pub(crate) redirects: Vec<model::Filter>,
     pub(crate) backends: Vec<Backend>,
-    /// Conditions for the last backend, which then has no weight.
+    /// Conditions for the canary. If set, the canary is the last backend, and has the weight zero.
     canary: Option<Box<Canary>>,
 }
 
@@ -108,7 +116,7 @@ pub struct Route {
 pub struct Backend {
     /// Key of [`model::Config::services`]. `None` if the backend is invalid.
     pub service: Option<String>,
-    /// Sum of the weights of this backend and those before it.
+    /// Sum of the weights of this backend and all backends before it.
     cumulative_weight: u64,
     pub(crate) filters: Vec<Filter>,
 }
@@ -125,31 +133,30 @@ impl Router {
     pub fn reusing(config: &model::Config, previous: &Router) -> Router {
         let patterns = Patterns::reusing(&previous.patterns);
         let hostname_users = Arc::new(HostnameUsers::new(&config.hostname_users));
-        let node_addresses = config
-            .other_node_addresses
-            .iter()
-            .copied()
-            .chain(config.node_address)
-            .collect();
+        let mut node_addresses = config.other_node_addresses.clone();
+        if let Some(address) = config.node_address {
+            node_addresses.insert(address);
+        }
         let mut router = Router {
             hostname_users,
             node_addresses,
             patterns,
             ..Router::default()
         };
-        let tables = config
-            .route_tables
-            .iter()
-            .map(|(name, routes)| (name, router.compile_table(routes)));
-        let tables: BTreeMap<_, _> = tables.collect();
+
+        let mut tables = BTreeMap::new();
+        for (name, routes) in &config.route_tables {
+            tables.insert(name, router.compile_table(routes));
+        }
+
         for listener in &config.listeners {
             let ranges: Option<Vec<_>> = listener
                 .hosts
                 .iter()
-                .map(|it| it.source_ranges.as_deref())
+                .map(|host| host.source_ranges.as_deref())
                 .collect();
             let mut compiled = Listener {
-                source_ranges: ranges.map(|all| all.concat()),
+                source_ranges: ranges.map(|lists| lists.concat()),
                 ..Listener::default()
             };
             for host in &listener.hosts {
@@ -163,22 +170,28 @@ impl Router {
             }
             router.listeners.insert(listener.address, compiled);
         }
+
         router.patterns.finish();
         router
     }
 
     /// Returns the listener for the connections that were accepted on a socket with this address.
     pub fn listener(&self, address: SocketAddr) -> Option<&Listener> {
-        self.listeners.get(&address).or_else(|| {
-            let all = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), address.port());
-            self.listeners
-                .get(&all)
-                .filter(|_| self.node_addresses.contains(&address.ip()))
-        })
+        if let Some(listener) = self.listeners.get(&address) {
+            return Some(listener);
+        }
+
+        // The wildcard listener stands in for a missing listener, but only on the node's own
+        // addresses.
+        if !self.node_addresses.contains(&address.ip()) {
+            return None;
+        }
+        let wildcard = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), address.port());
+        self.listeners.get(&wildcard)
     }
 
-    /// Returns whether a connection of `client` may circulate if it is relayed to `endpoint`: it comes from this node, and
-    /// the gateway would relay it again.
+    /// Returns whether a connection of `client` may circulate if it is relayed to `endpoint`: it
+    /// comes from this node, and the gateway would relay it again.
     pub fn may_loop(&self, client: IpAddr, endpoint: SocketAddr) -> bool {
         self.node_addresses.contains(&client)
             && self
@@ -192,6 +205,7 @@ impl Router {
         for route in routes.iter().filter(|route| route.canary.is_some()) {
             canaries.entry(canary_key(route)).or_insert(route);
         }
+
         for route in routes.iter().filter(|route| route.canary.is_none()) {
             let canary = if canaries.is_empty() {
                 None
@@ -200,8 +214,9 @@ impl Router {
             };
             self.add_route(route, canary, &mut table);
         }
+
         for candidates in table.values_mut() {
-            // Stable, so the order of the routes decides last.
+            // The sort is stable, so the order of the routes breaks ties.
             candidates.sort_by(|a, b| b.matcher.precedence().cmp(&a.matcher.precedence()));
         }
         Arc::new(table)
@@ -212,50 +227,34 @@ impl Router {
         host: &model::VirtualHost,
         shared: Option<&Arc<RouteTable>>,
     ) -> VirtualHost {
-        let (is_http, candidates) = match &host.protocol {
-            Protocol::Http(routes) | Protocol::Https(_, routes) => (
-                true,
-                shared
-                    .cloned()
-                    .unwrap_or_else(|| self.compile_table(routes)),
-            ),
+        let is_http = matches!(host.protocol, Protocol::Http(_) | Protocol::Https(..));
+        let candidates = match &host.protocol {
+            Protocol::Http(routes) | Protocol::Https(_, routes) => match shared {
+                Some(table) => table.clone(),
+                None => self.compile_table(routes),
+            },
             Protocol::TlsPassthrough(routes)
             | Protocol::TlsTerminate(_, routes)
             | Protocol::Tcp(routes) => {
-                let routes = routes.iter().cloned().map(
-                    |model::StreamRoute {
-                         name,
-                         hostnames,
-                         backends,
-                     }| {
-                        model::Route {
-                            name,
-                            hostnames,
-                            backends,
-                            ..model::Route::default()
-                        }
-                    },
-                );
-                (false, self.compile_table(&Vec::from_iter(routes)))
+                let routes: Vec<_> = routes.iter().map(to_unconditional_route).collect();
+                self.compile_table(&routes)
             }
         };
+
         let mut tls = None;
         let mut filters = Vec::new();
         if let Protocol::Https(settings, _) | Protocol::TlsTerminate(settings, _) = &host.protocol {
             tls = Some(self.server_tls.len());
             self.server_tls.push(settings.clone());
-            if let Some(policy) = settings
-                .client_validation
-                .as_ref()
-                .and_then(|it| it.policy.clone())
+            if let Some(validation) = &settings.client_validation
+                && let Some(policy) = &validation.policy
             {
-                filters = Filter::compile(
-                    &[model::Filter::ClientCertificate(policy)],
-                    &mut self.patterns,
-                )
-                .unwrap_or_else(|error| vec![Filter::unavailable(&error.to_string())]);
+                let filter = model::Filter::ClientCertificate(policy.clone());
+                filters = Filter::compile(&[filter], &mut self.patterns)
+                    .unwrap_or_else(|error| vec![Filter::unavailable(&error.to_string())]);
             }
         }
+
         VirtualHost {
             hostname: host.hostname.as_str().into(),
             tls,
@@ -269,6 +268,7 @@ impl Router {
         }
     }
 
+    /// Adds a candidate for each combination of a match and a hostname of the route.
     fn add_route(
         &mut self,
         route: &model::Route,
@@ -280,64 +280,95 @@ impl Router {
             self.add_canary(&mut compiled, canary);
         }
         let compiled = Arc::new(compiled);
-        let is_exact =
-            !route.hostnames.is_empty() && !route.hostnames.iter().any(|it| it.starts_with('*'));
-        let namespace: Option<Arc<str>> = namespace_in(&route.name)
-            .filter(|_| !is_exact)
-            .map(Arc::from);
+        let is_protected = compiled.is_closed() || !compiled.protections.is_empty();
+        let is_exact = !route.hostnames.is_empty()
+            && !route.hostnames.iter().any(|name| name.starts_with('*'));
+        let namespace: Option<Arc<str>> = if is_exact {
+            None
+        } else {
+            namespace_in(&route.name).map(Arc::from)
+        };
+
+        // An empty list of matches or hostnames matches everything.
         let all_requests = [Match::default()];
         let all_hosts = [String::new()];
-        for conditions in if route.matches.is_empty() {
+        let matches = if route.matches.is_empty() {
             &all_requests[..]
         } else {
             &route.matches
-        } {
-            let Some(matcher) = self.check(route, |it| Matcher::new(conditions, it)) else {
+        };
+        let hostnames = if route.hostnames.is_empty() {
+            &all_hosts[..]
+        } else {
+            &route.hostnames
+        };
+
+        for conditions in matches {
+            let Some(matcher) =
+                self.try_compile(route, |patterns| Matcher::new(conditions, patterns))
+            else {
                 continue;
             };
-            let single_label_wildcard = route.single_label_wildcard;
-            let is_protected = compiled.is_closed() || !compiled.protections.is_empty();
-            let lenient =
-                is_protected.then(|| self.check(route, |it| Matcher::lenient(conditions, it)));
+            let lenient_matcher = if is_protected {
+                self.try_compile(route, |patterns| Matcher::lenient(conditions, patterns))
+            } else {
+                None
+            };
+
             let candidate = Candidate {
                 matcher: Arc::new(matcher),
-                lenient_matcher: lenient.flatten().map(Arc::new),
+                lenient_matcher: lenient_matcher.map(Arc::new),
                 route: compiled.clone(),
-                single_label_wildcard,
+                single_label_wildcard: route.single_label_wildcard,
                 has_exact_hostname: is_exact,
                 is_default: route.matches.is_empty(),
                 namespace: namespace.clone(),
             };
-            for hostname in if route.hostnames.is_empty() {
-                &all_hosts[..]
-            } else {
-                &route.hostnames
-            } {
+            for hostname in hostnames {
                 candidates.entry(hostname, Vec::new).push(candidate.clone());
             }
         }
     }
 
-    fn compile_route(&mut self, route: &model::Route) -> Route {
-        let filters = self.check(route, |it| Filter::compile(&route.filters, it));
+    fn compile_backends(&mut self, route: &model::Route) -> Vec<Backend> {
         let mut backends = Vec::new();
         let mut cumulative_weight = 0;
-        // A filter may protect a backend, so no request is forwarded without it.
-        for backend in route.backends.iter().filter(|_| filters.is_some()) {
+        for backend in &route.backends {
             cumulative_weight += u64::from(backend.weight);
-            let filters = self.check(route, |it| Filter::compile(&backend.filters, it));
-            let service = filters.as_ref().and(backend.service.clone());
+            let filters = self.try_compile(route, |patterns| {
+                Filter::compile(&backend.filters, patterns)
+            });
+
+            // A backend with an invalid filter keeps its weight, but its requests fail.
+            let service = if filters.is_some() {
+                backend.service.clone()
+            } else {
+                None
+            };
             backends.push(Backend {
                 service,
                 cumulative_weight,
                 filters: filters.unwrap_or_default(),
             });
         }
+        backends
+    }
+
+    fn compile_route(&mut self, route: &model::Route) -> Route {
+        // An invalid filter may have been meant to protect the backends, so the route then has no
+        // backends.
+        let filters = self.try_compile(route, |patterns| Filter::compile(&route.filters, patterns));
+        let backends = if filters.is_some() {
+            self.compile_backends(route)
+        } else {
+            Vec::new()
+        };
+
         self.route_names.push(route.name.clone());
         let all_filters = route
             .filters
             .iter()
-            .chain(route.backends.iter().flat_map(|it| &it.filters));
+            .chain(route.backends.iter().flat_map(|backend| &backend.filters));
         Route {
             index: self.route_names.len() - 1,
             timeouts: Timeouts {
@@ -367,18 +398,24 @@ impl Router {
         }
     }
 
-    /// Adds the backend of a canary, unless the primary route is invalid, or has filters that this would avoid.
+    /// Adds the backend of a canary to its primary route. Does nothing if the primary route is
+    /// invalid, or if its backends have filters that the canary would bypass.
     fn add_canary(&mut self, primary: &mut Route, canary: &model::Route) {
-        let Some((conditions, backend)) = canary.canary.as_ref().zip(canary.backends.first())
-        else {
+        let (Some(conditions), Some(backend)) = (&canary.canary, canary.backends.first()) else {
             return;
         };
-        let Some(cumulative_weight) = primary.backends.last().map(|it| it.cumulative_weight) else {
+        let Some(last_backend) = primary.backends.last() else {
             return;
         };
+        let cumulative_weight = last_backend.cumulative_weight;
+
         if primary.forwards()
-            && primary.backends.iter().all(|it| it.filters.is_empty())
-            && let Some(conditions) = self.check(canary, |it| Canary::new(conditions, it))
+            && primary
+                .backends
+                .iter()
+                .all(|backend| backend.filters.is_empty())
+            && let Some(conditions) =
+                self.try_compile(canary, |patterns| Canary::new(conditions, patterns))
         {
             primary.backends.push(Backend {
                 service: backend.service.clone(),
@@ -394,19 +431,33 @@ impl Router {
         namespace_in(self.route_names.get(route.index)?)
     }
 
-    /// Compiles a part of `route`, and records an error as its problem.
-    fn check<T>(
+    /// Compiles a part of `route`. On an error, adds it to [`Self::problems`] and returns `None`.
+    fn try_compile<T>(
         &mut self,
         route: &model::Route,
         compile: impl FnOnce(&mut Patterns) -> Result<T, RouteError>,
     ) -> Option<T> {
-        let result = compile(&mut self.patterns);
-        result
-            .map_err(|error| self.problems.insert(format!("{}: {error}", route.name)))
-            .ok()
+        match compile(&mut self.patterns) {
+            Ok(compiled) => Some(compiled),
+            Err(error) => {
+                self.problems.insert(format!("{}: {error}", route.name));
+                None
+            }
+        }
     }
 }
 
+/// Converts a route of whole connections into a route without matches or filters.
+fn to_unconditional_route(route: &model::StreamRoute) -> model::Route {
+    model::Route {
+        name: route.name.clone(),
+        hostnames: route.hostnames.clone(),
+        backends: route.backends.clone(),
+        ..model::Route::default()
+    }
+}
+
+/// Returns whether a client is in the source ranges. `None` allows all clients.
 fn is_in(ranges: Option<&[model::IpNet]>, client: IpAddr) -> bool {
     ranges.is_none_or(|ranges| {
         ranges
@@ -420,7 +471,9 @@ fn namespace_in(name: &str) -> Option<&str> {
     name.split('/').nth(1)
 }
 
-/// Returns what a canary and its primary route have in common. Only the latter says whether a path is an expression.
+/// Returns the key by which a canary finds its primary route. Paths are compared by their text and
+/// by whether they are exact, because only the primary route says whether a path is a regular
+/// expression.
 fn canary_key(route: &model::Route) -> impl Ord + use<'_> {
     let paths = route
         .matches
@@ -434,9 +487,10 @@ fn canary_key(route: &model::Route) -> impl Ord + use<'_> {
             | PathMatch::RegexAnywhere(text)
             | PathMatch::GrpcMethod(text) => (false, text),
         });
-    // Kind and namespace.
+
+    let kind_and_namespace = route.name.rsplit_once('/').map(|(owner, _)| owner);
     (
-        route.name.rsplit_once('/').map(|(owner, _)| owner),
+        kind_and_namespace,
         &route.hostnames,
         paths.collect::<Vec<_>>(),
     )
@@ -467,7 +521,8 @@ impl VirtualHost {
         is_in(self.source_ranges.as_deref(), client)
     }
 
-    /// Returns whether the owner of a name that matches the hostname, if it has one, lets this host serve it.
+    /// Returns whether this host may serve `name`. A wildcard host must not serve a name that
+    /// belongs to someone else.
     fn may_serve(&self, name: &str) -> bool {
         *self.hostname == *name
             || self.users.is_empty()
@@ -477,8 +532,8 @@ impl VirtualHost {
                 .any(|user| self.hostname_users.allows(name, user))
     }
 
-    /// Returns whether the routes of all namespaces may serve a name. A Gateway that gets a name only because its
-    /// namespace has it must not pass it on to the routes of others.
+    /// Returns whether the routes of all namespaces may serve a name. A Gateway that gets a name
+    /// only because its namespace has it must not pass it on to the routes of others.
     fn serves_with_all_routes(&self, name: &str) -> bool {
         let mut gateways = self.users.iter().filter(|user| is_gateway(user));
         !self.is_shared && gateways.all(|user| self.hostname_users.allows(name, user))
@@ -520,16 +575,18 @@ impl VirtualHost {
             self.candidates
                 .matches(host_name)
                 .flat_map(|(candidates, has_several_labels)| {
-                    candidates
-                        .iter()
-                        .filter(move |it| !(has_several_labels && it.single_label_wildcard))
+                    candidates.iter().filter(move |candidate| {
+                        !(has_several_labels && candidate.single_label_wildcard)
+                    })
                 });
-        matching.filter(move |it| {
-            let namespace = it
-                .namespace
-                .as_deref()
-                .filter(|_| !self.serves_with_all_routes(host_name));
-            namespace.is_none_or(|namespace| self.hostname_users.allows(host_name, namespace))
+
+        // A route without an exact hostname must not catch the hostnames of other namespaces.
+        matching.filter(move |candidate| match &candidate.namespace {
+            Some(namespace) => {
+                self.serves_with_all_routes(host_name)
+                    || self.hostname_users.allows(host_name, namespace)
+            }
+            None => true,
         })
     }
 }
@@ -553,8 +610,9 @@ impl Route {
         self.services().next().is_some()
     }
 
-    /// Whether requests get an error. Naming a Service that does not exist is a common way to block a path, and a rule
-    /// with an unsupported filter has no backends.
+    /// Returns whether all requests get an error. Such a route counts as protected: naming a
+    /// Service that does not exist is a common way to block a path, and a rule with an unsupported
+    /// filter has no backends.
     pub(crate) fn is_closed(&self) -> bool {
         !self.forwards() && (!self.backends.is_empty() || self.redirects.is_empty())
     }
@@ -565,10 +623,12 @@ impl Route {
         request: &Parts,
         random: &mut impl FnMut() -> u64,
     ) -> Option<&Backend> {
-        self.canary
-            .as_ref()
-            .filter(|canary| canary.selects(request, random()))
-            .and(self.backends.last())
+        let canary = self.canary.as_ref()?;
+        if canary.selects(request, random()) {
+            self.backends.last()
+        } else {
+            None
+        }
     }
 
     /// Selects a backend by weight. `None` if none has a weight.

@@ -5,34 +5,45 @@ use http::header::{self, HeaderMap, HeaderValue};
 /// Protocols that carry further HTTP requests, which the gateway would not see.
 const TUNNELS: [&str; 3] = ["h2", "http", "tls"];
 
-/// Returns those of the protocols that a request offers to which it may upgrade. `None` if there are none.
+/// Returns the `Upgrade` header for the backend, with only the allowed protocols. Returns `None` if
+/// no offered protocol is allowed.
 pub(crate) fn allowed<'a>(offered: impl Iterator<Item = &'a str>) -> Option<HeaderValue> {
-    let is_allowed = |protocol: &&str| {
-        let protocol = protocol.to_ascii_lowercase();
-        // Some servers only search the header for `h2c`.
-        protocol
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-._/+".contains(&byte))
-            && !protocol.contains("h2c")
-            && protocol
-                .split('/')
-                .next()
-                .is_some_and(|name| !TUNNELS.contains(&name))
-    };
-    let protocols = Vec::from_iter(offered.filter(is_allowed)).join(", ");
-    HeaderValue::try_from(protocols)
-        .ok()
-        .filter(|protocols| !protocols.is_empty())
+    let protocols: Vec<_> = offered.filter(|protocol| is_allowed(protocol)).collect();
+    let list = protocols.join(", ");
+    if list.is_empty() {
+        return None;
+    }
+    HeaderValue::try_from(list).ok()
 }
 
-/// Returns the protocol to which a response with status 101 switches. `None` if the request has not offered it.
+/// Returns whether a protocol, given as `NAME` or `NAME/VERSION`, is well-formed and not a tunnel.
+fn is_allowed(protocol: &str) -> bool {
+    let protocol = protocol.to_ascii_lowercase();
+    let is_well_formed = protocol
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-._/+".contains(&byte));
+
+    // Some servers switch to HTTP/2 if `h2c` occurs anywhere in the header.
+    let name = protocol.split('/').next().unwrap_or_default();
+    let is_tunnel = TUNNELS.contains(&name) || protocol.contains("h2c");
+    is_well_formed && !is_tunnel
+}
+
+/// Returns the protocol to which a response with status 101 switches. `None` if the request has not
+/// offered it.
 pub fn accepted(request: &HeaderMap, response: &HeaderMap) -> Option<HeaderValue> {
     let offered = request.get(header::UPGRADE)?;
     let accepted = response.get(header::UPGRADE).unwrap_or(offered);
-    let mut protocols = offered.to_str().ok()?.split(", ");
-    protocols
-        .any(|it| it.as_bytes().eq_ignore_ascii_case(accepted.as_bytes()))
-        .then(|| accepted.clone())
+
+    for protocol in offered.to_str().ok()?.split(", ") {
+        if protocol
+            .as_bytes()
+            .eq_ignore_ascii_case(accepted.as_bytes())
+        {
+            return Some(accepted.clone());
+        }
+    }
+    None
 }
 
 /// Sets the headers that request or confirm an upgrade.

@@ -1,15 +1,17 @@
-//! Decides when a connection of HTTP is closed because its client is idle or too slow.
+//! Decides when to close an HTTP connection because its client is idle or too slow.
 //!
-//! It compares counters at a coarse interval, so that requests need no timers. A client that sends the head of a request
-//! slowly counts as idle.
+//! It compares counters at a coarse interval, so that requests need no timers. A client that sends
+//! the head of a request slowly counts as idle.
 
 use std::time::Duration;
 
-/// Time between two checks. The head of the first request must arrive before the first one.
+/// Time between two checks. The head of the first request must arrive before the first check.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// Number of checks without a request after which a connection is closed. Load balancers commonly wait 60 seconds.
+/// Number of checks without a request after which a connection is closed. Load balancers commonly
+/// wait 60 seconds.
 const MAX_IDLE_CHECKS: u32 = 8;
-/// Number of checks for which a client may take no part of any response, as it can with the flow control of HTTP/2.
+/// Number of checks after which a connection is closed if its client accepts no response data. With
+/// the flow control of HTTP/2, a client could otherwise stall forever.
 const MAX_STALLED_CHECKS: u32 = 6;
 
 /// Numbers of operations on a connection so far.
@@ -26,7 +28,7 @@ pub struct Progress {
 pub enum Verdict {
     /// Nothing changes.
     Keep,
-    /// The connection takes no more requests, and closes after those in flight.
+    /// The connection takes no more requests, and closes once the requests in flight have ended.
     ShutDown,
     /// The connection is closed at once.
     Close,
@@ -44,8 +46,10 @@ pub struct Watchdog {
 }
 
 impl Watchdog {
-    /// Checks a connection. `writes` counts parts of responses. `is_obsolete` says that the client should connect again.
+    /// Checks a connection. `writes` counts parts of responses. `is_obsolete` says that the client
+    /// should connect again.
     pub fn check(&mut self, requests: Progress, writes: Progress, is_obsolete: bool) -> Verdict {
+        // The connection is idle if all its requests had already finished at the previous check.
         let is_idle = requests.started == self.requests.finished;
         let is_stalled =
             writes.started > writes.finished && writes.finished == self.writes.finished;
@@ -55,16 +59,20 @@ impl Watchdog {
         } else {
             0
         };
-        (self.requests, self.writes) = (requests, writes);
-        if self.stalled_checks >= MAX_STALLED_CHECKS || self.is_shutting_down && is_idle {
+        self.requests = requests;
+        self.writes = writes;
+
+        if self.stalled_checks >= MAX_STALLED_CHECKS || (self.is_shutting_down && is_idle) {
             return Verdict::Close;
         }
+
         let should_end =
             is_obsolete || requests.started == 0 || self.idle_checks >= MAX_IDLE_CHECKS;
-        match should_end && !std::mem::replace(&mut self.is_shutting_down, true) {
-            true => Verdict::ShutDown,
-            false => Verdict::Keep,
+        if should_end && !self.is_shutting_down {
+            self.is_shutting_down = true;
+            return Verdict::ShutDown;
         }
+        Verdict::Keep
     }
 }
 
@@ -72,7 +80,8 @@ impl Watchdog {
 mod tests {
     use super::*;
 
-    /// Checks the first 12 verdicts (`.`, `S` or `C`). `counters` has those of requests and writes at each check.
+    /// Checks the first 12 verdicts (`.`, `S` or `C`). `counters` has the numbers of requests and
+    /// writes at each check.
     #[track_caller]
     fn check(is_obsolete: bool, counters: impl Fn(u64) -> [(u64, u64); 2], expected: &str) {
         let mut watchdog = Watchdog::default();

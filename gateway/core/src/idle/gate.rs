@@ -1,4 +1,8 @@
-//! Requests of one Service in one gateway: whether they are held, and what the gateway reports.
+//! The gateway's side of scale to zero, for one Service.
+//!
+//! Each request for the Service passes its *gate*. The gate counts the open requests, decides
+//! whether new requests must wait, and derives the report for the controller. The [parent
+//! module](super) describes the phases and rounds.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -6,11 +10,19 @@ use std::time::Duration;
 
 use super::{MAX_HOLD, Phase, Report, State, Usage};
 
-/// Time after which requests no longer wait for the controller, but use the endpoints that there are. Without it, an
-/// outage of the servers would block a Service whose pods run.
+/// Time after which requests no longer wait for the controller, but use the endpoints that there
+/// are. Without it, an outage of the servers would block a Service whose pods run.
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Minimum idle time. Users can write the state, and 0 would make a Service with an open request
+/// idle.
+const MIN_IDLE_TIME: Duration = Duration::from_secs(1);
+/// Maximum idle time, which keeps sums of times from overflowing.
+const MAX_IDLE_TIME: Duration = Duration::from_secs(u32::MAX as u64);
+const MIN_CONNECT_DELAY: Duration = Duration::from_millis(5);
+const MAX_CONNECT_DELAY: Duration = Duration::from_millis(250);
 
-/// State of one Service in one gateway process. Times are monotonic, from any origin.
+/// State of one Service in one gateway process. Times are durations since a fixed point of a
+/// monotonic clock.
 #[derive(Debug)]
 pub struct Gate {
     state: State,
@@ -19,15 +31,20 @@ pub struct Gate {
     open: u64,
     /// Start of the idle time.
     last_use: Duration,
-    /// Time since which the Service is needed, outside of [`Phase::Running`]. It lasts for the round, so that the
-    /// controller learns of a request however short it is.
+    /// Time since which the Service is needed, outside of [`Phase::Running`]. It lasts for the
+    /// round, so that the controller learns of a request however short it is.
     needed_since: Option<Duration>,
 }
 
 impl Gate {
-    /// Creates a gate. The idle time starts, because an earlier process may have had requests.
+    /// Creates a gate. The Service counts as just used, because an earlier process may have had
+    /// requests.
     pub fn new(state: State, endpoints: BTreeSet<SocketAddr>, now: Duration) -> Gate {
-        let needed_since = (state.phase == Phase::Confirming).then_some(now);
+        let needed_since = if state.phase == Phase::Confirming {
+            Some(now)
+        } else {
+            None
+        };
         Gate {
             state,
             endpoints,
@@ -43,11 +60,15 @@ impl Gate {
         if is_next_round {
             self.needed_since = None;
         }
-        if !endpoints.is_subset(&self.endpoints) || (is_next_round && state.phase == Phase::Running)
-        {
+
+        let has_new_pod = !endpoints.is_subset(&self.endpoints);
+        if has_new_pod || (is_next_round && state.phase == Phase::Running) {
             self.last_use = now;
         }
-        (self.state, self.endpoints) = (state, endpoints);
+        self.state = state;
+        self.endpoints = endpoints;
+
+        // A request may have arrived after this gateway reported the Service as idle.
         let is_needed = match state.phase {
             Phase::Running => false,
             Phase::Confirming => now < self.idle_at(now),
@@ -79,13 +100,18 @@ impl Gate {
         self.open > 0
     }
 
-    /// Returns the time until which requests must be held even if there are endpoints. `None` if they can pass.
+    /// Returns the time until which requests must be held even if there are endpoints. `None` if
+    /// they can pass.
     pub fn holds_until(&self, now: Duration) -> Option<Duration> {
+        if self.state.phase == Phase::Running {
+            return None;
+        }
         let until = self.needed_since.unwrap_or(now) + CONTROLLER_TIMEOUT;
-        (self.state.phase != Phase::Running && now < until).then_some(until)
+        if now < until { Some(until) } else { None }
     }
 
-    /// Returns what the controller must know.
+    /// Returns the report for the controller, or `None` if the current phase should simply
+    /// continue.
     pub fn report(&self, now: Duration) -> Option<Report> {
         let usage = match self.state.phase {
             _ if self.needed_since.is_some() => Usage::Needed,
@@ -99,29 +125,35 @@ impl Gate {
         })
     }
 
-    /// Returns the earliest time at which the report can change without [`Gate::begin`] or [`Gate::configure`].
+    /// Returns the earliest time at which the report can change without [`Gate::begin`] or
+    /// [`Gate::configure`].
     pub fn poll_timeout(&self, now: Duration) -> Option<Duration> {
-        Some(self.idle_at(now)).filter(|at| self.state.phase == Phase::Running && *at > now)
+        let idle_at = self.idle_at(now);
+        if self.state.phase == Phase::Running && idle_at > now {
+            Some(idle_at)
+        } else {
+            None
+        }
     }
 
     /// Returns the earliest time at which the Service is idle.
     fn idle_at(&self, now: Duration) -> Duration {
         let start = if self.is_in_use() { now } else { self.last_use };
-        // Users can write the state, and 0 would make an open request idle.
-        start
-            + Duration::from_millis(
-                self.state
-                    .idle_millis
-                    .clamp(1000, u64::from(u32::MAX) * 1000),
-            )
+        let idle_time = Duration::from_millis(self.state.idle_millis);
+        start + idle_time.clamp(MIN_IDLE_TIME, MAX_IDLE_TIME)
     }
 }
 
-/// Returns the delay before another attempt to connect, for a request that has waited for `waited`. A pod without a
-/// readiness probe is an endpoint before its program listens. `None` if the request has waited too long.
+/// Returns the delay before the next attempt to connect, or `None` if the request has waited too
+/// long.
+///
+/// Retries are needed because a pod without a readiness probe becomes an endpoint before its
+/// program listens. The delay is 5% of the time `waited` so far, within fixed bounds.
 pub fn connect_delay(waited: Duration) -> Option<Duration> {
-    (waited < MAX_HOLD)
-        .then(|| (waited / 20).clamp(Duration::from_millis(5), Duration::from_millis(250)))
+    if waited >= MAX_HOLD {
+        return None;
+    }
+    Some((waited / 20).clamp(MIN_CONNECT_DELAY, MAX_CONNECT_DELAY))
 }
 
 #[cfg(test)]

@@ -7,10 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use super::template::Template;
 
-/// Networks of clients. The address of a client is the one that trusted proxies name, or else that of the connection.
+/// Networks from which clients may send requests. Behind a trusted proxy, the client address that
+/// the proxy names is checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceRanges {
-    /// Networks that are allowed. `None`: all. An empty list allows nobody.
+    /// Networks that are allowed. `None` allows everybody, whereas an empty list allows nobody.
     pub allow: Option<Vec<IpNet>>,
     /// Networks that are denied, even if `allow` contains them.
     pub deny: Vec<IpNet>,
@@ -31,64 +32,75 @@ pub struct BasicAuth {
     pub user_header: Option<String>,
 }
 
-/// Authentication by another server, which gets the head of each request. If it cannot be asked, the request is refused.
+/// Authentication by another server, which gets the head of each request. If it cannot be asked,
+/// the request is refused.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForwardAuth {
     /// Conventions for the request to the server and for its response.
     pub dialect: AuthDialect,
-    /// Key of [`super::Config::services`]. `None`: a route of this gateway must serve `url`, and its backend is asked
-    /// directly. The gateway resolves no names, so any other URL causes status 503.
+    /// Key of the server in [`super::Config::services`]. With `None`, a route of this gateway must
+    /// serve `url`, and its backend is asked directly. The gateway resolves no DNS names, so any
+    /// other URL causes status 503.
     pub service: Option<String>,
-    /// Namespaces, besides that of the protected route, whose routes may serve `url`.
+    /// Namespaces whose routes may serve `url`, in addition to the namespace of the protected
+    /// route.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub server_namespaces: Vec<String>,
     /// Absolute URL. With `service`, its host is only the value of the `Host` header.
     pub url: Template,
-    /// Method. `None`: GET, or with [`AuthDialect::GatewayApi`] that of the request.
+    /// Method of the request to the server. The default is GET, or the client's method with
+    /// [`AuthDialect::GatewayApi`].
     pub method: Option<String>,
-    /// Headers of the request that the server gets, besides those of the dialect. `None`: all.
+    /// Request headers that are sent to the server, in addition to the dialect's headers. `None`
+    /// sends all headers.
     pub request_headers: Option<Vec<String>>,
     /// Further headers that the server gets.
     pub set_headers: Vec<(String, Template)>,
-    /// Headers that the backend gets from the response of the server, and never from the client. `*` at the end of a
-    /// name stands for any rest.
+    /// Headers that the backend gets from the response of the server, and never from the client.
+    /// `*` at the end of a name stands for any rest.
     pub response_headers: Vec<String>,
     /// Location to which status 401 of the server redirects, with status 302.
     pub sign_in: Option<Template>,
-    /// Names of the cookies that the server can set along with the response of the backend. `*` stands for all.
+    /// Names of the cookies that the server can set along with the response of the backend. `*`
+    /// stands for all.
     pub cookies: Vec<String>,
 }
 
 /// Conventions of forward authentication.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuthDialect {
-    /// `auth_request` as ingress-nginx configures it. The server gets `X-Original-URL`, `X-Original-Method` and
-    /// `X-Auth-Request-Redirect`. Status 2xx allows; 401 and 403 are passed on without a body; others become 500.
+    /// `auth_request` as ingress-nginx configures it. The server gets `X-Original-URL`,
+    /// `X-Original-Method` and `X-Auth-Request-Redirect`. Status 2xx allows; 401 and 403 are passed
+    /// on without a body; others become 500.
     #[default]
     Nginx,
-    /// Traefik's `forwardAuth`. The server gets `X-Forwarded-Method` and `X-Forwarded-Uri`. Status 2xx allows; the client
-    /// gets any other response as it is.
+    /// Traefik's `forwardAuth`. The server gets `X-Forwarded-Method` and `X-Forwarded-Uri`. Status
+    /// 2xx allows; the client gets any other response as it is.
     Traefik,
-    /// `ExternalAuth` of Gateway API (GEP-1494). Only status 200 allows; the client gets any other response as it is.
+    /// `ExternalAuth` of Gateway API (GEP-1494). Only status 200 allows; the client gets any other
+    /// response as it is.
     GatewayApi,
 }
 
-/// Authentication with a client certificate. The virtual host must ask for one: see [`super::ClientValidation::policy`].
-/// A request without a required certificate, or with an invalid one, gets status 400, also on a connection without TLS.
+/// Authentication with a client certificate. The virtual host must ask for the certificate: see
+/// [`super::ClientValidation::policy`]. A request without a required certificate, or with an
+/// invalid one, gets status 400, also on a connection without TLS.
 ///
-/// The backend gets `ssl-client-verify`, `ssl-client-subject-dn` and `ssl-client-issuer-dn`, as with ingress-nginx.
+/// The backend gets `ssl-client-verify`, `ssl-client-subject-dn` and `ssl-client-issuer-dn`, as
+/// with ingress-nginx.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClientCertificate {
     /// Trusted CA certificates, PEM.
     pub ca_pem: String,
     /// Certificate revocation lists, PEM. Can be empty.
     pub crl_pem: String,
-    /// Maximum number of intermediate certificates in the chain of a client. `None`: no limit.
+    /// Maximum number of intermediate certificates in the chain of a client. `None` means no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_intermediates: Option<u8>,
     /// Which clients are accepted.
     pub verification: Verification,
-    /// Regular expression that a part of the subject (RFC 2253) must match. Other requests get status 403.
+    /// Regular expression that a part of the subject (RFC 2253) must match. Other requests get
+    /// status 403.
     pub subject_pattern: Option<String>,
     /// Location to which a request is redirected instead of getting status 400.
     pub error_page: Option<String>,
@@ -99,19 +111,20 @@ pub struct ClientCertificate {
 /// Clients that a [`ClientCertificate`] accepts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Verification {
-    /// Those with a valid certificate.
+    /// Only clients with a valid certificate.
     #[default]
     Required,
-    /// Those with a valid certificate, or without one.
+    /// Clients with a valid certificate, and clients without a certificate.
     Optional,
-    /// All. The backend gets the result of the verification.
+    /// All clients. The backend receives the result of the verification.
     OptionalNoCa,
 }
 
 /// Limit for each client address, on each node. An IPv6 network of 64 bits counts as one client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limit {
-    /// Name of the counters, such as `NAMESPACE/NAME/rps`. Routes with the same one share them.
+    /// Name of the counters, such as `NAMESPACE/NAME/rps`. Routes with the same zone share the
+    /// counters.
     pub zone: String,
     /// Quantity that is limited.
     pub quota: Quota,
@@ -130,7 +143,8 @@ pub enum Quota {
         requests: u32,
         /// Length of the period.
         period: Duration,
-        /// Size of the bucket: the number of requests that can arrive at once. It is nginx's `burst` plus one.
+        /// Size of the bucket: the number of requests that can arrive at once. It is nginx's
+        /// `burst` plus one.
         burst: u32,
     },
     /// Number of requests in flight.

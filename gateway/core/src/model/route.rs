@@ -1,4 +1,5 @@
-//! Routes of HTTP and gRPC requests: matches, filters and backends, with the semantics of Gateway API.
+//! Routes of HTTP and gRPC requests: matches, filters and backends, with the semantics of Gateway
+//! API.
 
 use std::time::Duration;
 
@@ -11,11 +12,13 @@ use super::traffic::{Canary, Compression, Page, RedirectTo, RegexRewrite, Sessio
 
 /// One rule of an HTTPRoute or GRPCRoute, or one path of an Ingress.
 ///
-/// If several routes match, the precedence is: the most specific hostname, the path (exact, regular expression, longest
-/// prefix), a method, the most headers, the most query parameters, and last the order of the routes.
+/// If several routes match, the precedence is: the most specific hostname, the path (exact, regular
+/// expression, longest prefix), a method, the most headers, the most query parameters, and last the
+/// order of the routes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Route {
-    /// Name in logs and metrics, such as `HTTPRoute/NAMESPACE/NAME`. Several routes can have the same one.
+    /// Name in logs and metrics, such as `HTTPRoute/NAMESPACE/NAME`. Several routes can have the
+    /// same name.
     pub name: String,
     /// Hostnames that the host of a request must match. Empty: all.
     pub hostnames: Vec<String>,
@@ -25,20 +28,22 @@ pub struct Route {
     pub matches: Vec<Match>,
     /// Filters, in the order in which they are applied.
     pub filters: Vec<Filter>,
-    /// Backends. Without one that has a weight, requests get status 500.
+    /// Backends. If no backend has a positive weight, requests get status 500.
     pub backends: Vec<Backend>,
     /// Timeouts.
     pub timeouts: Timeouts,
-    /// Retry policy. Without one, the gateway retries only if it cannot connect, or if an idempotent request fails on a
-    /// reused connection.
+    /// Retry policy. Without a policy, the gateway retries only if it cannot connect, or if an
+    /// idempotent request fails on a reused connection.
     pub retry: Option<Retry>,
     /// Maximum size of a request body, in bytes. Larger requests get status 413.
     pub max_body_bytes: Option<u64>,
-    /// Whether the backend gets a request at once, and not after the beginning of its body has arrived.
+    /// Whether the backend gets a request at once, and not after the beginning of its body has
+    /// arrived.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub streams_requests: bool,
-    /// Makes this route the canary of the first route of the same namespace with the same hostnames and matches. Only its
-    /// backends are used; all else is that of the primary route. Without such a route, it gets no requests.
+    /// Makes this route the canary of its *primary route*: the first route of the same namespace
+    /// with the same hostnames and matches. A canary only contributes its backend, and all other
+    /// settings come from the primary route. Without a primary route, it gets no requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub canary: Option<Canary>,
 }
@@ -67,10 +72,11 @@ pub enum PathMatch {
     Regex(String),
     /// Paths that begin with this text, even within a segment. Has the precedence of a prefix.
     StartsWith(String),
-    /// Regular expression for the start of the path that ignores case, as in ingress-nginx. Has the precedence of a prefix
-    /// of the same length.
+    /// Regular expression for the start of the path that ignores case, as in ingress-nginx. Has the
+    /// precedence of a prefix of the same length.
     RegexPrefix(String),
-    /// Regular expression for any part of the path, as in Traefik. Has the precedence of a prefix of the same length.
+    /// Regular expression for any part of the path, as in Traefik. Has the precedence of a prefix
+    /// of the same length.
     RegexAnywhere(String),
     /// This gRPC method of any service. Has a lower precedence than all prefixes except `/`.
     GrpcMethod(String),
@@ -88,11 +94,12 @@ pub enum ValueMatch {
 /// Destination of a share of the requests or connections of a route.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backend {
-    /// Key of [`super::Config::services`]. `None` for an invalid reference: its share of the requests gets status 500.
+    /// Key of [`super::Config::services`]. `None` for an invalid reference: its share of the
+    /// requests gets status 500.
     pub service: Option<String>,
     /// Share, relative to the sum of the weights in the route.
     pub weight: u32,
-    /// Filters that are applied after those of the route.
+    /// Filters that are applied after the filters of the route.
     pub filters: Vec<Filter>,
 }
 
@@ -111,8 +118,8 @@ pub enum Filter {
     Mirror(Mirror),
     /// Responds to CORS preflight requests, and adds CORS headers to other responses.
     Cors(Cors),
-    /// CORS as in ingress-nginx: each OPTIONS request of an allowed origin is a preflight request, and `*` is sent as it
-    /// is, so that browsers refuse it for requests with credentials.
+    /// CORS as in ingress-nginx: each OPTIONS request of an allowed origin is a preflight request,
+    /// and `*` is sent as it is, so that browsers refuse it for requests with credentials.
     LiteralCors(Cors),
     /// Responds with status 503 and this reason, whatever the position of the filter.
     Unavailable(String),
@@ -130,7 +137,8 @@ pub enum Filter {
     ComputedHeaders(Vec<(String, Template)>),
     /// Changes the path with a regular expression.
     RegexRewrite(RegexRewrite),
-    /// Removes the first of these texts that the path begins with, and sends it in `X-Forwarded-Prefix`.
+    /// Removes the first of these texts that the path begins with, and sends it in
+    /// `X-Forwarded-Prefix`.
     StripPrefix(Vec<String>),
     /// Responds with a redirect to a computed location.
     RedirectTo(RedirectTo),
@@ -138,7 +146,8 @@ pub enum Filter {
     Respond(Page),
     /// Responds with a page if the backend has no ready endpoints, cannot be reached or times out.
     UnavailablePage(Page),
-    /// Names the key of [`super::Config::services`] that gets the request if the backend has no ready endpoints.
+    /// Names the key of [`super::Config::services`] that gets the request if the backend has no
+    /// ready endpoints.
     FallbackService(String),
     /// Keeps a client with one endpoint. Only for routes, not for their backends.
     Session(Session),
@@ -166,21 +175,23 @@ pub struct HeaderModifier {
     pub remove: Vec<String>,
 }
 
-/// Redirect. Parts of the location that are not set are those of the request.
+/// Redirect. Parts of the location that are not set are taken from the request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Redirect {
     /// `http` or `https`.
     pub scheme: Option<String>,
     /// Host.
     pub hostname: Option<String>,
-    /// Port. `None`: the default port of `scheme` if that is set, or else the port of the listener.
+    /// Port. `None` means the default port of `scheme` if that is set, or else the port of the
+    /// listener.
     pub port: Option<u16>,
     /// Change of the path.
     pub path: Option<PathModifier>,
     /// Status code.
     pub status: u16,
-    /// Whether the redirect is skipped if a trusted proxy has received the request with HTTPS, or if no such proxy names
-    /// the scheme and port 443 has no certificate for the host. Only for the first filter of a route.
+    /// Whether the redirect is skipped if a trusted proxy has received the request with HTTPS, or
+    /// if no such proxy names the scheme and port 443 has no certificate for the host. Only for the
+    /// first filter of a route.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_conditional: bool,
 }
@@ -199,7 +210,8 @@ pub struct Rewrite {
 pub enum PathModifier {
     /// Replaces the whole path.
     ReplaceFull(String),
-    /// Replaces the part that [`PathMatch::Prefix`] matched, or the whole path after any other match.
+    /// Replaces the part that [`PathMatch::Prefix`] matched, or the whole path after any other
+    /// match.
     ReplacePrefix(String),
 }
 
@@ -214,7 +226,8 @@ pub struct Mirror {
     pub denominator: u32,
 }
 
-/// Policy for cross-origin requests (Fetch standard, section 3.3). In all lists, `*` stands for everything.
+/// Policy for cross-origin requests (Fetch standard, section 3.3). In all lists, `*` stands for
+/// everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cors {
     /// Origins, as `SCHEME://HOST[:PORT]`. The host can begin with `*`.
@@ -238,8 +251,8 @@ pub struct Timeouts {
     pub request: Option<Duration>,
     /// Limit for each attempt.
     pub backend_request: Option<Duration>,
-    /// Limit for each wait for the backend after it has the whole request: for the head of the response, and for each part
-    /// of its body. It is `proxy_read_timeout` in nginx.
+    /// Limit for each wait for the backend after it has the whole request: for the head of the
+    /// response, and for each part of its body. It is `proxy_read_timeout` in nginx.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read: Option<Duration>,
 }
@@ -251,7 +264,7 @@ pub struct Retry {
     pub attempts: u32,
     /// Status codes that cause a retry.
     pub codes: Vec<u16>,
-    /// Delay before the first retry. It doubles with each further one.
+    /// Delay before the first retry. It doubles with each further retry.
     pub backoff: Duration,
 }
 
@@ -281,7 +294,8 @@ impl Filter {
         }
     }
 
-    /// Whether a client could gain something by avoiding the filter. That is assumed unless it is known to be false.
+    /// Whether a client could gain something by avoiding the filter. That is assumed unless it is
+    /// known to be false.
     pub fn is_protection(&self) -> bool {
         !matches!(
             self,

@@ -1,22 +1,26 @@
-//! Settings that steer requests or shape responses: canaries, sticky cookies, rewrites, redirects, pages, compression.
+//! Settings that steer requests or shape responses: canaries, sticky cookies, rewrites, redirects,
+//! pages, compression.
 
 use serde::{Deserialize, Serialize};
 
 use super::template::Template;
 
-/// Conditions under which a canary gets a request of its primary route. The first that decides counts: header, cookie,
-/// weight.
+/// Conditions under which a request goes to a canary instead of its primary route. The header is
+/// checked first, then the cookie, and last the weight.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Canary {
-    /// Name of a header. Without `header_value` and `header_pattern`, its values `always` and `never` decide.
+    /// Name of a header. Without `header_value` and `header_pattern`, its values `always` and
+    /// `never` decide.
     pub header: Option<String>,
     /// Value of the header that selects the canary.
     pub header_value: Option<String>,
-    /// Regular expression that selects the canary if a part of the header matches. Ignored with `header_value`.
+    /// Regular expression that selects the canary if a part of the header matches. Ignored with
+    /// `header_value`.
     pub header_pattern: Option<String>,
     /// Name of a cookie whose values `always` and `never` decide.
     pub cookie: Option<String>,
-    /// Share of the other requests, of `weight_total`.
+    /// The canary receives `weight` out of `weight_total` of the requests that neither header nor
+    /// cookie decides.
     pub weight: u32,
     /// Weight that stands for all requests.
     pub weight_total: u32,
@@ -27,7 +31,7 @@ pub struct Canary {
 pub struct Session {
     /// Name of the cookie or header. Its value is a hash that identifies the endpoint.
     pub name: String,
-    /// Attributes of the cookie. `None`: the session is in a header of responses and requests.
+    /// Attributes of the cookie. With `None`, the session is in a header of responses and requests.
     pub cookie: Option<CookieAttributes>,
     /// Time after which the gateway ignores a session, in seconds.
     pub lifetime_seconds: Option<u64>,
@@ -36,7 +40,7 @@ pub struct Session {
 /// Attributes of a cookie that the gateway sets (RFC 6265).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CookieAttributes {
-    /// `Path`. `None`: `/`.
+    /// `Path`. The default is `/`.
     pub path: Option<String>,
     /// `Domain`.
     pub domain: Option<String>,
@@ -50,14 +54,17 @@ pub struct CookieAttributes {
     pub allow_scripts: bool,
 }
 
-/// Change of the path with a regular expression. It applies to the path as earlier filters have left it.
+/// Change of the path with a regular expression. It applies to the path as earlier filters have
+/// left it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegexRewrite {
-    /// Regular expression, without implied anchors. A path that does not match stays as it is. `(?i)` ignores case.
+    /// Regular expression, without implied anchors. A path that does not match stays as it is.
+    /// `(?i)` ignores case.
     pub pattern: String,
-    /// Replacement. A query in it comes before that of the request; a final `?` drops that of the request.
+    /// Replacement. The query of the request is appended to it, unless it ends with `?`.
     pub replacement: Template,
-    /// Whether only the matching parts are replaced, as in Traefik, instead of the whole path, as in nginx.
+    /// Whether only the matching parts are replaced, as in Traefik, instead of the whole path, as
+    /// in nginx.
     pub replaces_matches: bool,
 }
 
@@ -70,20 +77,22 @@ pub struct RedirectTo {
     pub location: Template,
     /// Status code.
     pub status: u16,
-    /// Whether methods other than GET and HEAD get 308 instead of 301, and 307 instead of 302, as in Traefik.
+    /// Whether methods other than GET and HEAD get 308 instead of 301, and 307 instead of 302, as
+    /// in Traefik.
     pub preserves_method: bool,
 }
 
 /// Requests that a [`RedirectTo`] applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RedirectCondition {
-    /// All.
+    /// All requests.
     Always,
-    /// Those whose path matches this regular expression, which has no implied anchors.
+    /// Requests whose path matches this regular expression, which has no implied anchors.
     Path(String),
-    /// Those whose URL matches this regular expression. The location replaces only the matching parts of the URL.
+    /// Requests whose URL matches this regular expression. The location replaces only the matching
+    /// parts of the URL.
     Url(String),
-    /// Those whose scheme is not this one. A trusted proxy can name the scheme.
+    /// Requests with any other scheme than this. A trusted proxy can name the scheme.
     SchemeIsNot(String),
 }
 

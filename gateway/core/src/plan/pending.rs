@@ -1,4 +1,7 @@
-//! Requests that wait for a decision that needs state, processor time or another server.
+//! A plan that is paused until the request has passed a [`Check`].
+//!
+//! For forward authentication, this module also finds the service of the authentication server. If
+//! the filter only names a URL, that URL is routed through the gateway's own routes.
 
 use std::borrow::Cow;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -49,17 +52,19 @@ impl<'a> Pending<'a> {
     ) -> Result<(&'a str, Parts), Failure> {
         let invalid = Failure::AuthUnavailable("its URL is invalid");
         let (url, mut head) = server.request(&self.matched, request).ok_or(invalid)?;
+
         let service = server
             .service
             .as_deref()
-            .or_else(|| self.route(server, &url, &mut head, random));
+            .or_else(|| self.route_auth_request(server, &url, &mut head, random));
         let unrouted = Failure::AuthUnavailable(
             "no trusted route of the gateway forwards its URL; name its Service",
         );
         Ok((service.ok_or(unrouted)?, head))
     }
 
-    /// Returns the meaning of the response of an authentication server, and applies it to the request.
+    /// Returns the meaning of the response of an authentication server, and applies it to the
+    /// request.
     pub fn auth_verdict(
         &self,
         server: &'a ForwardAuth,
@@ -73,8 +78,9 @@ impl<'a> Pending<'a> {
         server.conclude(response, &self.matched, request, &mut effects.cookies)
     }
 
-    /// Returns the service to which a route of this gateway forwards a URL, and applies its filters to `head`.
-    fn route(
+    /// Returns the service to which a route of this gateway forwards a URL, and applies its filters
+    /// to `head`.
+    fn route_auth_request(
         &self,
         auth: &ForwardAuth,
         url: &Uri,
@@ -90,25 +96,29 @@ impl<'a> Pending<'a> {
         } else {
             ("http", 80)
         };
-        // A NAT or a proxy can make the port in the `Host` header differ from that of the listener.
+        // A NAT or a proxy can make the port in the `Host` header differ from the listener's port.
         let is_same_origin = host == *self.matched.host && scheme == self.matched.scheme;
         let port = if is_same_origin {
             self.matched.port
         } else {
             url.port_u16().unwrap_or(default_port)
         };
+
+        // Select the virtual host and the route, as for a request of a client.
         let addresses = [listener.ip(), Ipv4Addr::UNSPECIFIED.into()];
         let mut listeners = addresses
             .into_iter()
             .filter_map(|ip| context.router.listener(SocketAddr::new(ip, port)));
         let virtual_host = listeners
-            .find_map(|it| it.host(&host_name))
-            .filter(|it| it.is_http)?;
+            .find_map(|listener| listener.host(&host_name))
+            .filter(|host| host.is_http)?;
         let normal = path::normalize(head.uri.path())?.into_owned();
         head.uri = message::with_path(&head.uri, normal)?;
-        let candidate = virtual_host
-            .find(&host_name, head)
-            .filter(|it| self.may_ask(auth, it, &host_name))?;
+        let candidate = virtual_host.find(&host_name, head)?;
+        if !self.may_ask(auth, candidate, &host_name) {
+            return None;
+        }
+
         // The request does not leave the gateway, so it needs no redirect to HTTPS.
         let filters = https_redirect::filters(
             &candidate.route,
@@ -129,6 +139,8 @@ impl<'a> Pending<'a> {
             client: self.matched.client,
             certificate: self.matched.certificate.clone(),
         };
+
+        // Run the filters of that route.
         let mut plan = Plan::new(matched.client);
         let cursor = Cursor {
             context,
@@ -141,7 +153,8 @@ impl<'a> Pending<'a> {
         };
         plan.action = plan.run(cursor, matched, head, random);
         while let Some(pending) = plan.take_pending() {
-            // The limits of that route are meant for requests of clients.
+            // Skip rate limits, which are meant for clients. This request cannot pass any other
+            // check.
             if !matches!(pending.check, Check::Limit(_)) {
                 return None;
             }
@@ -154,23 +167,28 @@ impl<'a> Pending<'a> {
         Some(service)
     }
 
-    /// Whether a route was meant to be the authentication server. A route that merely catches its URL could allow everybody:
-    /// a default backend, the application at `/`, the route of a host that the client has chosen, or that of whichever
-    /// namespace has taken the hostname.
+    /// Returns whether the route `server` was meant to be the authentication server.
+    ///
+    /// A route that only happens to match the URL could answer 200 and so allow everybody. Examples
+    /// are a default backend, the application at `/`, the route of a host that the client chose,
+    /// and a route of a foreign namespace that has taken the hostname.
     fn may_ask(&self, auth: &ForwardAuth, server: &Candidate, host_name: &str) -> bool {
         let protected = self.cursor.candidate;
-        let namespace = |it: &Candidate| self.cursor.context.router.namespace_of(&it.route);
-        let is_trusted = namespace(server) == namespace(protected)
-            || auth
-                .server_namespaces
-                .iter()
-                .any(|it| Some(it.as_str()) == namespace(server));
+        let router = self.cursor.context.router;
+        let server_namespace = router.namespace_of(&server.route);
+        let is_listed = auth
+            .server_namespaces
+            .iter()
+            .any(|namespace| Some(namespace.as_str()) == server_namespace);
+        let is_trusted = is_listed || server_namespace == router.namespace_of(&protected.route);
+
         if host_name != self.matched.host_name {
             return is_trusted
                 && server.has_exact_hostname
                 && !server.is_default
                 && auth.has_fixed_host();
         }
+
         // Another namespace has the same exact hostname only if its owner allows that.
         let has_same_owner = server.has_exact_hostname && protected.has_exact_hostname;
         (is_trusted || has_same_owner) && !server.matcher.is_catch_all()

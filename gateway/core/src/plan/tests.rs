@@ -66,7 +66,8 @@ impl Fixture {
         Fixture::new(vec![("", Protocol::Http(routes))])
     }
 
-    /// Sends `METHOD URI [h2]`, followed by headers, separated by ` | `. The default host is `a.com`.
+    /// Sends `METHOD URI [h2]`, followed by headers, separated by ` | `. The default host is
+    /// `a.com`.
     fn send(&self, text: &str) -> Handled {
         let mut lines = text.split(" | ");
         let words: Vec<&str> = lines.next().unwrap().split(' ').collect();
@@ -142,7 +143,8 @@ impl Fixture {
         }
     }
 
-    /// Makes the checks of a plan, in which all limits are exceeded. A relayed response has the status 299.
+    /// Makes the checks of a plan, in which all limits are exceeded. A relayed response has the
+    /// status 299.
     fn make_checks(&self, plan: &mut Plan<'_>, request: &mut Parts) -> Option<(String, Parts)> {
         let mut auth_request = None;
         while let Some(pending) = plan.take_pending() {
@@ -207,7 +209,7 @@ fn headers(text: &str) -> HeaderMap {
 fn text(headers: &HeaderMap) -> String {
     let mut lines: Vec<_> = headers
         .iter()
-        .map(|(name, it)| format!("{name}: {}", it.to_str().unwrap()))
+        .map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()))
         .collect();
     lines.sort();
     lines.join(" | ")
@@ -730,7 +732,8 @@ fn grpc_client_gets_failure_as_grpc_status() {
     );
 }
 
-/// Returns a gateway on the node 10.0.0.2 whose hosts `a.com` and `b.com` share a table with a route for each.
+/// Returns a gateway on the node 10.0.0.2 whose hosts `a.com` and `b.com` share a table with a
+/// route for each.
 fn with_route_table() -> Fixture {
     let route = |hostname: &str| model::Route {
         hostnames: vec![hostname.into()],

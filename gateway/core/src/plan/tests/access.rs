@@ -175,7 +175,7 @@ fn authentication_server_learns_the_request_only_from_the_gateway() {
         );
         let common = "host cdn-loop x-real-ip x-forwarded-for x-forwarded-host x-forwarded-port x-forwarded-proto";
         message::remove_matching(&mut head.headers, |name| {
-            common.split(' ').any(|it| it == name)
+            common.split(' ').any(|header| header == name)
         });
         assert_eq!(text(&head.headers), expected);
     }

@@ -164,7 +164,7 @@ fn redirect_has_a_condition_and_variables() {
         let location = handled
             .response
             .get("location")
-            .map_or("", |it| it.to_str().unwrap());
+            .map_or("", |value| value.to_str().unwrap());
         assert_eq!(format!("{} {location}", handled.outcome), expected);
     }
 }
