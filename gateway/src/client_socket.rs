@@ -1,4 +1,8 @@
-//! Socket of a client, which tells the registry of connections about its progress.
+//! Socket of a client, which reports its progress to the [registry of connections](crate::clients).
+//!
+//! The kernel keeps the unsent data of a closed socket, but the gateway can no longer measure that
+//! memory. So a socket with much unsent data *lingers*: it stays open after the end of its
+//! connection until the client has received the data.
 
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -11,17 +15,21 @@ use rustix::net::{Shutdown, shutdown, sockopt};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tracing::debug;
 
 use crate::clients::Usage;
 use crate::socket_memory;
 
-/// Size of the send queue with which a socket may be left to the kernel, in bytes.
+/// Maximum size of the send queue with which a socket is closed without lingering, in bytes.
 const MAX_ORPHAN_BYTES: u64 = 4 << 10;
-/// Maximum time for which a client can take the rest of the data after the end of its connection.
+/// Maximum time for which a socket lingers.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(60);
-/// First and longest time between two checks whether it has done so.
-const LINGER_INTERVALS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+/// Initial time between two checks of a lingering socket. It doubles after each check.
+const MIN_LINGER_INTERVAL: Duration = Duration::from_millis(10);
+/// Maximum time between two checks of a lingering socket.
+const MAX_LINGER_INTERVAL: Duration = Duration::from_secs(1);
 
+/// TCP stream that counts each completed read and write in [`Usage::transfers`].
 pub(crate) struct ClientSocket {
     stream: TcpStream,
     usage: Arc<Usage>,
@@ -45,39 +53,43 @@ impl ClientSocket {
 impl Drop for ClientSocket {
     fn drop(&mut self) {
         *self.usage.descriptor.lock() = None;
+
         if self.usage.evicted.is_cancelled() {
-            reset(&self.stream);
+            reset_on_close(&self.stream);
         } else if has_unsent_data(&self.stream) {
+            // The duplicate keeps the socket open. The connection's guard passes it to `linger`.
             match self.stream.as_fd().try_clone_to_owned() {
                 Ok(socket) => *self.usage.lingering.lock() = Some(socket),
-                Err(_) => reset(&self.stream),
+                Err(error) => {
+                    debug!(%error, "cannot keep a socket with unsent data open; resetting it");
+                    reset_on_close(&self.stream);
+                }
             }
         }
     }
 }
 
-/// Closes a socket when its client has taken the data. Once it is closed, no limit would count that memory.
+/// Closes a socket once its client has received the remaining data. Resets the connection if it is
+/// evicted first, or after [`LINGER_TIMEOUT`].
 pub(crate) async fn linger(socket: OwnedFd, usage: &Usage) {
     socket_memory::track(&socket);
     *usage.descriptor.lock() = Some(socket.as_raw_fd());
     // Fails if the client has reset the connection.
     let _ = shutdown(&socket, Shutdown::Write);
-    let sent = async {
-        let (mut interval, longest) = LINGER_INTERVALS;
+
+    let all_sent = timeout(LINGER_TIMEOUT, async {
+        let mut interval = MIN_LINGER_INTERVAL;
         while has_unsent_data(&socket) {
             tokio::time::sleep(interval).await;
-            interval = longest.min(interval * 2);
+            interval = MAX_LINGER_INTERVAL.min(interval * 2);
         }
-    };
-    if !matches!(
-        usage
-            .evicted
-            .run_until_cancelled(timeout(LINGER_TIMEOUT, sent))
-            .await,
-        Some(Ok(()))
-    ) {
-        reset(&socket);
+    });
+    let result = usage.evicted.run_until_cancelled(all_sent).await;
+    if !matches!(result, Some(Ok(()))) {
+        debug!("a client did not receive its remaining data; resetting the connection");
+        reset_on_close(&socket);
     }
+
     *usage.descriptor.lock() = None;
 }
 
@@ -85,10 +97,11 @@ fn has_unsent_data(socket: &impl AsRawFd) -> bool {
     socket_memory::queues(socket.as_raw_fd()).send > MAX_ORPHAN_BYTES
 }
 
-/// Makes closing a socket reset the connection, or the kernel would keep its unsent data.
-fn reset(socket: &impl AsFd) {
-    // After a failure, it does so for a minute.
-    let _ = sockopt::set_socket_linger(socket, Some(Duration::ZERO));
+/// Makes the kernel reset the connection and free the unsent data when the socket is closed.
+fn reset_on_close(socket: &impl AsFd) {
+    if let Err(error) = sockopt::set_socket_linger(socket, Some(Duration::ZERO)) {
+        debug!(%error, "cannot reset a connection; the kernel keeps its data for a minute");
+    }
 }
 
 impl AsyncRead for ClientSocket {

@@ -1,4 +1,12 @@
-//! Open connections by client. Under pressure, those beyond the share of their client are refused or evicted.
+//! Registry of the open connections, which decides which of them to refuse or evict (close).
+//!
+//! The gateway is *under pressure* while it is short of memory or file descriptors. Then two rules
+//! apply:
+//!
+//! - Each client is limited to its *share*, a number of connections and in-flight requests
+//!   ([`gateway_core::client_share`]).
+//! - Connections with a *backlog*, which is data that waits for a slow peer, are evicted until
+//!   enough memory is free ([`gateway_core::backlog`]).
 
 use std::collections::BTreeMap;
 use std::os::fd::{OwnedFd, RawFd};
@@ -15,7 +23,8 @@ use tokio_util::sync::CancellationToken;
 use crate::metrics::Counter;
 use crate::socket_memory;
 
-/// Client of a connection, and a number that grows with each connection. Trusted proxies have no key.
+/// Client of a connection, and a number that grows with each connection. Trusted proxies have no
+/// key.
 pub(crate) type ConnectionId = (Option<ClientKey>, u64);
 
 /// Registry of the open connections. Requests do not lock it.
@@ -29,20 +38,26 @@ pub(crate) struct Clients {
 /// State that a connection shares with the registry.
 #[derive(Default)]
 pub(crate) struct Usage {
-    /// Requests. A relay to a backend counts as one that never finishes.
+    /// Requests on the connection. A relayed connection counts as a request that never finishes.
     pub(crate) requests: Operations,
     /// Parts of responses. Each is finished when hyper asks for the next.
     pub(crate) writes: Operations,
     /// Reads and writes of the client's socket.
     pub(crate) transfers: Counter,
-    /// Value of `transfers`, and the time when it was first seen together with a backlog.
-    observed: Mutex<Option<(u64, Instant)>>,
+    /// Progress that the registry last saw. It shows for how long a backlog has not moved.
+    observed: Mutex<Option<Observation>>,
     /// Socket of the client, while it is open.
     pub(crate) descriptor: Mutex<Option<RawFd>>,
     /// Socket of a connection that has ended with unsent data.
     pub(crate) lingering: Mutex<Option<OwnedFd>>,
     /// Cancelled when the connection must be closed at once.
     pub(crate) evicted: CancellationToken,
+}
+
+/// Value of [`Usage::transfers`], and the time since which it has not changed.
+struct Observation {
+    transfers: u64,
+    since: Instant,
 }
 
 /// Counters of a [`Progress`].
@@ -64,7 +79,8 @@ impl Clients {
         }
     }
 
-    /// Adds a connection. `None` if it is refused.
+    /// Registers a connection. Returns `None` if the gateway is under pressure and the client has
+    /// used up its share.
     pub(crate) fn admit(
         &self,
         client: Option<ClientKey>,
@@ -74,12 +90,13 @@ impl Clients {
         if client.is_some() && self.is_under_pressure.load(Ordering::Relaxed) {
             let used: u64 = connections
                 .range((client, 0)..(client, u64::MAX))
-                .map(|(_, it)| it.cost())
+                .map(|(_, usage)| usage.cost())
                 .sum();
             if used >= self.limits.share() {
                 return None;
             }
         }
+
         let id = (client, self.next_number.fetch_add(1, Ordering::Relaxed));
         connections.insert(id, usage.clone());
         Some(id)
@@ -94,21 +111,22 @@ impl Clients {
         self.is_under_pressure.store(true, Ordering::Relaxed);
     }
 
-    /// Under pressure, evicts the connections beyond the share of their client. Returns the client of each.
+    /// Under pressure, evicts the connections beyond the share of their client. Returns the client
+    /// of each.
     pub(crate) fn evict_surplus(&self, lacks_memory: bool) -> Vec<ClientKey> {
         let mut connections = self.connections.lock();
-        let is_under_pressure = lacks_memory
-            || self
-                .limits
-                .lacks_descriptors(connections.values().map(|it| it.cost()).sum());
+        let total_cost = || connections.values().map(|usage| usage.cost()).sum();
+        let is_under_pressure = lacks_memory || self.limits.lacks_descriptors(total_cost());
         self.is_under_pressure
             .store(is_under_pressure, Ordering::Relaxed);
         if !is_under_pressure {
             return Vec::new();
         }
+
+        // Trusted proxies have no key, and are exempt.
         let costs = connections
             .iter()
-            .filter_map(|(&(client, number), it)| Some((client?, it.cost(), number)));
+            .filter_map(|(&(client, number), usage)| Some((client?, usage.cost(), number)));
         let surplus: Vec<_> = self.limits.surplus(costs).collect();
         for &(client, number) in &surplus {
             if let Some(usage) = connections.remove(&(Some(client), number)) {
@@ -118,18 +136,22 @@ impl Clients {
         surplus.into_iter().map(|(client, _)| client).collect()
     }
 
-    /// Evicts connections whose data waits in buffers, until enough memory is free. `used` is in bytes. Returns their
-    /// number.
+    /// Evicts connections with a backlog until enough memory is free, and returns how many it
+    /// evicted. `used` is the current memory usage in bytes.
     pub(crate) fn evict_backlog(&self, used: u64) -> usize {
         if used <= self.limits.memory / 100 * backlog::STALLED_PERCENT {
             return 0;
         }
-        // A copy, so that new connections do not wait for a system call per open one.
+
+        // Measure a copy, so that new connections do not wait for one system call per open
+        // connection.
         let connections = self.connections.lock().clone();
         let now = Instant::now();
-        let backlogs = connections
-            .into_iter()
-            .map(|(id, usage)| (id.0, usage.backlog(now), (id, usage)));
+        let backlogs = connections.into_iter().map(|(id, usage)| {
+            let (client, _) = id;
+            (client, usage.backlog(now), (id, usage))
+        });
+
         let selected = backlog::select(backlogs.collect(), used, self.limits.memory);
         for (id, usage) in &selected {
             self.remove(*id);
@@ -142,6 +164,7 @@ impl Clients {
 // === impl Usage ===
 
 impl Usage {
+    /// Measures the data that waits on the connection, and for how long it has waited.
     fn backlog(&self, now: Instant) -> Backlog {
         let queues = self
             .descriptor
@@ -155,14 +178,25 @@ impl Usage {
             responses: started.saturating_sub(finished),
             ..Backlog::default()
         };
+
+        // The idle time restarts after any transfer, and while no data waits.
         let transfers = self.transfers.get();
         let mut observed = self.observed.lock();
-        observed.take_if(|(known, _)| *known != transfers || backlog.bytes() == 0);
-        backlog.idle = now.saturating_duration_since(observed.get_or_insert((transfers, now)).1);
+        match observed.as_ref() {
+            Some(last) if last.transfers == transfers && backlog.bytes() > 0 => {
+                backlog.idle = now.saturating_duration_since(last.since);
+            }
+            _ => {
+                *observed = Some(Observation {
+                    transfers,
+                    since: now,
+                })
+            }
+        }
         backlog
     }
 
-    /// Returns what the connection takes from the share of its client.
+    /// Returns how much of its client's share the connection uses: 1, plus its in-flight requests.
     fn cost(&self) -> u64 {
         let Progress { started, finished } = self.requests.progress();
         1 + started.saturating_sub(finished)

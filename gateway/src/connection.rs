@@ -1,4 +1,5 @@
-//! Connection of a client: the PROXY protocol, the TLS handshake, and then HTTP or a relay to a backend.
+//! Connection of a client: the PROXY protocol, the TLS handshake, and then HTTP or a relay to a
+//! backend.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -13,7 +14,7 @@ use gateway_core::model::ACME_PROTOCOL;
 use gateway_core::plan::{Connection, Handshake};
 use gateway_core::proxy_protocol::{self, Parsed};
 use gateway_core::retry::{Outcome, Retries};
-use gateway_core::router::VirtualHost;
+use gateway_core::router::{Listener, VirtualHost};
 use gateway_core::watchdog::{CHECK_INTERVAL, Verdict, Watchdog};
 use hosthttp::rare_event;
 use hyper::service::service_fn;
@@ -40,8 +41,9 @@ use crate::{BoxError, request};
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of the records with the ClientHello, in bytes.
 const MAX_HELLO_BYTES: usize = 32 << 10;
-/// Time for which a draining process keeps idle connections open. Busy clients are told with their next response to close
-/// the connection, so that none of their requests crosses the closing.
+/// Time for which a draining process keeps idle connections open. Within this time, a busy client
+/// receives a response that tells it to close the connection, so it sends no request just as the
+/// gateway closes.
 const DRAIN_DELAY: Duration = Duration::from_secs(5);
 
 static HTTP: LazyLock<auto::Builder<TokioExecutor>> = LazyLock::new(|| {
@@ -101,12 +103,14 @@ async fn establish_and_serve(
     listener: SocketAddr,
     peer: IpAddr,
 ) {
-    // On the heap, so that an idle connection does not keep the memory of its handshake.
+    // Box the future, so that an idle connection does not keep the memory of its handshake.
     let establish = Box::pin(establish(&mut guard, stream, listener, peer));
-    match tokio::time::timeout(HANDSHAKE_TIMEOUT, establish)
-        .await
-        .unwrap_or_else(|it| Err(it.into()))
-    {
+    let result = match tokio::time::timeout(HANDSHAKE_TIMEOUT, establish).await {
+        Ok(result) => result,
+        Err(elapsed) => Err(elapsed.into()),
+    };
+
+    match result {
         Ok(Some(Established {
             stream,
             connection,
@@ -130,8 +134,8 @@ async fn establish_and_serve(
     }
 }
 
-/// Makes the handshakes that the listener requires. Returns `None` if the connection is refused, or was for an ACME
-/// challenge.
+/// Makes the handshakes that the listener requires. Returns `None` if the connection is refused, or
+/// was for an ACME challenge.
 async fn establish(
     guard: &mut ConnectionGuard,
     stream: std::net::TcpStream,
@@ -140,10 +144,12 @@ async fn establish(
 ) -> Result<Option<Established>, BoxError> {
     let destination = stream.local_addr()?;
     let mut stream = ClientSocket::new(stream, guard.usage.clone())?;
+
+    // Identify the client, and check that it may connect.
     if guard.state.trusted_proxies.sends_proxy_protocol(peer) {
         peer = read_proxy_header(&mut stream).await?.unwrap_or(peer);
     }
-    let mut connection = Connection {
+    let connection = Connection {
         listener: address,
         peer: peer.into(),
         tls: None,
@@ -152,20 +158,29 @@ async fn establish(
         guard.state.metrics.refused_connections.add(1);
         return Ok(None);
     }
-    let ends = (connection.peer.address, destination);
+    let client = connection.peer.address;
     let snapshot = guard.state.snapshot.load_full();
     let listener = snapshot
         .router
         .listener(address)
         .ok_or("the listener was removed")?;
-    if !listener.admits(connection.peer.address) {
+    if !listener.admits(client) {
         return Ok(None);
     }
+
+    // Without TLS there is no server name, so only a host without a hostname can be relayed.
     if !listener.uses_tls {
-        let host = listener.host("").filter(|host| !host.is_http);
-        let relay = host
-            .map(|host| Relay::new(&snapshot, host, "", Vec::new(), ends))
-            .transpose()?;
+        let relay = match listener.host("") {
+            Some(host) if !host.is_http => Some(Relay::new(
+                &snapshot,
+                host,
+                "",
+                Vec::new(),
+                client,
+                destination,
+            )?),
+            _ => None,
+        };
         return Ok(Some(Established {
             stream: Box::new(stream),
             connection,
@@ -173,6 +188,19 @@ async fn establish(
         }));
     }
 
+    establish_tls(stream, connection, destination, &snapshot, listener).await
+}
+
+/// Selects the virtual host by the server name in the ClientHello, and completes the TLS handshake
+/// unless the host passes TLS through. Returns `None` in the same cases as [`establish`].
+async fn establish_tls(
+    mut stream: ClientSocket,
+    mut connection: Connection,
+    destination: SocketAddr,
+    snapshot: &Snapshot,
+    listener: &Listener,
+) -> Result<Option<Established>, BoxError> {
+    let client = connection.peer.address;
     let (accepted, consumed) = read_client_hello(&mut stream).await?;
     let hello = accepted.client_hello();
     let name = hello
@@ -180,9 +208,11 @@ async fn establish(
         .unwrap_or_default()
         .trim_end_matches('.')
         .to_ascii_lowercase();
+
+    // A TLS-ALPN-01 challenge consists of the handshake alone.
     let is_challenge = hello
         .alpn()
-        .is_some_and(|mut offered| offered.any(|it| it == ACME_PROTOCOL));
+        .is_some_and(|mut offered| offered.any(|protocol| protocol == ACME_PROTOCOL));
     if is_challenge && let Some(certificate) = snapshot.config.acme.tls_alpn01.get(&name) {
         let config = acme_config(certificate)?;
         StartHandshake::from_parts(accepted, stream)
@@ -192,38 +222,50 @@ async fn establish(
             .await?;
         return Ok(None);
     }
+
     let host = listener
         .host(&name)
         .ok_or_else(|| format!("no listener has the server name {name:?}"))?;
-    if !host.admits(connection.peer.address) {
+    if !host.admits(client) {
         return Ok(None);
     }
     let Some(index) = host.tls else {
-        let relay = Some(Relay::new(&snapshot, host, &name, consumed, ends)?);
+        // With TLS passthrough, the backend completes the handshake.
+        let relay = Some(Relay::new(
+            snapshot,
+            host,
+            &name,
+            consumed,
+            client,
+            destination,
+        )?);
         return Ok(Some(Established {
             stream: Box::new(stream),
             connection,
             relay,
         }));
     };
+
+    // Terminate TLS.
     let terminator = snapshot
         .terminator(index)
         .ok_or("the TLS settings of the listener are invalid")?;
-    let (config, relay) = match host.is_http {
-        true => (terminator.http.clone(), None),
-        false => (
-            terminator.stream.clone(),
-            Some(Relay::new(&snapshot, host, &name, Vec::new(), ends)?),
-        ),
+    let (config, relay) = if host.is_http {
+        (terminator.http.clone(), None)
+    } else {
+        let relay = Relay::new(snapshot, host, &name, Vec::new(), client, destination)?;
+        (terminator.stream.clone(), Some(relay))
     };
     let client_validation = terminator.client_validation.clone();
     let stream = StartHandshake::from_parts(accepted, stream)
         .into_stream(config)
         .await?;
-    let certificate = terminator
-        .verifier
-        .as_ref()
-        .and_then(|it| it.verify(stream.get_ref().1.peer_certificates()?));
+
+    let (_, session) = stream.get_ref();
+    let certificate = match (&terminator.verifier, session.peer_certificates()) {
+        (Some(verifier), Some(chain)) => verifier.verify(chain),
+        _ => None,
+    };
     connection.tls = Some(Handshake {
         hostname: host.hostname.clone(),
         client_validation,
@@ -236,7 +278,8 @@ async fn establish(
     }))
 }
 
-/// Reads the header of the PROXY protocol, and returns the address of the client if it has one.
+/// Reads the header of the PROXY protocol, and returns the address of the client if the header
+/// names it.
 async fn read_proxy_header(stream: &mut ClientSocket) -> Result<Option<IpAddr>, BoxError> {
     let mut header = Vec::new();
     loop {
@@ -283,8 +326,8 @@ async fn serve_http(client: Arc<Client>, stream: Box<dyn Stream>) {
             stream.start_batching();
         }
         let client = client.clone();
-        // On the heap: hyper and tokio would copy its 3 KiB several times for each stream, and keep them in an idle
-        // connection of HTTP/1.1.
+        // Box the future, which has 3 KiB. Otherwise hyper and tokio would copy it several times
+        // for each stream, and an idle HTTP/1.1 connection would keep the memory.
         Box::pin(async move { Ok::<_, Infallible>(request::respond(client, request).await) })
     });
 
@@ -296,6 +339,7 @@ async fn serve_http(client: Arc<Client>, stream: Box<dyn Stream>) {
     let mut is_draining = false;
 
     loop {
+        // After each poll of the connection, send the writes that it has batched.
         let serve = poll_fn(
             |cx| match (connection.as_mut().poll(cx), stream.poll_send(cx)) {
                 (Poll::Pending, Poll::Ready(Err(error))) => Poll::Ready(Err(error.into())),
@@ -305,7 +349,10 @@ async fn serve_http(client: Arc<Client>, stream: Box<dyn Stream>) {
         tokio::select! {
             biased;
             result = serve => {
-                return result.unwrap_or_else(|error| debug!(%error, "a connection has failed"));
+                if let Err(error) = result {
+                    debug!(%error, "a connection has failed");
+                }
+                return;
             }
             () = draining.as_mut(), if !is_draining => {
                 is_draining = true;
@@ -316,11 +363,8 @@ async fn serve_http(client: Arc<Client>, stream: Box<dyn Stream>) {
         }
 
         // Let the watchdog decide whether the connection stays open.
-        let has_listener = client
-            .guard
-            .state
-            .snapshot
-            .load()
+        let snapshot = client.guard.state.snapshot.load();
+        let has_listener = snapshot
             .router
             .listener(client.connection.listener)
             .is_some();
@@ -339,19 +383,21 @@ async fn serve_http(client: Arc<Client>, stream: Box<dyn Stream>) {
 // === impl Relay ===
 
 impl Relay {
+    /// Selects the route and the backend. Fails if there is none, or if the client is not allowed.
     fn new(
         snapshot: &Snapshot,
         host: &VirtualHost,
         server_name: &str,
         consumed: Vec<u8>,
-        (client, destination): (IpAddr, SocketAddr),
+        client: IpAddr,
+        destination: SocketAddr,
     ) -> Result<Relay, BoxError> {
         let route = host
             .stream_route(server_name)
             .ok_or("no route matches the connection")?;
         let backend = route.backend(rand::random());
         if !host.admits_connection(client)
-            || backend.is_some_and(|it| !it.admits_connection(client))
+            || backend.is_some_and(|backend| !backend.admits_connection(client))
         {
             return Err("the route does not allow the client".into());
         }
@@ -367,6 +413,7 @@ impl Relay {
         })
     }
 
+    /// Copies bytes between the client and an endpoint until the connection ends.
     async fn run(mut self, state: &State, connection: &Connection, mut stream: Box<dyn Stream>) {
         let started = Instant::now();
         let mut endpoint = None;
@@ -383,6 +430,9 @@ impl Relay {
             tokio::io::copy_bidirectional(&mut stream, &mut backend).await
         };
         let result = relay.await;
+        if let Err(error) = &result {
+            debug!(%error, route = self.metrics.name, "a relayed connection failed; closing it");
+        }
 
         let Some(log) = &state.access_log else { return };
         let error = result.as_ref().err().map(ToString::to_string);
@@ -402,14 +452,18 @@ impl Relay {
         log.write(&entry, &state.metrics.dropped_log_lines);
     }
 
-    /// Connects to an endpoint of the service. Sets `activity` if it can be held, and `last` to the endpoint of each attempt.
+    /// Connects to an endpoint of the service, with retries.
+    ///
+    /// Sets `activity` if the service holds connections while it has no pod. Sets `last_endpoint`
+    /// before each attempt, so that the access log can name it even after a failure.
     async fn connect(
         &self,
         state: &State,
         activity: &mut Option<Arc<Activity>>,
         client: IpAddr,
-        last: &mut Option<SocketAddr>,
+        last_endpoint: &mut Option<SocketAddr>,
     ) -> io::Result<Box<dyn Stream>> {
+        let route = &self.metrics.name;
         let mut retries = Retries::default();
         loop {
             // The last pod may have been stopped during the previous attempt.
@@ -418,15 +472,15 @@ impl Relay {
             }
             let activity = activity.as_deref();
             let snapshot = state
-                .snapshot_for(&self.service, activity, None)
+                .snapshot_for(&self.service, activity, None, route)
                 .await
                 .map_err(io::Error::other)?;
             let endpoint = snapshot
                 .upstream(&self.service)
-                .and_then(|it| it.pick(*last));
+                .and_then(|upstream| upstream.pick(*last_endpoint));
             let endpoint =
                 endpoint.ok_or_else(|| io::Error::other("the service has no ready endpoints"))?;
-            *last = Some(endpoint.address);
+            *last_endpoint = Some(endpoint.address);
 
             if endpoint.address == self.destination
                 || snapshot.router.may_loop(client, endpoint.address)
@@ -437,7 +491,7 @@ impl Relay {
             }
 
             // Connect, and retry after a delay if that fails.
-            let error = match endpoint.connect(self.is_decrypted, None).await {
+            let error = match endpoint.connect(self.is_decrypted, None, route).await {
                 Ok(stream) => {
                     endpoint.last_error.clear();
                     return Ok(stream);
@@ -446,13 +500,14 @@ impl Relay {
             };
 
             endpoint.last_error.set(&error.to_string());
-            let delay = activity.and_then(|it| it.retry_delay(Outcome::NotProcessed));
-            tokio::time::sleep(
-                delay
-                    .or_else(|| retries.after(Outcome::NotProcessed))
-                    .ok_or(error)?,
-            )
-            .await;
+            let delay = activity
+                .and_then(|activity| activity.retry_delay(Outcome::NotProcessed))
+                .or_else(|| retries.next_delay(Outcome::NotProcessed));
+            let Some(delay) = delay else {
+                return Err(error);
+            };
+            debug!(%error, route, endpoint = %endpoint.address, "cannot connect; retrying");
+            tokio::time::sleep(delay).await;
             self.metrics.retries.add(1);
         }
     }

@@ -1,9 +1,14 @@
-//! Protocol between the agent and a gateway process: commands and replies on a Unix socket, with listening sockets
-//! attached.
+//! Protocol between the agent and a gateway process: commands and replies on a Unix socket, with
+//! listening sockets attached.
 //!
-//! A message is its length and its number of sockets (32 bits each, big-endian), JSON, and one byte for each socket, which
-//! carries the descriptor. This format, [`Command::Adopt`] and [`Command::Drain`] must stay compatible between versions:
-//! with them, an upgraded agent replaces the running process.
+//! A message consists of:
+//!
+//! 1. the length of the JSON and the number of sockets (32 bits each, big-endian),
+//! 2. the JSON,
+//! 3. one byte for each socket, to which the file descriptor is attached.
+//!
+//! This format, [`Command::Adopt`] and [`Command::Drain`] must stay compatible between versions,
+//! because an upgraded agent uses them to replace the running process.
 
 use std::fs::File;
 use std::io;
@@ -22,7 +27,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use crate::settings::Options;
 
@@ -31,7 +36,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum length of the JSON in a message, in bytes.
 const MAX_LENGTH: u32 = 256 << 20;
 
-/// Argument of `orlop internal gateway`, as JSON. A process with another one is obsolete.
+/// Argument of `orlop internal gateway`, as JSON. The agent replaces a process that was started
+/// with a different argument.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Launch {
     pub(crate) state_dir: PathBuf,
@@ -46,24 +52,28 @@ pub(crate) struct Launch {
 pub(crate) enum Command {
     /// Replies with the argument of the process, and with its listening sockets.
     Adopt,
-    /// Replaces the configuration, and the listening sockets with the attached ones.
+    /// Replaces the configuration. The attached sockets replace the listening sockets.
     Configure(Arc<Config>),
     /// Replies with the metrics.
     Metrics,
     /// Replies with a [`Report`] as JSON.
     RouteErrors(Query),
-    /// Turns the connection into a stream of messages about the use of Services that can be scaled to zero.
+    /// Turns the connection into a stream of messages about the use of Services that can be scaled
+    /// to zero.
     WatchIdle,
-    /// Replies when the requests to the endpoints that configurations have removed have ended, or after a short time.
+    /// Replies when the requests to the endpoints that configurations have removed have ended, or
+    /// after a short time.
     FinishRequests,
-    /// Closes the listening sockets. The process exits after its last connection, or after this many seconds.
+    /// Closes the listening sockets. The process exits after its last connection, or after this
+    /// many seconds.
     Drain(u64),
 }
 
 /// Connection between the agent and a gateway process.
 pub(crate) struct Channel(pub(crate) UnixStream);
 
-/// Directory with the socket of each gateway process of a node, named by its process ID. Only root can enter it.
+/// Directory with the socket of each gateway process of a node, named by its process ID. Only root
+/// can enter it.
 pub(crate) struct SocketDir {
     /// Socket addresses begin with this descriptor, because the path can be too long for them.
     dir: File,
@@ -97,6 +107,7 @@ impl Channel {
                 .await?;
         }
         self.0.write_all(&json).await?;
+
         for socket in sockets {
             self.0
                 .async_io(Interest::WRITABLE, || {
@@ -117,8 +128,10 @@ impl Channel {
                 "a message of {length} bytes is too long"
             )));
         }
+
         let mut json = vec![0; length as usize];
         self.0.read_exact(&mut json).await?;
+
         let mut sockets = Vec::new();
         for _ in 0..count {
             let receive = || descriptors::receive(&self.0, &mut [0]);
@@ -131,7 +144,8 @@ impl Channel {
         Ok((serde_json::from_slice(&json)?, sockets))
     }
 
-    /// Waits until the other process has closed the connection, or has sent something that is not a reply.
+    /// Waits until the other process has closed the connection, or has sent something that is not a
+    /// reply.
     pub(crate) async fn closed(&mut self) {
         // Data, the end of the stream and errors all mean that the connection is unusable.
         let _ = self.0.read_u8().await;
@@ -152,6 +166,21 @@ impl SocketDir {
         })
     }
 
+    /// Opens the directory. Returns `None` if no gateway process has run yet, or after logging an
+    /// error.
+    pub(crate) fn open_if_present(state_dir: &Path) -> Option<SocketDir> {
+        match SocketDir::open(state_dir) {
+            Ok(dir) => Some(dir),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => {
+                let path = SocketDir::path(state_dir);
+                warn!(%error, ?path, "cannot open the control sockets; assuming no gateway runs");
+                None
+            }
+        }
+    }
+
+    /// Returns a short path for an entry of the directory.
     fn entry(&self, name: impl std::fmt::Display) -> String {
         format!("/proc/self/fd/{}/{name}", self.dir.as_raw_fd())
     }
@@ -164,61 +193,80 @@ impl SocketDir {
     }
 
     pub(crate) fn remove(&self, pid: u32) {
-        // A socket that remains does no harm: connections to it are refused.
-        let _ = std::fs::remove_file(self.entry(pid));
+        // A leftover socket does no harm, because connections to it are refused.
+        if let Err(error) = std::fs::remove_file(self.entry(pid))
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            debug!(%error, pid, "cannot remove a control socket; leaving it");
+        }
     }
 
     /// Returns the process IDs of all sockets, each with a connection if the process still listens.
     pub(crate) async fn connect_all(&self) -> Vec<(u32, Option<Channel>)> {
-        let entries = std::fs::read_dir(self.entry("."))
-            .into_iter()
-            .flatten()
-            .flatten();
-        let pids: Vec<u32> = entries
-            .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
-            .collect();
         let mut channels = Vec::new();
-        for pid in pids {
-            // Error ignored: the socket of a process that has exited refuses connections.
-            channels.push((
-                pid,
-                UnixStream::connect(self.entry(pid)).await.ok().map(Channel),
-            ));
+        for pid in self.process_ids() {
+            match UnixStream::connect(self.entry(pid)).await {
+                Ok(stream) => channels.push((pid, Some(Channel(stream)))),
+                Err(error) => {
+                    debug!(%error, pid, "cannot connect to a gateway process; assuming it exited");
+                    channels.push((pid, None));
+                }
+            }
         }
         channels
     }
+
+    /// Returns a connection to each process that still listens.
+    async fn connect_running(&self) -> Vec<Channel> {
+        let channels = self.connect_all().await;
+        channels
+            .into_iter()
+            .filter_map(|(_, channel)| channel)
+            .collect()
+    }
+
+    /// Returns the process IDs after which the sockets are named.
+    fn process_ids(&self) -> Vec<u32> {
+        match std::fs::read_dir(self.entry(".")) {
+            Ok(entries) => entries
+                .flatten()
+                .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+                .collect(),
+            Err(error) => {
+                warn!(%error, "cannot list the control sockets; assuming no gateway runs");
+                Vec::new()
+            }
+        }
+    }
 }
 
-/// Returns the metrics of a node's gateway in the text format of Prometheus. Empty if no gateway process runs.
+/// Returns the metrics of a node's gateway in the text format of Prometheus. Empty if no gateway
+/// process runs.
 pub fn metrics(state_dir: PathBuf) -> BoxFuture<'static, String> {
     Box::pin(async move {
-        let Ok(dir) = SocketDir::open(&state_dir) else {
+        let Some(dir) = SocketDir::open_if_present(&state_dir) else {
             return String::new();
         };
-        for (_, channel) in dir.connect_all().await {
-            if let Some(mut channel) = channel
-                && let Ok((text, _)) = channel.call(&Command::Metrics, &[]).await
-            {
-                return text;
+
+        for mut channel in dir.connect_running().await {
+            match channel.call(&Command::Metrics, &[]).await {
+                Ok((text, _)) => return text,
+                Err(error) => debug!(%error, "a gateway process sent no metrics; skipping it"),
             }
         }
         String::new()
     })
 }
 
-/// Waits until a node's gateway has finished its requests to the endpoints that it no longer has, for at most 2 seconds.
+/// Waits until a node's gateway has finished its requests to the endpoints that it no longer has,
+/// for at most 2 seconds.
 pub fn finish_requests(state_dir: PathBuf) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        // The directory is created with the first process.
-        let Ok(dir) = SocketDir::open(&state_dir) else {
+        let Some(dir) = SocketDir::open_if_present(&state_dir) else {
             return;
         };
-        for mut channel in dir
-            .connect_all()
-            .await
-            .into_iter()
-            .filter_map(|(_, channel)| channel)
-        {
+
+        for mut channel in dir.connect_running().await {
             if let Err(error) = channel.call(&Command::FinishRequests, &[]).await {
                 debug!(%error, "cannot wait for the requests of a gateway process");
             }
@@ -226,7 +274,8 @@ pub fn finish_requests(state_dir: PathBuf) -> BoxFuture<'static, ()> {
     })
 }
 
-/// Returns the [`Report`] of a node's gateway for a [`Query`], both as JSON. It is empty if no gateway process runs.
+/// Returns the [`Report`] of a node's gateway for a [`Query`], both as JSON. It is empty if no
+/// gateway process runs.
 ///
 /// # Errors
 /// If the query is invalid, or gateway processes run but none replies.
@@ -238,12 +287,9 @@ pub fn route_errors(state_dir: PathBuf, query: String) -> BoxFuture<'static, io:
             Err(error) if error.kind() == io::ErrorKind::NotFound => return result,
             dir => dir?,
         };
-        for mut channel in dir
-            .connect_all()
-            .await
-            .into_iter()
-            .filter_map(|(_, channel)| channel)
-        {
+
+        // Return the first reply, or else the last error.
+        for mut channel in dir.connect_running().await {
             match channel.call(&command, &[]).await {
                 Ok((json, _)) => return Ok(json),
                 Err(error) => result = Err(error),

@@ -1,4 +1,5 @@
-//! Counts the errors of a route by client, for automatic rollbacks and `orlop why` (docs/adr/057-automatic-rollback.md).
+//! Counts the errors of a route by client, for automatic rollbacks and `orlop why`
+//! (docs/adr/057-automatic-rollback.md).
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -14,12 +15,16 @@ use crate::throttle::Throttle;
 /// Minimum time between the starts of two rounds of probes of a route.
 const ROUND_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Counts of all routes with one name.
+/// Error statistics of all routes with the same name, which the workers share.
 pub(crate) struct ErrorCounts {
     created: Instant,
+    /// Successes and errors over time, with which a release is compared to its predecessor.
     log: Mutex<ErrorLog>,
+    /// Failures that are still going on.
     tracker: Mutex<Tracker>,
+    /// Error responses by status and path.
     failed: Mutex<FailureLog>,
+    /// Limits how often queries can start a round of probes.
     rounds: Throttle,
 }
 
@@ -36,6 +41,7 @@ impl Default for ErrorCounts {
 }
 
 impl ErrorCounts {
+    /// Returns the time in seconds on the monotonic clock that the statistics use.
     fn now(&self) -> u64 {
         self.created.elapsed().as_secs()
     }
@@ -49,13 +55,14 @@ impl ErrorCounts {
             .record(now, client, outcome == Outcome::Error, is_probed_path);
     }
 
-    /// Counts a request towards the failures that last.
+    /// Passes a request to the tracker of ongoing failures.
     pub(crate) fn track(&self, sample: &Sample<'_>) {
         let now = self.now();
         self.tracker.lock().record(now, sample);
     }
 
-    /// Counts a response by its status and path, if it is an error. Others take no lock.
+    /// Counts an error response by its status and path. Ignores other responses without taking a
+    /// lock.
     pub(crate) fn record_status(&self, status: u16, path: &str) {
         if (400..600).contains(&status) {
             let mut failed = self.failed.lock();
@@ -68,7 +75,7 @@ impl ErrorCounts {
         self.failed.lock().query(self.now(), seconds)
     }
 
-    /// Returns the failures that last. `route` is the name of the routes.
+    /// Returns the ongoing failures, labelled with the name `route`.
     pub(crate) fn series(&self, route: &str) -> Vec<Series> {
         self.tracker.lock().report(self.now(), route)
     }
@@ -93,7 +100,7 @@ impl ErrorCounts {
         self.log.lock().query(self.now(), query)
     }
 
-    /// Returns whether a round of probes may start now, and if so notes that it has.
+    /// Returns whether a round of probes may start now. If so, the caller is expected to start it.
     pub(crate) fn begin_round(&self) -> bool {
         self.rounds.allows(ROUND_INTERVAL)
     }

@@ -1,4 +1,8 @@
 //! Answers queries for the errors of routes, and sends the probes that they ask for.
+//!
+//! A *probe* is a GET request that the gateway itself sends to a route. It shows whether the errors
+//! that one client sees affect all clients. A query starts a *round* of probes in the background,
+//! and later queries return the results.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +15,7 @@ use gateway_core::message::Failure;
 use http::request::Parts;
 use http_body_util::{BodyExt as _, Limited};
 use tokio::runtime::Handle;
+use tracing::debug;
 
 use crate::request_body::BackendBody;
 use crate::snapshot::Snapshot;
@@ -22,7 +27,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of the body that is read, in bytes.
 const MAX_BODY_BYTES: usize = 1 << 20;
-/// Seconds by which a process may be younger than the observation. The first route of a node starts it.
+/// Seconds by which the process may be younger than the observed period without counting as
+/// restarted. The process only starts when the node gets its first route.
 const START_SECONDS: u64 = 5;
 /// Worker that sends the probes.
 const WORKER: usize = 0;
@@ -58,17 +64,16 @@ pub(crate) fn answer(state: &Arc<State>, workers: &[Handle], query: &Query) -> R
         }
 
         report.routes.insert(route.clone(), counts.query(query));
-        if let Some(worker) = workers
-            .get(WORKER)
-            .filter(|_| query.probe && counts.begin_round())
+        if let Some(worker) = workers.get(WORKER)
+            && query.probe
+            && counts.begin_round()
         {
             worker.spawn(probe_round(state.clone(), name.into()));
         }
     }
-    Report {
-        failed_requests: failed_requests::merge(report.failed_requests),
-        ..report
-    }
+
+    report.failed_requests = failed_requests::merge(report.failed_requests);
+    report
 }
 
 async fn probe_round(state: Arc<State>, route: Arc<str>) {
@@ -78,34 +83,47 @@ async fn probe_round(state: Arc<State>, route: Arc<str>) {
     }
 }
 
-/// Sends one probe, and counts it. `None` if the route cannot be probed.
-async fn probe_once(state: Arc<State>, route: Arc<str>) -> Option<()> {
+/// Sends one probe, and counts its outcome. Does nothing if the route cannot be probed.
+async fn probe_once(state: Arc<State>, route: Arc<str>) {
     let snapshot = state.snapshot.load_full();
-    let counts = &snapshot.metrics_named(&route)?.errors;
-    let target = snapshot.probe_target(&route)?;
+    let Some(metrics) = snapshot.metrics_named(&route) else {
+        return;
+    };
+    let Some(target) = snapshot.probe_target(&route) else {
+        return;
+    };
+
     let context = crate::request::context(&state, &snapshot);
     let probe = probe::plan(
         context,
         &snapshot.config,
         (&route, target),
         &mut rand::random::<u64>,
-    )?;
+    );
     let outcome = match probe {
-        Probe::Send(service, head) => send(&state, &snapshot, service, *head).await,
-        Probe::Failed => Some(Outcome::Error),
+        Some(Probe::Send(service, head)) => send(&state, &snapshot, &route, service, *head).await,
+        Some(Probe::Failed) => Some(Outcome::Error),
+        None => return,
     };
-    counts.record_probe(outcome);
-    Some(())
+    metrics.errors.record_probe(outcome);
 }
 
-/// Sends a request on a new connection. A timeout is no error, because the load of one client can cause it.
-async fn send(state: &State, snapshot: &Snapshot, service: &str, head: Parts) -> Option<Outcome> {
-    // Otherwise a client could provoke errors, and then leave the Service idle so that all probes fail.
+/// Sends a probe on a new connection. Returns `None` if the result says nothing about the release.
+/// That includes timeouts, because the load of a single client can cause them.
+async fn send(
+    state: &State,
+    snapshot: &Snapshot,
+    route: &str,
+    service: &str,
+    head: Parts,
+) -> Option<Outcome> {
+    // Wake a Service that is scaled to zero. Otherwise a client could provoke errors, and then
+    // leave the Service idle so that all probes fail.
     let activity = state.gates.begin(snapshot, service);
-    // Error ignored: a probe that is not sent has no outcome.
     let snapshot = state
-        .snapshot_for(service, activity.as_deref(), Some(PROBE_TIMEOUT))
+        .snapshot_for(service, activity.as_deref(), Some(PROBE_TIMEOUT), route)
         .await
+        .inspect_err(|error| debug!(%error, route, "no pod is ready for a probe; not sending it"))
         .ok()?;
     let Some(endpoint) = snapshot
         .upstream(service)
@@ -113,9 +131,14 @@ async fn send(state: &State, snapshot: &Snapshot, service: &str, head: Parts) ->
     else {
         return Some(Outcome::Error);
     };
-    let sent = endpoint.send(WORKER, head, BackendBody::Empty, false);
-    // Error ignored: the load of one client can cause a timeout.
-    match tokio::time::timeout(PROBE_TIMEOUT, sent).await.ok()? {
+
+    let sent = endpoint.send(WORKER, head, BackendBody::Empty, false, route);
+    let Ok(result) = tokio::time::timeout(PROBE_TIMEOUT, sent).await else {
+        debug!(route, "a probe timed out; not counting it as an error");
+        return None;
+    };
+
+    match result {
         Ok((response, _lease)) => {
             let outcome = Outcome::of_backend(&response);
             let mut body = Limited::new(response.into_body(), MAX_BODY_BYTES);
@@ -125,8 +148,16 @@ async fn send(state: &State, snapshot: &Snapshot, service: &str, head: Parts) ->
             outcome
         }
         Err(error) if error.failure == Failure::Timeout => None,
-        // The program of a pod that was just started may not listen yet.
-        Err(error) if activity.is_some_and(|it| it.retry_delay(error.outcome).is_some()) => None,
-        Err(error) => Outcome::of_failure(error.failure),
+        Err(error) => {
+            debug!(error = %error.cause, route, "a probe failed");
+
+            // The program in a pod that was just started may not listen yet.
+            let is_starting =
+                activity.is_some_and(|activity| activity.retry_delay(error.outcome).is_some());
+            if is_starting {
+                return None;
+            }
+            Outcome::of_failure(error.failure)
+        }
     }
 }

@@ -1,4 +1,8 @@
-//! One request from its arrival to the end of its response, and the body of that response.
+//! An *exchange* is one request, from its arrival until the end of its response.
+//!
+//! The [`Exchange`] collects what happens to the request, and then moves into the [`ResponseBody`].
+//! Dropping it records the request, so each request is counted exactly once, even if the client
+//! leaves early.
 
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
@@ -16,6 +20,7 @@ use http::{Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::time::{Instant, Sleep};
+use tracing::debug;
 
 use crate::access_log::{Entry, RequestLine};
 use crate::gates::Activity;
@@ -33,22 +38,22 @@ const CLIENT_CLOSED_REQUEST: u16 = 499;
 pub(crate) struct Exchange {
     client: Arc<Client>,
     pub(crate) started: Instant,
-    /// Only with an access log.
+    /// Fields for the access log, or `None` if the access log is disabled.
     request: Option<Box<RequestLine>>,
     requested: Requested,
     pub(crate) client_address: IpAddr,
     pub(crate) route: Option<Arc<RouteMetrics>>,
     /// Endpoint of the last attempt.
     pub(crate) endpoint: Option<SocketAddr>,
-    /// Whether the last attempt has not reached it.
+    /// Whether the last attempt failed before the endpoint processed the request.
     pub(crate) is_unsent: bool,
     /// Why the last attempt, or the request, has failed.
     pub(crate) error: Option<String>,
     /// Limits towards which the request counts.
     pub(crate) in_flight: Vec<InFlight>,
-    /// Use of the Service, if that can be scaled to zero or its pod is replaced.
+    /// Set if the request may wait for a pod of its Service. See [`crate::gates`].
     pub(crate) activity: Option<Arc<Activity>>,
-    /// How the request counts towards the errors of a release. `None`: not at all.
+    /// How the request counts towards the errors of a release, or `None` if it does not count.
     pub(crate) outcome: Option<Outcome>,
     /// Whether it is a GET request for the path that the probes of its route use.
     pub(crate) is_probed_path: bool,
@@ -89,14 +94,16 @@ pub(crate) struct ReadTimeout {
 impl Exchange {
     pub(crate) fn begin(client: Arc<Client>, request: &Parts) -> Exchange {
         client.guard.usage.requests.started.add(1);
+        let started = Instant::now();
+        let request_line = if client.guard.state.access_log.is_some() {
+            Some(Box::new(RequestLine::new(request)))
+        } else {
+            None
+        };
+
         Exchange {
-            started: Instant::now(),
-            request: client
-                .guard
-                .state
-                .access_log
-                .as_ref()
-                .map(|_| Box::new(RequestLine::new(request))),
+            started,
+            request: request_line,
             requested: Requested::new(request, client.connection.tls.is_some()),
             client_address: client.connection.peer.address,
             route: None,
@@ -114,9 +121,11 @@ impl Exchange {
         }
     }
 
-    /// Counts the request towards the lasting failures of its route, once its outcome is set.
+    /// Passes the request to its route's tracker of ongoing failures. `outcome` must already be
+    /// set.
     ///
-    /// Requests for which no pod responds do not count: the objects and the endpoint's last error explain them.
+    /// Requests that reach no pod are left out, because the API objects and the endpoint's last
+    /// error already explain them.
     pub(crate) fn track(
         &self,
         service: Option<&str>,
@@ -124,11 +133,14 @@ impl Exchange {
         result: &Result<Response<Source>, Failure>,
     ) {
         let Some(route) = &self.route else { return };
+
         let response = result.as_ref().ok();
         let is_too_large = matches!(result, Err(Failure::BodyTooLarge));
-        let backend = service
-            .zip(self.endpoint)
-            .filter(|_| self.outcome.is_some() && !self.is_unsent);
+        let reached_backend = self.outcome.is_some() && !self.is_unsent;
+        let backend = match (service, self.endpoint) {
+            (Some(service), Some(endpoint)) if reached_backend => Some((service, endpoint)),
+            _ => None,
+        };
         let redirect = response.and_then(|response| {
             self.requested
                 .redirect(&request.headers, response, self.endpoint)
@@ -139,15 +151,17 @@ impl Exchange {
             return;
         }
 
-        let status = response
-            .map(Response::status)
-            .or(is_too_large.then_some(StatusCode::PAYLOAD_TOO_LARGE));
+        let status = match response {
+            Some(response) => response.status().as_u16(),
+            None if is_too_large => StatusCode::PAYLOAD_TOO_LARGE.as_u16(),
+            None => 0,
+        };
         route.errors.track(&Sample {
             client: self.client_address.into(),
             path: self.requested.path(),
             is_probed_path: self.is_probed_path,
             backend,
-            status: status.map_or(0, |status| status.as_u16()),
+            status,
             is_error: self.outcome == Some(Outcome::Error),
             redirect,
         });
@@ -168,15 +182,25 @@ impl Exchange {
         })
     }
 
+    /// Records whether a part of the response waits for the client, so that stalled clients can be
+    /// detected.
     fn set_writing(&mut self, is_writing: bool) {
-        match (
-            std::mem::replace(&mut self.is_writing, is_writing),
-            is_writing,
-        ) {
-            (false, true) => self.client.guard.usage.writes.started.add(1),
-            (true, false) => self.client.guard.usage.writes.finished.add(1),
-            _ => {}
+        if self.is_writing == is_writing {
+            return;
         }
+        self.is_writing = is_writing;
+
+        let writes = &self.client.guard.usage.writes;
+        if is_writing {
+            writes.started.add(1);
+        } else {
+            writes.finished.add(1);
+        }
+    }
+
+    /// Returns the name of the route for log lines. It is empty if no route matched.
+    pub(crate) fn route_name(&self) -> &str {
+        &self.route_metrics().name
     }
 
     pub(crate) fn route_metrics(&self) -> &RouteMetrics {
@@ -194,20 +218,23 @@ impl Drop for Exchange {
         let duration = self.started.elapsed();
         self.client.guard.usage.requests.finished.add(1);
         route.record(self.status, self.response_bytes, duration);
-        if let Some((route, outcome)) = self.route.as_ref().zip(self.outcome) {
-            route
-                .errors
-                .record(self.client_address, outcome, self.is_probed_path);
+
+        if self.route.is_some() {
+            if let Some(outcome) = self.outcome {
+                route
+                    .errors
+                    .record(self.client_address, outcome, self.is_probed_path);
+            }
+            if self.status != CLIENT_CLOSED_REQUEST {
+                route
+                    .errors
+                    .record_status(self.status, self.requested.path());
+            }
         }
-        if let Some(route) = self
-            .route
-            .as_ref()
-            .filter(|_| self.status != CLIENT_CLOSED_REQUEST)
-        {
-            route
-                .errors
-                .record_status(self.status, self.requested.path());
+        if let Some(error) = &self.error {
+            debug!(%error, route = route.name, status = self.status, "a request failed");
         }
+
         let Some(log) = &state.access_log else { return };
         let entry = Entry {
             time: jiff::Timestamp::now(),
@@ -238,16 +265,15 @@ impl Source {
                 read_timeout,
                 ..
             } => {
-                if timeout
-                    .as_mut()
-                    .is_some_and(|it| it.as_mut().poll(cx).is_ready())
+                if let Some(timeout) = timeout
+                    && timeout.as_mut().poll(cx).is_ready()
                 {
                     return timed_out();
                 }
+
                 let frame = Pin::new(body).poll_frame(cx).map_err(BoxError::from);
-                if read_timeout
-                    .as_mut()
-                    .is_some_and(|it| it.has_expired(frame.is_pending(), cx))
+                if let Some(read_timeout) = read_timeout
+                    && read_timeout.has_expired(frame.is_pending(), cx)
                 {
                     return timed_out();
                 }
@@ -293,9 +319,13 @@ impl Body for ResponseBody {
             Some(gzip) => gzip.poll_frame(|| source.poll_frame(cx)),
             None => source.poll_frame(cx),
         });
+
         match &frame {
             Some(Ok(frame)) if frame.trailers_ref().is_some_and(has_grpc_error) => {
-                self.exchange.outcome = self.exchange.outcome.and(Some(Outcome::Error));
+                // gRPC reports errors in the trailers, after the status 200.
+                if let Some(outcome) = &mut self.exchange.outcome {
+                    *outcome = Outcome::Error;
+                }
             }
             Some(Ok(frame)) => {
                 self.exchange.response_bytes += frame.data_ref().map_or(0, Bytes::len) as u64
@@ -308,16 +338,20 @@ impl Body for ResponseBody {
     }
 
     fn is_end_stream(&self) -> bool {
+        if self.gzip.is_some() {
+            return false;
+        }
         match &self.source {
-            _ if self.gzip.is_some() => false,
             Source::Gateway(body) => body.is_end_stream(),
             Source::Backend { body, .. } => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
+        if self.gzip.is_some() {
+            return SizeHint::default();
+        }
         match &self.source {
-            _ if self.gzip.is_some() => SizeHint::default(),
             Source::Gateway(body) => body.size_hint(),
             Source::Backend { body, .. } => body.size_hint(),
         }

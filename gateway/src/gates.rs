@@ -1,5 +1,14 @@
-//! Holds the requests of Services that are scaled to zero or whose pod is replaced, and reports the use of the former to
-//! the agent.
+//! Makes requests wait until their Service has a pod.
+//!
+//! A request waits, or is *held*, in two cases:
+//!
+//! - The Service can be scaled to zero. It then has a *gate* ([`Gate`]): a state machine that
+//!   counts the open requests, decides whether new requests may pass, and reports whether the
+//!   Service is idle or needed. The agent forwards these [`reports`] to the controller.
+//! - The last pod of the Service is being replaced. The Service then has a [`Hold`].
+//!
+//! In both cases, [`Gates::begin`] returns an [`Activity`] for the request. The request then calls
+//! [`Activity::wait_for_endpoint`] before each attempt. It waits for at most [`MAX_HOLD`] in total.
 
 pub(crate) mod reports;
 
@@ -19,8 +28,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::clock;
 use crate::control::Channel;
-use crate::hold::{Hold, ORIGIN};
+use crate::hold::Hold;
 use crate::snapshot::Snapshot;
 
 /// Time between the checks whether the requests of a draining process have ended.
@@ -36,20 +46,22 @@ pub(crate) struct Gates {
     reported: watch::Sender<()>,
 }
 
-/// Request or connection that can wait for an endpoint. It counts as a use of its Service until this is dropped.
+/// Request or connection that can wait for an endpoint. It counts as a use of its Service until
+/// this is dropped.
 pub(crate) struct Activity {
     /// Present if the Service can be scaled to zero.
     gate: Option<Arc<Mutex<Gate>>>,
     /// Present if its pod is replaced.
     hold: Option<Arc<Hold>>,
-    /// Whether there was an earlier attempt. Each attempt writes it, which ends the turn of the previous one.
+    /// Whether the request has made an attempt. Each attempt writes this value, which releases the
+    /// send slot of the previous attempt.
     is_repeated: watch::Sender<bool>,
     configured: watch::Receiver<()>,
     started: Instant,
 }
 
-/// Message of a process after [`Command::WatchIdle`](crate::control::Command::WatchIdle). It must stay compatible
-/// between versions, because a replaced process can still have open streams.
+/// Message of a process after [`Command::WatchIdle`](crate::control::Command::WatchIdle). It must
+/// stay compatible between versions, because a replaced process can still have open streams.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Status {
     /// Reports of a process that accepts connections.
@@ -61,8 +73,10 @@ enum Status {
 // === impl Gates ===
 
 impl Gates {
-    /// Applies a configuration, and lets the held requests check it. Its snapshot must be in effect.
+    /// Applies a configuration, and wakes the held requests. The caller must already have published
+    /// the snapshot of this configuration.
     pub(crate) fn configure(&self, config: &Config) {
+        // All ports of a Service share one gate.
         let mut endpoints = BTreeMap::<&String, BTreeSet<_>>::new();
         for service in config.services.values() {
             if let Some(name) = &service.idle_service {
@@ -72,19 +86,25 @@ impl Gates {
                     .extend(service.endpoints.iter().copied());
             }
         }
-        let known = self.by_service.load();
-        let gates = endpoints.into_iter().filter_map(|(name, endpoints)| {
-            let state = *config.idle_services.get(name)?;
-            let Some(gate) = known.get(name) else {
-                return Some((
-                    name.clone(),
-                    Arc::new(Mutex::new(Gate::new(state, endpoints, ORIGIN.elapsed()))),
-                ));
+
+        // Reuse the existing gates, because they count the open requests.
+        let previous_gates = self.by_service.load();
+        let mut gates = BTreeMap::new();
+        for (name, endpoints) in endpoints {
+            let Some(&state) = config.idle_services.get(name) else {
+                continue;
             };
-            gate.lock().configure(state, endpoints, ORIGIN.elapsed());
-            Some((name.clone(), gate.clone()))
-        });
-        self.by_service.store(Arc::new(gates.collect()));
+            let gate = match previous_gates.get(name) {
+                Some(gate) => {
+                    gate.lock().configure(state, endpoints, clock::now());
+                    gate.clone()
+                }
+                None => Arc::new(Mutex::new(Gate::new(state, endpoints, clock::now()))),
+            };
+            gates.insert(name.clone(), gate);
+        }
+
+        self.by_service.store(Arc::new(gates));
         self.configured.send_replace(());
         self.reported.send_replace(());
     }
@@ -106,12 +126,13 @@ impl Gates {
             return None;
         }
 
-        if gate
-            .as_ref()
-            .is_some_and(|gate| gate.lock().begin(ORIGIN.elapsed()))
-        {
-            self.reported.send_replace(());
+        if let Some(gate) = &gate {
+            let report_changed = gate.lock().begin(clock::now());
+            if report_changed {
+                self.reported.send_replace(());
+            }
         }
+
         let is_repeated = watch::Sender::new(false);
         let configured = self.configured.subscribe();
         Some(Arc::new(Activity {
@@ -123,10 +144,10 @@ impl Gates {
         }))
     }
 
-    /// Returns the status, and the time after which it can change by itself.
+    /// Returns the status of the process, and the delay after which it must be computed again.
     fn status(&self, is_draining: bool) -> (Status, Option<Duration>) {
         let gates = self.by_service.load();
-        let now = ORIGIN.elapsed();
+        let now = clock::now();
         if is_draining {
             let in_use = gates.iter().filter(|(_, gate)| gate.lock().is_in_use());
             return (
@@ -134,6 +155,7 @@ impl Gates {
                 Some(DRAINING_INTERVAL),
             );
         }
+
         let reports = gates
             .iter()
             .filter_map(|(name, gate)| Some((name.clone(), gate.lock().report(now)?)));
@@ -148,7 +170,8 @@ impl Gates {
         )
     }
 
-    /// Sends the status of the process, and then each change of it, until the agent closes the connection.
+    /// Sends the status of the process, and then each change of it, until the agent closes the
+    /// connection.
     pub(crate) async fn send_status(
         &self,
         channel: &mut Channel,
@@ -163,6 +186,7 @@ impl Gates {
                 channel.send(&status, &[]).await?;
                 sent = Some(status);
             }
+
             tokio::select! {
                 _ = reported.changed() => {}
                 () = tokio::time::sleep(timeout.unwrap_or_default()), if timeout.is_some() => {}
@@ -176,25 +200,32 @@ impl Gates {
 // === impl Activity ===
 
 impl Activity {
-    /// Waits until the request may go to an endpoint of `service`, and returns the snapshot that has one. `limit` is the
-    /// timeout of the route.
+    /// Waits until the request may go to an endpoint of `service`, and returns the snapshot from
+    /// which to select the endpoint. `limit` is the timeout of the route.
+    ///
+    /// # Errors
+    /// [`Failure::NoEndpoints`] if the service was removed from the configuration, and
+    /// [`Failure::NotStarted`] if the wait times out or the process drains.
     pub(crate) async fn wait_for_endpoint(
         &self,
         snapshots: &ArcSwap<Snapshot>,
         draining: &CancellationToken,
         service: &str,
         limit: Option<Duration>,
+        route: &str,
     ) -> Result<Arc<Snapshot>, Failure> {
         let deadline = self.started + limit.unwrap_or(MAX_HOLD).min(MAX_HOLD);
         let mut configured = self.configured.clone();
-        let mut needs_turn = self.begin_attempt();
+        let mut needs_send_slot = self.begin_attempt();
+
         loop {
             configured.mark_unchanged();
-            // In this order: a gate opens after the snapshot has changed, so the endpoints are not older than the gate.
+            // Read the gate before the snapshot. They are updated in the opposite order, so the
+            // endpoints are never older than the gate's decision.
             let held_until = self
                 .gate
                 .as_ref()
-                .and_then(|gate| gate.lock().holds_until(ORIGIN.elapsed()));
+                .and_then(|gate| gate.lock().holds_until(clock::now()));
             let snapshot = snapshots.load_full();
             let current = snapshot
                 .config
@@ -203,16 +234,18 @@ impl Activity {
                 .ok_or(Failure::NoEndpoints)?;
             let must_wait = (current.idle_service.is_some() || current.awaits_pod)
                 && (held_until.is_some() || current.endpoints.is_empty());
-            if !must_wait && !needs_turn {
+            if !must_wait && !needs_send_slot {
                 return Ok(snapshot);
             }
 
             // A held request must not keep a whole configuration in memory.
             drop(snapshot);
-            needs_turn = must_wait;
+            needs_send_slot = must_wait;
             if !must_wait {
+                // The endpoints can change during the wait for a slot, so check them again
+                // afterwards.
                 if let Some(hold) = &self.hold {
-                    hold.wait_for_turn(self.is_repeated.subscribe(), deadline)
+                    hold.wait_for_send_slot(self.is_repeated.subscribe(), deadline, route)
                         .await;
                 }
                 continue;
@@ -222,30 +255,39 @@ impl Activity {
             if Instant::now() >= deadline || draining.is_cancelled() {
                 return Err(Failure::NotStarted);
             }
+
+            let wake_at = match held_until {
+                Some(held_until) => deadline.min(clock::to_instant(held_until)),
+                None => deadline,
+            };
             tokio::select! {
                 _ = configured.changed() => {}
-                () = tokio::time::sleep_until(held_until.map_or(deadline, |it| deadline.min(*ORIGIN + it))) => {}
+                () = tokio::time::sleep_until(wake_at) => {}
                 () = draining.cancelled() => {}
             }
         }
     }
 
-    /// Records an attempt, and returns whether there was an earlier one. Such requests are sent at the pace of held ones.
+    /// Records an attempt, and returns `true` if it is a retry. Retries are paced like held
+    /// requests.
     pub(crate) fn begin_attempt(&self) -> bool {
         self.is_repeated.send_replace(true)
     }
 
-    /// Returns the delay before the next attempt, if the pod has not accepted the connection. Its program may not listen
-    /// yet, or be busy with the other held requests.
+    /// Returns the delay before the next attempt, if the pod has not accepted the connection. Its
+    /// program may not listen yet, or be busy with the other held requests.
     pub(crate) fn retry_delay(&self, outcome: Outcome) -> Option<Duration> {
-        connect_delay(self.started.elapsed()).filter(|_| outcome == Outcome::NotProcessed)
+        if outcome != Outcome::NotProcessed {
+            return None;
+        }
+        connect_delay(self.started.elapsed())
     }
 }
 
 impl Drop for Activity {
     fn drop(&mut self) {
         if let Some(gate) = &self.gate {
-            gate.lock().end(ORIGIN.elapsed());
+            gate.lock().end(clock::now());
         }
     }
 }

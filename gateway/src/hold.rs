@@ -1,6 +1,18 @@
-//! Requests that wait while the last pod of a service is replaced: their number, and the pace at which they go on.
+//! Limits and paces the requests that wait while the last pod of a service is replaced.
+//!
+//! Between the stop of the old pod and the start of the new pod, the service has no endpoint.
+//! Instead of failing its requests, the gateway *holds* them: they wait in memory for the new pod.
+//!
+//! 1. A configuration says that the service awaits a pod, so [`Hold::update`] creates a [`Hold`].
+//! 2. Each new request joins the hold with [`Hold::admit`], and then waits for an endpoint in
+//!    [`crate::gates`].
+//! 3. When the endpoint appears, all held requests wake up together. Sent at once, they would
+//!    overflow the listen backlog of the new pod. So each request first takes one of a few *send
+//!    slots* with [`Hold::wait_for_send_slot`].
+//!
+//! Pacing never fails a request: at its deadline, a request continues without a slot.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use gateway_core::model::Service;
@@ -8,70 +20,91 @@ use gateway_core::replacement::Replacement;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tracing::debug;
 
-/// Maximum number of held requests of a service.
+use crate::clock;
+
+/// Maximum number of held requests per service.
 const MAX_HELD: usize = 5000;
-/// Number of held requests that are sent at a time. It fits into the smallest usual listen backlog, which is 5.
-const CONCURRENT_TURNS: usize = 4;
-/// Time after which a slow response no longer delays the next held request.
-const MAX_TURN: Duration = Duration::from_millis(25);
-/// A request asks for its turn after this fraction of the time that it may still wait, which is at most 30 ms.
-const ORDER_DIVISOR: u32 = 1000;
+/// Number of held requests that are sent concurrently. The smallest common listen backlog is 5.
+const SEND_SLOTS: usize = 4;
+/// Maximum time for which a request occupies a slot, so that a slow response cannot block the
+/// queue.
+const MAX_SLOT_TIME: Duration = Duration::from_millis(25);
+/// Converts the time until a request's deadline into its delay before it queues for a slot. For
+/// example, a request with 30 seconds left queues after 30 ms.
+const QUEUE_DELAY_DIVISOR: u32 = 1000;
 
-/// Origin of the times of all gates, holds and rate limits.
-pub(crate) static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
-
-/// [`Replacement`] of one service. Its snapshots and its requests share it.
+/// State of one service whose last pod is being replaced.
+///
+/// Each admitted request owns a reference to the hold, as do a few snapshots. The reference count
+/// therefore approximates the number of held requests.
 pub(crate) struct Hold {
     replacement: Mutex<Replacement>,
-    turns: Arc<Semaphore>,
+    send_slots: Arc<Semaphore>,
 }
 
 impl Hold {
-    /// Applies a new configuration of the service. `None` if its requests do not wait.
-    pub(crate) fn after(previous: Option<&Arc<Hold>>, service: &Service) -> Option<Arc<Hold>> {
-        let known = previous.map(|hold| *hold.replacement.lock());
-        let replacement = Replacement::after(known, service, ORIGIN.elapsed())?;
-        let Some(hold) = previous else {
-            let turns = Arc::new(Semaphore::new(CONCURRENT_TURNS));
-            return Some(Arc::new(Hold {
+    /// Returns the hold for a new configuration of the service, or `None` if requests need not
+    /// wait. An existing hold is reused, so that its limits still count the waiting requests.
+    pub(crate) fn update(previous: Option<&Arc<Hold>>, service: &Service) -> Option<Arc<Hold>> {
+        let previous_state = previous.map(|hold| *hold.replacement.lock());
+        let replacement = Replacement::next_state(previous_state, service, clock::now())?;
+
+        match previous {
+            Some(hold) => {
+                *hold.replacement.lock() = replacement;
+                Some(Arc::clone(hold))
+            }
+            None => Some(Arc::new(Hold {
                 replacement: Mutex::new(replacement),
-                turns,
-            }));
-        };
-
-        *hold.replacement.lock() = replacement;
-        Some(Arc::clone(hold))
+                send_slots: Arc::new(Semaphore::new(SEND_SLOTS)),
+            })),
+        }
     }
 
-    /// Returns the time until which new requests wait.
-    pub(crate) fn until(&self) -> Instant {
-        *ORIGIN + self.replacement.lock().until
+    /// Returns the time from which the hold admits no more requests.
+    pub(crate) fn expires_at(&self) -> Instant {
+        clock::to_instant(self.replacement.lock().until)
     }
 
-    /// Returns the reference of another request, if that may wait.
+    /// Counts a request as held until the returned reference is dropped. Returns `None` if the hold
+    /// has expired or is full.
     pub(crate) fn admit(self: &Arc<Self>) -> Option<Arc<Hold>> {
-        (Instant::now() < self.until() && Arc::strong_count(self) <= MAX_HELD)
-            .then(|| Arc::clone(self))
+        if Instant::now() >= self.expires_at() || Arc::strong_count(self) > MAX_HELD {
+            return None;
+        }
+        Some(Arc::clone(self))
     }
 
-    /// Waits until a held request may be sent, at the latest until `deadline`. Its turn ends when `attempt` changes or
-    /// is closed. Sent all at once, the requests would overflow the listen backlog of the new pod.
-    pub(crate) async fn wait_for_turn(
+    /// Waits until a send slot is free, or until `deadline`. `route` is only used for logging.
+    ///
+    /// The slot is released when the request is retried (`attempt` changes), when the request ends
+    /// (`attempt` is closed), or after [`MAX_SLOT_TIME`].
+    pub(crate) async fn wait_for_send_slot(
         &self,
         mut attempt: watch::Receiver<bool>,
         deadline: Instant,
+        route: &str,
     ) {
-        // All wake up at once. The oldest go first, or one could miss the pods of several quick releases.
-        sleep(deadline.saturating_duration_since(Instant::now()) / ORDER_DIVISOR).await;
+        // Let the requests with the least time left queue first. Otherwise, during several quick
+        // releases, an old request could miss each of the short-lived pods.
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        sleep(time_left / QUEUE_DELAY_DIVISOR).await;
 
-        let Ok(turn) = timeout_at(deadline, Arc::clone(&self.turns).acquire_owned()).await else {
+        let acquire = Arc::clone(&self.send_slots).acquire_owned();
+        let Ok(slot) = timeout_at(deadline, acquire).await else {
+            debug!(
+                route,
+                "a held request reached its deadline; sending it without pacing"
+            );
             return;
         };
+
         tokio::spawn(async move {
-            // The turn ends whatever the result is.
-            let _ = timeout(MAX_TURN, attempt.changed()).await;
-            drop(turn);
+            // Neither the timeout nor a closed channel is a failure: both release the slot.
+            let _ = timeout(MAX_SLOT_TIME, attempt.changed()).await;
+            drop(slot);
         });
     }
 }

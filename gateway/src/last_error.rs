@@ -22,7 +22,8 @@ pub(crate) struct LastError {
 impl LastError {
     /// Records a failure.
     pub(crate) fn set(&self, message: &str) {
-        // Never wait: if the lock is held, another error is being recorded, or the last one is being read.
+        // Never wait: if the lock is held, another error is being recorded, or the last error is
+        // being read.
         if let Some(mut error) = self.error.try_lock() {
             *error = Some((
                 Instant::now(),
@@ -45,9 +46,14 @@ impl LastError {
         if !self.has_failed.load(Ordering::Relaxed) {
             return None;
         }
-        let (at, message) = self.error.lock().clone()?;
-        let age_seconds = at.elapsed().as_secs();
-        (age_seconds < MAX_AGE_SECONDS).then(|| GatewayError {
+
+        let (failed_at, message) = self.error.lock().clone()?;
+        let age_seconds = failed_at.elapsed().as_secs();
+        if age_seconds >= MAX_AGE_SECONDS {
+            return None;
+        }
+
+        Some(GatewayError {
             service: service.to_owned(),
             node: String::new(),
             backend: backend.to_string(),

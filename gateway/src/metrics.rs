@@ -1,7 +1,7 @@
 //! Metrics of the gateway. Recording takes no lock and does not allocate.
 //!
-//! The values are atomics, and not the metrics of the registry: all threads would contend for the lock of a histogram,
-//! and the series of a route must end with the route.
+//! The values are atomics, and not the metrics of the registry: all threads would contend for the
+//! lock of a histogram, and the series of a route must end with the route.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -40,11 +40,13 @@ pub(crate) struct RouteMetrics {
     pub(crate) errors: ErrorCounts,
     /// Connections that were relayed as a whole.
     pub(crate) connections: Counter,
-    /// By the first digit of the status code, beginning with 1.
+    /// Finished requests by status class, from 1xx to 5xx.
     requests: [Counter; 5],
     response_bytes: Counter,
-    /// Not cumulative. The last is for durations above all bounds.
+    /// Requests per bucket of [`BUCKETS`], not cumulative. The last counter is for longer
+    /// durations.
     buckets: [Counter; BUCKETS.len() + 1],
+    /// Sum of the durations of all requests.
     microseconds: Counter,
 }
 
@@ -77,9 +79,12 @@ impl RouteMetrics {
     /// Records a request whose response has ended.
     pub(crate) fn record(&self, status: u16, response_bytes: u64, duration: Duration) {
         let microseconds = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-        self.requests[usize::from(status / 100).clamp(1, 5) - 1].add(1);
+        let status_class = usize::from(status / 100).clamp(1, 5);
+        let bucket = BUCKETS.partition_point(|milliseconds| milliseconds * 1000 < microseconds);
+
+        self.requests[status_class - 1].add(1);
         self.response_bytes.add(response_bytes);
-        self.buckets[BUCKETS.partition_point(|bound| bound * 1000 < microseconds)].add(1);
+        self.buckets[bucket].add(1);
         self.microseconds.add(microseconds);
     }
 
@@ -159,22 +164,21 @@ impl Metrics {
 
 /// Adds the metrics of routes. Series that are still zero are left out.
 fn add_routes(routes: &[&RouteMetrics], snapshot: &mut Snapshot) {
-    let requests = routes.iter().flat_map(|route| {
-        let used = (1..)
-            .zip(&route.requests)
-            .filter(|(_, counter)| counter.get() > 0);
-        used.map(|(class, counter)| {
-            (
-                route.labels().with("code", &format!("{class}xx")),
-                counter.get() as f64,
-            )
-        })
-    });
+    let mut requests = Vec::new();
+    for route in routes {
+        for (class, counter) in (1..).zip(&route.requests) {
+            if counter.get() > 0 {
+                let labels = route.labels().with("code", &format!("{class}xx"));
+                requests.push((labels, counter.get() as f64));
+            }
+        }
+    }
     snapshot.add(
         "orlop_gateway_requests_total",
         "Finished requests",
         requests,
     );
+
     let mut add_counter = |name, help, counter: fn(&RouteMetrics) -> &Counter| {
         let used = routes.iter().filter(|route| counter(route).get() > 0);
         let series = used.map(|route| (route.labels(), counter(route).get() as f64));
@@ -193,6 +197,7 @@ fn add_routes(routes: &[&RouteMetrics], snapshot: &mut Snapshot) {
         "Connections of TLS and TCP routes",
         |route| &route.connections,
     );
+
     let used = routes
         .iter()
         .filter(|route| route.requests.iter().any(|counter| counter.get() > 0));

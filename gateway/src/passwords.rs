@@ -1,8 +1,12 @@
 //! Verifies the passwords of basic authentication, with a bounded share of the processor.
 //!
-//! One hash is computed at a time, outside of the workers. Clients take turns, a wrong password is followed by a pause as
-//! long as its hash took, and a correct one is remembered. So guessing takes at most half a core, and does not delay the
-//! users who have signed in.
+//! Password hashes are slow on purpose, so three rules keep an attacker from overloading the node:
+//!
+//! - One hash is computed at a time, outside of the worker threads. Clients are spread over queues
+//!   that are served in rotation, so one client cannot starve the others.
+//! - After a wrong password, hashing pauses for as long as the hash took. Guessing therefore uses
+//!   at most half a core.
+//! - Correct passwords are cached, so users who have signed in do not wait at all.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
@@ -16,21 +20,26 @@ use gateway_core::message::Failure;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::sync::{Semaphore, oneshot};
+use tracing::warn;
 
-/// Number of queues to which clients are assigned. Only the first request of each waits for the processor.
+/// Number of queues to which clients are assigned. Only the first request of each waits for the
+/// processor.
 const QUEUES: usize = 64;
-/// Maximum time that a request waits for its turn.
+/// Maximum time for which a request waits until its password is hashed.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of remembered passwords.
 const MAX_REMEMBERED: usize = 4096;
 
+/// Password verifier that all workers share.
 pub(crate) struct Passwords {
-    /// Digests of correct passwords, each with its hash: a changed password is forgotten at once.
+    /// Digests of correct passwords. A digest also covers the stored hash, so changing a password
+    /// invalidates its entry.
     correct: Mutex<HashSet<[u8; 32]>>,
-    /// Secret part of these digests.
+    /// Random secret that is mixed into the digests.
     key: [u8; 32],
     queues: [Semaphore; QUEUES],
     queue_hasher: RandomState,
+    /// The single permit to compute a hash.
     processor: Arc<Semaphore>,
 }
 
@@ -48,10 +57,14 @@ impl Default for Passwords {
 
 impl Passwords {
     /// Returns whether a password is correct.
+    ///
+    /// # Errors
+    /// [`Failure::TooManyPasswords`] if the request waited for longer than [`QUEUE_TIMEOUT`].
     pub(crate) async fn verify(
         &self,
         check: &Password<'_>,
         client: IpAddr,
+        route: &str,
     ) -> Result<bool, Failure> {
         let parts: [&[u8]; 4] = [
             &self.key,
@@ -64,29 +77,30 @@ impl Passwords {
         if is_remembered() {
             return Ok(true);
         }
-        let queue =
-            &self.queues[self.queue_hasher.hash_one(ClientKey::from(client).0) as usize % QUEUES];
-        let wait = async {
-            Some((
-                queue.acquire().await.ok()?,
-                self.processor.clone().acquire_owned().await.ok()?,
-            ))
+
+        // Wait until the request is first in its queue, and then for the processor.
+        let queue_index = self.queue_hasher.hash_one(ClientKey::from(client).0) as usize % QUEUES;
+        let acquire = async {
+            let queue_permit = self.queues[queue_index].acquire().await?;
+            let processor = self.processor.clone().acquire_owned().await?;
+            Ok::<_, tokio::sync::AcquireError>((queue_permit, processor))
         };
-        // Error ignored: the next line refuses the request.
-        let permits = tokio::time::timeout(QUEUE_TIMEOUT, wait)
-            .await
-            .ok()
-            .flatten();
-        let (_turn, processor) = permits.ok_or(Failure::TooManyPasswords)?;
-        // Browsers send several requests at once.
+        let Ok(Ok((_queue_permit, processor))) = tokio::time::timeout(QUEUE_TIMEOUT, acquire).await
+        else {
+            return Err(Failure::TooManyPasswords);
+        };
+
+        // Browsers send several requests at once, so another request may have verified the
+        // password.
         if is_remembered() {
             return Ok(true);
         }
+
         let hash = check.hash.clone();
         let password = check.password.clone();
         let has_user = check.has_user;
         let (sender, result) = oneshot::channel();
-        // The thread has the permit, because it goes on if the client leaves.
+        // The thread owns the permit, because it keeps running if the client leaves.
         tokio::task::spawn_blocking(move || {
             let started = Instant::now();
             let is_correct = hash.verify(&password) && has_user;
@@ -95,8 +109,14 @@ impl Passwords {
             }
             drop(processor);
         });
-        // Error ignored: a password that was not verified counts as wrong.
-        let is_correct = result.await.unwrap_or(false);
+        let Ok(is_correct) = result.await else {
+            warn!(
+                route,
+                "the verification of a password was aborted; refusing the request"
+            );
+            return Ok(false);
+        };
+
         if is_correct {
             let mut correct = self.correct.lock();
             if correct.len() >= MAX_REMEMBERED {

@@ -7,8 +7,9 @@ use gateway_core::limiter::Limiter;
 use gateway_core::model::{Limit, Quota};
 use parking_lot::Mutex;
 
-use crate::hold::ORIGIN;
+use crate::clock;
 
+/// Thread-safe wrapper of the [`Limiter`].
 #[derive(Default)]
 pub(crate) struct RateLimits {
     limiter: Arc<Mutex<Limiter>>,
@@ -22,14 +23,16 @@ pub(crate) struct InFlight {
 }
 
 impl RateLimits {
-    /// Returns whether a request is within a limit. If that is one of requests in flight, adds an item to `in_flight`.
+    /// Counts a request, and returns whether it is within `limit`. For a limit on concurrent
+    /// requests, also adds a guard to `in_flight`, which the caller must keep until the request
+    /// ends.
     pub(crate) fn admit(
         &self,
         limit: &Limit,
         client: IpAddr,
         in_flight: &mut Vec<InFlight>,
     ) -> bool {
-        let is_admitted = self.limiter.lock().admit(limit, client, ORIGIN.elapsed());
+        let is_admitted = self.limiter.lock().admit(limit, client, clock::now());
         if is_admitted && matches!(limit.quota, Quota::InFlight(_)) {
             in_flight.push(InFlight {
                 limiter: self.limiter.clone(),
@@ -42,7 +45,7 @@ impl RateLimits {
 
     /// Removes the counters that have no effect any more.
     pub(crate) fn sweep(&self) {
-        self.limiter.lock().sweep(ORIGIN.elapsed());
+        self.limiter.lock().sweep(clock::now());
     }
 }
 

@@ -1,4 +1,13 @@
-//! Executes the plan for one HTTP request: responds, or forwards it with retries, timeouts and mirrors.
+//! Executes the plan for one HTTP request: responds, or forwards it with retries, timeouts and
+//! mirrors.
+//!
+//! [`respond`] takes each request through these steps:
+//!
+//! 1. [`plan_request`] selects the route and applies its filters.
+//! 2. [`checks`] runs the filters that need shared state or I/O, such as authentication.
+//! 3. If the service is waiting for a pod, the request is held (see [`crate::gates`]).
+//! 4. [`Forward`] sends the request to an endpoint, unless the gateway responds itself.
+//! 5. The response filters and compression are applied.
 
 mod checks;
 
@@ -27,10 +36,11 @@ use self::checks::Checks;
 use crate::exchange::{Exchange, ReadTimeout, ResponseBody, Source};
 use crate::gates::Activity;
 use crate::gzip::Gzip;
+use crate::metrics::RouteMetrics;
 use crate::request_body::{BackendBody, RequestBody};
 use crate::snapshot::Snapshot;
 use crate::state::{Client, State};
-use crate::upstream::{Lease, SendError, Upstream};
+use crate::upstream::{Endpoint, Lease, SendError, Upstream};
 use crate::{BoxError, error_chain};
 
 /// Maximum duration of a mirrored request.
@@ -39,9 +49,10 @@ const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
 /// Request that has passed its checks and its wait for an endpoint, or has failed at one of them.
 struct Routed<'a> {
     plan: Plan<'a>,
-    /// Refusal of an authentication server.
+    /// Response with which an authentication server refused the request. It is relayed to the
+    /// client.
     relayed: Option<Box<Response<Source>>>,
-    /// Result of [`hold`].
+    /// Snapshot with which a held request continues, or `None` if the request was not held.
     resumed: Result<Option<Arc<Snapshot>>, Failure>,
 }
 
@@ -56,18 +67,22 @@ pub(crate) async fn respond(
     let is_http1 = head.version < Version::HTTP_2;
 
     let mut exchange = Exchange::begin(client.clone(), &head);
-    let first = client.guard.state.snapshot.load_full();
-    let second;
-    let mut snapshot: &Snapshot = &first;
-    let unfiltered = snapshot.has_holds().then(|| Box::new(head.clone()));
+    let initial_snapshot = client.guard.state.snapshot.load_full();
+    let newer_snapshot;
+    let mut snapshot: &Snapshot = &initial_snapshot;
+    let unfiltered = if snapshot.has_holds() {
+        Some(Box::new(head.clone()))
+    } else {
+        None
+    };
     let mut routed = route_request(&client, snapshot, &mut head, &mut exchange).await;
 
-    // The service of a held request is gone if it was renamed, so the request is routed again.
-    if let Some(unfiltered) =
-        unfiltered.filter(|_| matches!(routed.resumed, Err(Failure::NoEndpoints)))
+    // If the service was renamed while the request was held, route the original request again.
+    if let Some(unfiltered) = unfiltered
+        && matches!(routed.resumed, Err(Failure::NoEndpoints))
     {
-        second = client.guard.state.snapshot.load_full();
-        snapshot = second.as_ref();
+        newer_snapshot = client.guard.state.snapshot.load_full();
+        snapshot = newer_snapshot.as_ref();
         head = *unfiltered;
         exchange.in_flight.clear();
         routed = Box::pin(route_request(&client, snapshot, &mut head, &mut exchange)).await;
@@ -80,62 +95,48 @@ pub(crate) async fn respond(
     } = routed;
     let route = plan.route;
     let mut effects = plan.effects;
-    let action = resumed
-        .as_ref()
-        .map_err(|failure| *failure)
-        .and(plan.action);
-    let current = resumed
-        .iter()
-        .flatten()
-        .next()
-        .map_or(snapshot, Arc::as_ref);
-    let service = if let Ok(Action::Forward(name, _)) = &action {
-        Some(*name)
-    } else {
-        None
+    let (action, current) = match &resumed {
+        Ok(Some(resumed_snapshot)) => (plan.action, resumed_snapshot.as_ref()),
+        Ok(None) => (plan.action, snapshot),
+        Err(failure) => (Err(*failure), snapshot),
+    };
+    let service = match &action {
+        Ok(Action::Forward(name, _)) => Some(*name),
+        _ => None,
     };
     let upstream = service.and_then(|name| current.upstream(name));
 
+    // An HTTP/2 body of unknown length can be a gRPC stream, whose client may pause at any time.
     let may_pause = !is_http1
         && incoming.size_hint().exact().is_none()
         && upstream.is_some_and(|upstream| upstream.protocol == BackendProtocol::Http2);
-    let body = RequestBody::new(
-        incoming,
-        route.and_then(|route| route.max_body_bytes),
-        may_pause,
-    );
-
-    // With HTTP/2, hyper would send a body even in the response to a HEAD request.
-    let local = |body| {
-        Source::Gateway(if head.method == Method::HEAD {
-            Full::default()
-        } else {
-            Full::new(body)
-        })
-    };
+    let max_body_bytes = route.and_then(|route| route.max_body_bytes);
+    let body = RequestBody::new(incoming, max_body_bytes, may_pause);
+    let local = |body| local_body(body, &head.method);
     let is_relayed = relayed.is_some();
 
     // Forward the request, or answer it locally.
     let result = match (action, upstream) {
         (Ok(Action::Forward(service, route)), Some(upstream)) => {
             for (service, head) in effects.mirrors.drain(..) {
-                start_mirror(&client, snapshot, service, head, &body);
+                start_mirror(
+                    &client,
+                    snapshot,
+                    snapshot.metrics_of(route),
+                    service,
+                    head,
+                    &body,
+                );
             }
-            let preferred_endpoint = effects.preferred_endpoint;
-            let timeouts = &route.timeouts;
-            let retry = route.retry.as_ref();
-            let client = &client;
-            let head = &head;
-            let body = &body;
             let forward = Forward {
-                client,
+                client: &client,
                 service,
                 upstream,
-                preferred_endpoint,
-                timeouts,
-                retry,
-                head,
-                body,
+                preferred_endpoint: effects.preferred_endpoint,
+                timeouts: &route.timeouts,
+                retry: route.retry.as_ref(),
+                head: &head,
+                body: &body,
             };
             forward
                 .run(upgrade, route.streams_requests, &effects, &mut exchange)
@@ -145,12 +146,14 @@ pub(crate) async fn respond(
         (Ok(Action::Respond(response)), _) => Ok(response.map(local)),
         (Ok(Action::Check(_)), _) => Err(Failure::InvalidRoute),
         (Err(failure), _) => relayed
-            .map(|response| for_method(*response, &head.method))
+            .map(|response| strip_body_for_head(*response, &head.method))
             .ok_or(failure),
     };
 
     // Record the outcome, and turn a failure into a response.
-    exchange.outcome = outcome_of(&result, &body).filter(|_| !is_relayed);
+    if !is_relayed {
+        exchange.outcome = release_outcome(&result, &body);
+    }
     exchange.track(service, &head, &result);
     let must_close = matches!(
         result,
@@ -163,20 +166,36 @@ pub(crate) async fn respond(
 
     effects.apply_to_response(response.headers_mut());
     if is_http1 && response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        finish_http1(
-            &mut response,
-            body,
-            must_close || client.draining.is_cancelled(),
-            is_relayed,
-        );
+        let must_close = must_close || client.draining.is_cancelled();
+        finish_http1(&mut response, body, must_close, is_relayed);
     }
 
-    // Refusals must not use up the compressors.
-    let is_forwarded = !is_relayed && matches!(response.body(), Source::Backend { .. });
-    let gzip = effects.compress(response.status(), response.headers_mut(), || {
-        is_forwarded.then(Gzip::new)?
-    });
+    let gzip = start_compression(&effects, &mut response, is_relayed, exchange.route_name());
     exchange.respond(response, gzip)
+}
+
+/// Returns the body for a response of the gateway itself.
+fn local_body(body: bytes::Bytes, method: &Method) -> Source {
+    // With HTTP/2, hyper would send a body even in the response to a HEAD request.
+    if method == Method::HEAD {
+        Source::Gateway(Full::default())
+    } else {
+        Source::Gateway(Full::new(body))
+    }
+}
+
+/// Returns a compressor if the response is to be compressed, and adjusts the response headers.
+fn start_compression(
+    effects: &Effects<'_>,
+    response: &mut Response<Source>,
+    is_relayed: bool,
+    route: &str,
+) -> Option<Box<Gzip>> {
+    // Refused requests must not use up the compressors.
+    let is_forwarded = !is_relayed && matches!(response.body(), Source::Backend { .. });
+    effects.compress(response.status(), response.headers_mut(), || {
+        if is_forwarded { Gzip::new(route) } else { None }
+    })
 }
 
 /// Routes a request, runs the checks of its route, and holds it until its service has an endpoint.
@@ -196,11 +215,12 @@ async fn route_request<'a>(
             head: &mut *head,
             exchange: &mut *exchange,
         };
-        // On the heap, so that the future of other requests does not grow.
+        // Box the future, so that it does not enlarge the futures of requests without checks.
         relayed = Box::pin(checks.run(&mut plan)).await;
     }
 
-    // After the checks, so that a refused request starts no pod, and before the body is read.
+    // Hold the request after the checks, so that a refused request starts no pod, and before its
+    // body is read.
     let resumed = match plan.action {
         Ok(Action::Forward(service, route)) => {
             hold(client, snapshot, service, route.timeouts.request, exchange).await
@@ -215,7 +235,7 @@ async fn route_request<'a>(
 }
 
 /// Removes the body of a relayed response if the method is HEAD.
-fn for_method(response: Response<Source>, method: &Method) -> Response<Source> {
+fn strip_body_for_head(response: Response<Source>, method: &Method) -> Response<Source> {
     if method == Method::HEAD {
         response.map(|_| Source::Gateway(Full::default()))
     } else {
@@ -223,7 +243,8 @@ fn for_method(response: Response<Source>, method: &Method) -> Response<Source> {
     }
 }
 
-/// Closes an HTTP/1 connection after the response if needed, and discards a request body that no backend reads.
+/// Closes an HTTP/1 connection after the response if needed, and discards a request body that no
+/// backend reads.
 fn finish_http1(
     response: &mut Response<Source>,
     body: RequestBody,
@@ -240,8 +261,8 @@ fn finish_http1(
     }
 }
 
-/// Holds a request for a service that can be scaled to zero or whose pod is replaced, for at most `limit`. Returns the
-/// snapshot that has its endpoints; `None` if the request is not held.
+/// Holds a request for a service that can be scaled to zero or whose pod is replaced, for at most
+/// `limit`. Returns the snapshot that has its endpoints; `None` if the request is not held.
 async fn hold(
     client: &Client,
     snapshot: &Snapshot,
@@ -253,7 +274,8 @@ async fn hold(
     let earlier = exchange.activity.take();
     let was_held = earlier.is_some();
 
-    // Requests that were held for another service all arrive at once. If this one has no hold, the earlier one paces them.
+    // Requests that were held for another service all arrive here at once. If this service has no
+    // hold, keep the earlier activity, so that they are still paced.
     exchange.activity = state.gates.begin(snapshot, service).or(earlier);
     let Some(activity) = &exchange.activity else {
         return Ok(None);
@@ -262,7 +284,7 @@ async fn hold(
         activity.begin_attempt();
     }
     state
-        .snapshot_for(service, Some(activity), limit)
+        .snapshot_for(service, Some(activity), limit, exchange.route_name())
         .await
         .map(Some)
 }
@@ -274,25 +296,28 @@ fn plan<'a>(
     head: &mut Parts,
     exchange: &mut Exchange,
 ) -> Plan<'a> {
-    // Filters can rewrite it.
-    let path = head
-        .uri
-        .path_and_query()
-        .filter(|_| head.method == Method::GET)
-        .cloned();
+    // Remember the path of a GET request before the filters rewrite it.
+    let path = if head.method == Method::GET {
+        head.uri.path_and_query().cloned()
+    } else {
+        None
+    };
+
     let context = context(&client.guard.state, snapshot);
     let plan = plan_request(context, &client.connection, head, &mut rand::random::<u64>);
+
     exchange.client_address = plan.client;
     exchange.route = plan.route.map(|route| snapshot.metrics_of(route).clone());
-    exchange.is_probed_path = plan
-        .route
-        .zip(path)
-        .is_some_and(|(it, path)| snapshot.is_probed(it, path.as_str()));
+    exchange.is_probed_path = match (plan.route, path) {
+        (Some(route), Some(path)) => snapshot.is_probed(route, path.as_str()),
+        _ => false,
+    };
     plan
 }
 
-/// Returns how a request counts towards the errors of a release.
-fn outcome_of(
+/// Returns how a request counts towards the errors of a release. Returns `None` if it does not
+/// count, for example because the client failed to send the body.
+fn release_outcome(
     result: &Result<Response<Source>, Failure>,
     body: &RequestBody,
 ) -> Option<outcome::Outcome> {
@@ -300,10 +325,10 @@ fn outcome_of(
         Ok(response) if matches!(response.body(), Source::Gateway(_)) => {
             outcome::Outcome::of_filter(response)
         }
-        Ok(response) => outcome::Outcome::of_backend(response).filter(|_| body.failure().is_none()),
-        Err(failure) => {
-            outcome::Outcome::of_failure(*failure).filter(|_| !body.is_delayed_by_client())
-        }
+        Ok(_) if body.failure().is_some() => None,
+        Ok(response) => outcome::Outcome::of_backend(response),
+        Err(_) if body.is_delayed_by_client() => None,
+        Err(failure) => outcome::Outcome::of_failure(*failure),
     }
 }
 
@@ -318,10 +343,12 @@ pub(crate) fn context<'a>(state: &'a State, snapshot: &'a Snapshot) -> Context<'
     }
 }
 
-/// Sends a copy of a request in the background. Does nothing if the service has no endpoint, or the budget is used up.
+/// Sends a copy of a request in the background. Does nothing if the service has no endpoint, or the
+/// budget is used up.
 fn start_mirror(
     client: &Client,
     snapshot: &Snapshot,
+    route: &Arc<RouteMetrics>,
     service: &str,
     mut head: Parts,
     body: &RequestBody,
@@ -331,21 +358,34 @@ fn start_mirror(
     let endpoint = snapshot
         .upstream(service)
         .and_then(|upstream| upstream.pick(None));
-    let (Some(endpoint), Some(permit)) = (endpoint, budget.take(0)) else {
+    let Some(endpoint) = endpoint else {
+        debug!(
+            route = route.name,
+            service, "the mirror has no endpoint; skipping it"
+        );
+        return;
+    };
+    let Some(permit) = budget.take(0) else {
+        debug!(
+            route = route.name,
+            service, "mirrors use too much memory; skipping this mirror"
+        );
         return;
     };
 
     head.headers.remove(header::UPGRADE);
     head.headers.remove(header::CONNECTION);
     let body = body.mirror(budget);
+    let route = route.clone();
 
     tokio::spawn(tokio::time::timeout(MIRROR_TIMEOUT, async move {
         let _permit = permit;
-        match endpoint.send(worker, head, body, true).await {
+        match endpoint.send(worker, head, body, true, &route.name).await {
             // Reading the response to its end keeps the connection usable.
             Ok((mut response, _lease)) => while let Some(Ok(_)) = response.frame().await {},
             Err(error) => debug!(
                 error = error_chain(&*error.cause),
+                route = route.name,
                 "a mirrored request has failed"
             ),
         }
@@ -377,6 +417,8 @@ struct Received {
 // === impl Forward ===
 
 impl Forward<'_> {
+    /// Forwards the request within the timeout of its route, and returns the response for the
+    /// client.
     async fn run(
         &self,
         upgrade: Option<OnUpgrade>,
@@ -419,32 +461,41 @@ impl Forward<'_> {
             deadline: attempt_deadline,
         } = received;
         let is_switching = response.status() == StatusCode::SWITCHING_PROTOCOLS;
-        let protocol =
-            is_switching.then(|| upgrade::accepted(&self.head.headers, response.headers()));
+        let protocol = if is_switching {
+            upgrade::accepted(&self.head.headers, response.headers())
+        } else {
+            None
+        };
         message::remove_hop_by_hop(response.headers_mut());
         if let Some(endpoint) = exchange.endpoint {
             effects.persist_session(self.service, endpoint, response.headers_mut());
         }
-        // The version of the backend must not decide whether the connection of the client stays open.
+        // The version of the backend must not decide whether the connection of the client stays
+        // open.
         *response.version_mut() = Version::HTTP_11;
 
         // After an upgrade, a separate task relays the connection.
-        if let Some(protocol) = protocol {
-            let (requested, protocol) = upgrade.zip(protocol).ok_or(Failure::InvalidResponse)?;
-            let upgrades = (requested, hyper::upgrade::on(&mut response));
+        if is_switching {
+            let (Some(downstream), Some(protocol)) = (upgrade, protocol) else {
+                return Err(Failure::InvalidResponse);
+            };
+            let upstream = hyper::upgrade::on(&mut response);
             upgrade::set_headers(response.headers_mut(), protocol);
             tokio::spawn(relay_upgraded(
                 self.client.clone(),
+                exchange.route.clone(),
                 exchange.activity.clone(),
-                upgrades,
+                downstream,
+                upstream,
             ));
         }
 
-        let timeout = deadline
-            .into_iter()
-            .chain(attempt_deadline)
-            .min()
-            .map(timer);
+        // Both deadlines also apply to the response body.
+        let body_deadline = match (deadline, attempt_deadline) {
+            (Some(request), Some(attempt)) => Some(request.min(attempt)),
+            (request, attempt) => request.or(attempt),
+        };
+        let timeout = body_deadline.map(timer);
         let read_timeout = self.timeouts.read.map(ReadTimeout::new);
         Ok(response.map(|body| Source::Backend {
             body,
@@ -462,6 +513,35 @@ impl Forward<'_> {
         }
     }
 
+    /// Records the result of an attempt in the exchange and at the endpoint, and returns its
+    /// outcome.
+    fn record_attempt(
+        &self,
+        result: &Result<(Response<Incoming>, Lease), SendError>,
+        endpoint: &Endpoint,
+        exchange: &mut Exchange,
+    ) -> Outcome {
+        let outcome = match result {
+            Ok((response, _)) => {
+                exchange.error = None;
+                endpoint.last_error.clear();
+                Outcome::Response(response.status())
+            }
+            Err(error) => {
+                let message = error_chain(&*error.cause);
+                // A stale pooled connection or a broken request body is not the endpoint's fault.
+                if error.outcome != Outcome::ReusedConnectionLost && self.body.failure().is_none() {
+                    endpoint.last_error.set(&message);
+                }
+                exchange.error = Some(message);
+                error.outcome
+            }
+        };
+        exchange.is_unsent = outcome == Outcome::NotProcessed;
+        outcome
+    }
+
+    /// Sends the request until an attempt has a final outcome.
     async fn send_with_retries(&self, exchange: &mut Exchange) -> Result<Received, Failure> {
         let mut retries = Retries::new(self.retry, &self.head.method);
         let preferred = self
@@ -481,49 +561,35 @@ impl Forward<'_> {
             let deadline = self
                 .timeouts
                 .backend_request
-                .and_then(|it| Instant::now().checked_add(it));
+                .and_then(|timeout| Instant::now().checked_add(timeout));
+            let route = exchange.route_name();
             let worker = self.client.guard.worker;
 
-            // Any other request keeps waiting, because the node may return.
+            // If the endpoint's node becomes unreachable, give up only a request that is safe to
+            // repeat. Any other request keeps waiting, because the node may return.
             let may_repeat = retries.allows_lost_connection() && matches!(body, BackendBody::Empty);
             let result = tokio::select! {
                 biased;
-                result = endpoint.send(worker, self.head.clone(), body, may_reuse) => result,
+                result = endpoint.send(worker, self.head.clone(), body, may_reuse, route) => result,
                 error = endpoint.abandoned(worker), if may_repeat => Err(error),
                 () = expired(deadline) => Err(SendError::timeout()),
                 () = self.stalled() => Err(SendError::timeout()),
             };
 
-            // Record the outcome of this attempt.
-            exchange.error = result
-                .as_ref()
-                .err()
-                .map(|error| error_chain(&*error.cause));
-            let outcome = match &result {
-                Ok((response, _)) => Outcome::Response(response.status()),
-                Err(error) => error.outcome,
-            };
-            exchange.is_unsent = outcome == Outcome::NotProcessed;
-            match &result {
-                Ok(_) => endpoint.last_error.clear(),
-                // Neither says anything about the endpoint.
-                Err(_)
-                    if outcome == Outcome::ReusedConnectionLost
-                        || self.body.failure().is_some() => {}
-                Err(_) => endpoint
-                    .last_error
-                    .set(exchange.error.as_deref().unwrap_or_default()),
-            }
+            let outcome = self.record_attempt(&result, &endpoint, exchange);
 
             // Return the result, unless a retry is allowed and the body can be sent again.
             let delay = exchange
                 .activity
                 .as_ref()
-                .and_then(|it| it.retry_delay(outcome));
-            let Some((delay, next)) = delay
-                .or_else(|| retries.after(outcome))
-                .and_then(|it| Some((it, self.body.next_attempt()?)))
-            else {
+                .and_then(|activity| activity.retry_delay(outcome))
+                .or_else(|| retries.next_delay(outcome));
+            let next_body = if delay.is_some() {
+                self.body.next_attempt()
+            } else {
+                None
+            };
+            let (Some(delay), Some(next_body)) = (delay, next_body) else {
                 let (response, lease) =
                     result.map_err(|error| self.body.failure().unwrap_or(error.failure))?;
                 return Ok(Received {
@@ -532,20 +598,34 @@ impl Forward<'_> {
                     deadline,
                 });
             };
+            debug!(
+                error = exchange.error.as_deref(),
+                route = exchange.route_name(),
+                endpoint = %endpoint.address,
+                ?outcome,
+                "an attempt failed; retrying the request"
+            );
 
             // After one connection from the pool has failed, the others are likely to fail too.
-            (body, may_reuse) = (next, result.is_ok());
+            may_reuse = result.is_ok();
+            body = next_body;
             drop(result);
             exchange.route_metrics().retries.add(1);
             tokio::time::sleep(delay).await;
 
-            // The endpoints may have changed since the request arrived, and the last one may have been stopped.
+            // The endpoints may have changed since the request arrived, and the last pod may have
+            // been stopped.
             let state = &self.client.guard.state;
             if exchange.activity.is_none() {
                 exchange.activity = state.gates.begin(&state.snapshot.load(), self.service);
             }
             let current = state
-                .snapshot_for(self.service, exchange.activity.as_deref(), None)
+                .snapshot_for(
+                    self.service,
+                    exchange.activity.as_deref(),
+                    None,
+                    exchange.route_name(),
+                )
                 .await?;
             let upstream = current.upstream(self.service).unwrap_or(self.upstream);
             endpoint = upstream
@@ -563,26 +643,31 @@ async fn expired(deadline: Option<Instant>) {
     }
 }
 
-/// Returns a timer on the heap: most requests have none, and it would make the future of each larger.
+/// Returns a boxed timer. Most requests need no timer, and an inline timer would enlarge the future
+/// of every request.
 fn timer(deadline: Instant) -> Pin<Box<Sleep>> {
     Box::pin(tokio::time::sleep_until(deadline))
 }
 
-/// Copies bytes between the upgraded connections of a client and a backend. `client` keeps a draining process running,
-/// and the activity keeps the pods of the service.
+/// Copies bytes between the upgraded connections of a client and a backend. Meanwhile, `client`
+/// keeps a draining process running, and the activity keeps the service from being scaled to zero.
 async fn relay_upgraded(
     client: Arc<Client>,
+    route: Option<Arc<RouteMetrics>>,
     _activity: Option<Arc<Activity>>,
-    (downstream, upstream): (OnUpgrade, OnUpgrade),
+    downstream: OnUpgrade,
+    upstream: OnUpgrade,
 ) {
     let usage = &client.guard.usage;
     usage.requests.started.add(1);
+
     let relay = async {
         let mut downstream = TokioIo::new(downstream.await?);
         let mut upstream = TokioIo::new(upstream.await?);
         Ok::<_, BoxError>(tokio::io::copy_bidirectional(&mut downstream, &mut upstream).await?)
     };
     if let Some(Err(error)) = usage.evicted.run_until_cancelled(relay).await {
-        debug!(%error, "an upgraded connection has failed");
+        let route = route.as_ref().map(|route| route.name.as_str());
+        debug!(%error, route, "an upgraded connection has failed");
     }
 }

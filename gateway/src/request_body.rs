@@ -1,4 +1,16 @@
-//! Body of a request on its way to backends. Its beginning is read before a backend is chosen; the rest is streamed.
+//! Body of a request on its way to the backends.
+//!
+//! The client sends the body once, but several consumers may need it:
+//!
+//! - The beginning is *prefetched* before an endpoint is chosen, so that a slow client does not
+//!   occupy the backend. The rest is streamed.
+//! - Each *attempt* to send the request gets its own [`BackendBody`]. Only the latest attempt may
+//!   read from the client. It first replays what was prefetched, and what earlier attempts
+//!   *recorded*. Once too much was streamed to record it, the request cannot be retried.
+//! - Each *mirror* receives a copy of the data through a channel.
+//!
+//! Process-wide budgets limit the memory for prefetching and mirroring. An exhausted budget never
+//! fails the original request.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,15 +26,19 @@ use tokio::time::{Instant, Sleep};
 
 use crate::BoxError;
 
-/// Number of bytes that are read before the request is sent, so that a slow client does not occupy a worker of a backend.
+/// Number of bytes that are read before the request is sent, so that a slow client does not occupy
+/// a worker of a backend.
 const PREFETCH_BYTES: usize = 1 << 20;
-/// Number of prefetched bytes that count as part of the buffers of a request. Further ones need the [`PrefetchBudget`].
+/// Number of prefetched bytes that count as part of the buffers of a request. Further ones need the
+/// [`PrefetchBudget`].
 const PREFETCH_STEP: usize = 64 << 10;
 /// Part of the memory limit that prefetched bodies may use together.
 const PREFETCH_DIVISOR: u64 = 8;
-/// Maximum time for prefetching a body of unknown length. Its client may be waiting for the response to its first part.
+/// Maximum time for prefetching a body of unknown length. Its client may be waiting for the
+/// response to its first part.
 const STREAM_PREFETCH_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of bytes that are recorded after the prefetched ones. A request of which more was sent is not retried.
+/// Maximum number of bytes that are recorded after the prefetched data. A request of which more was
+/// sent is not retried.
 const MAX_RECORDED_BYTES: usize = 64 << 10;
 /// Maximum time that a backend waits for the next part of a body.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -32,7 +48,8 @@ const TIME_PER_BYTE: Duration = Duration::from_millis(5);
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Memory for all mirrored requests together, in bytes.
 const MIRROR_BUDGET: usize = 32 << 20;
-/// Minimum that a mirrored request, or a part of its body, takes from the budget: a part keeps its whole buffer alive.
+/// Minimum that a mirrored request, or a part of its body, takes from the budget: a part keeps its
+/// whole buffer alive.
 const MIRROR_MIN_COST: usize = 16 << 10;
 
 /// Body as it arrives from the client. `None` if it is empty.
@@ -76,7 +93,8 @@ pub(crate) enum BackendBody {
     Mirror(mpsc::UnboundedReceiver<MirrorItem>),
 }
 
-/// Frame with its share of the budget, or `None` at the end. A channel that closes before has lost frames.
+/// Frame with its share of the budget, or `None` at the end. A channel that closes before has lost
+/// frames.
 type MirrorItem = Option<(Frame<Bytes>, OwnedSemaphorePermit)>;
 
 struct Mirror {
@@ -84,11 +102,13 @@ struct Mirror {
     budget: MirrorBudget,
 }
 
-/// Limits the memory of mirrored requests. A slow mirror loses requests, and never delays the original.
+/// Limits the memory of mirrored requests. A slow mirror loses requests, and never delays the
+/// original.
 #[derive(Clone)]
 pub(crate) struct MirrorBudget(Arc<Semaphore>);
 
-/// Limits the memory of prefetched bodies, in units of [`PREFETCH_STEP`]. Without it, the rest of a body is streamed.
+/// Limits the memory of prefetched bodies, in units of [`PREFETCH_STEP`]. Without it, the rest of a
+/// body is streamed.
 pub(crate) struct PrefetchBudget(Arc<Semaphore>);
 
 /// Beginning of a body, with its share of the budget.
@@ -122,11 +142,15 @@ impl RequestBody {
         }))))
     }
 
-    /// Reads a small body, or the beginning of a large one. Does nothing if the client may pause.
+    /// Reads a small body, or the beginning of a large body. Does nothing if the client may pause.
     pub(crate) async fn prefetch(&self, budget: &PrefetchBudget) -> Result<(), Failure> {
-        let Some(shared) = self.0.as_ref().filter(|shared| !shared.lock().may_pause) else {
+        let Some(shared) = &self.0 else {
             return Ok(());
         };
+        if shared.lock().may_pause {
+            return Ok(());
+        }
+
         let has_length = shared.lock().incoming.size_hint().exact().is_some();
         let mut prefetched = Prefetched::default();
         let read = std::future::poll_fn(|cx| {
@@ -138,6 +162,7 @@ impl RequestBody {
             }
             Poll::Ready(Ok::<_, Failure>(()))
         });
+
         let result = if has_length {
             read.await
         } else {
@@ -150,7 +175,8 @@ impl RequestBody {
         result
     }
 
-    /// Returns the body for the next attempt, and makes that of the previous one fail. `None` if it cannot be sent again.
+    /// Returns the body for the next attempt, and makes the body of the previous attempt fail.
+    /// Returns `None` if the body cannot be sent again.
     pub(crate) fn next_attempt(&self) -> Option<BackendBody> {
         let Some(shared) = &self.0 else {
             return Some(BackendBody::Empty);
@@ -181,28 +207,27 @@ impl RequestBody {
         BackendBody::Mirror(receiver)
     }
 
-    /// Returns when the backend has not taken a part of the body for `timeout`, although the client does not delay it.
+    /// Returns when the backend has not taken a part of the body for `timeout`, although the client
+    /// does not delay it.
     pub(crate) async fn stalled(&self, timeout: Duration) {
         let mut delay = timeout;
         while !delay.is_zero() {
             tokio::time::sleep(delay).await;
             let Some(reader) = &self.0 else { return };
-            delay = timeout.saturating_sub(
-                reader
-                    .lock()
-                    .last_read
-                    .map(|it| it.elapsed())
-                    .unwrap_or_default(),
-            );
+            delay = match reader.lock().last_read {
+                Some(last_read) => timeout.saturating_sub(last_read.elapsed()),
+                None => timeout,
+            };
         }
     }
 
     /// Whether the gateway waits for the client to send more, or could not read what it has sent.
     pub(crate) fn is_delayed_by_client(&self) -> bool {
-        self.0
-            .as_ref()
-            .map(|it| it.lock())
-            .is_some_and(|it| it.last_read.is_none() || it.failure.is_some())
+        let Some(reader) = &self.0 else {
+            return false;
+        };
+        let reader = reader.lock();
+        reader.last_read.is_none() || reader.failure.is_some()
     }
 
     /// Returns the mistake of the client, if the body could not be read.
@@ -210,19 +235,20 @@ impl RequestBody {
         self.0.as_ref()?.lock().failure
     }
 
-    /// Reads the rest of the body in the background. Closing a connection with unread data resets it, and a client that is
-    /// still sending would then not get the response.
+    /// Reads the rest of the body in the background. Closing a connection with unread data resets
+    /// it, and a client that is still sending would then not get the response.
     pub(crate) fn discard(self) {
         let Some(reader) = self.0 else { return };
         reader.lock().end_attempt();
+
         let read = std::future::poll_fn(move |cx| {
             let mut reader = reader.lock();
-            while !reader.has_ended
-                && matches!(
-                    ready!(Pin::new(&mut reader.incoming).poll_frame(cx)),
-                    Some(Ok(_))
-                )
-            {}
+            while !reader.has_ended {
+                let frame = ready!(Pin::new(&mut reader.incoming).poll_frame(cx));
+                if !matches!(frame, Some(Ok(_))) {
+                    break;
+                }
+            }
             Poll::Ready(())
         });
         tokio::spawn(tokio::time::timeout(DISCARD_TIMEOUT, read));
@@ -240,13 +266,16 @@ impl Reader {
         }
     }
 
-    /// Returns the next part of the body. Trailers are dropped: some backends take them for headers, which no filter has seen.
+    /// Returns the next part of the body. Trailers are dropped: some backends take them for
+    /// headers, which no filter has seen.
     fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Failure>> {
         if self.has_ended {
             return Poll::Ready(Ok(None));
         }
+
         let Poll::Ready(frame) = Pin::new(&mut self.incoming).poll_frame(cx) else {
-            (self.waker, self.last_read) = (Some(cx.waker().clone()), None);
+            self.waker = Some(cx.waker().clone());
+            self.last_read = None;
             if self.may_pause {
                 return Poll::Pending;
             }
@@ -258,10 +287,13 @@ impl Reader {
                 .poll(cx)
                 .map(|()| Err(Failure::BodyTimeout));
         };
+
+        // Deduct the time that the gateway waited from the client's allowance.
         self.last_read = Some(Instant::now());
         if let Some(timeout) = self.idle_timeout.take() {
             self.allowance = timeout.deadline().saturating_duration_since(Instant::now());
         }
+
         let frame = frame
             .transpose()
             .map_err(|_| Failure::BadRequest("the body is malformed or incomplete"))?;
@@ -273,8 +305,9 @@ impl Reader {
                 .ok_or(Failure::BodyTooLarge)?;
             let earned = TIME_PER_BYTE.saturating_mul(data.len().try_into().unwrap_or(u32::MAX));
             self.allowance = self.allowance.saturating_add(earned).min(IDLE_TIMEOUT);
-            self.mirrors.retain(|mirror| mirror.send(data).is_some());
+            self.mirrors.retain(|mirror| mirror.send(data));
         }
+
         self.has_ended = data.is_none() || self.incoming.is_end_stream();
         if self.has_ended {
             for mirror in self.mirrors.drain(..) {
@@ -285,12 +318,16 @@ impl Reader {
         Poll::Ready(Ok(data))
     }
 
+    /// Keeps streamed data for a retry. If there is too much, frees all data and rules out retries.
     fn record(&mut self, data: &[u8]) {
         match &mut self.recorded {
             Some(recorded) if recorded.len() + data.len() <= MAX_RECORDED_BYTES => {
                 recorded.extend_from_slice(data)
             }
-            _ => (self.prefetched, self.recorded) = (Bytes::new(), None),
+            _ => {
+                self.prefetched = Bytes::new();
+                self.recorded = None;
+            }
         }
     }
 }
@@ -315,17 +352,19 @@ impl Body for BackendBody {
                 if reader.attempt != *number {
                     return Poll::Ready(Some(Err("this attempt was given up".into())));
                 }
-                let data = ready!(reader.poll_data(cx));
-                match &data {
-                    Ok(data) => reader.record(data.as_deref().unwrap_or_default()),
+
+                match ready!(reader.poll_data(cx)) {
+                    Ok(data) => {
+                        reader.record(data.as_deref().unwrap_or_default());
+                        data.map(|data| Ok(Frame::data(data)))
+                    }
                     Err(failure) => {
-                        (reader.failure, reader.recorded) = (Some(*failure), None);
+                        reader.failure = Some(failure);
+                        reader.recorded = None;
                         reader.mirrors.clear();
+                        Some(Err(failure.into()))
                     }
                 }
-                data.map(|data| data.map(Frame::data))
-                    .map_err(BoxError::from)
-                    .transpose()
             }
             BackendBody::Mirror(frames) => match ready!(frames.poll_recv(cx)) {
                 Some(item) => item.map(|(frame, _)| Ok(frame)),
@@ -362,7 +401,7 @@ impl PrefetchBudget {
 }
 
 impl Prefetched {
-    /// Returns whether another part may be read.
+    /// Charges the data read so far to the budget, and returns whether more may be read.
     fn make_room(&mut self, budget: &PrefetchBudget) -> bool {
         while self.permits.len() < self.data.len() / PREFETCH_STEP {
             let Ok(permit) = budget.0.clone().try_acquire_owned() else {
@@ -383,14 +422,14 @@ impl AsRef<[u8]> for Prefetched {
 // === impl Mirror ===
 
 impl Mirror {
-    /// Queues a part of the body. `None` if the budget is used up, or the mirrored request has ended.
-    fn send(&self, data: &Bytes) -> Option<()> {
-        self.frames
-            .send(Some((
-                Frame::data(data.clone()),
-                self.budget.take(data.len())?,
-            )))
-            .ok()
+    /// Queues a part of the body. Returns `false` if the budget is used up, or the mirrored request
+    /// has ended.
+    fn send(&self, data: &Bytes) -> bool {
+        let Some(permit) = self.budget.take(data.len()) else {
+            return false;
+        };
+        let frame = Frame::data(data.clone());
+        self.frames.send(Some((frame, permit))).is_ok()
     }
 }
 
@@ -405,9 +444,7 @@ impl Default for MirrorBudget {
 impl MirrorBudget {
     /// Takes at least `bytes` from the budget, until the result is dropped.
     pub(crate) fn take(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        self.0
-            .clone()
-            .try_acquire_many_owned(bytes.max(MIRROR_MIN_COST).try_into().ok()?)
-            .ok()
+        let cost = u32::try_from(bytes.max(MIRROR_MIN_COST)).ok()?;
+        self.0.clone().try_acquire_many_owned(cost).ok()
     }
 }

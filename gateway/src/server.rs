@@ -1,6 +1,8 @@
-//! Main thread of the gateway process: executes the commands of the agent, and accepts connections for the workers.
+//! Main thread of the gateway process: executes the commands of the agent, and accepts connections
+//! for the workers.
 //!
-//! Each worker is a thread with its own runtime and its own connections to backends, so a request never changes threads.
+//! Each worker is a thread with its own runtime and its own connections to backends, so a request
+//! never changes threads.
 
 mod memory;
 mod sandbox;
@@ -29,7 +31,6 @@ use crate::control::{Channel, Command, Launch, SocketDir};
 use crate::error_reports;
 use crate::snapshot::Snapshot;
 use crate::state::{ConnectionGuard, State};
-use crate::throttle::{Throttle, WARNING_INTERVAL};
 use crate::upstream::{Endpoint, SWEEP_INTERVAL};
 use memory::{MemoryLimit, Pressure};
 
@@ -39,11 +40,13 @@ const MAX_WORKERS: usize = 16;
 const ACCEPT_ERROR_DELAY: Duration = Duration::from_millis(100);
 /// Time between checks whether a draining process has connections left.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Maximum time of [`Command::FinishRequests`]. Agents delay the stop signal of a pod no longer than that.
+/// Maximum time of [`Command::FinishRequests`]. Agents delay the stop signal of a pod no longer
+/// than that.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time between checks whether the requests to removed endpoints have ended.
 const FINISH_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Time between checks whether connections must be evicted. Open connections can grow at the speed of the network.
+/// Time between checks whether connections must be evicted. Open connections can grow at the speed
+/// of the network.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
 /// Time between these checks while several connections are open and little memory is left.
 const SHORT_EVICTION_INTERVAL: Duration = Duration::from_millis(10);
@@ -61,7 +64,8 @@ pub struct ServeError {
     source: io::Error,
 }
 
-/// Returns a function that wraps an error. `what` is the operation that failed, beginning with a verb.
+/// Returns a function that wraps an error. `what` is the operation that failed, beginning with a
+/// verb.
 fn failed<E: Into<io::Error>>(what: &'static str) -> impl FnOnce(E) -> ServeError {
     move |error| ServeError {
         what,
@@ -69,15 +73,18 @@ fn failed<E: Into<io::Error>>(what: &'static str) -> impl FnOnce(E) -> ServeErro
     }
 }
 
-/// Runs the gateway process until it has drained. Must be called while the process has only one thread.
+/// Runs the gateway process until it has drained. Must be called while the process has only one
+/// thread.
 ///
-/// `argument` is what [`supervise`](crate::supervise) has passed after `internal gateway`. `release_memory` makes the
-/// allocator return unused memory to the kernel.
+/// `argument` is what [`supervise`](crate::supervise) has passed after `internal gateway`.
+/// `release_memory` makes the allocator return unused memory to the kernel.
 ///
 /// # Errors
 /// If the process cannot give up its privileges, or cannot start its threads.
 pub fn serve(argument: String, release_memory: fn()) -> Result<(), ServeError> {
     let launch: Launch = serde_json::from_str(&argument).map_err(failed("parse its argument"))?;
+
+    // Open and read everything that is out of reach inside the sandbox.
     let parent = io::stdin()
         .as_fd()
         .try_clone_to_owned()
@@ -119,6 +126,7 @@ pub fn serve(argument: String, release_memory: fn()) -> Result<(), ServeError> {
         removed_endpoints: Mutex::default(),
         drain_timeout: OnceLock::new(),
     });
+
     let runtime = Builder::new_current_thread()
         .enable_all()
         .build()
@@ -144,8 +152,8 @@ struct Server {
     next_worker: AtomicUsize,
     memory: MemoryLimit,
     listeners: Mutex<Vec<Listener>>,
-    /// Endpoints that were removed since the last [`Command::FinishRequests`]. Each exists as long as a request uses it,
-    /// or has a snapshot from which it could still select it.
+    /// Endpoints that were removed since the last [`Command::FinishRequests`]. Each exists as long
+    /// as a request uses it, or has a snapshot from which it could still select it.
     removed_endpoints: Mutex<Vec<Weak<Endpoint>>>,
     drain_timeout: OnceLock<Duration>,
 }
@@ -171,7 +179,8 @@ impl Server {
         let server = self.clone();
         tokio::spawn(async move {
             server.clone().execute_commands(Channel(parent)).await;
-            // The agent has exited before it could move this process to its cgroup and configure it.
+            // The agent has exited before it could move this process to its cgroup and configure
+            // it.
             if server.listeners.lock().await.is_empty() {
                 server.state.draining.cancel();
             }
@@ -183,8 +192,13 @@ impl Server {
         loop {
             tokio::select! {
                 accepted = control.accept() => match accepted {
-                    Ok((stream, _)) => drop(tokio::spawn(self.clone().execute_commands(Channel(stream)))),
-                    Err(_) => tokio::time::sleep(ACCEPT_ERROR_DELAY).await,
+                    Ok((stream, _)) => {
+                        tokio::spawn(self.clone().execute_commands(Channel(stream)));
+                    }
+                    Err(error) => {
+                        warn!(%error, "cannot accept a control connection; retrying");
+                        tokio::time::sleep(ACCEPT_ERROR_DELAY).await;
+                    }
                 },
                 _ = sweeps.tick() => {
                     self.state.snapshot.load().sweep();
@@ -201,65 +215,71 @@ impl Server {
                 tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
             }
         };
-        // After the timeout, the remaining connections end with the process.
-        let _ = tokio::time::timeout(
-            self.drain_timeout.get().copied().unwrap_or_default(),
-            drained,
-        )
-        .await;
+        let drain_timeout = self.drain_timeout.get().copied().unwrap_or_default();
+        if tokio::time::timeout(drain_timeout, drained).await.is_err() {
+            let connections = self.state.metrics.open_connections.get();
+            debug!(
+                connections,
+                "draining timed out; closing the remaining connections"
+            );
+        }
 
         // Leaves time to write the reply to the agent, and the last lines of the access log.
         tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         Ok(())
     }
 
+    /// Periodically measures the memory usage, and evicts connections if resources are short.
     async fn evict_under_pressure(self: Arc<Self>) {
-        let share_warnings = Throttle::default();
-        let backlog_warnings = Throttle::default();
         let mut used = 0;
-        let mut measuring = Duration::ZERO;
+        let mut measuring_time = Duration::ZERO;
         loop {
-            let is_close = self.state.metrics.open_connections.get() > FEW_CONNECTIONS
+            let is_near_limit = self.state.metrics.open_connections.get() > FEW_CONNECTIONS
                 && used + BURST_BYTES > self.memory.limit;
-            // Measuring takes a system call for each socket, and this thread also accepts connections.
-            let short = (measuring * 10).clamp(SHORT_EVICTION_INTERVAL, EVICTION_INTERVAL);
-            tokio::time::sleep(if is_close { short } else { EVICTION_INTERVAL }).await;
+            let interval = if is_near_limit {
+                // Measuring takes a system call for each socket. Aim to spend only a tenth of the
+                // time on it, because this thread also accepts connections.
+                (measuring_time * 10).clamp(SHORT_EVICTION_INTERVAL, EVICTION_INTERVAL)
+            } else {
+                EVICTION_INTERVAL
+            };
+            tokio::time::sleep(interval).await;
 
             let started = Instant::now();
-            (used, measuring) = (self.memory.update(), started.elapsed());
+            used = self.memory.update();
+            measuring_time = started.elapsed();
 
-            // Evict the connections of clients that exceed their share.
-            let evicted = self
-                .state
-                .clients
-                .evict_surplus(self.memory.pressure() != Pressure::None);
-            self.state
-                .metrics
-                .evicted_connections
-                .add(evicted.len() as u64);
-            if let Some(client) = evicted.first()
-                && share_warnings.allows(WARNING_INTERVAL)
-            {
-                warn!(
-                    "the gateway is short of memory or file descriptors, and limits {} to {} connections and requests; \
-                     if this is a proxy, name it in --gateway-forwarded-headers-from or --gateway-proxy-protocol-from",
-                    client.0,
-                    self.state.clients.limits.share()
-                );
-            }
+            self.evict_connections();
+        }
+    }
 
-            // The memory of connections that were just evicted shows in the next measurement.
-            let slow = if evicted.is_empty() {
-                self.state.clients.evict_backlog(self.memory.used())
-            } else {
-                0
-            };
-            self.state.metrics.evicted_connections.add(slow as u64);
-            if slow > 0 && backlog_warnings.allows(WARNING_INTERVAL) {
-                warn!(
-                    "the gateway is short of memory, and closes connections of slow clients; raise --gateway-memory-limit"
-                );
-            }
+    /// Evicts the connections of clients that exceed their share, or else connections of slow
+    /// clients.
+    fn evict_connections(&self) {
+        let clients = &self.state.clients;
+        let metrics = &self.state.metrics;
+
+        let evicted = clients.evict_surplus(self.memory.pressure() != Pressure::None);
+        metrics.evicted_connections.add(evicted.len() as u64);
+        if let Some(client) = evicted.first() {
+            warn!(
+                "the gateway is short of memory or file descriptors, and limits {} to {} \
+                 connections and requests; if this is a proxy, name it in \
+                 --gateway-forwarded-headers-from or --gateway-proxy-protocol-from",
+                client.0,
+                clients.limits.share()
+            );
+            // Only the next measurement shows whether this has freed enough memory.
+            return;
+        }
+
+        let slow_connections = clients.evict_backlog(self.memory.used());
+        metrics.evicted_connections.add(slow_connections as u64);
+        if slow_connections > 0 {
+            warn!(
+                "the gateway is short of memory, and closes connections of slow clients; raise \
+                 --gateway-memory-limit"
+            );
         }
     }
 
@@ -288,7 +308,8 @@ impl Server {
                 let current = self.state.snapshot.load_full();
                 let workers = self.workers.len();
 
-                // This thread accepts the connections, so it must not wait for a large configuration.
+                // This thread accepts the connections, so it must not wait for a large
+                // configuration.
                 let compile = move || Snapshot::new(config, &current, workers);
                 let snapshot = tokio::task::spawn_blocking(compile).await?;
 
@@ -328,7 +349,7 @@ impl Server {
             Command::FinishRequests => {
                 let removed = std::mem::take(&mut *self.removed_endpoints.lock().await);
                 let started = Instant::now();
-                while removed.iter().any(|it| it.strong_count() > 0)
+                while removed.iter().any(|endpoint| endpoint.strong_count() > 0)
                     && started.elapsed() < FINISH_TIMEOUT
                 {
                     tokio::time::sleep(FINISH_POLL_INTERVAL).await;
@@ -358,7 +379,8 @@ impl Server {
         })
     }
 
-    /// Accepts connections. Aborting this task loses none: it never waits while it holds one.
+    /// Accepts connections. Aborting this task loses no connection, because there is no `await`
+    /// between accepting a connection and dispatching it.
     async fn accept(self: Arc<Self>, socket: Arc<AsyncFd<TcpListener>>, address: SocketAddr) {
         loop {
             match socket
@@ -381,8 +403,12 @@ impl Server {
         match self.memory.pressure() {
             Pressure::None => {}
             Pressure::High => self.state.clients.report_pressure(),
-            Pressure::Critical => return self.state.metrics.refused_connections.add(1),
+            Pressure::Critical => {
+                self.state.metrics.refused_connections.add(1);
+                return;
+            }
         }
+
         let worker = self.next_worker.fetch_add(1, Ordering::Relaxed) % self.workers.len();
         let guard = ConnectionGuard::new(self.state.clone(), worker);
         self.workers[worker].spawn(connection::serve(guard, stream, listener, peer));

@@ -11,14 +11,16 @@ use serde::{Deserialize, Serialize};
 pub struct Settings {
     /// Directory with the state of the node. The gateway uses its subdirectory `gateway`.
     pub state_dir: PathBuf,
-    /// Network namespace of the node. `None`: that of the agent.
+    /// Network namespace of the node. With `None`, the gateway stays in the agent's namespace.
     pub netns: Option<PathBuf>,
     /// Options that users choose.
     pub options: Options,
-    /// All environment variables of the process. It does not inherit the agent's, which can have the join token.
+    /// All environment variables of the process. It does not inherit the agent's environment, which
+    /// can contain the join token.
     pub environment: Vec<(&'static str, String)>,
-    /// Moves a new gateway process, given by its ID, to the cgroup that enforces [`Options::memory_limit`]. Removing this
-    /// cgroup is what ends the process when the node is removed. It may block.
+    /// Moves a new gateway process, given by its ID, to the cgroup that enforces
+    /// [`Options::memory_limit`]. Removing this cgroup is what ends the process when the node is
+    /// removed. It may block.
     pub enter_cgroup: Arc<dyn Fn(u32) -> io::Result<()> + Send + Sync>,
 }
 

@@ -1,5 +1,8 @@
-//! Configuration in the form that connections use. Each change makes a new snapshot, which shares with the previous one
-//! whatever has not changed: routes, keys, TLS sessions, connections to backends and metrics.
+//! A *snapshot* is a configuration compiled into the form that connections use.
+//!
+//! Each configuration yields a new snapshot, while requests in flight keep using theirs. The new
+//! snapshot shares with its predecessor whatever has not changed: routes, keys, TLS sessions,
+//! connections to backends and metrics.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Weak};
@@ -22,9 +25,9 @@ use crate::upstream::{Endpoint, Upstream};
 pub(crate) struct Snapshot {
     pub(crate) config: Arc<Config>,
     pub(crate) router: Arc<Router>,
-    /// By name. `None` for a certificate that is invalid.
+    /// Parsed certificates with their keys, by name. An invalid certificate is `None`.
     keys: HashMap<String, Option<Arc<CertifiedKey>>>,
-    /// By the index in [`Router::server_tls`]. `None` if handshakes must fail.
+    /// TLS settings, in the order of [`Router::server_tls`]. With `None`, handshakes fail.
     terminators: Vec<Option<Arc<Terminator>>>,
     upstreams: HashMap<String, Upstream>,
     /// Time until which a service holds requests because its pod is replaced.
@@ -37,15 +40,18 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    /// Compiles a configuration. Each invalid part is logged when it first appears, and affects no other.
+    /// Compiles a configuration. Each invalid part is logged when it first appears, and affects no
+    /// other.
     pub(crate) fn new(config: Arc<Config>, previous: &Snapshot, workers: usize) -> Snapshot {
-        let router = match config.has_same_routing(&previous.config) {
-            true => previous.router.clone(),
-            false => Arc::new(Router::reusing(&config, &previous.router)),
+        let router = if config.has_same_routing(&previous.config) {
+            previous.router.clone()
+        } else {
+            Arc::new(Router::reusing(&config, &previous.router))
         };
         for problem in router.problems.difference(&previous.router.problems) {
             warn!("{problem}");
         }
+
         let mut snapshot = Snapshot {
             config: config.clone(),
             router: router.clone(),
@@ -56,7 +62,9 @@ impl Snapshot {
                 .keys
                 .insert(name.clone(), previous.reuse_key(name, certificate));
         }
-        let known: BTreeMap<_, _> = previous
+
+        // Reuse unchanged TLS settings, so that clients can resume their sessions.
+        let previous_terminators: BTreeMap<_, _> = previous
             .router
             .server_tls
             .iter()
@@ -67,20 +75,23 @@ impl Snapshot {
                 .certificates
                 .iter()
                 .all(|name| snapshot.has_same_key(previous, name));
-            let terminator = match known.get(settings).filter(|_| is_unchanged) {
-                Some(known) => Option::clone(known),
-                None => snapshot.compile_terminator(settings),
+            let terminator = match previous_terminators.get(settings) {
+                Some(&terminator) if is_unchanged => terminator.clone(),
+                _ => snapshot.compile_terminator(settings),
             };
             snapshot.terminators.push(terminator);
         }
+
         for (name, service) in &config.services {
             let tls = snapshot.compile_connector(name, service, previous);
             let upstream = Upstream::new(service, tls, previous.upstream(name), workers);
-            snapshot.holds_until = snapshot
-                .holds_until
-                .max(upstream.hold.as_ref().map(|hold| hold.until()));
+            if let Some(hold) = &upstream.hold {
+                snapshot.holds_until = snapshot.holds_until.max(Some(hold.expires_at()));
+            }
             snapshot.upstreams.insert(name.clone(), upstream);
         }
+
+        // Routes with the same name share their metrics, also across snapshots.
         let targets = probe::targets(&config);
         for name in &router.route_names {
             let metrics = snapshot
@@ -122,11 +133,19 @@ impl Snapshot {
             .iter()
             .filter_map(|name| self.key(name))
             .collect();
-        let terminator = Terminator::new(keys, settings.client_validation.as_ref());
-        let log = |error: &_| warn!(%error, certificates = ?settings.certificates, "invalid TLS settings of a listener");
-        terminator.inspect_err(log).ok().map(Arc::new)
+
+        match Terminator::new(keys, settings.client_validation.as_ref()) {
+            Ok(terminator) => Some(Arc::new(terminator)),
+            Err(error) => {
+                let certificates = &settings.certificates;
+                warn!(%error, ?certificates, "invalid TLS settings of a listener");
+                None
+            }
+        }
     }
 
+    /// Returns the TLS connector of a service, or `None` if the service does not use TLS. An
+    /// unchanged connector is reused, so that its pooled connections stay open.
     fn compile_connector(
         &self,
         name: &str,
@@ -146,6 +165,7 @@ impl Snapshot {
         if is_unchanged {
             return previous.upstream(name)?.tls.clone();
         }
+
         let key = settings
             .client_certificate
             .as_ref()
@@ -186,9 +206,12 @@ impl Snapshot {
 
     /// Returns what the probes of the routes with this name request.
     pub(crate) fn probe_target(&self, name: &str) -> Option<&Target> {
-        self.probe_targets
-            .get(self.router.route_names.iter().position(|it| it == name)?)?
-            .as_deref()
+        let index = self
+            .router
+            .route_names
+            .iter()
+            .position(|route_name| route_name == name)?;
+        self.probe_targets.get(index)?.as_deref()
     }
 
     /// Whether the probes of a route request this path and query.
@@ -196,14 +219,15 @@ impl Snapshot {
         self.probe_targets
             .get(route.index)
             .and_then(Option::as_ref)
-            .is_some_and(|it| it.path == path)
+            .is_some_and(|target| target.path == path)
     }
 
     pub(crate) fn route_metrics(&self) -> impl Iterator<Item = &RouteMetrics> {
         self.metrics_by_name.values().map(Arc::as_ref)
     }
 
-    /// Calls [`Upstream::remove_endpoints`] for the services of `previous` that this snapshot has too.
+    /// Calls [`Upstream::remove_endpoints`] for the services of `previous` that this snapshot has
+    /// too.
     pub(crate) fn remove_endpoints_of(&self, previous: &Snapshot) {
         for (name, upstream) in &self.upstreams {
             if let Some(previous) = previous.upstream(name) {
@@ -214,18 +238,17 @@ impl Snapshot {
 
     /// Returns the endpoints that `successor` no longer has.
     pub(crate) fn endpoints_missing_from(&self, successor: &Snapshot) -> Vec<Weak<Endpoint>> {
-        let kept = successor
-            .upstreams
-            .values()
-            .flat_map(|upstream| &upstream.endpoints);
-        let kept: HashSet<_> = kept.map(Arc::as_ptr).collect();
-        let own = self
-            .upstreams
-            .values()
-            .flat_map(|upstream| &upstream.endpoints);
-        own.filter(|endpoint| !kept.contains(&Arc::as_ptr(endpoint)))
+        let remaining: HashSet<_> = successor.endpoints().map(Arc::as_ptr).collect();
+        self.endpoints()
+            .filter(|endpoint| !remaining.contains(&Arc::as_ptr(endpoint)))
             .map(Arc::downgrade)
             .collect()
+    }
+
+    fn endpoints(&self) -> impl Iterator<Item = &Arc<Endpoint>> {
+        self.upstreams
+            .values()
+            .flat_map(|upstream| &upstream.endpoints)
     }
 
     /// Calls [`Upstream::sweep`] for all services, and drops old counts of errors.

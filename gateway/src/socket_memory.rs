@@ -1,5 +1,5 @@
-//! Memory that the kernel holds for the sockets of this process. With cgroup v2 it counts towards the memory limit; with
-//! cgroup v1 nothing else limits it.
+//! Memory that the kernel holds for the sockets of this process. With cgroup v2 it counts towards
+//! the memory limit; with cgroup v1 nothing else limits it.
 
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::atomic::{AtomicI32, Ordering};
@@ -9,7 +9,8 @@ use nix::libc;
 /// Option of `getsockopt(2)` that returns the memory of a socket.
 const SO_MEMINFO: libc::c_int = 55;
 
-/// Highest descriptor that a connection has had since the last [`total`]. The kernel assigns the lowest free one.
+/// Upper bound of the file descriptors of open connections. The kernel always assigns the lowest
+/// free descriptor, so [`total`] can try every number up to this bound.
 static HIGHEST_DESCRIPTOR: AtomicI32 = AtomicI32::new(0);
 
 /// Memory of one socket, in bytes.
@@ -31,20 +32,16 @@ pub(crate) fn total() -> u64 {
     let mut total = 0;
     let mut highest = 0;
     for descriptor in 0..=HIGHEST_DESCRIPTOR.swap(0, Ordering::Relaxed) {
-        if let Some(Queues {
-            send,
-            receive,
-            reserved,
-        }) = try_queues(descriptor)
-        {
-            (total, highest) = (total + send + receive + reserved, descriptor);
+        if let Some(queues) = try_queues(descriptor) {
+            total += queues.send + queues.receive + queues.reserved;
+            highest = descriptor;
         }
     }
     HIGHEST_DESCRIPTOR.fetch_max(highest, Ordering::Relaxed);
     total
 }
 
-/// Returns the memory of a socket. It is zero for any other number.
+/// Returns the memory of a socket, or zero if the descriptor is not an open socket.
 pub(crate) fn queues(descriptor: RawFd) -> Queues {
     try_queues(descriptor).unwrap_or_default()
 }
@@ -53,8 +50,9 @@ fn try_queues(descriptor: RawFd) -> Option<Queues> {
     let mut values = [0_u32; 6];
     let buffer = values.as_mut_ptr().cast();
     let mut length = size_of_val(&values) as libc::socklen_t;
-    // SAFETY: the kernel writes at most `length` bytes, and the call has no effect on the descriptor.
-    if unsafe {
+    // SAFETY: the kernel writes at most `length` bytes, and the call has no effect on the
+    // descriptor.
+    let result = unsafe {
         libc::getsockopt(
             descriptor,
             libc::SOL_SOCKET,
@@ -62,11 +60,12 @@ fn try_queues(descriptor: RawFd) -> Option<Queues> {
             buffer,
             &raw mut length,
         )
-    } != 0
-    {
+    };
+    if result != 0 {
         return None;
     }
-    // The order is that of SK_MEMINFO_* in linux/sock_diag.h. The reserve is signed.
+
+    // The values are ordered like SK_MEMINFO_* in linux/sock_diag.h. `reserved` can be negative.
     let [receive, _, _, _, reserved, send] = values;
     Some(Queues {
         send: send.into(),

@@ -1,4 +1,4 @@
-//! State that all connections of the gateway process share, and that of one client.
+//! State of the gateway process, and the state of each client connection.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -82,19 +82,23 @@ impl State {
         }
     }
 
-    /// Returns the snapshot in which to select an endpoint of `service`. With an activity, it waits until there is one,
-    /// for at most `limit`.
+    /// Returns the snapshot from which to select an endpoint of `service`. If the request has an
+    /// activity, first waits for an endpoint: see [`Activity::wait_for_endpoint`].
     pub(crate) async fn snapshot_for(
         &self,
         service: &str,
         activity: Option<&Activity>,
         limit: Option<Duration>,
+        route: &str,
     ) -> Result<Arc<Snapshot>, Failure> {
         let Some(activity) = activity else {
             return Ok(self.snapshot.load_full());
         };
-        // On the heap, so that the future of other requests does not grow.
-        Box::pin(activity.wait_for_endpoint(&self.snapshot, &self.draining, service, limit)).await
+
+        // Box the future, so that it does not enlarge the futures of requests that never wait.
+        let wait =
+            activity.wait_for_endpoint(&self.snapshot, &self.draining, service, limit, route);
+        Box::pin(wait).await
     }
 }
 
@@ -112,7 +116,8 @@ impl ConnectionGuard {
         }
     }
 
-    /// Counts the connection towards the share of the client with this address. Returns `false` if it is refused.
+    /// Counts the connection towards the share of the client with this address. Returns `false` if
+    /// it is refused.
     pub(crate) fn admit(&mut self, address: IpAddr) -> bool {
         let client = ClientKey::new(address, &self.state.trusted_proxies);
         self.id = self.state.clients.admit(client, &self.usage);
@@ -124,15 +129,13 @@ impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         let lingering = self.usage.lingering.lock().take();
         if let Some(socket) = lingering {
-            // The connection still counts, and can be evicted.
-            let state = self.state.clone();
-            let usage = self.usage.clone();
-            let id = self.id;
+            // The socket still has unsent data. Pass the registration on to a new guard, so that
+            // the connection still counts as open and can be evicted.
             let guard = ConnectionGuard {
-                state,
+                state: self.state.clone(),
                 worker: self.worker,
-                usage,
-                id,
+                usage: self.usage.clone(),
+                id: self.id,
             };
             tokio::spawn(async move {
                 client_socket::linger(socket, &guard.usage).await;
@@ -140,6 +143,7 @@ impl Drop for ConnectionGuard {
             });
             return;
         }
+
         if let Some(id) = self.id {
             self.state.clients.remove(id);
         }

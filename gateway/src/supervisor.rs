@@ -1,4 +1,12 @@
-//! Part of the gateway that runs in the agent: keeps the sockets and the gateway process in line with the configuration.
+//! Part of the gateway that runs in the agent: keeps the sockets and the gateway process in line
+//! with the configuration.
+//!
+//! The agent binds the listening sockets and passes them to the process. Both keep them open, so
+//! either can restart without a connection being refused.
+//!
+//! A starting agent *adopts* the running processes with their sockets. A process with a different
+//! executable or different options is *obsolete*. It serves until its successor is configured, and
+//! then *drains*: it accepts no more connections, and exits when the open connections have ended.
 
 mod process;
 mod sockets;
@@ -52,10 +60,11 @@ pub struct Progress {
 
 /// Serves `config` until `shutdown` is cancelled, or the sender is dropped.
 ///
-/// The gateway process then goes on with its last configuration, and the next call takes it over. So the first value of
-/// `config` must already be complete: an empty one stops that process.
+/// The gateway process then goes on with its last configuration, and the next call takes it over.
+/// So the first value of `config` must already be complete: an empty one stops that process.
 ///
-/// `report` is called when a listener fails, and again if the reason changes. The listener is retried until it works.
+/// `report` is called when a listener fails, and again if the reason changes. The listener is
+/// retried until it works.
 pub fn supervise<'a>(
     settings: Settings,
     config: watch::Receiver<Arc<Config>>,
@@ -86,10 +95,12 @@ async fn reconcile_until_shutdown(
                 std::mem::replace(&mut failures, supervisor.reconcile(desired.clone()).await);
 
             // Publish the result.
-            let sockets = Some(BTreeSet::from_iter(supervisor.sockets.addresses()));
-            progress
-                .sockets
-                .send_if_modified(|sent| std::mem::replace(sent, sockets.clone()) != sockets);
+            let sockets = Some(supervisor.sockets.addresses().into_iter().collect());
+            progress.sockets.send_if_modified(|sent| {
+                let is_modified = *sent != sockets;
+                *sent = sockets;
+                is_modified
+            });
             let errors = failures.iter().map(|(address, reason)| ListenError {
                 address: *address,
                 reason: reason.clone(),
@@ -98,10 +109,10 @@ async fn reconcile_until_shutdown(
             progress.applied.send_replace(desired);
 
             // Report each failure only when it appears or changes.
-            for (address, reason) in failures
-                .iter()
-                .filter(|(key, reason)| previous.get(key) != Some(reason))
-            {
+            for (address, reason) in &failures {
+                if previous.get(address) == Some(reason) {
+                    continue;
+                }
                 let error = ListenError {
                     address: *address,
                     reason: reason.clone(),
@@ -166,10 +177,12 @@ impl Supervisor {
 
     /// Applies a configuration. Returns the listeners that are not served, each with the reason.
     async fn reconcile(&mut self, config: Arc<Config>) -> BTreeMap<SocketAddr, String> {
-        let mut failures = self
-            .sockets
-            .update(config.listeners.iter().map(|it| it.address).collect())
-            .await;
+        let wanted_addresses = config
+            .listeners
+            .iter()
+            .map(|listener| listener.address)
+            .collect();
+        let mut failures = self.sockets.update(wanted_addresses).await;
         let addresses = self.sockets.addresses();
 
         // Without a listening socket, no process is needed.
@@ -193,18 +206,17 @@ impl Supervisor {
                 let reason = format!(
                     "the gateway process does not start: {error}; see the log of the agent"
                 );
-                failures.extend(
-                    addresses
-                        .into_iter()
-                        .map(|address| (address, reason.clone())),
-                );
+                for address in addresses {
+                    failures.insert(address, reason.clone());
+                }
             }
         }
 
         failures
     }
 
-    /// Sends the configuration and the sockets to the process. Starts one if there is none, or if it fails.
+    /// Sends the configuration and the sockets to the process. Starts a new process if none is
+    /// running, or if the running process fails.
     async fn configure(&mut self, config: Arc<Config>) -> io::Result<()> {
         let sockets = self.sockets.descriptors();
 
@@ -232,7 +244,8 @@ impl Supervisor {
         }
     }
 
-    /// Waits until the process has exited. New connections then wait in the sockets' queues for the next one.
+    /// Waits until the process has exited. New connections then wait in the sockets' queues for the
+    /// next process.
     async fn process_lost(&mut self) {
         match &mut self.process {
             Some(process) => process.channel.closed().await,

@@ -14,18 +14,24 @@ use tokio::net::{TcpSocket, TcpStream};
 
 use crate::socket_memory;
 
-/// Maximum size of hyper's buffer for each direction of a connection or stream, in bytes. Also limits the head of a
-/// message.
+/// Maximum size of hyper's buffer for each direction of a connection or stream, in bytes. Also
+/// limits the head of a message.
 pub(crate) const MAX_BUFFER: usize = 64 << 10;
-/// Maximum amount of data in a socket that it could not send yet, in bytes. Unlike a fixed send buffer, it does not limit
-/// the data in flight, and so the speed of distant clients.
+/// Maximum amount of unsent data in a socket, in bytes (`TCP_NOTSENT_LOWAT`). A fixed send buffer
+/// would also limit the data in flight, and so slow down distant clients.
 const MAX_UNSENT: libc::c_int = 64 << 10;
-/// Receive buffer of a connection to a backend, in bytes. The kernel doubles it. Its own tuning would allow 6 MiB and more.
+/// Receive buffer of a connection to a backend, in bytes. The kernel doubles it. Its own tuning
+/// would allow 6 MiB and more.
 const BACKEND_RECEIVE_BUFFER: usize = 192 << 10;
-/// Time after which the kernel closes a connection whose peer is unreachable, or does not read, in milliseconds.
+/// Time after which the kernel closes a connection whose peer is unreachable, or does not read, in
+/// milliseconds.
 const USER_TIMEOUT_MILLISECONDS: u32 = 60_000;
 /// Time without traffic before each keep-alive probe.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
+/// Time after which [`connect_hedged`] starts its second attempt.
+const SECOND_ATTEMPT_DELAY: Duration = Duration::from_millis(30);
+/// Time after which [`connect_hedged`] starts its third attempt.
+const THIRD_ATTEMPT_DELAY: Duration = Duration::from_millis(200);
 
 /// Connection with or without TLS.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -42,6 +48,7 @@ pub(crate) fn set_options(socket: &impl AsFd) -> io::Result<()> {
     sockopt::set_tcp_keepidle(socket, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_keepintvl(socket, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_user_timeout(socket, USER_TIMEOUT_MILLISECONDS)?;
+
     let descriptor = socket.as_fd().as_raw_fd();
     let value = std::ptr::from_ref(&MAX_UNSENT).cast();
     let length = size_of_val(&MAX_UNSENT) as libc::socklen_t;
@@ -65,32 +72,34 @@ pub(crate) fn set_options(socket: &impl AsFd) -> io::Result<()> {
 /// Connects to a backend.
 pub(crate) async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     let socket = if address.is_ipv4() {
-        TcpSocket::new_v4()
+        TcpSocket::new_v4()?
     } else {
-        TcpSocket::new_v6()
-    }?;
+        TcpSocket::new_v6()?
+    };
     socket_memory::track(&socket);
     set_options(&socket)?;
     sockopt::set_socket_recv_buffer_size(&socket, BACKEND_RECEIVE_BUFFER)?;
     socket.connect(address).await
 }
 
-/// Connects to a pod that has just started. A NetworkPolicy can drop the first packet until this node's rules have the pod,
-/// and the kernel would repeat it only after a second, so further attempts start while the first one waits.
+/// Connects to a pod that has just started, with up to three overlapping attempts.
+///
+/// A NetworkPolicy can drop the first SYN while this node's rules do not include the pod yet. The
+/// kernel would retransmit the SYN only after a second.
 pub(crate) async fn connect_hedged(address: SocketAddr) -> io::Result<TcpStream> {
-    let after = |milliseconds| async move {
-        tokio::time::sleep(Duration::from_millis(milliseconds)).await;
+    let connect_after = |delay| async move {
+        tokio::time::sleep(delay).await;
         connect(address).await
     };
     tokio::select! {
         result = connect(address) => result,
-        result = after(30) => result,
-        result = after(200) => result,
+        result = connect_after(SECOND_ATTEMPT_DELAY) => result,
+        result = connect_after(THIRD_ATTEMPT_DELAY) => result,
     }
 }
 
-/// Writes to a socket. hyper and rustls mostly pass one slice, for which `send` is cheaper than `writev`: it avoids the
-/// file layer of the kernel.
+/// Writes to a socket. hyper and rustls mostly pass one slice, for which `send` is cheaper than
+/// `writev`: it avoids the file layer of the kernel.
 pub(crate) fn poll_write_vectored(
     stream: &mut TcpStream,
     cx: &mut Context<'_>,

@@ -15,7 +15,8 @@ use rustls::{CipherSuite, InconsistentKeys, RootCertStore};
 
 use crate::BoxError;
 
-/// Algorithms. AES-128 comes first: it is faster than AES-256, and its strength matches that of the key exchange.
+/// Cryptographic algorithms. AES-128 is preferred: it is faster than AES-256, and as strong as the
+/// key exchange.
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let mut provider = rustls::crypto::ring::default_provider();
     provider
@@ -31,7 +32,8 @@ pub(crate) fn load_certificate(certificate: &Certificate) -> Result<Arc<Certifie
     if chain.is_empty() {
         return Err("it has no PEM block of a certificate".into());
     }
-    // The error of the parser can quote the key.
+
+    // Discard the parser's error, because it can quote the key.
     let key = PrivateKeyDer::from_pem_slice(certificate.key_pem.as_bytes())
         .map_err(|_| "its key is not valid PEM")?;
     let key = CertifiedKey::new(chain, PROVIDER.key_provider.load_private_key(key)?);
@@ -39,7 +41,8 @@ pub(crate) fn load_certificate(certificate: &Certificate) -> Result<Arc<Certifie
         Err(rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => {
             Err("the key is not its own".into())
         }
-        // Clients may accept what rustls cannot parse, such as the critical extension of an ACME challenge.
+        // Clients may accept what rustls cannot parse, such as the critical extension of an ACME
+        // challenge.
         _ => Ok(Arc::new(key)),
     }
 }

@@ -1,4 +1,16 @@
 //! Services as the gateway sees them: selection of an endpoint, and the pools of connections to it.
+//!
+//! An [`Upstream`] is one port of a Service, and an [`Endpoint`] is one address behind it. A
+//! request uses a pooled connection through a [`Lease`]. A periodic *sweep* closes idle
+//! connections.
+//!
+//! An endpoint can be:
+//!
+//! - *avoided*: connecting failed recently, so other endpoints are preferred for a few sweeps;
+//! - *removed*: the configuration no longer lists it, so requests that have already selected it are
+//!   sent only for a short time;
+//! - *abandoned*: it was removed and its node is unreachable, so requests that are safe to repeat
+//!   stop waiting for it.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::error::Error as _;
@@ -27,23 +39,29 @@ use crate::hold::Hold;
 use crate::last_error::LastError;
 use crate::request_body::BackendBody;
 use crate::tcp::{self, Stream};
-use crate::throttle::{Throttle, WARNING_INTERVAL};
+use crate::throttle::Throttle;
 use crate::tls::backend::Connector;
 
-/// Time between calls of [`Upstream::sweep`]. An idle connection is closed by the second one, so within 4 seconds. That
-/// is before Node.js and Apache do so, and a request could be lost if it crossed their closing.
+/// Minimum time between two warnings about the same endpoint.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// Time between calls of [`Upstream::sweep`]. The second sweep closes an idle connection, so within
+/// 4 seconds. The gateway thus closes it before Node.js or Apache would, which could lose a request
+/// that is sent at that moment.
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
-/// Maximum idle time of a connection for a request that cannot be repeated. gunicorn closes connections after 2 seconds,
-/// and some servers after 1.
+/// Maximum idle time of a connection for a request that cannot be repeated. gunicorn closes
+/// connections after 2 seconds, and some servers after 1.
 const MAX_IDLE_WITHOUT_RETRY: Duration = Duration::from_millis(500);
-/// Number of sweeps for which an endpoint is avoided after a connection to it could not be established.
+/// Number of sweeps for which an endpoint is avoided after a connection to it could not be
+/// established.
 const AVOIDED_SWEEPS: u8 = 3;
 /// Maximum time for establishing a connection, including TLS. Allows for one lost packet.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
-/// Time after the removal of an endpoint in which it still gets the requests that have selected it. A pod of an App gets
-/// its stop signal after at most 2 seconds. Allows for one SYN that a full listen backlog drops, which takes a second.
+/// Time after the removal of an endpoint in which it still gets the requests that have selected it.
+/// A pod of an App gets its stop signal after at most 2 seconds. Allows for one SYN that a full
+/// listen backlog drops, which takes a second.
 const MAX_DELAY_AFTER_REMOVAL: Duration = Duration::from_millis(1250);
-/// Maximum number of concurrent requests on a connection of HTTP/2. Servers should allow that many (RFC 9113, 6.5.2).
+/// Maximum number of concurrent requests on a connection of HTTP/2. Servers should allow that many
+/// (RFC 9113, 6.5.2).
 const MAX_STREAMS: usize = 100;
 /// Bytes of a response that a backend of HTTP/2 may send ahead of the client.
 const STREAM_WINDOW: u32 = 256 << 10;
@@ -55,8 +73,10 @@ pub(crate) struct Upstream {
     pub(crate) endpoints: Vec<Arc<Endpoint>>,
     /// Present while the last pod is replaced, and shortly after.
     pub(crate) hold: Option<Arc<Hold>>,
-    /// Whether requests wait for an endpoint, because the last pod is replaced or the service can be scaled to zero.
+    /// Whether requests wait for an endpoint, because the last pod is replaced or the service can
+    /// be scaled to zero.
     holds_requests: bool,
+    /// Round-robin counter.
     next: AtomicUsize,
 }
 
@@ -67,16 +87,19 @@ pub(crate) struct Endpoint {
     tls: Option<Arc<Connector>>,
     /// Number of sweeps for which other endpoints are preferred.
     avoided: AtomicU8,
-    /// Whether it is a pod that was started for waiting requests, and has accepted no connection yet.
+    /// Whether the endpoint is a pod that was started for waiting requests, and has accepted no
+    /// connection yet.
     is_starting: AtomicBool,
+    /// Limits warnings per endpoint. The log's own limit is per statement, so one busy endpoint
+    /// would use it up and hide the failures of all other endpoints.
     warnings: Throttle,
     pub(crate) last_error: LastError,
-    /// One for each worker.
+    /// Connection pools, by the index of the worker.
     pools: Box<[Mutex<Vec<Pooled>>]>,
     /// Time at which it was removed from a service that has or awaits another endpoint.
     removed: OnceLock<Instant>,
-    /// Cancelled when the endpoint is removed because its node is unreachable. One for each worker, because waiting
-    /// takes a lock.
+    /// Cancelled when the endpoint is removed because its node is unreachable. One for each worker,
+    /// because waiting takes a lock.
     abandoned: Box<[CancellationToken]>,
 }
 
@@ -103,7 +126,7 @@ pub(crate) struct Lease {
     sender: Option<Sender>,
 }
 
-/// Attempt that has got no response.
+/// Attempt that failed without a response.
 pub(crate) struct SendError {
     pub(crate) outcome: Outcome,
     /// What the client is told if this was the last attempt.
@@ -114,14 +137,15 @@ pub(crate) struct SendError {
 // === impl Upstream ===
 
 impl Upstream {
-    /// Compiles a service. Endpoints that `previous` reaches in the same way keep their connections.
+    /// Compiles a service. Endpoints that `previous` reaches in the same way keep their
+    /// connections.
     pub(crate) fn new(
         service: &Service,
         tls: Option<Arc<Connector>>,
         previous: Option<&Upstream>,
         workers: usize,
     ) -> Upstream {
-        let hold = Hold::after(
+        let hold = Hold::update(
             previous.and_then(|previous| previous.hold.as_ref()),
             service,
         );
@@ -133,32 +157,31 @@ impl Upstream {
             previous.filter(|previous| previous.protocol == protocol && same_tls(previous));
 
         // Reuse the endpoints that remain, together with their connection pools.
-        let known: HashMap<_, _> = previous
-            .iter()
-            .flat_map(|it| &it.endpoints)
-            .map(|it| (it.address, it))
-            .collect();
-        let endpoint = |&address: &SocketAddr| match known.get(&address) {
-            Some(known) => Arc::clone(known),
-            None => {
-                let pools = (0..workers).map(|_| Mutex::default()).collect();
-                let abandoned = (0..workers).map(|_| CancellationToken::new()).collect();
-                let avoided = AtomicU8::new(0);
-                Arc::new(Endpoint {
+        let mut reusable = HashMap::new();
+        if let Some(previous) = previous {
+            for endpoint in &previous.endpoints {
+                reusable.insert(endpoint.address, endpoint);
+            }
+        }
+        let mut endpoints = Vec::with_capacity(service.endpoints.len());
+        for &address in &service.endpoints {
+            let endpoint = match reusable.get(&address) {
+                Some(&endpoint) => Arc::clone(endpoint),
+                None => Arc::new(Endpoint {
                     address,
                     protocol,
                     tls: tls.clone(),
-                    avoided,
+                    avoided: AtomicU8::new(0),
                     is_starting: AtomicBool::new(holds_requests),
                     warnings: Throttle::default(),
                     last_error: LastError::default(),
-                    pools,
+                    pools: (0..workers).map(|_| Mutex::default()).collect(),
                     removed: OnceLock::new(),
-                    abandoned,
-                })
-            }
-        };
-        let endpoints = service.endpoints.iter().map(endpoint).collect();
+                    abandoned: (0..workers).map(|_| CancellationToken::new()).collect(),
+                }),
+            };
+            endpoints.push(endpoint);
+        }
 
         let next =
             AtomicUsize::new(previous.map_or(0, |previous| previous.next.load(Ordering::Relaxed)));
@@ -172,35 +195,35 @@ impl Upstream {
         }
     }
 
-    /// Selects the endpoints in turn. `failed` and those that were recently unreachable are used only if there is no other.
+    /// Selects an endpoint by round robin. Falls back to an avoided endpoint, and last to `failed`,
+    /// the endpoint of the previous attempt. Returns `None` if the service has no endpoints.
     pub(crate) fn pick(&self, failed: Option<SocketAddr>) -> Option<Arc<Endpoint>> {
         let start = self
             .next
             .fetch_add(1, Ordering::Relaxed)
             .checked_rem(self.endpoints.len())?;
-        let (before, after) = self.endpoints.split_at(start);
-        let mut others = after
+        let (head, tail) = self.endpoints.split_at(start);
+        let mut candidates = tail
             .iter()
-            .chain(before)
+            .chain(head)
             .filter(|endpoint| Some(endpoint.address) != failed);
-        let reachable = others
-            .clone()
-            .find(|endpoint| endpoint.avoided.load(Ordering::Relaxed) == 0);
-        reachable
-            .or_else(|| others.next())
-            .or(after.first())
-            .cloned()
+
+        if let Some(endpoint) = candidates.clone().find(|endpoint| !endpoint.is_avoided()) {
+            return Some(endpoint.clone());
+        }
+        candidates.next().or(tail.first()).cloned()
     }
 
     /// Returns the endpoint with this address, unless it was recently unreachable.
     pub(crate) fn find(&self, address: SocketAddr) -> Option<Arc<Endpoint>> {
         self.endpoints
             .iter()
-            .find(|it| it.address == address && it.avoided.load(Ordering::Relaxed) == 0)
+            .find(|endpoint| endpoint.address == address && !endpoint.is_avoided())
             .cloned()
     }
 
-    /// Returns the last failure of the endpoints that have not responded since. `key` is that of this service.
+    /// Returns the most recent failure among the endpoints that have not responded since. `key`
+    /// names this service in the result.
     pub(crate) fn last_error(&self, key: &str) -> Option<GatewayError> {
         let errors = self
             .endpoints
@@ -209,16 +232,20 @@ impl Upstream {
         errors.min_by_key(|error| error.age_seconds)
     }
 
-    /// Marks the endpoints that `successor` lacks as removed, and abandons those with one of the `unreachable` addresses.
+    /// Marks the endpoints that `successor` lacks as removed, and abandons those with one of the
+    /// `unreachable` addresses.
     pub(crate) fn remove_endpoints(&self, unreachable: &BTreeSet<IpAddr>, successor: &Upstream) {
-        let remaining: HashSet<_> = successor.endpoints.iter().map(|it| it.address).collect();
-        let has_alternative = !remaining.is_empty() || successor.holds_requests;
-
-        for endpoint in self
+        let remaining: HashSet<_> = successor
             .endpoints
             .iter()
-            .filter(|it| !remaining.contains(&it.address))
-        {
+            .map(|endpoint| endpoint.address)
+            .collect();
+        let has_alternative = !remaining.is_empty() || successor.holds_requests;
+
+        for endpoint in &self.endpoints {
+            if remaining.contains(&endpoint.address) {
+                continue;
+            }
             if has_alternative {
                 endpoint.removed.get_or_init(Instant::now);
             }
@@ -238,10 +265,15 @@ impl Upstream {
                 endpoint.avoided.load(Ordering::Relaxed).saturating_sub(1),
                 Ordering::Relaxed,
             );
+
             for pool in &endpoint.pools {
                 pool.lock().retain_mut(|pooled| match &pooled.sender {
                     Sender::Http2(_, streams) if Arc::strong_count(streams) > 1 => true,
-                    _ => !std::mem::replace(&mut pooled.is_idle, true),
+                    _ => {
+                        let was_used = !pooled.is_idle;
+                        pooled.is_idle = true;
+                        was_used
+                    }
                 });
             }
         }
@@ -251,13 +283,19 @@ impl Upstream {
 // === impl Endpoint ===
 
 impl Endpoint {
-    /// Sends a request whose head is normalized, and returns the head of the response.
+    fn is_avoided(&self) -> bool {
+        self.avoided.load(Ordering::Relaxed) > 0
+    }
+
+    /// Sends a request whose head is normalized, and returns the head of the response. `may_reuse`
+    /// allows a pooled connection. `route` is only used for logging.
     pub(crate) async fn send(
         self: &Arc<Self>,
         worker: usize,
         head: Parts,
         body: BackendBody,
         may_reuse: bool,
+        route: &str,
     ) -> Result<(Response<Incoming>, Lease), SendError> {
         self.check_not_removed()
             .map_err(|error| SendError::not_connected(error.into()))?;
@@ -271,7 +309,7 @@ impl Endpoint {
         };
         let is_repeatable = head.method.is_idempotent() && matches!(body, BackendBody::Empty);
         let request = self
-            .request(protocol, head, body)
+            .build_request(protocol, head, body)
             .map_err(SendError::invalid_request)?;
 
         // Take a connection from the pool, or open one.
@@ -284,8 +322,8 @@ impl Endpoint {
         let is_reused = pooled.is_some();
         let mut sender = match pooled {
             Some(sender) => sender,
-            // On the heap, because a handshake needs much more state than a request.
-            None => Box::pin(self.handshake(protocol, worker))
+            // Box the future, because a handshake needs much more state than a request.
+            None => Box::pin(self.handshake(protocol, worker, route))
                 .await
                 .map_err(SendError::not_connected)?,
         };
@@ -305,19 +343,19 @@ impl Endpoint {
         ))
     }
 
-    /// Waits until the endpoint is abandoned. Without this, a request would wait for the timeout of its connection.
+    /// Waits until the endpoint is abandoned. Without this, a request would wait for the timeout of
+    /// its connection.
     pub(crate) async fn abandoned(&self, worker: usize) -> SendError {
         self.abandoned[worker].cancelled().await;
-        let outcome = Outcome::ReusedConnectionLost;
-        let failure = Failure::BackendUnavailable;
         SendError {
-            outcome,
-            failure,
+            outcome: Outcome::ReusedConnectionLost,
+            failure: Failure::BackendUnavailable,
             cause: "the node of the endpoint is unreachable".into(),
         }
     }
 
-    /// Fails if the pod could be stopped before it has responded. A request that was not sent can go to another one.
+    /// Fails if the pod could be stopped before it has responded. A request that was not sent can
+    /// go to another endpoint.
     fn check_not_removed(&self) -> io::Result<()> {
         match self.removed.get() {
             Some(removed) if removed.elapsed() > MAX_DELAY_AFTER_REMOVAL => Err(io::Error::other(
@@ -327,8 +365,8 @@ impl Endpoint {
         }
     }
 
-    /// Gives a request the form of a version of HTTP.
-    fn request(
+    /// Builds the request in the form that the backend's HTTP version requires.
+    fn build_request(
         &self,
         protocol: BackendProtocol,
         mut head: Parts,
@@ -342,7 +380,8 @@ impl Endpoint {
 
         let is_empty = matches!(body, BackendBody::Empty);
         match headers.get_mut(header::CONTENT_LENGTH) {
-            // hyper would send any length with an empty body, and the backend would take the next request for that body.
+            // hyper would send any length with an empty body, and the backend would take the next
+            // request for that body.
             Some(length) if is_empty => *length = HeaderValue::from_static("0"),
             // Without this header, hyper would leave out the body of a GET request.
             None if !is_empty && protocol == BackendProtocol::Http1 => {
@@ -382,7 +421,7 @@ impl Endpoint {
 
     fn take_from_pool(&self, worker: usize, is_repeatable: bool) -> Option<Sender> {
         let mut pool = self.pools[worker].lock();
-        // The most recently used connection comes first, so that surplus ones become idle.
+        // The most recently used connection comes first, so that surplus connections become idle.
         for index in (0..pool.len()).rev() {
             let pooled = &mut pool[index];
             match &pooled.sender {
@@ -394,8 +433,12 @@ impl Endpoint {
                 Sender::Http1(sender) if sender.is_ready() => {
                     return Some(pool.remove(index).sender);
                 }
-                Sender::Http1(sender) if sender.is_closed() => drop(pool.remove(index)),
-                Sender::Http2(sender, _) if sender.is_closed() => drop(pool.remove(index)),
+                Sender::Http1(sender) if sender.is_closed() => {
+                    pool.remove(index);
+                }
+                Sender::Http2(sender, _) if sender.is_closed() => {
+                    pool.remove(index);
+                }
                 Sender::Http2(sender, streams) if Arc::strong_count(streams) <= MAX_STREAMS => {
                     pooled.is_idle = false;
                     return Some(Sender::Http2(sender.clone(), streams.clone()));
@@ -406,17 +449,19 @@ impl Endpoint {
         None
     }
 
+    /// Opens an HTTP connection, and spawns the task that drives it.
     async fn handshake(
         &self,
         protocol: BackendProtocol,
         worker: usize,
+        route: &str,
     ) -> Result<Sender, BoxError> {
         let alpn: &[u8] = if protocol == BackendProtocol::Http2 {
             b"h2"
         } else {
             b"http/1.1"
         };
-        let stream = TokioIo::new(self.connect(true, Some(alpn)).await?);
+        let stream = TokioIo::new(self.connect(true, Some(alpn), route).await?);
 
         // An error of a connection also fails its requests, and is reported there.
         if protocol == BackendProtocol::Http1 {
@@ -444,11 +489,13 @@ impl Endpoint {
         Ok(Sender::Http2(sender, streams))
     }
 
-    /// Establishes a connection. With `may_encrypt`, it uses the TLS settings of the service, and offers `alpn`.
+    /// Establishes a connection. With `may_encrypt`, it uses the TLS settings of the service, and
+    /// offers `alpn`.
     pub(crate) async fn connect(
         &self,
         may_encrypt: bool,
         alpn: Option<&[u8]>,
+        route: &str,
     ) -> io::Result<Box<dyn Stream>> {
         let connect = async {
             let stream = if self.is_starting.load(Ordering::Relaxed) {
@@ -458,19 +505,19 @@ impl Endpoint {
             } else {
                 tcp::connect(self.address).await?
             };
-            Ok::<Box<dyn Stream>, io::Error>(match self.tls.as_ref().filter(|_| may_encrypt) {
-                Some(tls) => Box::new(tls.connect(stream, alpn).await?),
-                None => Box::new(tcp::PlainStream(stream)),
-            })
+            let stream: Box<dyn Stream> = match &self.tls {
+                Some(tls) if may_encrypt => Box::new(tls.connect(stream, alpn).await?),
+                _ => Box::new(tcp::PlainStream(stream)),
+            };
+            io::Result::Ok(stream)
         };
 
-        let result = tokio::time::timeout(CONNECT_TIMEOUT, connect)
-            .await
-            .unwrap_or_else(|it| Err(it.into()));
-        self.avoided.store(
-            if result.is_ok() { 0 } else { AVOIDED_SWEEPS },
-            Ordering::Relaxed,
-        );
+        let result = match tokio::time::timeout(CONNECT_TIMEOUT, connect).await {
+            Ok(result) => result,
+            Err(elapsed) => Err(elapsed.into()),
+        };
+        let avoided_sweeps = if result.is_ok() { 0 } else { AVOIDED_SWEEPS };
+        self.avoided.store(avoided_sweeps, Ordering::Relaxed);
 
         // A refused connection is expected while the endpoint is starting.
         if let Err(error) = &result
@@ -478,7 +525,7 @@ impl Endpoint {
                 && error.kind() == io::ErrorKind::ConnectionRefused)
             && self.warnings.allows(WARNING_INTERVAL)
         {
-            warn!(%error, "the gateway cannot connect to the endpoint {}", self.address);
+            warn!(%error, route, "the gateway cannot connect to the endpoint {}", self.address);
         }
 
         let stream = result?;
@@ -502,7 +549,8 @@ impl Pooled {
 // === impl Lease ===
 
 impl Drop for Lease {
-    /// Returns a connection of HTTP/1.1 to the pool. If its response was not read to the end, it never becomes ready.
+    /// Returns a connection of HTTP/1.1 to the pool. If its response was not read to the end, it
+    /// never becomes ready.
     fn drop(&mut self) {
         if let Some(sender @ Sender::Http1(_)) = self.sender.take()
             && self.endpoint.protocol == BackendProtocol::Http1
@@ -548,7 +596,7 @@ impl SendError {
         // Streams that a GOAWAY frame excludes were not processed either (RFC 9113, section 8.7).
         let is_refused = error
             .source()
-            .and_then(|it| it.downcast_ref::<h2::Error>())
+            .and_then(|source| source.downcast_ref::<h2::Error>())
             .is_some_and(|error| {
                 error.is_remote()
                     && (error.reason() == Some(h2::Reason::REFUSED_STREAM)

@@ -1,7 +1,7 @@
 //! Combines the writes that a connection of HTTP/2 makes in one poll.
 //!
-//! The crate `h2` flushes after each DATA frame. Without batching, every response would need a TLS record, a system call
-//! and a packet of its own, even if several are ready at once.
+//! The crate `h2` flushes after each DATA frame. Without batching, every response would need a TLS
+//! record, a system call and a packet of its own, even if several are ready at once.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -13,10 +13,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::tcp::Stream;
 
-/// Maximum size of a batch in bytes: that of a TLS record.
+/// Maximum size of a batch in bytes. A full batch fills one TLS record.
 const MAX_BYTES: usize = 16 << 10;
 
-/// Stream that can postpone small writes and all flushes until [`BatchedStream::poll_send`]. Clones share it.
+/// Stream that can postpone small writes and all flushes until [`BatchedStream::poll_send`]. Clones
+/// share it.
 #[derive(Clone)]
 pub(crate) struct BatchedStream(Arc<Mutex<Shared>>);
 
@@ -42,7 +43,8 @@ impl BatchedStream {
         BatchedStream(Arc::new(Mutex::new(shared)))
     }
 
-    /// From now on, the task that writes must call [`BatchedStream::poll_send`] before it waits for anything.
+    /// From now on, the task that writes must call [`BatchedStream::poll_send`] before it waits for
+    /// anything.
     pub(crate) fn start_batching(&self) {
         self.0.lock().is_batching = true;
     }
@@ -91,15 +93,16 @@ impl AsyncWrite for BatchedStream {
                 ready!(shared.poll_write_batch(cx))?;
             }
             if length < MAX_BYTES {
-                // All at once, because growing would copy the batch.
+                // Reserve the full size at once, because growing would copy the batch.
                 let room = MAX_BYTES - shared.batch.len();
                 shared.batch.reserve_exact(room);
-                slices
-                    .iter()
-                    .for_each(|slice| shared.batch.extend_from_slice(slice));
+                for slice in slices {
+                    shared.batch.extend_from_slice(slice);
+                }
                 return Poll::Ready(Ok(length));
             }
         }
+
         Pin::new(&mut shared.stream).poll_write_vectored(cx, slices)
     }
 
@@ -127,11 +130,14 @@ impl AsyncWrite for BatchedStream {
 impl Shared {
     fn poll_write_batch(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.batch.is_empty() {
-            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.batch))? {
-                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                written => drop(self.batch.drain(..written)),
+            let written = ready!(Pin::new(&mut self.stream).poll_write(cx, &self.batch))?;
+            if written == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
+            self.batch.drain(..written);
         }
+
+        // Free the buffer, so that an idle connection does not keep it.
         self.batch = Vec::new();
         Poll::Ready(Ok(()))
     }

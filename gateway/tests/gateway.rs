@@ -1,4 +1,5 @@
-//! Tests of the supervisor with real gateway processes, each in a network namespace of its own. They need root.
+//! Tests of the supervisor with real gateway processes, each in a network namespace of its own.
+//! They need root.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 

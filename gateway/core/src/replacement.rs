@@ -1,47 +1,61 @@
 //! Decides for how long the requests of a service are held while its last pod is replaced
 //! (docs/adr/058-scale-to-zero.md).
+//!
+//! A replacement has two stages. While the service is *stopped*, it has no endpoint, and requests
+//! wait for one. While it is *starting*, the new pod is an endpoint but may still refuse
+//! connections, and requests retry.
 
 use std::time::Duration;
 
 use crate::model::Service;
 
-/// Time without endpoints after which new requests fail at once. It covers a failed release and its rollback.
+/// Time without endpoints after which new requests fail at once. It covers a failed release and its
+/// rollback.
 const STOPPED_PERIOD: Duration = Duration::from_secs(60);
-/// Time for which a new endpoint may refuse connections. A pod without a readiness probe is one before it listens.
+/// Time for which a new endpoint may refuse connections. A pod without a readiness probe becomes an
+/// endpoint before it listens.
 const STARTING_PERIOD: Duration = Duration::from_secs(10);
 
-/// Replacement of the last pod of a service, as one gateway process sees it. Times are monotonic, from any origin.
+/// Replacement of the last pod of a service, as one gateway process sees it. Times are durations
+/// since a fixed point of a monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Replacement {
-    /// Whether the new pod is no endpoint yet.
+    /// Whether the new pod is not an endpoint yet.
     is_stopped: bool,
-    /// Time until which new requests wait for it.
+    /// Time until which new requests wait for the pod.
     pub until: Duration,
 }
 
 impl Replacement {
     /// Returns the state after a new configuration of the service. `None` if no request waits.
-    pub fn after(
+    pub fn next_state(
         previous: Option<Replacement>,
         service: &Service,
         now: Duration,
     ) -> Option<Replacement> {
-        let stopped = previous.filter(|it| it.is_stopped);
+        let was_stopped = previous.is_some_and(|replacement| replacement.is_stopped);
+
         if service.awaits_pod {
-            stopped.or(Some(Replacement {
+            // Further configurations do not extend the period.
+            if was_stopped {
+                return previous;
+            }
+            return Some(Replacement {
                 is_stopped: true,
                 until: now + STOPPED_PERIOD,
-            }))
-        } else if service.endpoints.is_empty() {
-            None
-        } else if stopped.is_some() {
-            Some(Replacement {
+            });
+        }
+        if service.endpoints.is_empty() {
+            return None;
+        }
+
+        if was_stopped {
+            return Some(Replacement {
                 is_stopped: false,
                 until: now + STARTING_PERIOD,
-            })
-        } else {
-            previous.filter(|it| now < it.until)
+            });
         }
+        previous.filter(|replacement| now < replacement.until)
     }
 }
 
@@ -74,8 +88,12 @@ mod tests {
             (400, &stopped, Some(460)),
             (401, &empty, None),
         ] {
-            state = Replacement::after(state, service, Duration::from_secs(second));
-            assert_eq!(state.map(|it| it.until.as_secs()), expected, "{second}");
+            state = Replacement::next_state(state, service, Duration::from_secs(second));
+            assert_eq!(
+                state.map(|state| state.until.as_secs()),
+                expected,
+                "{second}"
+            );
         }
     }
 }

@@ -1,4 +1,8 @@
 //! Decides whether a request is sent again, and when.
+//!
+//! A few *default retries* need no configuration, because they are harmless: the backend did not
+//! process the request, or an idempotent request failed on a pooled connection. Any other retry
+//! requires a [`Retry`] *policy* on the route.
 
 use std::time::Duration;
 
@@ -6,8 +10,8 @@ use http::{Method, StatusCode};
 
 use crate::model::Retry;
 
-/// Delays before the retries that need no policy. The first goes to another endpoint at once; the others leave time for
-/// the configuration to follow a rollout.
+/// Delays before the retries that need no policy. The first goes to another endpoint at once; the
+/// others leave time for the configuration to follow a rollout.
 const DEFAULT_DELAYS: [Duration; 3] = [
     Duration::ZERO,
     Duration::from_millis(50),
@@ -19,7 +23,8 @@ const MAX_RETRIES: u32 = 10;
 /// Outcome of one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The backend has not processed the request: there was no connection, or it refused the stream.
+    /// The backend has not processed the request: there was no connection, or it refused the
+    /// stream.
     NotProcessed,
     /// A connection from the pool broke. The backend may have closed it before the request arrived.
     ReusedConnectionLost,
@@ -51,13 +56,14 @@ impl<'a> Retries<'a> {
         }
     }
 
-    /// Returns whether an attempt that fails with [`Outcome::ReusedConnectionLost`] would be followed by another.
+    /// Returns whether an attempt that fails with [`Outcome::ReusedConnectionLost`] would be
+    /// followed by another.
     pub fn allows_lost_connection(&self) -> bool {
         self.is_idempotent && self.policy.is_none() && self.by_default < DEFAULT_DELAYS.len()
     }
 
-    /// Returns the delay before the next attempt. `None`: the outcome is final.
-    pub fn after(&mut self, outcome: Outcome) -> Option<Duration> {
+    /// Counts a retry, and returns the delay before it. Returns `None` if the outcome is final.
+    pub fn next_delay(&mut self, outcome: Outcome) -> Option<Duration> {
         let is_harmless = match outcome {
             Outcome::NotProcessed => true,
             // With a policy, the backend sees no more attempts than it allows.
@@ -68,17 +74,24 @@ impl<'a> Retries<'a> {
             self.by_default += 1;
             return Some(*delay);
         }
-        // Retries in each round of a loop would multiply.
+
+        // If a request loops through the gateway, retrying on each pass would multiply the
+        // requests.
         if outcome == Outcome::Response(StatusCode::LOOP_DETECTED) {
             return None;
         }
-        let policy = self
-            .policy
-            .filter(|policy| self.by_policy < policy.attempts.min(MAX_RETRIES))?;
-        if matches!(outcome, Outcome::Response(status) if !policy.codes.contains(&status.as_u16()))
+
+        let policy = self.policy?;
+        if self.by_policy >= policy.attempts.min(MAX_RETRIES) {
+            return None;
+        }
+        if let Outcome::Response(status) = outcome
+            && !policy.codes.contains(&status.as_u16())
         {
             return None;
         }
+
+        // The delay doubles with each retry.
         self.by_policy += 1;
         Some(policy.backoff.saturating_mul(1 << (self.by_policy - 1)))
     }
@@ -92,8 +105,8 @@ mod tests {
     #[track_caller]
     fn check(policy: Option<&Retry>, method: Method, outcome: Outcome, expected: &[u128]) {
         let mut retries = Retries::new(policy, &method);
-        let delays: Vec<u128> = std::iter::from_fn(|| retries.after(outcome))
-            .map(|it| it.as_millis())
+        let delays: Vec<u128> = std::iter::from_fn(|| retries.next_delay(outcome))
+            .map(|delay| delay.as_millis())
             .collect();
         assert_eq!(delays, expected);
     }

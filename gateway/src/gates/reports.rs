@@ -1,4 +1,8 @@
-//! Scale to zero in the agent: follows the reports of the node's gateway processes.
+//! Collects, in the agent, the reports on whether Services are idle or needed (scale to zero).
+//!
+//! A node usually runs one gateway process. After an upgrade, replaced processes still drain their
+//! connections, and a Service is not idle while they use it. So the agent follows the status of
+//! every process, and merges them into the reports of the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -21,14 +25,16 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Connections to the gateway processes of a node, on which they report the use of Services.
 pub struct IdleReports {
     state_dir: PathBuf,
-    /// Status of each connected process, by its ID. `None` until it has sent one.
+    /// Status of each connected process, by its ID. `None` until the process has sent its first
+    /// status.
     processes: watch::Sender<BTreeMap<u32, Option<Status>>>,
     tasks: JoinSet<()>,
 }
 
 impl IdleReports {
-    /// Connects to the running processes, if `config` has a Service that can be scaled to zero. Call this before
-    /// [`supervise`](crate::supervise): a process that was replaced accepts no connection, but can have open streams.
+    /// Connects to the running processes, if `config` has a Service that can be scaled to zero.
+    /// Call this before [`supervise`](crate::supervise): a process that was replaced accepts no
+    /// connection, but can have open streams.
     pub fn connect(state_dir: PathBuf, config: &Config) -> BoxFuture<'_, IdleReports> {
         Box::pin(async move {
             let mut this = IdleReports {
@@ -37,14 +43,14 @@ impl IdleReports {
                 tasks: JoinSet::new(),
             };
             if !config.idle_services.is_empty() {
-                this.connect_to_others().await;
+                this.connect_to_new_processes().await;
             }
             this
         })
     }
 
-    /// Sends the reports of the node to `reports`, until the sender of `applied` is dropped. That is
-    /// [`Progress::applied`](crate::Progress::applied).
+    /// Sends the reports of the node to `reports`, until the sender of `applied` is dropped.
+    /// `applied` must subscribe to [`Progress::applied`](crate::Progress::applied).
     pub fn run(
         self,
         applied: watch::Receiver<Arc<Config>>,
@@ -64,38 +70,63 @@ impl IdleReports {
             let config = applied.borrow_and_update().clone();
             let needs_process = !config.idle_services.is_empty() && !config.listeners.is_empty();
             if needs_process && may_have_started {
-                self.connect_to_others().await;
+                self.connect_to_new_processes().await;
             }
+
             let (current, is_serving) = merge(&config, &statuses.borrow_and_update());
-            reports.send_if_modified(|sent| std::mem::replace(sent, current.clone()) != current);
-            may_have_started = tokio::select! {
-                changed = applied.changed() => if changed.is_ok() { true } else { return },
-                _ = statuses.changed() => false,
-                () = tokio::time::sleep(RETRY_INTERVAL), if needs_process && !is_serving => true,
-            };
+            reports.send_if_modified(|sent| {
+                let is_modified = *sent != current;
+                *sent = current;
+                is_modified
+            });
+
+            tokio::select! {
+                changed = applied.changed() => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    may_have_started = true;
+                }
+                _ = statuses.changed() => may_have_started = false,
+                () = tokio::time::sleep(RETRY_INTERVAL), if needs_process && !is_serving => {
+                    may_have_started = true;
+                }
+            }
         }
     }
 
     /// Connects to the processes that have no connection yet.
-    async fn connect_to_others(&mut self) {
+    async fn connect_to_new_processes(&mut self) {
+        // Free the tasks whose connections have ended.
         while self.tasks.try_join_next().is_some() {}
-        // The directory is created with the first process.
-        let Ok(dir) = SocketDir::open(&self.state_dir) else {
+
+        let Some(dir) = SocketDir::open_if_present(&self.state_dir) else {
             return;
         };
         for (pid, channel) in dir.connect_all().await {
-            let is_known = self.processes.borrow().contains_key(&pid);
-            let Some(channel) = channel.filter(|_| !is_known) else {
+            let Some(channel) = channel else {
                 continue;
             };
+            if self.processes.borrow().contains_key(&pid) {
+                continue;
+            }
+
             let processes = self.processes.clone();
-            processes.send_modify(|all| drop(all.insert(pid, None)));
+            processes.send_modify(|statuses| {
+                statuses.insert(pid, None);
+            });
             self.tasks.spawn(async move {
-                let record =
-                    |status| processes.send_modify(|all| drop(all.insert(pid, Some(status))));
+                let record = |status| {
+                    processes.send_modify(|statuses| {
+                        statuses.insert(pid, Some(status));
+                    });
+                };
                 let error = follow(channel, record).await;
+
                 debug!(%error, pid, "a gateway process no longer reports idle Services");
-                processes.send_modify(|all| drop(all.remove(&pid)));
+                processes.send_modify(|statuses| {
+                    statuses.remove(&pid);
+                });
             });
         }
     }
@@ -114,7 +145,7 @@ async fn follow(mut channel: Channel, record: impl Fn(Status)) -> std::io::Error
     }
 }
 
-/// Returns the reports of the node, and whether they are those of a process.
+/// Returns the reports of the node, and whether exactly one process serves and has sent its status.
 fn merge(config: &Config, processes: &BTreeMap<u32, Option<Status>>) -> (Reports, bool) {
     let mut serving = Vec::new();
     let mut replaced = BTreeSet::new();
@@ -125,14 +156,13 @@ fn merge(config: &Config, processes: &BTreeMap<u32, Option<Status>>) -> (Reports
             None => serving.push(None),
         }
     }
-    // While one process replaces another, neither speaks for the node.
+
+    // While one process replaces another, neither sees all requests of the node.
     let current = if let [only] = serving[..] { only } else { None };
-    (
-        node_reports(
-            current.cloned().unwrap_or_default(),
-            &replaced,
-            config.unrouted_idle_services(),
-        ),
-        current.is_some(),
-    )
+    let reports = node_reports(
+        current.cloned().unwrap_or_default(),
+        &replaced,
+        config.unrouted_idle_services(),
+    );
+    (reports, current.is_some())
 }

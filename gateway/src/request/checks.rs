@@ -1,4 +1,7 @@
-//! Makes the checks that the filters of a request ask for: limits, passwords and authentication servers.
+//! Runs the *checks* of a request: rate limits, passwords and authentication servers.
+//!
+//! These filters need shared state or I/O, so the plan pauses at each of them. This module runs the
+//! check, and then either resumes the plan or refuses the request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +13,7 @@ use gateway_core::plan::{Action, Check, Pending, Plan};
 use http::request::Parts;
 use http::{Response, Version};
 use http_body_util::{BodyExt, Limited};
+use tracing::debug;
 
 use super::{Forward, Received, hold};
 use crate::exchange::{Exchange, Source};
@@ -17,11 +21,13 @@ use crate::request_body::RequestBody;
 use crate::snapshot::Snapshot;
 use crate::state::Client;
 
-/// Maximum time for each attempt to ask an authentication server, including the body of its response.
+/// Maximum time for each attempt to ask an authentication server, including the body of its
+/// response.
 const AUTH_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum size of the body of an authentication server that is read to keep its connection usable, in bytes.
+/// Maximum size of the body of an authentication server that is read to keep its connection usable,
+/// in bytes.
 const MAX_DISCARDED_BYTES: usize = 64 << 10;
-/// Maximum time for that.
+/// Maximum time for reading and discarding the body of an authentication server.
 const DISCARD_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Request that may need checks.
@@ -40,8 +46,10 @@ enum Refusal {
 }
 
 impl Checks<'_> {
-    /// Makes checks until the plan has another action. Returns the response of an authentication server, if the client
-    /// must get that instead of the failure that the plan then has.
+    /// Runs checks until the plan has a final action.
+    ///
+    /// Returns the refusal of an authentication server if it must be relayed to the client. The
+    /// caller then ignores the failure in the plan.
     pub(super) async fn run(mut self, plan: &mut Plan<'_>) -> Option<Box<Response<Source>>> {
         while let Some(pending) = plan.take_pending() {
             match self.check(&pending, &mut plan.effects).await {
@@ -54,6 +62,7 @@ impl Checks<'_> {
         None
     }
 
+    /// Runs one check. Returns `None` if the request passes.
     async fn check<'a>(
         &mut self,
         pending: &Pending<'a>,
@@ -67,31 +76,32 @@ impl Checks<'_> {
                     state
                         .rate_limits
                         .admit(limit, address, &mut self.exchange.in_flight);
-                Ok((!is_admitted).then(|| Refusal::Gateway(limit.refusal())))
+                if is_admitted {
+                    return Ok(None);
+                }
+                Ok(Some(Refusal::Gateway(limit.refusal())))
             }
             Check::Password(password) => {
-                let is_correct = state.passwords.verify(password, address).await?;
-                Ok((!is_correct).then(|| Refusal::Gateway(password.refusal())))
+                let route = self.exchange.route_name();
+                if state.passwords.verify(password, address, route).await? {
+                    return Ok(None);
+                }
+                Ok(Some(Refusal::Gateway(password.refusal())))
             }
-            Check::ForwardAuth(server) => self.ask(pending, server, effects).await,
+            Check::ForwardAuth(server) => self.ask_auth_server(pending, server, effects).await,
         }
     }
 
-    /// Asks an authentication server.
-    async fn ask<'a>(
+    /// Asks an authentication server about the request. Returns `None` if the server allows it.
+    async fn ask_auth_server<'a>(
         &mut self,
         pending: &Pending<'a>,
         server: &'a ForwardAuth,
         effects: &mut Effects<'a>,
     ) -> Result<Option<Refusal>, Failure> {
         let (service, head) = pending.auth_request(server, self.head, &mut rand::random::<u64>)?;
-        let unavailable = |failure| {
-            Failure::AuthUnavailable(match failure {
-                Failure::NoEndpoints | Failure::NotStarted => "it has no ready endpoints",
-                Failure::Timeout => "it did not respond in time",
-                _ => "the connection to it failed",
-            })
-        };
+
+        // The server is reached like any backend, so it may first have to be started.
         let resumed = hold(self.client, self.snapshot, service, None, self.exchange)
             .await
             .map_err(unavailable)?;
@@ -121,6 +131,7 @@ impl Checks<'_> {
             .await
             .map_err(unavailable)?;
         self.exchange.endpoint = None;
+
         message::remove_hop_by_hop(response.headers_mut());
         let refusal = match pending.auth_verdict(
             server,
@@ -142,10 +153,29 @@ impl Checks<'_> {
                 return Ok(Some(Refusal::Relayed(Box::new(response.map(source)))));
             }
         };
+
+        // Read the body to its end, so that the connection can be reused.
         let mut body = Limited::new(response.into_body(), MAX_DISCARDED_BYTES);
         let discard = async { while let Some(Ok(_)) = body.frame().await {} };
-        // After a timeout, the connection is closed instead of reused.
-        let _ = tokio::time::timeout(DISCARD_TIMEOUT, discard).await;
+        if tokio::time::timeout(DISCARD_TIMEOUT, discard)
+            .await
+            .is_err()
+        {
+            debug!(
+                route = self.exchange.route_name(),
+                "the authentication server sends its body slowly; closing the connection"
+            );
+        }
         Ok(refusal)
     }
+}
+
+/// Converts a failure to reach the authentication server into the failure that the client sees.
+fn unavailable(failure: Failure) -> Failure {
+    let reason = match failure {
+        Failure::NoEndpoints | Failure::NotStarted => "it has no ready endpoints",
+        Failure::Timeout => "it did not respond in time",
+        _ => "the connection to it failed",
+    };
+    Failure::AuthUnavailable(reason)
 }

@@ -1,4 +1,7 @@
-//! Memory usage of this process and its sockets. Refusing new connections early keeps the kernel from killing it with all the others.
+//! Measures the memory of this process and its sockets, and compares it with the limit.
+//!
+//! At the limit, the kernel would kill the process with all its connections. So the gateway
+//! restricts clients well before that, in the steps of [`Pressure`].
 
 use std::fs::File;
 use std::io;
@@ -8,10 +11,9 @@ use std::time::{Duration, Instant};
 
 use gateway_core::client_share::PRESSURE_PERCENT;
 use parking_lot::Mutex;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use crate::socket_memory;
-use crate::throttle::{Throttle, WARNING_INTERVAL};
 
 /// Share of the limit from which connections are refused. The rest is for open connections.
 const REFUSAL_PERCENT: u64 = 80;
@@ -32,7 +34,6 @@ pub(super) struct MemoryLimit {
     release_memory: fn(),
     /// Time when memory was last released.
     released_at: Mutex<Option<Instant>>,
-    warnings: Throttle,
 }
 
 /// Usage of memory, relative to the limit.
@@ -55,11 +56,11 @@ impl MemoryLimit {
             sockets: AtomicU64::new(0),
             release_memory,
             released_at: Mutex::default(),
-            warnings: Throttle::default(),
         })
     }
 
-    /// Returns the memory of the process, and that of its sockets at their last measurement, in bytes.
+    /// Returns the current memory of the process plus the last measured memory of its sockets, in
+    /// bytes.
     pub(super) fn used(&self) -> u64 {
         self.resident() + self.sockets.load(Ordering::Relaxed)
     }
@@ -69,64 +70,89 @@ impl MemoryLimit {
             .store(socket_memory::total(), Ordering::Relaxed);
     }
 
-    /// Measures the sockets, unless even those of the whole host would cause no pressure. Returns an upper bound of the
-    /// usage in bytes.
+    /// Updates the memory of the sockets, and returns an upper bound of the total usage in bytes.
     pub(super) fn update(&self) -> u64 {
-        let bound = self.host_sockets().map(|sockets| self.resident() + sockets);
-        if let Some(bound) = bound.filter(|bound| *bound < self.limit / 100 * PRESSURE_PERCENT) {
-            self.sockets.store(0, Ordering::Relaxed);
-            return bound;
+        // Measuring each socket is slow. Skip it if even all sockets of the host together would
+        // cause no pressure.
+        if let Some(host_sockets) = self.host_sockets() {
+            let upper_bound = self.resident() + host_sockets;
+            if upper_bound < self.limit / 100 * PRESSURE_PERCENT {
+                self.sockets.store(0, Ordering::Relaxed);
+                return upper_bound;
+            }
         }
+
         self.measure_sockets();
         self.used()
     }
 
+    /// Returns the memory of all TCP sockets of the host in bytes, or `None` if it is unknown.
     fn host_sockets(&self) -> Option<u64> {
         let mut buffer = [0; 512];
-        let length = self.sockstat.read_at(&mut buffer, 0).ok()?;
-        let line = str::from_utf8(&buffer[..length])
-            .ok()?
-            .lines()
-            .find(|line| line.starts_with("TCP:"))?;
-        let pages: u64 = line.split_once(" mem ")?.1.parse().ok()?;
+        let length = self
+            .sockstat
+            .read_at(&mut buffer, 0)
+            .inspect_err(|error| debug!(%error, "cannot read sockstat; measuring each socket"))
+            .ok()?;
+
+        // The line looks like `TCP: inuse 5 orphan 0 tw 2 alloc 7 mem 3`.
+        let text = str::from_utf8(&buffer[..length]).ok()?;
+        let line = text.lines().find(|line| line.starts_with("TCP:"))?;
+        let (_, pages) = line.split_once(" mem ")?;
+        let pages: u64 = pages.parse().ok()?;
         Some(pages * self.page_size)
     }
 
     /// Returns the resident memory that no file backs, in bytes.
     fn resident(&self) -> u64 {
         let mut buffer = [0; 256];
-        let length = self.statm.read_at(&mut buffer, 0).unwrap_or(0);
-        let fields = str::from_utf8(&buffer[..length])
-            .unwrap_or_default()
+        let length = match self.statm.read_at(&mut buffer, 0) {
+            Ok(length) => length,
+            Err(error) => {
+                warn!(%error, "cannot read the gateway's memory usage; counting only its sockets");
+                return 0;
+            }
+        };
+
+        // The first three fields are the total, resident and shared pages.
+        let text = str::from_utf8(&buffer[..length]).unwrap_or_default();
+        let mut pages = text
             .split(' ')
-            .skip(1);
-        let mut pages = fields.map(|field| field.parse::<u64>().unwrap_or(0));
+            .skip(1)
+            .map(|field| field.parse::<u64>().unwrap_or(0));
         let resident = pages.next().unwrap_or(0);
         let shared = pages.next().unwrap_or(0);
         resident.saturating_sub(shared) * self.page_size
     }
 
-    /// Returns the current pressure.
+    /// Returns the current pressure. Under pressure, first asks the allocator to release memory.
     pub(super) fn pressure(&self) -> Pressure {
-        let measure = || match (self.used() * 100).checked_div(self.limit) {
-            Some(..PRESSURE_PERCENT) => Pressure::None,
-            Some(PRESSURE_PERCENT..REFUSAL_PERCENT) => Pressure::High,
-            _ => Pressure::Critical,
-        };
         let mut released_at = self.released_at.lock();
-        let mut pressure = measure();
+        let mut pressure = self.measure_pressure();
         if pressure != Pressure::None
             && released_at.is_none_or(|time| time.elapsed() >= RELEASE_INTERVAL)
         {
-            // An idle allocator keeps the memory of closed connections, so the usage would never fall.
+            // An idle allocator keeps the memory of closed connections, so the usage would never
+            // fall.
             (self.release_memory)();
-            (pressure, *released_at) = (measure(), Some(Instant::now()));
+            pressure = self.measure_pressure();
+            *released_at = Some(Instant::now());
         }
-        if pressure == Pressure::Critical && self.warnings.allows(WARNING_INTERVAL) {
+
+        if pressure == Pressure::Critical {
             warn!(
-                "the gateway refuses new connections: it uses {REFUSAL_PERCENT}% of its memory; raise --gateway-memory-limit"
+                "the gateway refuses new connections: it uses {REFUSAL_PERCENT}% of its memory; \
+                 raise --gateway-memory-limit"
             );
         }
         pressure
+    }
+
+    fn measure_pressure(&self) -> Pressure {
+        match (self.used() * 100).checked_div(self.limit) {
+            Some(..PRESSURE_PERCENT) => Pressure::None,
+            Some(PRESSURE_PERCENT..REFUSAL_PERCENT) => Pressure::High,
+            _ => Pressure::Critical,
+        }
     }
 }

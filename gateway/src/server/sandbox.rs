@@ -1,4 +1,5 @@
-//! Gives up the privileges that the gateway process has inherited from the agent, before it reads from any client.
+//! Gives up the privileges that the gateway process has inherited from the agent, before it reads
+//! from any client.
 
 use std::fs::File;
 use std::io;
@@ -11,8 +12,8 @@ use nix::unistd::setsid;
 use super::{ServeError, failed};
 use crate::control::{Launch, SocketDir};
 
-/// Enters the network namespace of the node and an empty root directory, and becomes a user without capabilities and with a
-/// seccomp filter. Must be called while the process has only one thread.
+/// Enters the network namespace of the node and an empty root directory, and becomes a user without
+/// capabilities and with a seccomp filter. Must be called while the process has only one thread.
 pub(super) fn enter(launch: &Launch) -> Result<(), ServeError> {
     prctl::set_name(c"orlop-gateway").map_err(failed("set its name"))?;
     setsid().map_err(failed("leave the session of the agent"))?;

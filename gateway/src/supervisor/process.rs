@@ -13,7 +13,7 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::fs::{DirBuilder, File};
 use tokio::net::UnixStream;
 use tokio_util::sync::CancellationToken;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use crate::control::{Channel, Command, Launch, SocketDir};
 use crate::settings::Settings;
@@ -22,7 +22,7 @@ const EXECUTABLE: &str = "/proc/self/exe";
 
 pub(super) struct Process {
     pid: u32,
-    /// Unlike the ID, it never refers to another process.
+    /// Handle for sending signals. Unlike the process ID, it is never reused for another process.
     pidfd: OwnedFd,
     pub(super) channel: Channel,
     dir: Arc<SocketDir>,
@@ -32,7 +32,7 @@ pub(super) struct Process {
 pub(super) struct Adopted {
     pub(super) process: Process,
     pub(super) sockets: Vec<TcpListener>,
-    /// Whether it has the executable and the options of this agent.
+    /// Whether the process has the executable and the options of this agent.
     pub(super) is_current: bool,
 }
 
@@ -50,8 +50,9 @@ impl Process {
         })
     }
 
-    /// Starts a process. It exits if this handle is dropped before the first configuration. A failure is logged,
-    /// except after `shutdown`: a node that stops kills the process together with its containers.
+    /// Starts a process. It exits if this handle is dropped before the first configuration. A
+    /// failure is logged, except after `shutdown`: a node that stops kills the process together
+    /// with its containers.
     pub(super) async fn start(
         settings: &Settings,
         shutdown: CancellationToken,
@@ -62,29 +63,33 @@ impl Process {
             .create(SocketDir::path(&settings.state_dir))
             .await?;
         let dir = Arc::new(SocketDir::open(&settings.state_dir)?);
-        let (ours, theirs) = UnixStream::pair()?;
+
+        // The process gets its first control connection as stdin, and the access log as stdout.
+        let (agent_end, process_end) = UnixStream::pair()?;
         let access_log = access_log(settings).await?;
         let mut child = tokio::process::Command::new(EXECUTABLE)
             .arg0("orlop")
             .args(["internal", "gateway", &argument(settings)?])
             .env_clear()
             .envs(settings.environment.iter().cloned())
-            .stdin(OwnedFd::from(theirs.into_std()?))
+            .stdin(OwnedFd::from(process_end.into_std()?))
             .stdout(access_log)
             .spawn()?;
         let process = Process::new(
             child.id().ok_or(io::ErrorKind::NotFound)?,
-            Channel(ours),
+            Channel(agent_end),
             dir,
         )?;
+
+        // Reap the process when it exits.
         tokio::spawn(async move {
-            if let Ok(status) = child.wait().await
-                && !status.success()
-                && !shutdown.is_cancelled()
-            {
-                warn!("the gateway process has failed with {status}");
+            match child.wait().await {
+                Ok(status) if status.success() || shutdown.is_cancelled() => {}
+                Ok(status) => warn!("the gateway process has failed with {status}"),
+                Err(error) => debug!(%error, "cannot get the exit status of the gateway process"),
             }
         });
+
         let enter_cgroup = settings.enter_cgroup.clone();
         let pid = process.pid;
         match tokio::task::spawn_blocking(move || enter_cgroup(pid)).await? {
@@ -98,25 +103,33 @@ impl Process {
         }
     }
 
-    /// Connects to the running processes of this node. Kills those that do not reply, which frees their ports.
+    /// Connects to the running processes of this node. Kills processes that do not reply, which
+    /// frees their ports.
     pub(super) async fn adopt_all(settings: &Settings) -> Vec<Adopted> {
-        // The directory is created with the first process.
-        let Ok(dir) = SocketDir::open(&settings.state_dir).map(Arc::new) else {
+        let Some(dir) = SocketDir::open_if_present(&settings.state_dir).map(Arc::new) else {
             return Vec::new();
         };
+
         let mut adopted = Vec::new();
         for (pid, channel) in dir.connect_all().await {
-            let Some(Ok(mut process)) =
-                channel.map(|channel| Process::new(pid, channel, dir.clone()))
-            else {
+            let Some(channel) = channel else {
                 dir.remove(pid);
                 continue;
             };
+            let mut process = match Process::new(pid, channel, dir.clone()) {
+                Ok(process) => process,
+                Err(error) => {
+                    debug!(%error, pid, "cannot open a gateway process; removing its socket");
+                    dir.remove(pid);
+                    continue;
+                }
+            };
+
             match process.channel.call(&Command::Adopt, &[]).await {
-                Ok((theirs, sockets)) => {
+                Ok((process_argument, sockets)) => {
                     // A process without sockets was never configured, and is about to exit.
                     let is_current =
-                        !sockets.is_empty() && argument(settings).is_ok_and(|ours| ours == theirs);
+                        !sockets.is_empty() && is_current_argument(&process_argument, settings);
                     adopted.push(Adopted {
                         process,
                         sockets,
@@ -132,7 +145,8 @@ impl Process {
         adopted
     }
 
-    /// Returns when the process serves this configuration on these sockets. After an error, it is killed.
+    /// Returns when the process serves this configuration on these sockets. After an error, it is
+    /// killed.
     pub(super) async fn configure(
         mut self,
         config: Arc<Config>,
@@ -151,7 +165,8 @@ impl Process {
         }
     }
 
-    /// Returns when the process accepts no more connections. It exits after the last one, or after `timeout`.
+    /// Returns when the process accepts no more connections. It exits after its last connection, or
+    /// after `timeout`.
     pub(super) async fn drain(mut self, timeout: Duration) {
         match self
             .channel
@@ -159,7 +174,10 @@ impl Process {
             .await
         {
             Ok(_) => self.dir.remove(self.pid),
-            Err(_) => self.kill(),
+            Err(error) => {
+                debug!(%error, pid = self.pid, "cannot drain a gateway process; killing it");
+                self.kill();
+            }
         }
     }
 
@@ -167,6 +185,17 @@ impl Process {
         // Fails if the process has already exited.
         let _ = pidfd_send_signal(&self.pidfd, Signal::KILL);
         self.dir.remove(self.pid);
+    }
+}
+
+/// Returns whether this agent would start a process with the same argument.
+fn is_current_argument(process_argument: &str, settings: &Settings) -> bool {
+    match argument(settings) {
+        Ok(expected) => expected == process_argument,
+        Err(error) => {
+            warn!(%error, "cannot tell whether the gateway process is up to date; replacing it");
+            false
+        }
     }
 }
 

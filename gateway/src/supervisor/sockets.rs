@@ -1,4 +1,5 @@
-//! Listening sockets that the agent holds. While it does, the kernel queues connections even if no process accepts them.
+//! Listening sockets that the agent keeps open, so that the kernel queues new connections even
+//! while no gateway process runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -9,6 +10,7 @@ use std::path::PathBuf;
 use hostnet::firewall::Transport;
 use hostnet::{netns, port_owner};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
+use tracing::{debug, warn};
 
 use crate::tcp;
 
@@ -33,13 +35,23 @@ impl Sockets {
 
     /// Adds the sockets of a running gateway process.
     pub(super) fn adopt(&mut self, sockets: Vec<TcpListener>) {
-        let listening = sockets
-            .into_iter()
-            .filter(|socket| sockopt::socket_acceptconn(socket) == Ok(true));
-        // A previous version may have set other options. If this fails, they stay.
-        let listening = listening.inspect(|socket| drop(tcp::set_options(socket)));
-        self.bound
-            .extend(listening.filter_map(|socket| Some((socket.local_addr().ok()?, socket))));
+        for socket in sockets {
+            if sockopt::socket_acceptconn(&socket) != Ok(true) {
+                debug!(?socket, "an adopted socket does not listen; closing it");
+                continue;
+            }
+
+            // A previous version may have set other options.
+            if let Err(error) = tcp::set_options(&socket) {
+                warn!(%error, ?socket, "cannot update an adopted socket; keeping its options");
+            }
+            match socket.local_addr() {
+                Ok(address) => {
+                    self.bound.insert(address, socket);
+                }
+                Err(error) => warn!(%error, "an adopted socket has no address; closing it"),
+            }
+        }
     }
 
     pub(super) fn addresses(&self) -> Vec<SocketAddr> {
@@ -50,7 +62,8 @@ impl Sockets {
         self.bound.values().map(AsFd::as_fd).collect()
     }
 
-    /// Binds the missing addresses, and closes the sockets of all others. Returns why addresses could not be bound.
+    /// Binds the missing addresses, and closes the sockets of all others. Returns why addresses
+    /// could not be bound.
     pub(super) async fn update(
         &mut self,
         addresses: BTreeSet<SocketAddr>,
@@ -61,19 +74,21 @@ impl Sockets {
                 continue;
             }
             match self.bind(address) {
-                Ok(socket) => drop(self.bound.insert(address, socket)),
+                Ok(socket) => {
+                    self.bound.insert(address, socket);
+                }
                 Err(error) => {
-                    let failure = match previous
-                        .remove(&address)
-                        .filter(|(kind, _)| *kind == error.kind())
-                    {
-                        Some(known) => known,
-                        None => (error.kind(), self.explain(address, &error).await),
+                    // Finding the owner of a port is slow, so reuse the explanation of a repeated
+                    // error.
+                    let failure = match previous.remove(&address) {
+                        Some((kind, reason)) if kind == error.kind() => (kind, reason),
+                        _ => (error.kind(), self.explain(address, &error).await),
                     };
                     self.failed.insert(address, failure);
                 }
             }
         }
+
         self.bound.retain(|address, _| addresses.contains(address));
         self.failed
             .iter()
@@ -96,48 +111,58 @@ impl Sockets {
         if address.is_ipv6() {
             sockopt::set_ipv6_v6only(&socket, true)?;
         }
-        // A wildcard address and a specific one can have the same port only with SO_REUSEPORT. It is set just for these
-        // sockets and this moment: otherwise the gateway would share the port with any other program that sets it.
-        let overlaps = |other: &SocketAddr| {
-            (other.port(), other.is_ipv4()) == (address.port(), address.is_ipv4())
-                && (other.ip().is_unspecified() || address.ip().is_unspecified())
-        };
-        let mut sharing: Vec<_> = self
-            .bound
-            .iter()
-            .filter(|(other, _)| overlaps(other))
-            .map(|(_, it)| it)
-            .collect();
+
+        // A wildcard address and a specific address can have the same port only with SO_REUSEPORT.
+        // It is set just for these sockets and this moment: otherwise the gateway would share the
+        // port with any other program that sets it.
+        let mut sharing = Vec::new();
+        for (bound_address, bound_socket) in &self.bound {
+            if overlap(*bound_address, address) {
+                sharing.push(bound_socket);
+            }
+        }
         if !sharing.is_empty() {
             sharing.push(&socket);
         }
-        let share = |value| {
+        let set_reuse_port = |value| {
             sharing
                 .iter()
                 .try_for_each(|socket| sockopt::set_socket_reuseport(socket, value))
         };
-        share(true)?;
+
+        set_reuse_port(true)?;
         let listening = rustix::net::bind(&socket, &address)
             .and_then(|()| rustix::net::listen(&socket, BACKLOG));
-        share(false)?;
+        set_reuse_port(false)?;
         listening?;
         Ok(socket)
     }
 
+    /// Returns the message for a failure to bind. If the port is in use, it names the program.
     async fn explain(&self, address: SocketAddr, error: &io::Error) -> String {
         if error.kind() != io::ErrorKind::AddrInUse {
             return error.to_string();
         }
+
         let netns = self.netns.clone();
         let owner = tokio::task::spawn_blocking(move || {
             port_owner::find(netns.as_deref(), Transport::Tcp, address)
         });
-        // Error ignored: the name of the program only adds detail to the message.
-        let owner = owner
-            .await
-            .ok()
-            .flatten()
-            .map_or("another program".to_owned(), |owner| owner.to_string());
+        let owner = match owner.await {
+            Ok(Some(owner)) => owner.to_string(),
+            Ok(None) => "another program".to_owned(),
+            Err(error) => {
+                debug!(%error, %address, "cannot find the owner of a port; omitting its name");
+                "another program".to_owned()
+            }
+        };
         format!("the port is in use by {owner}; stop that program, or choose another port")
     }
+}
+
+/// Returns whether one of two addresses is a wildcard that includes the other address.
+fn overlap(first: SocketAddr, second: SocketAddr) -> bool {
+    first.port() == second.port()
+        && first.is_ipv4() == second.is_ipv4()
+        && (first.ip().is_unspecified() || second.ip().is_unspecified())
 }

@@ -14,17 +14,20 @@ use rustls::{CertificateError, ClientConfig, Error, RootCertStore};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use tracing::debug;
 use x509_parser::extensions::GeneralName;
 
 use super::{PROVIDER, load_roots};
 use crate::BoxError;
 
-/// Compiled [`BackendTls`], or why it is invalid. Then all connections fail: they must not be made without TLS.
+/// Compiled [`BackendTls`], or the reason why the settings are invalid. With invalid settings all
+/// connections fail, because they must not fall back to plain text.
 pub(crate) struct Connector(Result<(TlsConnector, ServerName<'static>), BoxError>);
 
+/// Verifier for the certificates of backends.
 #[derive(Debug)]
 struct Verifier {
-    /// `None`: any certificate is accepted.
+    /// Trusted CA certificates. With `None`, any certificate is accepted.
     roots: Option<Arc<RootCertStore>>,
     /// DNS names and URIs that replace the server name in the validation.
     subject_alt_names: Vec<String>,
@@ -33,42 +36,50 @@ struct Verifier {
 // === impl Connector ===
 
 impl Connector {
-    /// `key` is that of the client certificate, if the settings name a valid one.
+    /// Compiles the settings. `key` is the client certificate that they name, if it is valid.
     pub(crate) fn new(settings: &BackendTls, key: Option<Arc<CertifiedKey>>) -> Connector {
-        let compile = || {
-            let roots = if settings.skip_verification {
-                None
-            } else {
-                Some(load_roots(&settings.ca_pem)?)
-            };
-            let verifier = Verifier {
-                roots,
-                subject_alt_names: settings.subject_alt_names.clone(),
-            };
-            let builder = ClientConfig::builder_with_provider(PROVIDER.clone())
-                .with_safe_default_protocol_versions()?
-                .dangerous()
-                .with_custom_certificate_verifier(Arc::new(verifier));
-            let mut config = match (key, &settings.client_certificate) {
-                (Some(key), _) => {
-                    builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key)))
-                }
-                (None, Some(name)) => {
-                    return Err(format!("the client certificate {name} is unusable").into());
-                }
-                (None, None) => builder.with_no_client_auth(),
-            };
-            // Sessions are stored by server name, which all endpoints have in common.
-            config.resumption = Resumption::disabled();
-            // rustls sends no server name for an address.
-            let name = if settings.skip_verification && settings.server_name.is_empty() {
-                ServerName::from(IpAddr::from(Ipv4Addr::UNSPECIFIED))
-            } else {
-                ServerName::try_from(settings.server_name.clone())?
-            };
-            Ok((TlsConnector::from(Arc::new(config)), name))
+        Connector(Self::compile(settings, key))
+    }
+
+    fn compile(
+        settings: &BackendTls,
+        key: Option<Arc<CertifiedKey>>,
+    ) -> Result<(TlsConnector, ServerName<'static>), BoxError> {
+        let roots = if settings.skip_verification {
+            None
+        } else {
+            Some(load_roots(&settings.ca_pem)?)
         };
-        Connector(compile())
+        let verifier = Verifier {
+            roots,
+            subject_alt_names: settings.subject_alt_names.clone(),
+        };
+
+        let builder = ClientConfig::builder_with_provider(PROVIDER.clone())
+            .with_safe_default_protocol_versions()?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
+        let mut config = match (key, &settings.client_certificate) {
+            (Some(key), _) => {
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key)))
+            }
+            (None, Some(name)) => {
+                return Err(format!("the client certificate {name} is unusable").into());
+            }
+            (None, None) => builder.with_no_client_auth(),
+        };
+
+        // rustls stores sessions by server name, so it would offer one endpoint's session to
+        // another.
+        config.resumption = Resumption::disabled();
+
+        // To send no server name, pass an IP address to rustls.
+        let name = if settings.skip_verification && settings.server_name.is_empty() {
+            ServerName::from(IpAddr::from(Ipv4Addr::UNSPECIFIED))
+        } else {
+            ServerName::try_from(settings.server_name.clone())?
+        };
+        Ok((TlsConnector::from(Arc::new(config)), name))
     }
 
     /// Makes the handshake, in which it offers the application protocol `alpn`.
@@ -104,9 +115,11 @@ impl ServerCertVerifier for Verifier {
         let Some(roots) = &self.roots else {
             return Ok(ServerCertVerified::assertion());
         };
+
         let parsed = ParsedCertificate::try_from(end_entity)?;
         let algorithms = PROVIDER.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms)?;
+
         let has_name = |name: &String| {
             ServerName::try_from(name.as_str())
                 .is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())
@@ -126,11 +139,22 @@ impl ServerCertVerifier for Verifier {
 /// Whether a certificate has exactly this URI or DNS name, which can be a wildcard.
 fn has_literal_name(certificate: &CertificateDer<'_>, name: &str) -> bool {
     let Ok((_, certificate)) = x509_parser::parse_x509_certificate(certificate) else {
+        debug!(
+            name,
+            "cannot parse a backend's certificate; treating the name as missing"
+        );
         return false;
     };
     let Ok(Some(extension)) = certificate.subject_alternative_name() else {
         return false;
     };
-    let mut names = extension.value.general_names.iter();
-    names.any(|found| matches!(found, GeneralName::URI(text) | GeneralName::DNSName(text) if *text == name))
+
+    extension
+        .value
+        .general_names
+        .iter()
+        .any(|alt_name| match alt_name {
+            GeneralName::URI(text) | GeneralName::DNSName(text) => *text == name,
+            _ => false,
+        })
 }

@@ -1,4 +1,5 @@
-//! Verifies the certificate of a client after the handshake, so that the client can be told why it is refused.
+//! Verifies the certificate of a client after the handshake, so that the client can be told why it
+//! is refused.
 
 use std::sync::Arc;
 
@@ -10,6 +11,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
+use tracing::debug;
 use x509_parser::objects::{oid_registry, oid2abbrev};
 use x509_parser::x509::{AttributeTypeAndValue, X509Name};
 
@@ -36,6 +38,7 @@ impl Verifier {
         if lists.is_empty() && !policy.crl_pem.trim().is_empty() {
             return Err("the certificate revocation list is not valid PEM".into());
         }
+
         let builder = WebPkiClientVerifier::builder_with_provider(
             load_roots(&policy.ca_pem)?,
             PROVIDER.clone(),
@@ -51,32 +54,41 @@ impl Verifier {
         })
     }
 
-    /// Verifies the chain of a handshake, which has proved that the client has the key. `None` if it is empty.
+    /// Verifies the certificate chain of a client. The handshake has already proved that the client
+    /// owns the key. Returns `None` if the chain is empty.
     pub(crate) fn verify(&self, chain: &[CertificateDer<'_>]) -> Option<Arc<PeerCertificate>> {
         let (certificate, intermediates) = chain.split_first()?;
-        // Further certificates are no error, because clients often send that of the CA too.
+        // Ignore surplus certificates instead of failing, because clients often also send the CA
+        // certificate.
         let intermediates = intermediates
             .get(..self.max_intermediates)
             .unwrap_or(intermediates);
-        // Error ignored: only the names are then empty; the chain is verified below.
-        let parsed = x509_parser::parse_x509_certificate(certificate).ok();
-        let names = parsed.map(|(_, it)| {
-            (
-                distinguished_name(it.subject()),
-                distinguished_name(it.issuer()),
-            )
-        });
-        let (subject, issuer) = names.unwrap_or_default();
+
+        let (subject, issuer) = match x509_parser::parse_x509_certificate(certificate) {
+            Ok((_, parsed)) => (
+                distinguished_name(parsed.subject()),
+                distinguished_name(parsed.issuer()),
+            ),
+            Err(error) => {
+                debug!(%error, "cannot parse a client certificate; leaving its names empty");
+                (String::new(), String::new())
+            }
+        };
+
+        let verification =
+            self.chain
+                .verify_client_cert(certificate, intermediates, UnixTime::now());
+        if let Err(error) = &verification {
+            debug!(%error, subject, "cannot verify a client certificate; marking it as invalid");
+        }
+
         let lines: Vec<_> = certificate
             .chunks(PEM_LINE_BYTES)
             .map(|line| STANDARD.encode(line))
             .collect();
         Some(Arc::new(PeerCertificate {
             validation: self.validation.clone(),
-            is_valid: self
-                .chain
-                .verify_client_cert(certificate, intermediates, UnixTime::now())
-                .is_ok(),
+            is_valid: verification.is_ok(),
             subject,
             issuer,
             pem: format!(
@@ -97,6 +109,7 @@ fn distinguished_name(name: &X509Name<'_>) -> String {
     parts.join(",")
 }
 
+/// Formats one attribute of a name, such as `CN=alice`, and escapes its special characters.
 fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     let mut text = match oid2abbrev(attribute.attr_type(), oid_registry()) {
         // The name that OpenSSL uses.

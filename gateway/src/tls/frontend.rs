@@ -45,18 +45,24 @@ impl Terminator {
         validation: Option<&ClientValidation>,
     ) -> Result<Terminator, BoxError> {
         let mut stream = server_config(keys, validation)?;
-        // With a key of its own, a session cannot be resumed on a host that validates clients differently.
+        // Each host has its own ticket key, so that a session cannot be resumed on a host that
+        // validates clients differently.
         stream.ticketer = Ticketer::new()?;
         let mut http = stream.clone();
         http.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
+
         let client_validation = validation.cloned().map(Arc::new);
-        let verifier = client_validation
-            .as_ref()
-            .and_then(|it| Some(Verifier::new(it.clone(), it.policy.as_ref()?)));
+        let mut verifier = None;
+        if let Some(validation) = &client_validation
+            && let Some(policy) = &validation.policy
+        {
+            verifier = Some(Verifier::new(validation.clone(), policy)?);
+        }
+
         Ok(Terminator {
             http: Arc::new(http),
             stream: Arc::new(stream),
-            verifier: verifier.transpose()?,
+            verifier,
             client_validation,
         })
     }
@@ -84,6 +90,7 @@ fn server_config(
         .build()?,
         None => WebPkiClientVerifier::no_client_auth(),
     };
+
     let mut config = ServerConfig::builder_with_provider(PROVIDER.clone())
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(verifier)
@@ -95,17 +102,25 @@ fn server_config(
 // === impl Certificates ===
 
 impl ResolvesServerCert for Certificates {
+    /// Selects the first certificate that is valid for the server name, or else the first
+    /// certificate.
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let name = hello
-            .server_name()
-            .filter(|_| self.0.len() > 1)
-            .and_then(|it| ServerName::try_from(it).ok());
-        let is_valid = |key: &CertifiedKey, name: &ServerName<'_>| {
-            verify_server_name(&ParsedCertificate::try_from(key.end_entity_cert()?)?, name)
-        };
-        let valid = name.and_then(|name| self.0.iter().find(|key| is_valid(key, &name).is_ok()));
-        valid.or(self.0.first()).cloned()
+        let Certificates(keys) = self;
+        if keys.len() > 1
+            && let Some(name) = hello.server_name()
+            && let Ok(name) = ServerName::try_from(name)
+            && let Some(key) = keys.iter().find(|key| check_name(key, &name).is_ok())
+        {
+            return Some(key.clone());
+        }
+        keys.first().cloned()
     }
+}
+
+/// Checks that a certificate is valid for a server name.
+fn check_name(key: &CertifiedKey, name: &ServerName<'_>) -> Result<(), Error> {
+    let certificate = ParsedCertificate::try_from(key.end_entity_cert()?)?;
+    verify_server_name(&certificate, name)
 }
 
 // === impl InsecureFallback ===

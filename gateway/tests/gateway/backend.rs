@@ -80,7 +80,8 @@ async fn serve(
         .ok()
 }
 
-/// Responds with the line in the log, the headers of the request as `echo-NAME`, and the number of the connection.
+/// Responds with the line in the log, the headers of the request as `echo-NAME`, and the number of
+/// the connection.
 async fn respond(
     mut request: Request<Incoming>,
     number: u32,

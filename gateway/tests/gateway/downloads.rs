@@ -74,7 +74,8 @@ async fn check(limit: u64) -> u64 {
             measure();
         }
     }
-    // New connections are refused for a moment if the downloads arrive faster than they can be seen to stall.
+    // New connections are refused for a moment if the downloads arrive faster than they can be seen
+    // to stall.
     until(async || is_served(connect().await).await).await;
     for _ in 0..100 {
         assert!(is_served(connect().await).await);
@@ -127,8 +128,9 @@ async fn start_download(host: u8) -> Option<TcpStream> {
     stream.read_u8().await.ok().map(|_| stream)
 }
 
-/// Returns the anonymous memory of the gateway plus the data in its sockets, also in closed ones, in bytes. cgroup v2 counts
-/// both, and v1 only the first. The numbers are the kernel's, and not those of the gateway.
+/// Returns the anonymous memory of the gateway plus the data in its sockets, also in closed ones,
+/// in bytes. cgroup v2 counts both, and v1 only the first. The numbers are the kernel's, and not
+/// those of the gateway.
 fn memory(process: &Path, videos: SocketAddr) -> u64 {
     let read = |name| std::fs::read_to_string(process.join(name)).unwrap();
     let status = read("status");

@@ -1,4 +1,5 @@
-//! Filters that need more than the head of a request: passwords, authentication servers, limits, sessions, compression.
+//! Filters that need more than the head of a request: passwords, authentication servers, limits,
+//! sessions, compression.
 
 use std::io::Read;
 use std::time::Duration;

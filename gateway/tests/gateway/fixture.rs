@@ -176,7 +176,7 @@ impl Drop for Gateway {
     }
 }
 
-/// Waits for a condition. The timeout is that of the whole test.
+/// Waits for a condition. Only the timeout of the whole test applies.
 pub async fn until(mut condition: impl AsyncFnMut() -> bool) {
     while !condition().await {
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -240,7 +240,8 @@ pub async fn connect_from(host: u8) -> TcpStream {
     socket.connect(ADDRESS.parse().unwrap()).await.unwrap()
 }
 
-/// Connects from the address 127.0.0.`host`, with a socket that takes hardly any data that is not read.
+/// Connects from the address 127.0.0.`host`, with a socket that takes hardly any data that is not
+/// read.
 pub async fn connect_with_small_buffer(host: u8) -> TcpStream {
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_recv_buffer_size(2048).unwrap();

@@ -43,7 +43,7 @@ async fn follow_reports(gateway: &Gateway) -> watch::Receiver<Reports> {
 
 async fn wait_for(reports: &mut watch::Receiver<Reports>, round: u64, usage: Usage) {
     reports
-        .wait_for(|it| it.get(SERVICE) == Some(&Report { round, usage }))
+        .wait_for(|reports| reports.get(SERVICE) == Some(&Report { round, usage }))
         .await
         .unwrap();
 }

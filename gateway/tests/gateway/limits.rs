@@ -1,4 +1,5 @@
-//! Requests that could occupy a backend or the gateway, and connections that backends close or upgrade.
+//! Requests that could occupy a backend or the gateway, and connections that backends close or
+//! upgrade.
 
 use std::time::Duration;
 

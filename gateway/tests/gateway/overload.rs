@@ -163,7 +163,8 @@ pub async fn bodies_are_streamed_when_the_memory_for_buffering_is_used_up() {
     let gateway = start(&backend, 16 << 20).await;
     let part = vec![b'x'; 1_000_000];
     let mut uploads = Vec::new();
-    // The bodies have more than an eighth of the limit. The backend responds to the head of each request that it gets.
+    // The bodies have more than an eighth of the limit. The backend responds to the head of each
+    // request that it gets.
     for _ in 0..gateway.options.memory_limit / 8_000_000 + 2 {
         let head = "POST /early HTTP/1.1\r\nhost: a.test\r\ncontent-length: 1000001\r\n\r\n";
         let mut stream = connect_from(HTTP_PROXY).await;
@@ -173,7 +174,12 @@ pub async fn bodies_are_streamed_when_the_memory_for_buffering_is_used_up() {
             .ok();
         uploads.push(stream);
     }
-    until(async || uploads.iter().any(|it| it.try_read(&mut [0]).is_ok())).await;
+    until(async || {
+        uploads
+            .iter()
+            .any(|upload| upload.try_read(&mut [0]).is_ok())
+    })
+    .await;
     assert_eq!(
         gateway
             .metric(r#"requests_total{route="web",code="4xx"}"#)

@@ -1,4 +1,5 @@
-//! Replacement of the last pod of a service: its requests can end, and new ones wait for its successor.
+//! Replacement of the last pod of a service: its requests can end, and new ones wait for its
+//! successor.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -23,7 +24,8 @@ async fn post(path: &'static str) -> (u16, String) {
     (response.status().as_u16(), response.into_body())
 }
 
-/// Starts a gateway whose service `web` waits for a pod, and sends requests to it. Each task returns status and body.
+/// Starts a gateway whose service `web` waits for a pod, and sends requests to it. Each task
+/// returns status and body.
 async fn held_requests(
     count: usize,
     path: &'static str,
@@ -132,7 +134,8 @@ pub async fn removed_endpoint_is_in_use_until_its_response_has_ended() {
         .unwrap();
 }
 
-/// Removes the endpoint that the only client has selected, and waits for longer than it may still get that request.
+/// Removes the endpoint that the only client has selected, and waits for longer than it may still
+/// get that request.
 async fn remove_endpoint(gateway: &Gateway, mut config: Config) {
     until(async || gateway.metric("connections_total").await == Some(1)).await;
 
@@ -202,7 +205,8 @@ pub async fn relay_that_connects_late_waits_for_the_next_pod() {
     check_late_connection(Protocol::Tcp(vec![route])).await;
 }
 
-/// Sends the body of a request after its endpoint was replaced by `next`. Returns the requests of the removed endpoint.
+/// Sends the body of a request after its endpoint was replaced by `next`. Returns the requests of
+/// the removed endpoint.
 async fn send_late_body(next: &[SocketAddr]) -> Vec<String> {
     let previous = Backend::start().await;
     let gateway = Gateway::start(http_config(route("web"), &[previous.address])).await;

@@ -410,7 +410,8 @@ pub async fn acme_challenge_has_its_own_certificate() {
     let stream = ca.connect("a.test", "acme-tls/1", None).await.unwrap();
     assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"acme-tls/1"[..]));
     assert!(ca.connect("a.test", "http/1.1", None).await.is_err());
-    // This client does not know the extension of a real challenge, but its error shows that it was sent.
+    // This client does not know the extension of a real challenge, but its error shows that it was
+    // sent.
     let error = ca.connect("b.test", "acme-tls/1", None).await.unwrap_err();
     assert!(
         error.to_string().contains("UnsupportedCriticalExtension"),
