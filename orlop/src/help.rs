@@ -4,11 +4,11 @@ use clap::builder::{StyledStr, Styles};
 use clap::{Command, Subcommand};
 use kubectl::KubectlCommand;
 
-use crate::admin_commands::AdminCommand;
+use crate::admin::AdminCommand;
 use crate::app_commands::AppCommand;
 #[cfg(runs_clusters)]
 use crate::cluster_commands::{ClusterCommand, ComponentCommand};
-use crate::image_commands::ImagesCommand;
+use crate::images::ImagesCommand;
 
 /// Function that adds the subcommands of a group.
 type AddCommands = fn(Command) -> Command;

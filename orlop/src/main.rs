@@ -14,10 +14,10 @@
 //! | client-go | `client`, with the core `client_core` |
 //! | kubectl | `kubectl` |
 //!
-//! The crates `server`, `agent` and `local` start them. They need Linux and the feature `cluster`. Without either, this
-//! binary has only the commands of clients.
+//! The crates `server_process`, `agent_process` and `local` start them. They need Linux and the
+//! feature `cluster`. Without either, this binary has only the commands of clients.
 
-mod admin_commands;
+mod admin;
 #[cfg(all(runs_clusters, feature = "jemalloc"))]
 mod allocator;
 mod app_commands;
@@ -27,7 +27,7 @@ mod completion;
 #[cfg(runs_clusters)]
 mod container_init;
 mod help;
-mod image_commands;
+mod images;
 #[cfg(runs_clusters)]
 mod memory;
 #[cfg(target_os = "linux")]
@@ -55,9 +55,9 @@ enum Command {
     #[command(flatten)]
     Apps(app_commands::AppCommand),
     #[command(flatten)]
-    Images(image_commands::ImagesCommand),
+    Images(images::ImagesCommand),
     #[command(flatten)]
-    Admin(admin_commands::AdminCommand),
+    Admin(admin::AdminCommand),
     #[command(flatten)]
     Kubectl(KubectlCommand),
     #[cfg(runs_clusters)]
