@@ -67,7 +67,15 @@ async fn member(arguments: &MemberArgs) -> Result<()> {
 
 async fn backup(arguments: &BackupArgs) -> Result<()> {
     match &arguments.command {
-        BackupCommand::Client(command) => admin_commands::backup::run(command).await,
+        BackupCommand::Client(command) => {
+            // The log has the fallbacks, such as a lock that could not be renewed.
+            #[cfg(runs_clusters)]
+            config::logging::start("off,backup=warn", config::logging::LogFormat::Text);
+            let result = admin_commands::backup::run(command).await;
+            #[cfg(runs_clusters)]
+            config::logging::flush();
+            result
+        }
         #[cfg(runs_clusters)]
         BackupCommand::Restore(arguments) => {
             server_process::restore::commands::restore(arguments).await

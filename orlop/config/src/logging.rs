@@ -19,7 +19,8 @@ use self::queue::{LogQueue, QueueWriter};
 use self::rate_limit::RateLimit;
 use self::span_fields::SpanFields;
 
-const FILTER_VARIABLE: &str = "ORLOP_LOG";
+/// Environment variable that replaces the default filter.
+pub const FILTER_VARIABLE: &str = "ORLOP_LOG";
 const FORMAT_VARIABLE: &str = "ORLOP_LOG_FORMAT";
 
 /// Default filter of services: warnings, and the few targets whose lines tell an administrator what

@@ -102,6 +102,8 @@ impl BackupCommands {
     pub(crate) fn command(&self, source: &Source, arguments: &[String]) -> Command {
         let mut command = Command::new("/proc/self/exe");
         command.arg0("orlop").arg("backup").args(arguments.first());
+        // Clients read the output of the process, so it must not inherit the level of this server.
+        command.env_remove(config::logging::FILTER_VARIABLE);
         match &source.key_file {
             Some(file) => command
                 .arg(format!("--repository={}", source.repository))
@@ -149,6 +151,13 @@ impl BackupCommands {
         let output = output.context("cannot start `orlop backup`")?;
 
         let messages = String::from_utf8_lossy(&output.stderr).into_owned();
+        // Nobody else reads the log of the process.
+        for line in messages.lines() {
+            if let Some((_time, warning)) = line.split_once(" WARN ") {
+                tracing::warn!("`orlop backup` logged: {warning}");
+            }
+        }
+
         if output.status.success() {
             return Ok(messages);
         }
