@@ -133,10 +133,13 @@ fn connections(
 
 /// Opens a connection for watches. Returns `None` if the server does not support HTTP/2.
 async fn connect_http2(config: Arc<kube::Config>) -> Result<Option<Sender>, BoxError> {
-    let has_tls = config.cluster_url.scheme() == Some(&Scheme::HTTPS);
-    let Some(name) = config.tls_server_name.clone().filter(|_| has_tls) else {
+    if config.cluster_url.scheme() != Some(&Scheme::HTTPS) {
+        return Ok(None);
+    }
+    let Some(name) = config.tls_server_name.clone() else {
         return Ok(None);
     };
+
     let name = ServerName::try_from(name)?;
     let mut tls = config.rustls_client_config()?;
     tls.alpn_protocols = vec![HTTP2_PROTOCOL.to_vec(), b"http/1.1".to_vec()];

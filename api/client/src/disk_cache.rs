@@ -136,7 +136,13 @@ impl DiskCache {
                 None
             })
         };
-        tokio::task::spawn_blocking(load).await.ok().flatten()
+        match tokio::task::spawn_blocking(load).await {
+            Ok(content) => content,
+            Err(error) => {
+                tracing::debug!(%error, "cannot finish reading the disk cache; ignoring the entry");
+                None
+            }
+        }
     }
 
     /// Writes changes until the future is dropped.
@@ -189,7 +195,9 @@ impl Shared {
                 tracing::warn!(?path, %error, "cannot write the disk cache, will retry; until then, pods may not start without a server");
             }
             // Outdated content is worse than none. If this fails too, the retry replaces it.
-            let _ = writer.remove(&self.files, &name);
+            if let Err(error) = writer.remove(&self.files, &name) {
+                tracing::debug!(%error, %name, "cannot remove an outdated cache entry; will retry");
+            }
             self.pending.lock().entry(name).or_insert(change);
             self.changed.notify_one();
         }

@@ -250,7 +250,10 @@ impl ServerPool {
             });
             drop(attempt);
             match (response, body_copy) {
-                (Err(error), Some(body_copy)) if is_connect_error(&error) => body = body_copy,
+                (Err(error), Some(body_copy)) if is_connect_error(&error) => {
+                    tracing::debug!(%error, %url, "cannot connect; trying the next server");
+                    body = body_copy;
+                }
                 (response, _) => return response,
             }
         }
@@ -293,9 +296,19 @@ impl Drop for RequestAttempt<'_> {
 /// Returns `index` if the server answers a read.
 async fn is_available(index: usize, client: kube::Client) -> Option<usize> {
     let request = Request::get(PROBE_PATH).body(Body::empty()).ok()?;
-    // Error ignored: a failure is the result of this probe.
-    let status = client.send(request).await.ok()?.status();
-    (!status.is_server_error() && status != StatusCode::UNAUTHORIZED).then_some(index)
+    let status = match client.send(request).await {
+        Ok(response) => response.status(),
+        Err(error) => {
+            tracing::debug!(%error, index, "cannot probe a server; treating it as unavailable");
+            return None;
+        }
+    };
+
+    if status.is_server_error() || status == StatusCode::UNAUTHORIZED {
+        tracing::debug!(%status, index, "a server refused the probe; treating it as unavailable");
+        return None;
+    }
+    Some(index)
 }
 
 fn connect(

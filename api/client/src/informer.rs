@@ -209,7 +209,8 @@ impl InformerFactory {
         SharedInformer::new(self.get_any(object_type, RestMapping::of::<Pod>(), ListScope::all()))
     }
 
-    /// Returns the informer that caches all objects of a kind as JSON. It shares nothing with that of [`Self::get`].
+    /// Returns the informer that caches all objects of a kind as JSON. It shares nothing with the
+    /// informer of [`Self::get`].
     pub fn packed<K: TypedObject>(&self) -> SharedInformer<PackedObject<K>> {
         let object_type = ObjectType::of::<PackedObject<K>>();
         SharedInformer::new(self.get_any(object_type, RestMapping::of::<K>(), ListScope::all()))

@@ -76,7 +76,12 @@ async fn first_success<T>(
     loop {
         match attempts.next().await? {
             Ok(connection) => return Some(connection),
-            Err(error) => *first_error = first_error.take().or(Some(error)),
+            Err(error) => {
+                tracing::debug!(%error, "cannot connect over a route; trying any other routes");
+                if first_error.is_none() {
+                    *first_error = Some(error);
+                }
+            }
         }
     }
 }

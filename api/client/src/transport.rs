@@ -345,11 +345,8 @@ impl Client {
         &self,
         mut request: Request<Body>,
     ) -> Result<Response<ResponseBody>, ClientError> {
-        if let Some(leader_term) = self
-            .inner
-            .leader_term
-            .as_ref()
-            .filter(|_| !request.method().is_safe())
+        if let Some(leader_term) = &self.inner.leader_term
+            && !request.method().is_safe()
         {
             request
                 .headers_mut()

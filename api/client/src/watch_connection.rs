@@ -105,7 +105,7 @@ impl WatchConnections {
     {
         let connect = move || {
             connect()
-                .map(|sender| sender.map_err(|it| ConnectFailed(it.into())))
+                .map(|sender| sender.map_err(|error| ConnectFailed(error.into())))
                 .boxed()
         };
         Self {
@@ -122,7 +122,7 @@ impl WatchConnections {
         let last_return = request
             .extensions()
             .get::<SharedWatch>()
-            .and_then(|it| it.last_return);
+            .and_then(|watch| watch.last_return);
         let mut may_retry = true;
         loop {
             let mut watch = PendingWatch {
@@ -150,7 +150,10 @@ impl WatchConnections {
                     ));
                 }
                 // Only a request shows that the server has sent GOAWAY on a connection that was already open.
-                Err(_) if may_retry => may_retry = false,
+                Err(error) if may_retry => {
+                    tracing::debug!(%error, "cannot start a watch; retrying once");
+                    may_retry = false;
+                }
                 Err(error) => return Err(error.into()),
             }
         }
@@ -160,10 +163,11 @@ impl WatchConnections {
     fn acquire(&self, last_return: Option<Instant>) -> Arc<Connection> {
         let mut current = self.current.lock();
         let has_room = current.strong_count() < MAX_WATCHES as usize;
-        let is_recent = |it: &Connection| last_return.is_none_or(|time| it.started_at >= time);
+        let is_recent =
+            |connection: &Connection| last_return.is_none_or(|time| connection.started_at >= time);
         if let Some(connection) = current
             .upgrade()
-            .filter(|it| has_room && is_recent(it) && it.is_usable())
+            .filter(|connection| has_room && is_recent(connection) && connection.is_usable())
         {
             return connection;
         }

@@ -101,7 +101,7 @@ impl DelegatingAuth {
         Box::pin(async move {
             let credentials = headers
                 .get(header::AUTHORIZATION)
-                .and_then(|it| it.to_str().ok()?.split_once(' '));
+                .and_then(|value| value.to_str().ok()?.split_once(' '));
             let (_, token) = credentials
                 .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))
                 .ok_or_else(unauthorized)?;

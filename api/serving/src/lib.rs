@@ -1,5 +1,6 @@
-//! Ports on which components serve metrics: that of the kubelet, and those of scheduler, controller manager and proxy
-//! as separate processes. As in Kubernetes, the API server authenticates and authorizes their clients.
+//! Ports on which components serve metrics: the port of the kubelet, and the ports of scheduler,
+//! controller manager and proxy as separate processes. As in Kubernetes, the API server
+//! authenticates and authorizes their clients.
 
 mod auth;
 pub mod component;

@@ -98,7 +98,10 @@ pub async fn serve(address: SocketAddr, endpoint: impl Endpoint) {
                     });
                 }
                 // For example, the process has too many open files.
-                Err(_) => tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await,
+                Err(error) => {
+                    tracing::warn!(%error, %address, "cannot accept a connection; will retry");
+                    tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
+                }
             },
         }
     }
@@ -120,7 +123,8 @@ fn admit(sources: &mut Vec<Weak<IpAddr>>, source: IpAddr) -> Option<Arc<IpAddr>>
     Some(permit)
 }
 
-/// Opens the port. Its certificate is self-signed, like that of a kubelet with the default configuration.
+/// Opens the port. Its certificate is self-signed, like the certificate of a kubelet with the
+/// default configuration.
 async fn listen(
     endpoint: &impl Endpoint,
     address: SocketAddr,

@@ -120,7 +120,8 @@ fn find_ca(bundle: &str, expected_hash: &str) -> Result<Option<CertificateDer<'s
         .find(|ca| hash(ca) == expected_hash))
 }
 
-/// Whether two CA bundles (PEM) have a certificate in common, which makes them those of one cluster.
+/// Whether two CA bundles (PEM) have a certificate in common, which makes them the bundles of one
+/// cluster.
 pub fn is_same_cluster(first: &str, second: &str) -> bool {
     let (Ok(first), Ok(second)) = (certificates(first), certificates(second)) else {
         return false;
@@ -128,7 +129,7 @@ pub fn is_same_cluster(first: &str, second: &str) -> bool {
     first.iter().any(|certificate| second.contains(certificate))
 }
 
-/// Returns a warning if this host's clock differs much from that of a server.
+/// Returns a warning if this host's clock differs much from the clock of a server.
 pub fn clock_skew_warning(here: Timestamp, there: Timestamp) -> Option<String> {
     let skew = here.duration_since(there);
     let seconds = skew.as_secs().abs();
@@ -163,7 +164,7 @@ impl BootstrapClient {
         Box::pin(async move {
             let mut attempts: FuturesUnordered<_> = servers
                 .split(',')
-                .map(|it| Self::connect_to(it, token))
+                .map(|server| Self::connect_to(server, token))
                 .collect();
             let mut failures = Vec::new();
             while let Some(outcome) = attempts.next().await {

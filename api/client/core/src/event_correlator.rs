@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::ObjectReference;
 
 use crate::clock::{ClockReading, MonotonicTime};
 
-// The limits are those of client-go.
+// The limits are the defaults of client-go.
 
 /// Similar events are combined once they have this many different messages.
 const MAX_SIMILAR: usize = 10;

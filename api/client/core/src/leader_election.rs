@@ -237,7 +237,11 @@ impl LeaderElector {
             ElectionState::Waiting { until } => Some(until),
             _ => None,
         };
-        let release_deadline = self.release_deadline.filter(|_| !self.is_stopped());
+        let release_deadline = if self.is_stopped() {
+            None
+        } else {
+            self.release_deadline
+        };
         [self.renew_deadline(), retry, release_deadline]
             .into_iter()
             .flatten()

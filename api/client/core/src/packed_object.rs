@@ -56,8 +56,10 @@ impl<K: TypedObject + Clone> Packed<K> for PackedObject<K> {
     #[expect(clippy::expect_used, reason = "`from_json` has decoded the same text")]
     fn unpack(&self) -> K {
         let decoded = self.decoded.lock().take();
-        let mut object =
-            decoded.map_or_else(|| K::from_json(&self.json).expect("valid JSON"), |it| *it);
+        let mut object = match decoded {
+            Some(object) => *object,
+            None => K::from_json(&self.json).expect("valid JSON"),
+        };
         object.metadata_mut().managed_fields = None;
         // A decoded list has room for four items, and a container needs 2 KB. The lists of a clone have their exact size.
         K::clone(&object)

@@ -249,7 +249,7 @@ fn for_each_text(pod: &mut Pod, mut visit: impl FnMut(&mut Option<String>)) {
     }
 }
 
-/// Returns the times of a pod's creation and deletion, and those of its status.
+/// Returns the times of a pod's creation and deletion, and the times of its status.
 fn times(pod: &mut Pod) -> impl Iterator<Item = &mut Option<Time>> {
     let metadata = [
         &mut pod.metadata.creation_timestamp,

@@ -68,11 +68,12 @@ fn strip_pod(pod: &mut Pod) {
 
     if let Some(status) = &mut pod.status {
         // The pod failure policy of a Job can match any condition of a failed pod.
-        let conditions = status
-            .conditions
-            .iter_mut()
-            .filter(|_| status.phase.as_deref() != Some("Failed"));
-        conditions.for_each(|all| all.retain(|condition| is_kept(&condition.type_)));
+        if status.phase.as_deref() != Some("Failed")
+            && let Some(conditions) = &mut status.conditions
+        {
+            conditions.retain(|condition| is_kept(&condition.type_));
+        }
+
         let statuses = [
             &mut status.container_statuses,
             &mut status.init_container_statuses,
@@ -137,7 +138,7 @@ fn strip_container_status(status: &mut ContainerStatus) {
         .as_mut()
         .and_then(|state| state.terminated.as_mut())
     {
-        // The IDs tell whether the last exit is that of the current instance.
+        // The IDs tell whether the last exit is the exit of the current instance.
         Some(exit) => exit.message = None,
         None => status.container_id = None,
     }

@@ -102,7 +102,10 @@ impl CacheFiles {
         for entry in fs::read_dir(&self.dir)?.flatten() {
             if entry.file_name().as_encoded_bytes().starts_with(b".") {
                 // A temporary file of a process that was killed. If it stays, it only takes space.
-                let _ = fs::remove_file(entry.path());
+                let path = entry.path();
+                if let Err(error) = fs::remove_file(&path) {
+                    tracing::warn!(%error, ?path, "cannot remove a temporary file; leaving it");
+                }
             }
         }
         let path = key_path(&self.dir);
