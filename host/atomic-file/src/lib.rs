@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 
 use tempfile::{NamedTempFile, PersistError};
 
-/// Maximum number of characters of the target's name in that of a temporary file, which must fit into 255 bytes.
+/// Maximum number of characters of the target's name in the name of a temporary file, which must
+/// fit into 255 bytes.
 const MAX_NAME_CHARS: usize = 56;
 
 /// Permissions of a file, set before its first byte is written. Windows uses the permissions of the directory.

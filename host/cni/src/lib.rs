@@ -31,7 +31,7 @@ const INERT_FIELDS: [&str; 6] = [
 pub struct Selection {
     /// Name of the definition.
     pub name: String,
-    /// Namespace of the definition. Empty for that of the pod.
+    /// Namespace of the definition. Empty for the namespace of the pod.
     pub namespace: String,
     /// Name of the interface in the pod.
     pub interface: String,
@@ -47,11 +47,11 @@ pub struct Attachment {
     pub network: String,
     /// Name of the interface in the pod.
     pub interface: String,
-    /// Interface of the node. Empty for that of its default route.
+    /// Interface of the node. Empty for the interface of its default route.
     pub parent: String,
     /// Mode of macvlan.
     pub mode: Mode,
-    /// MTU in bytes, or 0 for that of the parent.
+    /// MTU in bytes, or 0 for the MTU of the parent.
     pub mtu: u32,
     /// MAC address.
     pub mac: [u8; 6],
@@ -69,7 +69,8 @@ pub struct Attachment {
     pub lease_file: PathBuf,
 }
 
-/// How the macvlan interfaces of one parent reach each other. The numbers are those of the kernel.
+/// How the macvlan interfaces of one parent reach each other. The numbers are the constants of the
+/// kernel.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
@@ -187,7 +188,7 @@ pub fn selections(annotation: &str) -> Result<Vec<Selection>, ConfigError> {
         // The kernel would replace `%d`, and the link would be created again and again.
         let is_plain = interface
             .chars()
-            .all(|it| it.is_ascii_alphanumeric() || "-_.".contains(it));
+            .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
         let is_free = is_plain && interface.len() <= 15 && !taken.contains(interface);
         ensure(
             is_free,
@@ -207,7 +208,7 @@ pub fn format_mac(mac: [u8; 6]) -> String {
 pub fn parse_mac(text: &str) -> Result<[u8; 6], ConfigError> {
     let bytes: Result<Vec<u8>, _> = text
         .split([':', '-'])
-        .map(|it| u8::from_str_radix(it, 16))
+        .map(|digits| u8::from_str_radix(digits, 16))
         .collect();
     match bytes.map(<[u8; 6]>::try_from) {
         Ok(Ok(mac)) if mac[0] & 1 == 0 && mac != [0; 6] => Ok(mac),
@@ -244,7 +245,8 @@ fn without_inert_fields(fields: impl IntoIterator<Item = (String, Value)>) -> Va
         .collect()
 }
 
-/// Parses one plugin or a list of them. The fields of a later plugin replace those of an earlier one.
+/// Parses one plugin or a list of them. The fields of a later plugin replace the fields of an
+/// earlier one.
 fn parse_plugins(config: &str) -> Result<Plugins, ConfigError> {
     ensure(
         !config.trim().is_empty(),
@@ -258,7 +260,7 @@ fn parse_plugins(config: &str) -> Result<Plugins, ConfigError> {
 
     // Every interface has source-based routing, which is what `sbr` adds.
     let types = Vec::from_iter(list.iter().map(type_of));
-    let is_supported = matches!(types.as_slice(), ["macvlan", rest @ ..] if rest.iter().all(|it| ["tuning", "sbr"].contains(it)));
+    let is_supported = matches!(types.as_slice(), ["macvlan", rest @ ..] if rest.iter().all(|plugin| ["tuning", "sbr"].contains(plugin)));
     ensure(
         is_supported,
         format!("it has the types {types:?}; use macvlan, and after it only tuning and sbr"),
@@ -292,18 +294,17 @@ impl Attachment {
         )?;
         let ipam: Ipam = serde_json::from_value(without_inert_fields(plugins.ipam))?;
 
-        // The addresses of the pod replace those of the definition.
-        let defined = ipam
-            .addresses
-            .iter()
-            .map(|it| &it.address)
-            .filter(|_| selection.ips.is_empty());
-        let addresses = selection
-            .ips
-            .iter()
-            .chain(defined)
-            .map(|text| parse_address(text));
-        let addresses = addresses.collect::<Result<Vec<_>, _>>()?;
+        // The addresses of the pod replace the addresses of the definition.
+        let mut addresses = Vec::new();
+        if selection.ips.is_empty() {
+            for entry in &ipam.addresses {
+                addresses.push(parse_address(&entry.address)?);
+            }
+        } else {
+            for text in &selection.ips {
+                addresses.push(parse_address(text)?);
+            }
+        }
         ensure(
             kind != "static" || !addresses.is_empty(),
             "ipam is static; set its addresses, or the pod's ips",
@@ -314,12 +315,14 @@ impl Attachment {
         )?;
 
         // The default route stays on eth0, so another one only names the router.
-        let (defaults, routes): (Vec<Route>, _) =
-            ipam.routes.iter().partition(|it| it.dst.prefix_len() == 0);
+        let (defaults, routes): (Vec<Route>, _) = ipam
+            .routes
+            .iter()
+            .partition(|route| route.dst.prefix_len() == 0);
         let gateways = defaults
             .iter()
-            .map(|it| it.gw)
-            .chain(ipam.addresses.iter().map(|it| it.gateway));
+            .map(|route| route.gw)
+            .chain(ipam.addresses.iter().map(|address| address.gateway));
         Ok(Self {
             network: format!("{}/{}", selection.namespace, selection.name),
             interface: selection.interface.clone(),

@@ -83,7 +83,8 @@ pub fn is_link_local(ip: IpAddr) -> bool {
 }
 
 /// Returns whether a cloud's metadata service, which hands out the credentials of a host, can have this address. In IPv6,
-/// those of AWS and Google Cloud are not link-local, nor is that of Alibaba Cloud in IPv4.
+/// the addresses of AWS and Google Cloud are not link-local, nor is the address of Alibaba Cloud in
+/// IPv4.
 pub fn may_be_cloud_metadata(ip: IpAddr) -> bool {
     let is_known = |first, second| ip == Ipv6Addr::new(first, second, 0, 0, 0, 0, 0, 0x254);
     let is_alibaba = ip.to_canonical() == IpAddr::from([100, 100, 100, 200]);

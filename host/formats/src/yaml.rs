@@ -10,7 +10,8 @@ pub use serde_saphyr::{Error, Options};
 ///
 /// # Errors
 /// If the text is not YAML, has several documents, or exceeds a limit of `options`. The error has line and column.
-/// Its message quotes the text, which may contain secrets; that of [`Error::without_snippet`] does not.
+/// Its message quotes the text, which may contain secrets; the message of
+/// [`Error::without_snippet`] does not.
 pub fn parse(text: &str, options: Options) -> Result<Value, Box<Error>> {
     serde_saphyr::from_str_with_options(text, options).map_err(Box::new)
 }

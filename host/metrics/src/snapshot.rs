@@ -63,7 +63,9 @@ impl Snapshot {
             name,
             help,
             kind,
-            series.into_iter().map(|(labels, it)| (labels, sample(it))),
+            series
+                .into_iter()
+                .map(|(labels, value)| (labels, sample(value))),
         );
     }
 
@@ -81,7 +83,7 @@ impl Snapshot {
     ) {
         let series = series
             .into_iter()
-            .map(|(labels, it)| (labels, Sample::Histogram(it)));
+            .map(|(labels, histogram)| (labels, Sample::Histogram(histogram)));
         self.push(name, help, MetricType::Histogram, series);
     }
 

@@ -1,4 +1,4 @@
-//! Accept rules in the chains of other firewalls, such as those of Docker, ufw and firewalld.
+//! Accept rules in the chains of other firewalls, such as the chains of Docker, ufw and firewalld.
 //!
 //! A packet must pass every base chain of a hook: an accept in our own table does not help if a chain of another
 //! program drops forwarded packets. So [`FirewallExceptions`] inserts rules at the head of these chains, and restores
@@ -107,9 +107,9 @@ impl Transport {
 
 impl AcceptRule {
     fn family(&self) -> IpFamily {
-        let is_ipv6 = |it: &Match| {
+        let is_ipv6 = |condition: &Match| {
             matches!(
-                it,
+                condition,
                 Match::Source(IpNet::V6(_)) | Match::Destination(IpNet::V6(_))
             )
         };

@@ -65,7 +65,10 @@ fn conflicting_inode(line: &str, transport: Transport, address: SocketAddr) -> O
         || (ip.is_unspecified() && (is_same_family || ip.is_ipv6()))
         || (address.ip().is_unspecified() && is_same_family);
     let is_bound = transport == Transport::Udp || *fields.get(3)? == LISTEN;
-    fields.get(9).copied().filter(|_| overlaps && is_bound)
+    if !overlaps || !is_bound {
+        return None;
+    }
+    fields.get(9).copied()
 }
 
 /// Parses an address that is printed as 32-bit words in host byte order.

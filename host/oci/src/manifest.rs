@@ -139,7 +139,7 @@ impl Descriptor {
         let Some(platform) = self
             .platform
             .as_ref()
-            .filter(|it| !it.architecture.is_empty())
+            .filter(|platform| !platform.architecture.is_empty())
         else {
             return Some(3);
         };

@@ -1,7 +1,8 @@
 //! Names of images in any registry: `[HOST[:PORT]/]REPOSITORY[:TAG][@DIGEST]`.
 //!
-//! The grammar is that of [distribution](https://pkg.go.dev/github.com/distribution/reference). The parser is written
-//! by hand, because a regular expression for it takes seven megabytes of memory in each agent.
+//! The grammar is the same as in
+//! [distribution](https://pkg.go.dev/github.com/distribution/reference). The parser is written by
+//! hand, because a regular expression for it takes seven megabytes of memory in each agent.
 
 use std::fmt;
 use std::str::FromStr;
@@ -111,10 +112,10 @@ impl QualifiedName {
 
     /// Returns the namespace of an image in the cluster's registry.
     pub fn cluster_namespace(&self) -> Option<&str> {
-        self.repository
-            .split('/')
-            .next()
-            .filter(|_| self.registry == name::HOST)
+        if self.registry != name::HOST {
+            return None;
+        }
+        self.repository.split('/').next()
     }
 }
 

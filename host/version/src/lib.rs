@@ -82,7 +82,7 @@ pub fn are_compatible(one: u32, other: u32) -> bool {
 /// Checks the protocol version of a host that connects to this server.
 ///
 /// # Errors
-/// If it is more than one apart from that of this binary.
+/// If it is more than one apart from the version of this binary.
 pub fn check_peer(peer: u32) -> Result<(), SkewError> {
     let own = own().protocol;
     if are_compatible(own, peer) {

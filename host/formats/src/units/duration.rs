@@ -106,8 +106,8 @@ fn nanoseconds(number: &str, unit: u64) -> Option<u64> {
 
 /// Returns the nanoseconds that the digits after a dot stand for.
 ///
-/// The rounding is that of Go, where `0.3333333333333333333h` is 20 minutes: digits are read as long as they fit into
-/// an `i64`, and are scaled in floating point.
+/// The rounding is the same as in Go, where `0.3333333333333333333h` is 20 minutes: digits are read
+/// as long as they fit into an `i64`, and are scaled in floating point.
 fn fraction_of(unit: u64, digits: &str) -> u64 {
     let mut numerator = 0_i64;
     let mut denominator = 1.0;

@@ -69,9 +69,16 @@ fn is_legacy(program: &str) -> bool {
         .env("PATH", PATH)
         .arg("--version")
         .output();
-    output.is_ok_and(|output| {
-        output.status.success() && !String::from_utf8_lossy(&output.stdout).contains("nf_tables")
-    })
+    match output {
+        Ok(output) => {
+            output.status.success()
+                && !String::from_utf8_lossy(&output.stdout).contains("nf_tables")
+        }
+        Err(error) => {
+            tracing::debug!(%error, program, "cannot run this variant of iptables; skipping it");
+            false
+        }
+    }
 }
 
 /// Runs `iptables` and returns its output.

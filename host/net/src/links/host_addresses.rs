@@ -65,11 +65,15 @@ async fn spawn_watcher(
                 continue;
             }
             while let Some(Some(_)) = messages.next().now_or_never() {}
-            // After a failure, the known addresses stay in use until the next change.
-            if let Ok(current) = links.host_addresses().await {
-                sender
-                    .send_if_modified(|known| std::mem::replace(known, current.clone()) != current);
-            }
+
+            let current = match links.host_addresses().await {
+                Ok(current) => current,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot list host addresses; using the last list");
+                    continue;
+                }
+            };
+            sender.send_if_modified(|known| std::mem::replace(known, current.clone()) != current);
         }
     });
     Ok(receiver)
@@ -104,7 +108,7 @@ fn lasting_address(message: &AddressMessage) -> Option<IpAddr> {
             _ => {}
         }
     }
-    // On a point-to-point link, `Address` is that of the peer.
+    // On a point-to-point link, `Address` is the address of the peer.
     let ip = local.or(address)?;
     // For IPv6, this flag is `IFA_F_TEMPORARY`.
     let is_temporary = ip.is_ipv6() && message.header.flags.contains(AddressHeaderFlags::Secondary);

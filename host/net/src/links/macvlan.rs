@@ -20,7 +20,7 @@ const NEW_NAME: &str = "orlop-macvlan";
 
 impl Netlink {
     /// Creates a macvlan interface that is down, and returns its index. `netns` and `inside` belong to its network namespace.
-    /// With an `mtu` of 0, it has that of the parent.
+    /// With an `mtu` of 0, it has the MTU of the parent.
     pub async fn add_macvlan(
         &self,
         parent: u32,

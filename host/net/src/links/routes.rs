@@ -21,7 +21,7 @@ pub struct Route {
     pub gateway: Option<IpAddr>,
     /// Index of the outgoing link.
     pub link: Option<u32>,
-    /// Maximum size of an IP packet in bytes, if it is not that of the link.
+    /// Maximum size of an IP packet in bytes, if it is not the MTU of the link.
     pub mtu: Option<u32>,
 }
 
@@ -37,7 +37,7 @@ impl Netlink {
     }
 
     /// Replaces the default route. `gateway` needs no route of its own: it is reached directly through the link.
-    /// `mtu` is in bytes; without it, that of the link applies.
+    /// `mtu` is in bytes; without it, the MTU of the link applies.
     pub async fn set_onlink_default_route(
         &self,
         index: u32,
@@ -207,9 +207,9 @@ impl Netlink {
             .dump(|| self.handle.route().get(filter).execute())
             .await;
         let mut all = all.map_err(NetError::of("list routes"))?;
-        all.retain(|it| {
+        all.retain(|route| {
             matches!(
-                it.header.address_family,
+                route.header.address_family,
                 AddressFamily::Inet | AddressFamily::Inet6
             )
         });

@@ -9,8 +9,8 @@ use rtnetlink::packet_route::rule::{RuleAction, RuleMessage};
 use super::{Netlink, has_code};
 use crate::{IpNet, NetError};
 
-/// Priority of the rules: before those of VPNs. It leaves room for `wg-quick`, which puts its rules before the first one,
-/// and looks at `main` itself.
+/// Priority of the rules: before the rules of VPNs. It leaves room for `wg-quick`, which puts its
+/// rules before the first one, and looks at `main` itself.
 const PRIORITY: u32 = 80;
 
 impl Netlink {
@@ -84,7 +84,8 @@ impl Netlink {
     }
 }
 
-/// Takes the error `code` for a success, and also those of a kernel without policy routing, which uses only `main`.
+/// Takes the error `code` for a success, and also the errors of a kernel without policy routing,
+/// which uses only `main`.
 fn tolerate(error: rtnetlink::Error, code: i32) -> Result<(), rtnetlink::Error> {
     let codes = [code, libc::EOPNOTSUPP, libc::EAFNOSUPPORT];
     if codes.into_iter().any(|code| has_code(&error, code)) {

@@ -1,4 +1,4 @@
-//! Networks to which a host has routes, for finding overlaps with those of the cluster.
+//! Networks to which a host has routes, for finding overlaps with the networks of the cluster.
 
 use futures::future::BoxFuture;
 use rtnetlink::packet_route::route::RouteType;
@@ -27,7 +27,7 @@ impl Netlink {
             let routes = self.all_routes().await?;
             let used = routes
                 .iter()
-                .filter(|it| matches!(it.header.kind, RouteType::Unicast | RouteType::Local));
+                .filter(|route| matches!(route.header.kind, RouteType::Unicast | RouteType::Local));
             let used = used.filter_map(|message| {
                 let route = route(message)?;
                 let link = links
