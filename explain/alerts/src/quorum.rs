@@ -62,11 +62,11 @@ async fn follow_outage(server: &dyn Server, mut secret: Secret) {
             || members
                 .reachable()
                 .next()
-                .is_some_and(|it| it.id == server.id());
-        let problems = problem(&members)
-            .filter(|_| is_sender)
-            .into_iter()
-            .collect();
+                .is_some_and(|member| member.id == server.id());
+        let problems = match problem(&members) {
+            Some(problem) if is_sender => vec![problem],
+            _ => Vec::new(),
+        };
         alerter.observe(
             Ok(&Answer {
                 problems,
@@ -98,11 +98,10 @@ fn problem(members: &Members) -> Option<Problem> {
     let mut cause = members.outage()?;
 
     // A removed server that reaches no other one cannot learn of its removal. Recovering it would make a second cluster.
-    if let [only] = Vec::from_iter(members.reachable())[..]
-        && let Some(fix) = cause
-            .fixes
-            .first_mut()
-            .filter(|_| cause.reason == NO_QUORUM)
+    let reachable: Vec<_> = members.reachable().collect();
+    if let [only] = reachable[..]
+        && cause.reason == NO_QUORUM
+        && let Some(fix) = cause.fixes.first_mut()
     {
         let name = &only.name;
         fix.summary = format!(

@@ -16,17 +16,25 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_ERROR_CHARS: usize = 300;
 
 /// HTTP client, or the reason why there is none.
-pub(crate) struct Transport(Result<reqwest::Client, String>);
+pub(crate) struct Transport(Result<reqwest::Client, SendError>);
+
+/// Why a request was not delivered. Causes are kept as text without the URL, which can be secret.
+#[derive(Clone, Debug, thiserror::Error)]
+enum SendError {
+    #[error("cannot load the trusted CAs: {0}")]
+    LoadCas(String),
+    #[error("{0}")]
+    Request(String),
+    #[error("the response has the status {0}")]
+    Status(reqwest::StatusCode),
+}
 
 // === impl Transport ===
 
 impl Transport {
     /// Returns a client that trusts the CAs of the host and of the configuration.
     pub fn new(config: &Config) -> Self {
-        Self(
-            build(config)
-                .map_err(|error| format!("cannot load the trusted CAs: {}", describe(error))),
-        )
+        Self(build(config).map_err(|error| SendError::LoadCas(describe(error))))
     }
 
     /// Whether requests can be sent.
@@ -50,18 +58,17 @@ impl Transport {
     async fn send_list(&self, list: Vec<Delivery>) -> Vec<(Delivery, Option<String>)> {
         let mut results = Vec::new();
         for delivery in list {
-            let error = self.send_one(&delivery.request).await.err();
-            let has_failed = error.is_some();
-            results.push((delivery, error));
-            if has_failed {
+            if let Err(error) = self.send_one(&delivery.request).await {
+                results.push((delivery, Some(error.to_string())));
                 break;
             }
+            results.push((delivery, None));
         }
         results
     }
 
-    async fn send_one(&self, request: &Request) -> Result<(), String> {
-        let client = self.0.as_ref().map_err(String::clone)?;
+    async fn send_one(&self, request: &Request) -> Result<(), SendError> {
+        let client = self.0.as_ref().map_err(SendError::clone)?;
         let url = request.url.as_str();
         let builder = match &request.body {
             Some((content_type, body)) => client
@@ -70,12 +77,17 @@ impl Transport {
                 .body(body.clone()),
             None => client.get(url),
         };
+        let response = builder
+            .send()
+            .await
+            .map_err(|error| SendError::Request(describe(error)))?;
+
         // The body is not read: it can repeat the URL.
-        let status = builder.send().await.map_err(describe)?.status();
+        let status = response.status();
         if status.is_success() {
             Ok(())
         } else {
-            Err(format!("the response has the status {status}"))
+            Err(SendError::Status(status))
         }
     }
 }

@@ -21,9 +21,10 @@ pub fn builder() -> ClientBuilder {
 pub fn build_with_optional_roots(
     configure: impl Fn(ClientBuilder) -> ClientBuilder,
 ) -> reqwest::Result<Client> {
-    configure(builder())
-        .build()
-        .or_else(|_| configure(builder()).tls_certs_only([]).build())
+    configure(builder()).build().or_else(|error| {
+        tracing::debug!(%error, "cannot build an HTTP client; retrying without the host's CAs");
+        configure(builder()).tls_certs_only([]).build()
+    })
 }
 
 #[cfg(test)]

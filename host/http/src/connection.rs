@@ -85,7 +85,7 @@ fn connect_boxed(
     })
 }
 
-/// Boxes a body, for example that of a request for [`connect`]. Its size remains known.
+/// Boxes a body, for example the body of a request for [`connect`]. Its size remains known.
 pub fn box_body<B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static>(body: B) -> BoxBody {
     body.map_err(Into::into).boxed_unsync()
 }

@@ -1,4 +1,5 @@
-//! Parts of custom certificate verifiers, and TLS for connections that need not authenticate the server, such as those of probes.
+//! Parts of custom certificate verifiers, and TLS for connections that need not authenticate the
+//! server, such as the connections of probes.
 
 use std::sync::Arc;
 

@@ -173,9 +173,12 @@ impl Client {
             credentials,
             ..
         } = &self.config;
-        let credentials = credentials
-            .as_ref()
-            .filter(|_| response.url().origin() == registry.origin());
+        // After a redirect, the challenge can come from a host that must not get the credentials.
+        let credentials = if response.url().origin() == registry.origin() {
+            credentials.as_ref()
+        } else {
+            None
+        };
 
         let authorization = if let Some(Credentials::RegistryToken(token)) = credentials {
             Authorization::Bearer(token.clone())

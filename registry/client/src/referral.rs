@@ -77,11 +77,14 @@ pub fn resolve(registry: &Url, sender: &Url, target: &str, tls: Tls) -> Result<U
 
 /// Returns the checked target of a response that is a redirect.
 pub fn redirect(registry: &Url, response: &Response, tls: Tls) -> Result<Option<Url>, Error> {
+    if !response.status().is_redirection() {
+        return Ok(None);
+    }
+
     let location = response
         .headers()
         .get(LOCATION)
         .and_then(|location| location.to_str().ok());
-    let location = location.filter(|_| response.status().is_redirection());
     location
         .map(|location| resolve(registry, response.url(), location, tls))
         .transpose()

@@ -57,8 +57,11 @@ impl Resolver {
     /// Returns those addresses of a host that the client may connect to.
     fn allowed(&self, host: &str, mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
         if host == self.registry_host {
-            self.is_registry_local
-                .get_or_init(|| addresses.iter().all(|it| reaches_this_host(it.ip())));
+            self.is_registry_local.get_or_init(|| {
+                addresses
+                    .iter()
+                    .all(|address| reaches_this_host(address.ip()))
+            });
         }
 
         let allows_loopback = self.is_registry_local.get() == Some(&true);

@@ -62,7 +62,9 @@ impl TokenRequest {
         let mut challenges = headers
             .filter_map(|header| http_auth::parse_challenges(header.to_str().ok()?).ok())
             .flatten();
-        let Some(challenge) = challenges.find(|it| it.scheme.eq_ignore_ascii_case("bearer")) else {
+        let Some(challenge) =
+            challenges.find(|challenge| challenge.scheme.eq_ignore_ascii_case("bearer"))
+        else {
             return Ok(None);
         };
         let parameter = |name: &str| {
@@ -84,7 +86,7 @@ impl TokenRequest {
         let asked = parameter("scope").unwrap_or_default();
         let scopes = asked
             .split_whitespace()
-            .filter(|it| *it != scope)
+            .filter(|asked_scope| *asked_scope != scope)
             .chain([scope])
             .map(str::to_owned);
         Ok(Some(Self {
@@ -129,7 +131,14 @@ impl TokenRequest {
         url: &Url,
         credentials: Option<&Credentials>,
     ) -> RequestBuilder {
-        match credentials.filter(|_| url.origin() == self.realm.origin()) {
+        // Credentials do not follow a redirect to another origin.
+        let credentials = if url.origin() == self.realm.origin() {
+            credentials
+        } else {
+            None
+        };
+
+        match credentials {
             Some(Credentials::Password(user, password)) => {
                 http.get(url.clone()).basic_auth(user, Some(password))
             }

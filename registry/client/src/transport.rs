@@ -17,7 +17,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TlsConfig {
-    /// CA certificates that are trusted in addition to those of the operating system.
+    /// CA certificates that are trusted in addition to the CAs of the operating system.
     pub ca_file: Option<PathBuf>,
     /// Client certificate.
     pub cert_file: Option<PathBuf>,
@@ -91,7 +91,10 @@ pub fn http_client(
     // The first attempt fails on a host without CA certificates, which plain HTTP does not need.
     let client = builder().tls_certs_merge(roots.clone()).build();
     client
-        .or_else(|_| builder().tls_certs_only(roots).build())
+        .or_else(|error| {
+            tracing::debug!(%error, "cannot build an HTTP client; retrying without the host's CAs");
+            builder().tls_certs_only(roots).build()
+        })
         .map_err(TlsError::Client)
 }
 
