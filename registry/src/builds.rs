@@ -19,7 +19,7 @@ use oci::name::is_namespace;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tracing::Instrument as _;
+use tracing::{Instrument as _, debug};
 
 use self::session::BuildSession;
 use crate::cluster::{Access, Caller};
@@ -97,7 +97,7 @@ impl Builds {
         let is_upgrade = parts
             .headers
             .get(header::UPGRADE)
-            .is_some_and(|it| it == UPGRADE_PROTOCOL);
+            .is_some_and(|protocol| protocol == UPGRADE_PROTOCOL);
         if parts.method != Method::POST || !is_upgrade {
             let message = format!(
                 "a build needs a POST over HTTP/1.1 with `Upgrade: {UPGRADE_PROTOCOL}`; use the same version of orlop as \
@@ -138,7 +138,7 @@ impl Builds {
                     () = abort_when_revoked => {}
                 },
                 Err(error) => {
-                    tracing::debug!(%error, "client disconnected before the protocol upgrade completed")
+                    debug!(%error, "client disconnected before the protocol upgrade completed")
                 }
             }
         };
@@ -180,8 +180,16 @@ impl Builds {
     fn acquire(&self, namespace: &str, user: &str) -> Result<BuildPermit, Error> {
         let mut running = self.running.lock();
         if running.len() >= MAX_BUILDS
-            || running.iter().filter(|(it, _)| it == namespace).count() >= MAX_BUILDS_PER_NAMESPACE
-            || running.iter().filter(|(_, it)| it == user).count() >= MAX_BUILDS_PER_USER
+            || running
+                .iter()
+                .filter(|(build_namespace, _)| build_namespace == namespace)
+                .count()
+                >= MAX_BUILDS_PER_NAMESPACE
+            || running
+                .iter()
+                .filter(|(_, build_user)| build_user == user)
+                .count()
+                >= MAX_BUILDS_PER_USER
         {
             let message = format!(
                 "too many builds: a server runs at most {MAX_BUILDS}, {MAX_BUILDS_PER_NAMESPACE} for each namespace, and \

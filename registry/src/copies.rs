@@ -103,7 +103,10 @@ impl Copies {
             }
             match read(node).await {
                 Ok(value) => return Ok(value),
-                Err(error) => errors.push(error),
+                Err(error) => {
+                    tracing::debug!(%error, %blob.digest, "cannot read a copy; skipping the node");
+                    errors.push(error);
+                }
             }
             self.needs_repair.store(true, Ordering::Relaxed);
         }
@@ -218,7 +221,7 @@ impl Copies {
         candidates.sort_by_key(|node| {
             blob.nodes
                 .iter()
-                .position(|it| it == node)
+                .position(|holder| holder == node)
                 .unwrap_or(usize::MAX)
         });
         candidates.truncate(MAX_TARGETS);
@@ -253,8 +256,13 @@ impl Copies {
             let results = join_all(targets.iter().map(|node| self.copy(node, &from, source))).await;
             for (node, result) in targets.into_iter().zip(results) {
                 match result {
-                    Ok(()) => _ = holders.insert(node),
-                    Err(error) => errors.push(error),
+                    Ok(()) => {
+                        holders.insert(node);
+                    }
+                    Err(error) => {
+                        tracing::debug!(%error, %blob.digest, "cannot store a copy; skipping node");
+                        errors.push(error);
+                    }
                 }
             }
         }
@@ -267,14 +275,17 @@ impl Copies {
             .filter(|node| blob.nodes.contains(node))
             .collect();
         let results = join_all(expected.iter().map(|node| self.confirm(node, blob))).await;
-        let confirmed = expected
-            .into_iter()
-            .zip(results)
-            .filter(|(_, result)| result.is_ok());
-        confirmed
-            .map(|(node, _)| node.clone())
-            .take(COPIES)
-            .collect()
+
+        let mut confirmed = Vec::new();
+        for (node, result) in expected.into_iter().zip(results) {
+            match result {
+                Ok(()) => confirmed.push(node),
+                Err(error) => {
+                    tracing::debug!(%error, %blob.digest, "cannot confirm a copy; not counting it")
+                }
+            }
+        }
+        confirmed.into_iter().take(COPIES).cloned().collect()
     }
 
     /// Gives a node a copy. `blob.nodes` have confirmed theirs.
@@ -296,11 +307,12 @@ impl Copies {
                 Ok(body) => self.put(node, blob, body).await,
                 Err(error) => Err(error),
             };
-            if !result
-                .as_ref()
-                .is_err_and(|error| error.status != Some(StatusCode::INSUFFICIENT_STORAGE))
-            {
-                break;
+            match &result {
+                Err(error) if error.status != Some(StatusCode::INSUFFICIENT_STORAGE) => {
+                    tracing::debug!(%error, %blob.digest, %holder, "cannot copy; skipping holder");
+                }
+                // The copy succeeded, or the target is full, which no other holder would change.
+                _ => break,
             }
         }
         result

@@ -71,7 +71,9 @@ struct FailureLog(Option<String>);
 impl FailureLog {
     fn record(&mut self, task: &str, result: Result<(), Error>) {
         let failure = result.err().map(|error| error.message);
-        if let Some(message) = failure.as_ref().filter(|_| failure != self.0) {
+        if failure != self.0
+            && let Some(message) = &failure
+        {
             tracing::warn!("cannot {task}: {message}");
         }
         self.0 = failure;
@@ -280,7 +282,7 @@ impl Maintenance<'_> {
                 Err(error) if self.failing.insert(node.clone()) => {
                     tracing::warn!("cannot list blobs: {error}")
                 }
-                Err(_) => {}
+                Err(error) => tracing::debug!(%error, "still cannot list blobs; skipping the node"),
             }
         }
     }

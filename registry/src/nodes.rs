@@ -185,7 +185,7 @@ impl Nodes {
     ) -> Result<T, NodeError> {
         let bytes = body::read(response.into_body(), MAX_JSON_BYTES)
             .await
-            .map_err(|it| NodeError::new(node, it))?;
+            .map_err(|error| NodeError::new(node, error))?;
         serde_json::from_slice(&bytes)
             .map_err(|error| NodeError::new(node, format!("invalid answer: {error}")))
     }

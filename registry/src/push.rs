@@ -240,11 +240,17 @@ impl Registry {
         else {
             return Ok(None);
         };
-        // Error ignored: a registry stores any configuration, also one that is no JSON.
-        let platform = serde_json::from_slice::<Platform>(&self.copies.read(&config).await?).ok();
+
+        // A registry stores any configuration, even if it is not JSON.
+        let bytes = self.copies.read(&config).await?;
+        let platform = serde_json::from_slice::<Platform>(&bytes)
+            .inspect_err(|error| {
+                tracing::debug!(%error, %config.digest, "invalid image config; no platform is set");
+            })
+            .ok();
         Ok(platform
-            .filter(|it| !it.os.is_empty())
-            .map(|it| it.to_string())
+            .filter(|platform| !platform.os.is_empty())
+            .map(|platform| platform.to_string())
             .filter(|text| text.len() <= 64))
     }
 
@@ -345,13 +351,18 @@ impl Registry {
         let deadline = sweep::link_deadline(self.options.grace_period);
         // While a large blob was copied, a sweep may have taken the others.
         if stored.since.elapsed() > deadline / 2 {
-            let located = |it: Replicas| {
-                Located::new(name, &it.digest, it.size, it.holders.into_iter().collect())
+            let located = |replicas: Replicas| {
+                Located::new(
+                    name,
+                    &replicas.digest,
+                    replicas.size,
+                    replicas.holders.into_iter().collect(),
+                )
             };
             let blobs = stored
                 .blobs
                 .into_iter()
-                .map(|it| (located(it), Source::Existing))
+                .map(|replicas| (located(replicas), Source::Existing))
                 .collect();
             stored = self.store(name, blobs, stored.minimum).await?;
         }

@@ -117,9 +117,10 @@ impl Registry {
         let named = name
             .map(|name| format!(" named {name:?}"))
             .unwrap_or_default();
-        let scope = namespace.map_or("at the cluster scope".to_owned(), |it| {
-            format!("in the namespace {it:?}")
-        });
+        let scope = match namespace {
+            Some(namespace) => format!("in the namespace {namespace:?}"),
+            None => "at the cluster scope".to_owned(),
+        };
         Err(Error::denied(format!(
             "user {:?} cannot {verb} resource {resource:?}{named} in API group \"orlop.dev\" {scope}",
             caller.name

@@ -48,7 +48,7 @@ impl Collector {
         {
             let unchanged = previous
                 .get(digest)
-                .filter(|it| it.link_time == blob.link_time)
+                .filter(|entry| entry.link_time == blob.link_time)
                 .copied();
             unused.insert(
                 digest.clone(),
@@ -60,9 +60,9 @@ impl Collector {
         }
         let expired = unused
             .iter()
-            .filter(|(_, it)| now.saturating_sub(it.since) >= grace_period);
+            .filter(|(_, entry)| now.saturating_sub(entry.since) >= grace_period);
         let expired = expired
-            .map(|(digest, it)| (digest.clone(), it.link_time))
+            .map(|(digest, entry)| (digest.clone(), entry.link_time))
             .collect();
         self.unused.insert(image.metadata.uid.clone(), unused);
         expired

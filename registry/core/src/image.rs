@@ -187,8 +187,8 @@ impl ImageStatus {
         let platforms =
             manifests.filter_map(|manifest| manifest.platform.as_ref()?.parse::<Platform>().ok());
         let mut names: BTreeSet<String> = platforms
-            .filter(|it| it.os == "linux")
-            .map(|it| it.architecture)
+            .filter(|platform| platform.os == "linux")
+            .map(|platform| platform.architecture)
             .collect();
         for (image, node) in [("386", "amd64"), ("arm", "arm64")] {
             if names.contains(image) {

@@ -42,14 +42,14 @@ pub fn redundancy(nodes: &[Node], connected: &[String], now: Timestamp) -> Redun
     let has_disk = |node: &Node| {
         ["orlop://", EXTERNAL_RUNTIME]
             .iter()
-            .any(|it| node.runtime.starts_with(it))
+            .any(|prefix| node.runtime.starts_with(prefix))
     };
     let others = nodes
         .iter()
         .filter(|node| has_disk(node) && !connected.contains(&node.name));
     let limit = now.checked_sub(NOT_READY_LIMIT).unwrap_or(Timestamp::MIN);
     let (down, expected): (Vec<_>, Vec<_>) =
-        others.partition(|it| it.not_ready_since.is_some_and(|at| at < limit));
+        others.partition(|node| node.not_ready_since.is_some_and(|at| at < limit));
     let names = |nodes: Vec<&Node>| nodes.into_iter().map(|node| node.name.clone()).collect();
     if connected.len() + expected.len() >= COPIES {
         Redundancy::Required(names(expected))

@@ -65,7 +65,8 @@ pub enum QuotaError {
     Blobs,
 }
 
-/// Fails if the files of a namespace take too much of a node. `files` are all of the node, with those of the push.
+/// Fails if the files of a namespace take too much of a node. `files` are all of the node, with the
+/// files of the push.
 pub fn check_disk(
     files: &[StoredBlob],
     namespace: &str,

@@ -89,7 +89,7 @@ impl Survey {
     pub(crate) fn has(&self, node: &str, namespace: &str, digest: &Digest) -> bool {
         self.copies
             .get(node)
-            .and_then(|it| it.get(namespace))
+            .and_then(|namespaces| namespaces.get(namespace))
             .is_some_and(|blobs| blobs.contains_key(digest))
     }
 
@@ -177,7 +177,7 @@ pub fn assess(
         status
             .conditions
             .iter()
-            .any(|it| it["type"] == new["type"] && it["status"] == "True")
+            .any(|condition| condition["type"] == new["type"] && condition["status"] == "True")
     };
     // `Available` is first. If it stays as it is, so does `Replicated`.
     let pairs = assumed.into_iter().zip(confirmed);
@@ -289,7 +289,7 @@ pub fn conditions_after_push(status: &ImageStatus, redundancy: &Redundancy) -> V
         status
             .conditions
             .iter()
-            .any(|it| it["type"] == new["type"] && it["status"] != "True")
+            .any(|condition| condition["type"] == new["type"] && condition["status"] != "True")
     };
     let is_news = |new: &Value| {
         status.conditions.is_empty() || (new["status"] != "True" && !is_unhealthy(new))
@@ -311,8 +311,8 @@ fn loss_message(status: &ImageStatus, lost: &BTreeSet<&Digest>) -> String {
     );
     let holders: BTreeSet<_> = lost
         .iter()
-        .filter_map(|it| status.blobs.get(it))
-        .flat_map(|it| &it.holders)
+        .filter_map(|digest| status.blobs.get(digest))
+        .flat_map(|blob| &blob.holders)
         .collect();
     let affected = if tags.is_empty() {
         "no tag is affected".to_owned()
@@ -412,7 +412,7 @@ pub(crate) mod tests {
             );
             let new: Vec<_> = new
                 .iter()
-                .map(|it| it["status"].as_str().unwrap())
+                .map(|condition| condition["status"].as_str().unwrap())
                 .collect();
             assert_eq!(new.join(" "), expected, "{before:?} {nodes}");
         }

@@ -149,19 +149,20 @@ pub fn manifest_entry(
         blobs: manifest
             .blobs()
             .filter(is_stored)
-            .map(|it| check(it, blob_size(it)))
+            .map(|blob| check(blob, blob_size(blob)))
             .collect::<Result<_, _>>()?,
         children: manifest
             .manifests
             .iter()
-            .map(|it| check(it, child_size(it)))
+            .map(|child| check(child, child_size(child)))
             .collect::<Result<_, _>>()?,
         subject: manifest
             .subject
             .as_ref()
             .map(|subject| subject.digest.clone()),
         artifact_type: artifact_type
-            .or(config_type.filter(|it| is_referrer || !media_type::is_config(it))),
+            .or(config_type
+                .filter(|config_type| is_referrer || !media_type::is_config(config_type))),
         annotations: if is_referrer {
             manifest.annotations.clone()
         } else {
@@ -237,7 +238,8 @@ pub fn delete_tag(status: &mut ImageStatus, tag: &str) -> Result<(), ChangeError
         .ok_or_else(|| ChangeError::UnknownManifest(tag.to_owned()))
 }
 
-/// Removes a manifest and its tags, unless a workload or an index needs it. `uses` are those of this repository.
+/// Removes a manifest and its tags, unless a workload or an index needs it. `uses` are the uses of
+/// this repository.
 pub fn delete_manifest(
     status: &mut ImageStatus,
     digest: &Digest,
@@ -249,7 +251,7 @@ pub fn delete_manifest(
     let needs = |used: &&Use| {
         status
             .resolve(&used.reference)
-            .is_some_and(|(it, _)| status.content(it).contains(digest))
+            .is_some_and(|(manifest, _)| status.content(manifest).contains(digest))
     };
     let workload = uses.iter().find(needs).map(|used| used.workload.clone());
     let index = status
@@ -278,7 +280,7 @@ pub fn delete_manifest(
 pub fn delete_blob(status: &mut ImageStatus, digest: &Digest) -> Result<(), ChangeError> {
     let mut manifests = status.manifests.iter();
     if let Some((manifest, _)) =
-        manifests.find(|(it, entry)| *it == digest || entry.blobs.contains(digest))
+        manifests.find(|(manifest, entry)| *manifest == digest || entry.blobs.contains(digest))
     {
         return Err(ChangeError::InUse {
             digest: digest.clone(),

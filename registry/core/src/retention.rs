@@ -89,13 +89,14 @@ pub fn bases(images: &[Image], uses: &Uses, policy: Policy) -> BTreeSet<String> 
 
         let manifests = garbage::needed(&status, uses)
             .into_iter()
-            .filter_map(|it| status.manifests.get(it));
+            .filter_map(|digest| status.manifests.get(digest));
         bases.extend(manifests.flat_map(|manifest| manifest.bases.iter().cloned()));
     }
     bases
 }
 
-/// Removes tags, manifests and blobs from a repository. `bases` are those of its whole namespace.
+/// Removes tags, manifests and blobs from a repository. `bases` are the bases of its whole
+/// namespace.
 pub fn apply(image: &mut Image, uses: &[Use], bases: &BTreeSet<String>, policy: Policy) {
     for tag in expired_tags(image, uses, bases, policy) {
         image.status.tags.remove(&tag);
@@ -183,8 +184,8 @@ fn expired_tags(
                 .split(',')
                 .any(|pattern| is_match(pattern.trim(), tag))
             || is_used(Reference::Tag(tag.clone()))
-            || digest.is_some_and(|it| {
-                is_used(Reference::Digest(it.clone())) && with_tag.insert(it.clone())
+            || digest.is_some_and(|digest| {
+                is_used(Reference::Digest(digest.clone())) && with_tag.insert(digest.clone())
             })
             || push_time(tag) > Some(policy.pushed_before)
     };

@@ -71,7 +71,7 @@ impl Sweeper {
         for (node, namespaces) in &survey.copies {
             let files = namespaces
                 .iter()
-                .flat_map(|(namespace, blobs)| blobs.iter().map(move |it| (namespace, it)));
+                .flat_map(|(namespace, blobs)| blobs.iter().map(move |blob| (namespace, blob)));
             for (namespace, (digest, age)) in files {
                 let need = needs.get(&(namespace, digest));
                 let key = (namespace.clone(), digest.clone());

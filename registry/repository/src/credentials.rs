@@ -48,6 +48,10 @@ struct HelperOutput {
 
 /// Returns the credentials that `docker login` has stored for a registry, which is given as `HOST[:PORT]`.
 /// `dir` is the directory of `config.json`, if it is not the default one.
+///
+/// # Errors
+/// If `config.json` is unreadable or invalid, or its credential helper fails. A missing file gives
+/// `Ok(None)`.
 pub async fn find(dir: Option<&OsStr>, registry: &str) -> Result<Option<Credentials>> {
     let dir = dir.filter(|dir| !dir.is_empty()).map(PathBuf::from);
     let Some(dir) = dir.or_else(|| Some(std::env::home_dir()?.join(".docker"))) else {

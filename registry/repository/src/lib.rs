@@ -71,6 +71,9 @@ async fn send_to_cluster(
 }
 
 /// Returns the successful response of the API server for a path below `/v2/`.
+///
+/// # Errors
+/// If the request fails or times out, or the status of the response is not a success.
 pub async fn call_cluster(client: &Client, method: Method, path: &str) -> Result<Response> {
     let response = response::in_time(send_to_cluster(
         client,
@@ -119,6 +122,9 @@ pub fn verified(chunks: Chunks, expected: &Descriptor) -> Chunks {
 
 impl Document {
     /// Parses a manifest or an index.
+    ///
+    /// # Errors
+    /// If `bytes` is not a valid manifest or index.
     pub fn parse(bytes: Bytes, content_type: Option<&str>) -> Result<Self> {
         let manifest = Manifest::parse(&bytes, content_type)?;
         Ok(Self {
@@ -151,6 +157,10 @@ impl Repository {
     }
 
     /// Connects to a repository of another registry. `actions` is `pull` or `pull,push`.
+    ///
+    /// # Errors
+    /// If the credentials or the CA file cannot be read, or the registry cannot be reached or
+    /// verified.
     pub async fn remote(name: &QualifiedName, actions: &str, flags: &RemoteArgs) -> Result<Self> {
         let scope = format!("repository:{}:{actions}", name.repository);
         let remote = Remote::connect(&name.registry, scope, flags).await?;
@@ -166,6 +176,9 @@ impl Repository {
     }
 
     /// Reads a manifest or an index, and verifies its digest.
+    ///
+    /// # Errors
+    /// If the request fails, or the manifest is missing, too large, invalid or has another digest.
     pub async fn manifest(&self, reference: &Reference) -> Result<Document> {
         let accept = HeaderValue::try_from(media_type::MANIFESTS.join(", "))?;
         let headers = HeaderMap::from_iter([(ACCEPT, accept)]);
@@ -197,12 +210,19 @@ impl Repository {
     }
 
     /// Stores a manifest or an index. All that it refers to must be stored already.
+    ///
+    /// # Errors
+    /// If the request fails, or the registry rejects the manifest or stores it under another
+    /// digest.
     pub async fn put_manifest(&self, reference: &Reference, document: &Document) -> Result<()> {
         self.put_document(&self.url("manifests", reference), document)
             .await
     }
 
     /// Like [`Self::put_manifest`], for a manifest from a backup: it keeps its push time, and its tag does not expire.
+    ///
+    /// # Errors
+    /// In the same cases as [`Self::put_manifest`].
     pub async fn restore_manifest(
         &self,
         reference: &Reference,
@@ -236,6 +256,9 @@ impl Repository {
     }
 
     /// Deletes a tag, or a manifest with its tags.
+    ///
+    /// # Errors
+    /// If the request fails, or the registry refuses the deletion.
     pub async fn delete_manifest(&self, reference: &Reference) -> Result<()> {
         let response = self
             .request(Method::DELETE, &self.url("manifests", reference))
@@ -244,6 +267,9 @@ impl Repository {
     }
 
     /// Returns whether the repository has a blob.
+    ///
+    /// # Errors
+    /// If the request fails. A response with an error status gives `Ok(false)`.
     pub async fn has_blob(&self, digest: &Digest) -> Result<bool> {
         // Whatever else is wrong, the upload reports it with a message, which this response lacks.
         Ok(self
@@ -254,6 +280,10 @@ impl Repository {
     }
 
     /// Returns the content of a blob, which is not verified.
+    ///
+    /// # Errors
+    /// If the request fails, the blob is missing, or access is denied. An interrupted download is
+    /// an error in the stream.
     pub async fn blob(&self, digest: &Digest) -> Result<Chunks> {
         let response = self
             .request(Method::GET, &self.url("blobs", digest))

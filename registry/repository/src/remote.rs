@@ -40,6 +40,10 @@ pub struct Remote(Client);
 
 impl Remote {
     /// Connects to the registry `HOST[:PORT]`, with the credentials of `docker login`.
+    ///
+    /// # Errors
+    /// If the name is invalid, the credentials or the CA file cannot be read, or the registry
+    /// cannot be reached or verified.
     pub async fn connect(registry: &str, scope: String, flags: &RemoteArgs) -> Result<Self> {
         let host = if registry == DOCKER_HUB {
             DOCKER_HUB_HOST
@@ -94,6 +98,10 @@ impl Remote {
     }
 
     /// Sends a request to a path or URL.
+    ///
+    /// # Errors
+    /// If the connection fails, which is [`Transient`], or the registry denies a token or violates
+    /// the protocol. Other responses with an error status are returned as `Ok`.
     pub async fn send(
         &self,
         method: Method,
@@ -106,6 +114,9 @@ impl Remote {
     }
 
     /// Sends a `PUT` request with a body that cannot be sent again.
+    ///
+    /// # Errors
+    /// In the same cases as [`Self::send`].
     pub async fn put_stream(
         &self,
         target: &str,

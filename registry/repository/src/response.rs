@@ -29,6 +29,9 @@ pub type Chunks = LocalBoxStream<'static, Result<Bytes>>;
 pub struct Transient(pub String);
 
 /// Waits for a response or a part of one.
+///
+/// # Errors
+/// The error of `response`, or [`Transient`] after [`IDLE_TIMEOUT`].
 pub async fn in_time<T>(response: impl Future<Output = Result<T>>) -> Result<T> {
     let silent = |_| {
         Transient(format!(
@@ -41,6 +44,9 @@ pub async fn in_time<T>(response: impl Future<Output = Result<T>>) -> Result<T> 
 }
 
 /// Returns the error of an unsuccessful response. `access_advice` is appended if access was denied.
+///
+/// # Errors
+/// If the status is not a success. The error is [`Transient`] for 502, 503 and 504.
 pub async fn check(response: Response, access_advice: &str) -> Result<Response> {
     let status = response.status();
     if status.is_success() {
@@ -88,11 +94,17 @@ pub fn chunks(response: Response) -> Chunks {
 }
 
 /// Reads a response that must fit into memory.
+///
+/// # Errors
+/// If the body is interrupted, stalls, or exceeds [`MAX_DOCUMENT_BYTES`].
 pub async fn read_document(response: Response) -> Result<Bytes> {
     collect(chunks(response)).await
 }
 
 /// Reads content that must fit into memory.
+///
+/// # Errors
+/// If `chunks` yields an error, or the content exceeds [`MAX_DOCUMENT_BYTES`].
 pub async fn collect(mut chunks: Chunks) -> Result<Bytes> {
     let mut bytes = Vec::new();
     while let Some(chunk) = chunks.next().await {

@@ -21,15 +21,24 @@ const CHUNK_BYTES: usize = if cfg!(test) { 1024 } else { 8 << 20 };
 
 impl Repository {
     /// Starts an upload, and returns its location. Returns `None` if the blob was mounted from the repository `from`.
+    ///
+    /// # Errors
+    /// If the request fails, or the registry refuses the upload or names no valid location.
     pub async fn start_upload(
         &self,
         digest: &Digest,
         from: Option<&str>,
     ) -> Result<Option<String>> {
-        let from = from.filter(|_| self.cluster_path().is_some());
-        let query = from
-            .map(|from| format!("?mount={digest}&from={from}"))
-            .unwrap_or_default();
+        // Blobs are only mounted within the cluster.
+        let from = match self.transport {
+            Transport::Cluster(_) => from,
+            Transport::Remote(_) => None,
+        };
+        let query = match from {
+            Some(from) => format!("?mount={digest}&from={from}"),
+            None => String::new(),
+        };
+
         let response = self
             .check(
                 self.request(Method::POST, &self.url("blobs/uploads", query))
@@ -43,6 +52,9 @@ impl Repository {
     }
 
     /// Sends the content of a blob, and completes its upload.
+    ///
+    /// # Errors
+    /// If `chunks` yields an error, a request fails, or the registry does not confirm the blob.
     pub async fn upload(&self, location: String, blob: &Descriptor, chunks: Chunks) -> Result<()> {
         let response = match &self.transport {
             Transport::Cluster(_) => {

@@ -121,8 +121,15 @@ impl<'a> BuildRecord<'a> {
             .objects
             .send(Actor::Caller(caller), Method::GET, &path, None)
             .await;
-        // Error ignored: the warning only adds detail, and the caller may lack the permission.
-        pod::latest_warning(&events.ok()?).as_deref().map(printable)
+
+        match events {
+            Ok(events) => pod::latest_warning(&events).as_deref().map(printable),
+            Err(error) => {
+                // The warning only adds detail, and the caller may lack the permission.
+                tracing::debug!(%error, %path, "cannot list a pod's events; omitting its warning");
+                None
+            }
+        }
     }
 
     /// Returns the cancellation, if the Build or its namespace is known to be deleted.

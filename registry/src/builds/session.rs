@@ -226,13 +226,20 @@ impl BuildSession {
         let read_nodes = objects.for_each("/api/v1/nodes", |node: Value| {
             nodes.extend(BuildNode::read(&node, &connected))
         });
-        let ((), earlier) = tokio::try_join!(read_nodes, objects.list::<Value>(&builds))
+        let ((), builds) = tokio::try_join!(read_nodes, objects.list::<Value>(&builds))
             .map_err(|error| Abort::failed(format!("cannot choose a node: {error}")))?;
-        // Error ignored: earlier builds are only a hint, and maintenance reports an invalid one.
-        let earlier: Vec<Build> = earlier
-            .into_iter()
-            .filter_map(|build| serde_json::from_value(build).ok())
-            .collect();
+
+        // Earlier builds are only a hint, and maintenance reports invalid Builds.
+        let mut earlier: Vec<Build> = Vec::new();
+        for build in builds {
+            match serde_json::from_value(build) {
+                Ok(build) => earlier.push(build),
+                Err(error) => {
+                    tracing::debug!(%error, namespace = %self.namespace, "skipping invalid Build")
+                }
+            }
+        }
+
         let architecture = platform
             .as_ref()
             .map(|platform| platform.architecture.as_str());
@@ -343,7 +350,7 @@ impl ActiveBuild<'_> {
         let (to_node, requests) = mpsc::channel(BUFFERED_FRAMES);
         let (states, pod_state) = watch::channel(PodState::Pending(None));
         let build = async {
-            // The pod exists before and after this, so the UID is that of its namespace.
+            // The pod exists before and after this, so the UID is the UID of its namespace.
             start.namespace_uid = registry
                 .objects
                 .namespace_uid(namespace)

@@ -27,10 +27,11 @@ impl Call<'_> {
     ) -> Result<Response, Error> {
         let status = self.registry.objects.image(&self.name).await?.status;
         let blob = self.locate(&status, digest)?;
-        let range = self
-            .header(header::RANGE)
-            .filter(|_| !self.is_head)
-            .and_then(|it| parse_range(it, blob.size));
+        let range = match self.header(header::RANGE) {
+            Some(text) if !self.is_head => parse_range(text, blob.size),
+            _ => None,
+        };
+
         let mut response = respond(StatusCode::OK)
             .header(header::CONTENT_TYPE, "application/octet-stream")
             .header(header::ACCEPT_RANGES, "bytes")
@@ -40,7 +41,7 @@ impl Call<'_> {
                 header::CONTENT_LENGTH,
                 range
                     .as_ref()
-                    .map_or(blob.size, |it| it.end.saturating_sub(it.start)),
+                    .map_or(blob.size, |range| range.end.saturating_sub(range.start)),
             );
         if self.is_head {
             self.confirm(&status, &blob).await?;

@@ -51,10 +51,18 @@ pub(super) async fn get(
     let mut is_coming = false;
     while let Some((peer, answer)) = answers.next().await {
         is_coming |= matches!(answer, Answer::Soon);
-        if matches!(answer, Answer::Has)
-            && let Ok(layer) = nodes.call(peer, Method::GET, &path).await
-            && layer.status() == StatusCode::OK
-        {
+        if !matches!(answer, Answer::Has) {
+            continue;
+        }
+
+        let layer = match nodes.call(peer, Method::GET, &path).await {
+            Ok(layer) => layer,
+            Err(error) => {
+                tracing::debug!(%error, %path, "cannot fetch a cached layer; skipping the node");
+                continue;
+            }
+        };
+        if layer.status() == StatusCode::OK {
             let mut response =
                 respond(StatusCode::OK).header(header::CONTENT_TYPE, "application/octet-stream");
             if let Some(length) = content_length(layer.headers()) {
@@ -75,10 +83,22 @@ pub(super) async fn get(
 }
 
 async fn ask<'a>(nodes: &Nodes, peer: &'a str, path: &str, asker: &str) -> (&'a str, Answer) {
-    let Ok(Ok(response)) = clock::timeout(PEER_TIMEOUT, nodes.call(peer, Method::HEAD, path)).await
-    else {
-        return (peer, Answer::No);
+    let response = match clock::timeout(PEER_TIMEOUT, nodes.call(peer, Method::HEAD, path)).await {
+        Ok(Ok(response)) => response,
+        Ok(Err(error)) => {
+            tracing::debug!(%error, path, "cannot find a cached layer; skipping the node");
+            return (peer, Answer::No);
+        }
+        Err(_) => {
+            tracing::debug!(
+                peer,
+                path,
+                "asking for a cached layer timed out; skipping the node"
+            );
+            return (peer, Answer::No);
+        }
     };
+
     let answer = match response
         .headers()
         .get(node_api::STATE_HEADER)

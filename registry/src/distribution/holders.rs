@@ -34,9 +34,13 @@ pub(super) async fn post(
             .blobs
             .values()
             .any(|blob| blob.holders.contains(&node));
-        let Some(name) = image.name().filter(|_| is_held) else {
+        if !is_held {
+            continue;
+        }
+        let Some(name) = image.name() else {
             continue;
         };
+
         outcome.names.push(name.to_string());
         if !Query::of(&uri).is_true("dryRun")
             && let Err(error) = replace_holder(&registry, &name, &image, &node).await

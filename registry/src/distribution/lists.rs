@@ -91,7 +91,7 @@ fn page(
     let has_more = names.len() > count;
     names.truncate(count);
     let mut response = respond(StatusCode::OK).header(header::CONTENT_TYPE, "application/json");
-    if let Some(last) = names.last().filter(|_| has_more) {
+    if has_more && let Some(last) = names.last() {
         response = response.header(
             header::LINK,
             format!("<{path}?n={count}&last={last}>; rel=\"next\""),

@@ -35,7 +35,7 @@ impl Call<'_> {
         let (digest, entry) = reference
             .parse()
             .ok()
-            .and_then(|it| status.resolve(&it))
+            .and_then(|reference| status.resolve(&reference))
             .ok_or_else(unknown)?;
         let blob = self.locate(&status, digest)?;
         let body = if self.is_head {

@@ -82,10 +82,13 @@ impl Call<'_> {
         let result = self.complete(&upload, &digest, 0, body).await;
         if result.is_err() {
             // This upload is unknown to the client. If the node cannot delete it now, it expires.
-            _ = self
+            let deleted = self
                 .nodes()
                 .call(&upload.node, Method::DELETE, &upload.path)
                 .await;
+            if let Err(error) = deleted {
+                tracing::debug!(%error, %digest, "cannot delete a failed upload; it will expire");
+            }
         }
         result
     }
@@ -133,13 +136,24 @@ impl Call<'_> {
     async fn mount(&self) -> Option<Digest> {
         let digest: Digest = self.query.get("mount")?.parse().ok()?;
         let from = ImageName::from_path(self.query.get("from")?).ok()?;
-        // Error ignored: the client is asked to upload the blob.
+        let log_failure = |error: &Error| {
+            tracing::debug!(%error, %digest, %from, "cannot mount a blob; asking for an upload");
+        };
+
         self.registry
             .authorize(self.caller, "get", &from)
             .await
+            .inspect_err(log_failure)
             .ok()?;
-        // Error ignored: the client is asked to upload the blob.
-        let status = self.registry.objects.image(&from).await.ok()?.status;
+        let status = self
+            .registry
+            .objects
+            .image(&from)
+            .await
+            .inspect_err(log_failure)
+            .ok()?
+            .status;
+
         let origin = Located::linked(&from, &digest, status.blobs.get(&digest)?);
         let (blob, source) = if from.namespace == self.name.namespace {
             (origin, Source::Existing)
@@ -149,12 +163,13 @@ impl Call<'_> {
                 Source::Other(origin),
             )
         };
-        // Error ignored: the client is asked to upload the blob.
+
         self.registry
             .push_blob(&self.name, blob, source)
             .await
-            .ok()
-            .map(|()| digest)
+            .inspect_err(log_failure)
+            .ok()?;
+        Some(digest)
     }
 
     async fn create_upload(&self) -> Result<Upload, Error> {
@@ -170,7 +185,10 @@ impl Call<'_> {
             );
             match self.nodes().call(node, Method::POST, &upload.path).await {
                 Ok(_) => return Ok(upload),
-                Err(error) => failure = upload_error(error),
+                Err(error) => {
+                    tracing::debug!(%error, "cannot start an upload; skipping the node");
+                    failure = upload_error(error);
+                }
             }
         }
         Err(failure)
@@ -223,7 +241,7 @@ impl Call<'_> {
                 .cluster
                 .connected_nodes()
                 .iter()
-                .any(|it| it == node)
+                .any(|connected| connected == node)
         };
         let (_, node) = id
             .split_once('-')

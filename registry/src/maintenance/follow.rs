@@ -63,12 +63,15 @@ pub(super) async fn run(registry: &Registry) {
 async fn round(registry: &Registry, checks: &mut Checks) -> Result<Duration, Error> {
     let path = format!("{GROUP}/apps?labelSelector={}", follow::LABEL);
     let list: Page<Value> = registry.objects.get(&path).await?;
-    // Error ignored: the App controller reports an App that it cannot read.
-    let apps: Vec<App> = list
-        .items
-        .iter()
-        .filter_map(|app| App::deserialize(app).ok())
-        .collect();
+    let mut apps = Vec::new();
+    for object in &list.items {
+        match App::deserialize(object) {
+            Ok(app) => apps.push(app),
+            // The App controller reports the error, which could quote the App's environment.
+            Err(_) => tracing::debug!(app = %object["metadata"]["name"], "skipping an invalid App"),
+        }
+    }
+
     let current: Vec<_> = apps
         .iter()
         .flat_map(|app| app.spec.follow.keys().map(move |tag| key(app, tag)))
@@ -183,9 +186,11 @@ impl Check<'_> {
             .items
             .iter()
             .any(|revision| revision.data.0["images"][reference] == latest);
-        let spec = app
-            .with_newer_image(reference, &latest, &stored.items)
-            .filter(|_| !is_known);
+        let spec = if is_known {
+            None
+        } else {
+            app.with_newer_image(reference, &latest, &stored.items)
+        };
         if is_known || spec.is_some() {
             state.add_tried(&latest);
         }
@@ -281,7 +286,7 @@ impl Check<'_> {
                 let found = self.keyring().await?.lookup(reference);
                 query.credentials = found
                     .into_iter()
-                    .map(|it| (it.username, it.password))
+                    .map(|login| (login.username, login.password))
                     .collect();
                 chosen = Some(node);
                 break;

@@ -24,10 +24,21 @@ const PARALLEL_BLOBS: usize = 2;
 /// The repairs that are going on. They end when this is dropped.
 pub(super) struct Repairs {
     /// At most one for each Image, by UID.
-    tasks: BTreeMap<String, AbortOnDropHandle<Result<(), String>>>,
+    tasks: BTreeMap<String, AbortOnDropHandle<Result<(), RepairError>>>,
     /// Why the last repair of an Image has failed, by UID.
     failures: BTreeMap<String, String>,
     turns: Arc<Semaphore>,
+}
+
+/// Why the repair of an Image failed.
+#[derive(Debug, thiserror::Error)]
+enum RepairError {
+    /// Too few nodes stored a blob.
+    #[error("{}", NodeError::join(.0))]
+    Replicate(Vec<NodeError>),
+    /// The new holders could not be written to the Image.
+    #[error(transparent)]
+    Record(#[from] Error),
 }
 
 impl Repairs {
@@ -77,18 +88,27 @@ impl Repairs {
         results.into_iter().collect()
     }
 
-    /// Takes the results of finished repairs, and ends those of deleted Images.
+    /// Takes the results of finished repairs, and ends the repairs of deleted Images.
     async fn reap(&mut self, images: &[Image]) {
         let finished: Vec<_> = self
             .tasks
             .extract_if(.., |_, task| task.is_finished())
             .collect();
         for (uid, task) in finished {
-            match task.await.unwrap_or_else(|error| Err(error.to_string())) {
-                Ok(()) => self.failures.remove(&uid),
-                Err(failure) => self.failures.insert(uid, failure),
+            let error = match task.await {
+                Ok(Ok(())) => {
+                    self.failures.remove(&uid);
+                    continue;
+                }
+                Ok(Err(error)) => error.to_string(),
+                Err(error) => error.to_string(),
             };
+
+            // The next report shows the error in the Image's conditions.
+            tracing::debug!(%error, %uid, "cannot repair an Image; will retry");
+            self.failures.insert(uid, error);
         }
+
         let uids: BTreeSet<&String> = images.iter().map(|image| &image.metadata.uid).collect();
         self.tasks.retain(|uid, _| uids.contains(uid));
         self.failures.retain(|uid, _| uids.contains(uid));
@@ -101,12 +121,16 @@ impl Repairs {
             self.failures.remove(uid);
             return;
         }
-        let Some(name) = image.name().filter(|_| !self.tasks.contains_key(uid)) else {
+        if self.tasks.contains_key(uid) {
+            return;
+        }
+        let Some(name) = image.name() else {
             return;
         };
+
         let blobs: Vec<_> = plan
             .into_iter()
-            .map(|it| Located::new(&name, &it.digest, it.size, it.sources))
+            .map(|blob| Located::new(&name, &blob.digest, blob.size, blob.sources))
             .collect();
         let registry = registry.clone();
         let turns = self.turns.clone();
@@ -128,12 +152,13 @@ async fn report(
     redundancy: &Redundancy,
     failure: Option<&str>,
 ) -> Result<(), Error> {
-    let Some(name) = observed
-        .name()
-        .filter(|_| !observed.status.blobs.is_empty())
-    else {
+    if observed.status.blobs.is_empty() {
+        return Ok(());
+    }
+    let Some(name) = observed.name() else {
         return Ok(());
     };
+
     let record = |image: &mut Image| {
         if image.metadata.uid == observed.metadata.uid {
             let conditions =
@@ -157,7 +182,7 @@ async fn copy(
     observed: &Image,
     blobs: &[Located],
     nodes: &[String],
-) -> Result<(), String> {
+) -> Result<(), RepairError> {
     let pending: Vec<_> = blobs
         .iter()
         .map(|blob| {
@@ -174,27 +199,21 @@ async fn copy(
         .await
     {
         if replicas.holders.len() < COPIES && !errors.is_empty() {
-            result = Err(NodeError::join(&errors));
+            result = Err(RepairError::Replicate(errors));
         }
         if !replicas.holders.is_empty() {
             repaired.insert(replicas.digest, replicas.holders);
         }
     }
+
     let record = |image: &mut Image| {
         if image.metadata.uid == observed.metadata.uid {
             repair::record_copies(&mut image.status, &observed.status, &repaired);
         }
         Ok(())
     };
-    if registry
-        .objects
-        .update(name, record)
-        .await
-        .map_err(|error| error.message)?
-        .status
-        .blobs
-        != observed.status.blobs
-    {
+    let updated = registry.objects.update(name, record).await?;
+    if updated.status.blobs != observed.status.blobs {
         registry.copies.needs_repair.store(true, Ordering::Relaxed);
     }
     result

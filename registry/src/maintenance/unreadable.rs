@@ -52,11 +52,11 @@ impl Unreadable {
         if self.0.is_empty() {
             return Ok(());
         }
-        let names = self.0.iter().map(|(it, why)| {
+        let names = self.0.iter().map(|(object, why)| {
             format!(
                 "{}/{} ({why})",
-                metadata(it, "namespace"),
-                metadata(it, "name")
+                metadata(object, "namespace"),
+                metadata(object, "name")
             )
         });
         Err(Error::unavailable(format!(

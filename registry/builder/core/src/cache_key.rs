@@ -14,7 +14,8 @@ use crate::step::Step;
 const VERSION: u32 = 2;
 
 impl Plan {
-    /// Returns the key of a file system that consists of these layers: those of a base image, or none for `scratch`.
+    /// Returns the key of a file system that consists of these layers: the layers of a base image,
+    /// or none for `scratch`.
     pub fn base_key(&self, diff_ids: &[Digest]) -> Digest {
         digest(&(VERSION, &self.platform, self.source_date_epoch, diff_ids))
     }

@@ -16,7 +16,8 @@ pub struct PlanError {
     pub message: String,
 }
 
-/// Probable mistake that does not stop the build. Its text is formatted like that of a [`PlanError`].
+/// Probable mistake that does not stop the build. Its text is formatted like the text of a
+/// [`PlanError`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 #[display("{}{message}", line_prefix(self.line))]
 pub struct Warning {

@@ -1,4 +1,5 @@
-//! Turns the configuration of a base image into that of the built image, with its history.
+//! Turns the configuration of a base image into the configuration of the built image, with its
+//! history.
 
 use jiff::Timestamp;
 use oci::{ConfigFile, Digest, HistoryEntry, Platform};
@@ -29,7 +30,8 @@ const BUILD_FIELDS: [&str; 7] = [
 pub struct StepLayer {
     /// Digest of the uncompressed layer. `None` if the image has no layer for the step, because it changed nothing.
     pub diff_id: Option<Digest>,
-    /// Time at which the step ran, in seconds since 1970. For a cached step, that of the build that ran it.
+    /// Time at which the step ran, in seconds since 1970. For a cached step, the time of the build
+    /// that ran it.
     pub created: i64,
 }
 

@@ -249,7 +249,7 @@ impl Outline {
     pub fn unused_contexts(&self) -> impl Iterator<Item = &String> {
         self.replacements
             .iter()
-            .filter(|(_, it)| !it.is_used.get())
+            .filter(|(_, replacement)| !replacement.is_used.get())
             .map(|(name, _)| name)
     }
 }

@@ -25,7 +25,9 @@ pub(crate) fn describe<'a>(
     let mut text = keyword.to_ascii_uppercase();
     let mut quote = None;
     let mut is_escaped = false;
-    while let Some(c) = rest.chars().next().filter(|_| text.len() <= MAX_LENGTH) {
+    while text.len() <= MAX_LENGTH
+        && let Some(c) = rest.chars().next()
+    {
         rest = &rest[c.len_utf8()..];
         let is_literal = is_escaped || quote == Some('\'');
         let reference = if c == '$' && !is_literal {

@@ -8,7 +8,7 @@ use crate::chmod::Chmod;
 /// One `RUN`, `COPY`, `ADD` or `WORKDIR`. It makes one layer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// Line of the instruction, from 1. For an `ONBUILD` trigger, that of the stage's `FROM`.
+    /// Line of the instruction, from 1. For an `ONBUILD` trigger, the line of the stage's `FROM`.
     pub line: usize,
     /// Name in the progress output: `[build 2/5] RUN make`.
     pub name: String,
@@ -36,7 +36,8 @@ pub enum Source {
     Context,
     /// Additional context that is a directory of the client, by its name.
     Directory(String),
-    /// Result of a stage: an index into [`crate::Plan::stages`] that is lower than that of the reading stage.
+    /// Result of a stage: an index into [`crate::Plan::stages`] that is lower than the index of the
+    /// reading stage.
     Stage(usize),
     /// Image: a key of the configurations that [`crate::plan`] was given.
     Image(String),
@@ -220,7 +221,8 @@ pub struct Mkdir {
 // === impl Step ===
 
 impl Step {
-    /// Returns the file systems that the step reads besides that of its stage, each once.
+    /// Returns the file systems that the step reads besides the file system of its stage, each
+    /// once.
     pub fn dependencies(&self) -> Vec<&Source> {
         let mut sources: Vec<&Source> =
             self.reads().into_iter().map(|(source, _)| source).collect();
@@ -255,7 +257,8 @@ impl Step {
 // === impl Source ===
 
 impl Source {
-    /// Returns the name of the context if the files come from the client. That of the main context is empty.
+    /// Returns the name of the context if the files come from the client. The name of the main
+    /// context is empty.
     pub fn context_name(&self) -> Option<&str> {
         match self {
             Self::Context => Some(""),

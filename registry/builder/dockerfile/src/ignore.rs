@@ -1,4 +1,4 @@
-//! Rules that exclude files: those of `.dockerignore` and of `COPY --exclude`.
+//! Rules that exclude files: the patterns of `.dockerignore` and of `COPY --exclude`.
 
 use crate::error::PatternError;
 use crate::pattern::Pattern;

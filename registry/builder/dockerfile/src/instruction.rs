@@ -57,12 +57,12 @@ impl Instruction {
 
     /// Returns whether `<<` in this instruction opens a heredoc.
     pub(crate) fn allows_heredocs(&self) -> bool {
-        let allows = |it: &Self| {
-            matches!(it.keyword.as_str(), "RUN" | "COPY" | "ADD")
-                && matches!(it.json(&it.rest), Ok(None))
+        let allows = |instruction: &Self| {
+            matches!(instruction.keyword.as_str(), "RUN" | "COPY" | "ADD")
+                && matches!(instruction.json(&instruction.rest), Ok(None))
         };
         if self.keyword == "ONBUILD" {
-            self.trigger().is_ok_and(|it| allows(&it))
+            self.trigger().is_ok_and(|trigger| allows(&trigger))
         } else {
             allows(self)
         }

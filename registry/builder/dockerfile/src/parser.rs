@@ -87,7 +87,7 @@ fn read_directives(mut lines: Lines) -> Result<Dockerfile, ParseError> {
         let Some((name, value)) = line
             .trim_start()
             .strip_prefix('#')
-            .and_then(|it| it.split_once('='))
+            .and_then(|comment| comment.split_once('='))
         else {
             break;
         };
@@ -114,7 +114,8 @@ fn read_directives(mut lines: Lines) -> Result<Dockerfile, ParseError> {
         }
     }
     // After a shebang, BuildKit reads the other directives, but `escape` is a comment.
-    let escape = match escape.filter(|_| !has_shebang) {
+    let directive = if has_shebang { None } else { escape };
+    let escape = match directive {
         None => '\\',
         Some(Directive { value, line }) => match value.as_str() {
             "\\" => '\\',
@@ -190,7 +191,7 @@ fn append(text: &mut String, line: &str, escape: char) -> bool {
     let continued = line
         .trim_end_matches([' ', '\t'])
         .strip_suffix(escape)
-        .filter(|it| !it.ends_with(escape));
+        .filter(|text| !text.ends_with(escape));
     text.push_str(continued.unwrap_or(line));
     continued.is_some()
 }

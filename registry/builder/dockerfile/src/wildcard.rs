@@ -6,7 +6,7 @@ use std::str::Chars;
 use crate::error::PatternError;
 use crate::pattern::{Pattern, Token};
 
-/// Maximum length of a pattern for paths: that of a path on Linux.
+/// Maximum length of a pattern for paths: the maximum length of a path on Linux.
 const MAX_LENGTH: usize = 4096;
 
 /// Pattern for a whole name or path.

@@ -71,8 +71,8 @@ pub struct PodOptions {
     pub memory: Option<String>,
     /// Name of the node.
     pub node: Option<String>,
-    /// Platform that the user has asked for. The API server replaces that of the options with it, or with the platform of
-    /// most nodes.
+    /// Platform that the user has asked for. The API server replaces the platform of the options
+    /// with it, or with the platform of most nodes.
     pub platform: Option<oci::Platform>,
 }
 

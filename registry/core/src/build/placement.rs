@@ -98,8 +98,9 @@ impl BuildNode {
             .and_then(kernel_version);
         let runtime = status["nodeInfo"]["containerRuntimeVersion"].as_str();
         let mut conditions = status["conditions"].as_array().into_iter().flatten();
-        let is_down = !connected.iter().any(|it| it == name)
-            || conditions.any(|it| it["type"] == "Ready" && it["status"] != "True");
+        let is_down = !connected.iter().any(|node| node == name)
+            || conditions
+                .any(|condition| condition["type"] == "Ready" && condition["status"] != "True");
         let taints = node["spec"]["taints"].as_array().into_iter().flatten();
         let taints = taints.filter(|taint| taint["effect"] != "PreferNoSchedule");
         let taints: Vec<String> = taints
@@ -117,9 +118,9 @@ impl BuildNode {
             is_build_host: !node["metadata"]["labels"][BUILD_HOST].is_null(),
             taints,
             is_down,
-            is_external: runtime.is_some_and(|it| it.starts_with(EXTERNAL_RUNTIME)),
+            is_external: runtime.is_some_and(|runtime| runtime.starts_with(EXTERNAL_RUNTIME)),
             has_user_namespaces: default_handler
-                .is_some_and(|it| it["features"]["userNamespaces"] == true)
+                .is_some_and(|handler| handler["features"]["userNamespaces"] == true)
                 && kernel.is_none_or(|version| version >= MIN_USER_NAMESPACE_KERNEL),
         })
     }
@@ -178,9 +179,8 @@ pub fn place(
              --platform, or use a node with that architecture"
         )));
     }
-    if let Some(name) = constraints
-        .node
-        .filter(|_| candidates.iter().all(|node| node.is_down))
+    if let Some(name) = constraints.node
+        && candidates.iter().all(|node| node.is_down)
     {
         return Err(PlacementError(format!(
             "node {name} is not connected or not ready; `orlop why node/{name}` says why; or choose another --node"

@@ -153,13 +153,13 @@ impl PodState {
         let all = |field: &str| status[field].as_array().into_iter().flatten();
         let condition = |kind: &str, value: &str| {
             all("conditions")
-                .find(|it| it["type"] == kind && it["status"] == value)
+                .find(|condition| condition["type"] == kind && condition["status"] == value)
                 .and_then(describe)
         };
         let container = |state: &str| {
             let states = all("initContainerStatuses").chain(all("containerStatuses"));
             states
-                .filter_map(|it| describe(&it["state"][state]))
+                .filter_map(|container| describe(&container["state"][state]))
                 .next_back()
         };
         if !pod["metadata"]["deletionTimestamp"].is_null() {
@@ -174,8 +174,9 @@ impl PodState {
                 Self::Ended(reason.unwrap_or("its container has exited".to_owned()))
             }
             _ => {
-                let is_obstacle =
-                    |it: &String| !matches!(it.as_str(), "ContainerCreating" | "PodInitializing");
+                let is_obstacle = |reason: &String| {
+                    !matches!(reason.as_str(), "ContainerCreating" | "PodInitializing")
+                };
                 Self::Pending(
                     condition("PodScheduled", "False")
                         .or_else(|| container("waiting").filter(is_obstacle)),
@@ -189,15 +190,19 @@ impl PodState {
 pub fn latest_warning(events: &Value) -> Option<String> {
     let events = events["items"].as_array()?.iter();
     let warnings =
-        events.filter(|it| it["type"] == "Warning" && it["reason"] != "FailedScheduling");
-    describe(warnings.max_by_key(|it| it["lastTimestamp"].as_str().or(it["eventTime"].as_str()))?)
+        events.filter(|event| event["type"] == "Warning" && event["reason"] != "FailedScheduling");
+    describe(warnings.max_by_key(|event| {
+        event["lastTimestamp"]
+            .as_str()
+            .or(event["eventTime"].as_str())
+    })?)
 }
 
 /// Returns the message of a status, condition or container state, or else its reason.
 fn describe(state: &Value) -> Option<String> {
     ["message", "reason"]
         .iter()
-        .find_map(|field| state[field].as_str().filter(|it| !it.is_empty()))
+        .find_map(|field| state[field].as_str().filter(|text| !text.is_empty()))
         .map(str::to_owned)
 }
 

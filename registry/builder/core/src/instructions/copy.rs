@@ -49,8 +49,11 @@ struct CopyInstruction {
 pub(super) fn parse(instruction: &Instruction, flags: &Flags<'_>) -> Result<Operation, PlanError> {
     let keyword = &instruction.keyword;
     let mut sources = instruction.list()?;
-    let Some(destination) = sources.pop().filter(|_| !sources.is_empty()) else {
-        refuse!("{keyword} needs at least one source, and a destination");
+    let destination = match sources.pop() {
+        Some(destination) if !sources.is_empty() => destination,
+        _ => {
+            refuse!("{keyword} needs at least one source, and a destination");
+        }
     };
     if sources.len() > MAX_SOURCES {
         refuse!(
