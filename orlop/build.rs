@@ -60,7 +60,10 @@ fn profile() -> Option<String> {
 /// Returns the commit of the checkout, and makes Cargo run this script again when it changes.
 fn commit() -> Option<String> {
     // Without this check, sources that were unpacked in another repository would get its commit.
-    Path::new("../.git").exists().then_some(())?;
+    if !Path::new("../.git").exists() {
+        return None;
+    }
+
     let branch = git(&["symbolic-ref", "HEAD"]).unwrap_or_else(|| "HEAD".to_owned());
     for file in ["HEAD", "logs/HEAD", &branch] {
         // Cargo would run the script on every build for a file that does not exist.

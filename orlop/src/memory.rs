@@ -73,7 +73,8 @@ pub async fn release_periodically() -> Infallible {
     }
 }
 
-/// Makes the allocator return its unused pages to the kernel. That of musl does so by itself.
+/// Makes the allocator return its unused pages to the kernel. The allocator of musl does so by
+/// itself.
 #[cfg(not(feature = "jemalloc"))]
 pub fn release() {
     #[cfg(target_env = "gnu")]
@@ -83,7 +84,7 @@ pub fn release() {
     }
 }
 
-/// Empties the allocator's cache of this thread. Only that of jemalloc is large.
+/// Empties the allocator's cache of this thread. Only the cache of jemalloc is large.
 fn flush_thread_cache() {
     #[cfg(feature = "jemalloc")]
     crate::allocator::flush_thread_cache();

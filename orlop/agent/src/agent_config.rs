@@ -37,7 +37,8 @@ pub struct AgentConfig {
     pub addresses: HostAddresses,
 }
 
-/// Addresses with which a node follows changes of its own address, and of those of the servers.
+/// Addresses with which a node follows changes of its own address, and of the addresses of the
+/// servers.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostAddresses {
@@ -70,7 +71,7 @@ pub enum NodeKind {
         name: String,
         /// IP address of the node in the network of its host.
         address: IpAddr,
-        /// Network namespace of the node. `None`: that of the agent process.
+        /// Network namespace of the node. `None`: the namespace of the agent process.
         netns: Option<PathBuf>,
         /// Parent cgroup of the pods.
         cgroup_root: String,
@@ -126,8 +127,16 @@ impl AgentConfig {
 
     /// Returns the period in which the agent's certificate is valid; `None` if it cannot be read.
     pub fn validity(&self) -> Option<Validity> {
-        let (not_before, not_after) =
-            admin_types::certificates::validity(std::fs::read(&self.certificate).ok()?)?;
+        let pem = match std::fs::read(&self.certificate) {
+            Ok(pem) => pem,
+            Err(error) => {
+                let path = &self.certificate;
+                tracing::debug!(%error, ?path, "cannot read the certificate; validity is unknown");
+                return None;
+            }
+        };
+
+        let (not_before, not_after) = admin_types::certificates::validity(pem)?;
         Some(Validity {
             not_before,
             not_after,
@@ -137,7 +146,14 @@ impl AgentConfig {
     /// Returns the ID of the restored cluster that the agent's certificate belongs to. Unlike `networks`, it follows a
     /// take-over. `None` in an original, or if the certificate cannot be read.
     pub(crate) fn cluster(&self) -> Option<String> {
-        cluster_of_pem(&std::fs::read_to_string(&self.certificate).ok()?)
+        match std::fs::read_to_string(&self.certificate) {
+            Ok(pem) => cluster_of_pem(&pem),
+            Err(error) => {
+                let path = &self.certificate;
+                tracing::debug!(%error, ?path, "cannot read the certificate; assuming no restore");
+                None
+            }
+        }
     }
 
     /// Returns the name that the certificate of a server must have.
@@ -173,12 +189,12 @@ impl AgentConfig {
         .collect()
     }
 
-    /// Returns the addresses of the servers, and last those of `--join`.
+    /// Returns the addresses of the servers, and last the addresses of `--join`.
     pub(crate) fn all_server_addresses(&self) -> Vec<String> {
         [self.server_addresses(), self.further_join_addresses()].concat()
     }
 
-    /// Returns the URLs of the servers, and last those of `--join`.
+    /// Returns the URLs of the servers, and last the URLs of `--join`.
     pub fn urls(&self) -> Vec<String> {
         self.all_server_addresses()
             .iter()

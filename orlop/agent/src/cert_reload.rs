@@ -50,6 +50,9 @@ fn modified(file: &AgentConfig) -> [Option<SystemTime>; 3] {
     [&file.ca_file, &file.certificate, &file.key].map(|path| {
         std::fs::metadata(path)
             .and_then(|data| data.modified())
+            .inspect_err(|error| {
+                debug!(%error, ?path, "cannot check a file for changes; will retry");
+            })
             .ok()
     })
 }
@@ -84,7 +87,7 @@ async fn annotate_node(file: &AgentConfig, client: &Client) -> Result<()> {
     patch_node(client, name, json!({"annotations": annotations})).await
 }
 
-/// Merges `metadata` into that of the Node `name`.
+/// Merges `metadata` into the metadata of the Node `name`.
 pub(crate) async fn patch_node(
     client: &Client,
     name: &str,

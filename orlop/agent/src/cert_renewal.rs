@@ -17,7 +17,7 @@ use rcgen::{CertificateParams, KeyPair};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use crate::agent_config::{AgentConfig, NodeKind};
 
@@ -88,7 +88,7 @@ impl CertRenewal {
                 warn!("cannot renew the node's certificate, will retry: {error:#}");
                 let is_refused = error
                     .downcast_ref::<ClientError>()
-                    .is_some_and(|it| !it.is_transient());
+                    .is_some_and(|error| !error.is_transient());
                 if is_refused {
                     REFUSED_INTERVAL
                 } else {
@@ -145,7 +145,8 @@ impl CertRenewal {
                 .is_none_or(|validity| validity.is_due_for(times))
     }
 
-    /// Returns whether the clock of a server was set. Warns once if a clock differs from that of this host.
+    /// Returns whether the clock of a server was set. Warns once if a clock differs from the clock
+    /// of this host.
     fn observe_clocks(&mut self, answered: &[(&Client, &ServerAnswer)]) -> bool {
         let mut has_stepped = false;
         let mut skew = None;
@@ -155,7 +156,9 @@ impl CertRenewal {
             skew = skew
                 .or(clock_skew_warning(Timestamp::now(), answer.time.wall).map(|text| (url, text)));
         }
-        if let Some((server, warning)) = skew.as_ref().filter(|_| !self.is_skewed) {
+        if !self.is_skewed
+            && let Some((server, warning)) = &skew
+        {
             warn!(%server, "{warning}");
         }
         self.is_skewed = skew.is_some();
@@ -193,11 +196,21 @@ impl CertRenewal {
 /// Returns the time and CA bundle of a server; `None` if it does not answer.
 async fn ask(server: &Client) -> Option<ServerAnswer> {
     let request = server.request_with_date(Client::new_request(Method::GET, CA).ok()?);
-    // Error ignored: other components warn if no server answers.
-    let (date, ca_bundle) = tokio::time::timeout(CHECK_TIMEOUT, request)
-        .await
-        .ok()?
-        .ok()?;
+    let url = server.server_url().unwrap_or_default();
+
+    // Other components warn if no server answers.
+    let (date, ca_bundle) = match tokio::time::timeout(CHECK_TIMEOUT, request).await {
+        Ok(Ok(answer)) => answer,
+        Ok(Err(error)) => {
+            debug!(%error, %url, "cannot read the CA bundle; skipping this server");
+            return None;
+        }
+        Err(_) => {
+            debug!(%url, "reading the CA bundle timed out; skipping this server");
+            return None;
+        }
+    };
+
     let time = ClockReading {
         moment: clock::monotonic_now(),
         wall: date.unwrap_or_else(Timestamp::now),

@@ -35,9 +35,9 @@ impl ApiServer for NodeClient {
             .per_server()
             .into_iter()
             .find(|server| server.server_url() == url);
-        match current.filter(|_| !self.0.servers_are_unavailable()) {
-            Some(server) => send(server, request).boxed(),
-            None => std::future::ready(Err(io::Error::other("no API server is available"))).boxed(),
+        match current {
+            Some(server) if !self.0.servers_are_unavailable() => send(server, request).boxed(),
+            _ => std::future::ready(Err(io::Error::other("no API server is available"))).boxed(),
         }
     }
 }

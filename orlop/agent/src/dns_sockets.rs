@@ -19,7 +19,7 @@ use hostnet::descriptors;
 use proxy::dns::{DNS_LISTEN_PORT, DnsSockets};
 use runtime::cgroup::CgroupManager;
 use tokio::process::{Child, Command};
-use tracing::warn;
+use tracing::{debug, warn};
 
 /// Maximum time for the previous process to send the sockets.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -80,7 +80,11 @@ impl SocketHolder {
             // A previous process does not respond, or has sockets of another address or network namespace.
             (bound, _) => {
                 release(cgroup_root);
-                (bound.or_else(|_| bind()), None)
+                let bound = bound.or_else(|error| {
+                    debug!(%error, %address, "cannot open the DNS port; retrying once");
+                    bind()
+                });
+                (bound, None)
             }
         };
 
@@ -107,7 +111,7 @@ impl SocketHolder {
                 Ok(mut child) => child
                     .wait()
                     .await
-                    .map_or_else(|error| error.to_string(), |it| it.to_string()),
+                    .map_or_else(|error| error.to_string(), |status| status.to_string()),
                 Err(error) => error.to_string(),
             };
             warn!(
@@ -199,8 +203,9 @@ fn hand_over(udp: &impl AsFd, tcp: &impl AsFd, listener: &UnixListener) -> io::R
     loop {
         let (mut connection, _) = listener.accept()?;
         let sent = descriptors::send(&connection, &[0], &sockets);
-        if sent.is_ok() && connection.read_exact(&mut [0]).is_ok() {
-            return Ok(());
+        match sent.and_then(|()| connection.read_exact(&mut [0])) {
+            Ok(()) => return Ok(()),
+            Err(error) => debug!(%error, "cannot hand over the DNS sockets; keeping them"),
         }
     }
 }

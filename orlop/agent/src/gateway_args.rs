@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use anyhow::bail;
 use api::quantity::Quantity;
 use clap::Args;
 use cri::CgroupResources;
@@ -35,27 +36,27 @@ pub struct GatewayArgs {
     gateway_proxy_protocol_from: Vec<IpNet>,
 }
 
-fn parse_memory_limit(text: &str) -> Result<u64, String> {
-    let bytes = text
-        .parse::<Quantity>()
-        .ok()
-        .and_then(|quantity| u64::try_from(quantity.value()).ok());
-    let error = || {
-        format!(
-            "must be a quantity of at least {}Mi, such as 512Mi",
-            MIN_MEMORY_LIMIT >> 20
-        )
-    };
-    bytes
-        .filter(|bytes| *bytes >= MIN_MEMORY_LIMIT)
-        .ok_or_else(error)
+fn parse_memory_limit(text: &str) -> anyhow::Result<u64> {
+    if let Ok(quantity) = text.parse::<Quantity>()
+        && let Ok(bytes) = u64::try_from(quantity.value())
+        && bytes >= MIN_MEMORY_LIMIT
+    {
+        return Ok(bytes);
+    }
+    bail!(
+        "must be a quantity of at least {}Mi, such as 512Mi",
+        MIN_MEMORY_LIMIT >> 20
+    )
 }
 
-fn parse_network(text: &str) -> Result<IpNet, &'static str> {
-    let network = text
-        .parse()
-        .or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
-    network.map_err(|_| "must be an IP address or a CIDR, such as 192.0.2.0/24")
+fn parse_network(text: &str) -> anyhow::Result<IpNet> {
+    if let Ok(network) = text.parse::<IpNet>() {
+        return Ok(network);
+    }
+    match text.parse::<IpAddr>() {
+        Ok(address) => Ok(IpNet::from(address)),
+        Err(_) => bail!("must be an IP address or a CIDR, such as 192.0.2.0/24"),
+    }
 }
 
 // === impl GatewayArgs ===

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
+use anyhow::bail;
 use api::flag_duration::parse_duration;
 use clap::Args;
 use clap::builder::OsStringValueParser;
@@ -64,22 +65,23 @@ pub struct HostArgs {
 }
 
 /// Parses a process limit: -1 (none), or a number that the kernel accepts.
-fn parse_pids_limit(text: &str) -> Result<i64, String> {
+fn parse_pids_limit(text: &str) -> anyhow::Result<i64> {
     /// `PID_MAX_LIMIT` of 64-bit kernels.
     const MAX: i64 = 4 << 20;
     match text.parse() {
         Ok(limit @ (-1 | 1..=MAX)) => Ok(limit),
-        _ => Err(format!("must be -1 or a number from 1 to {MAX}")),
+        _ => bail!("must be -1 or a number from 1 to {MAX}"),
     }
 }
 
 /// Parses a number of pods for which a node has enough IP addresses.
-fn parse_max_pods(text: &str) -> Result<i64, String> {
+fn parse_max_pods(text: &str) -> anyhow::Result<i64> {
     match text.parse() {
         Ok(pods @ 1..=POD_IPS_PER_NODE) => Ok(pods),
-        _ => Err(format!(
-            "must be a number from 1 to {POD_IPS_PER_NODE}, because each pod needs an address in the node's pod CIDR (/{NODE_PREFIX})"
-        )),
+        _ => bail!(
+            "must be a number from 1 to {POD_IPS_PER_NODE}, because each pod needs an address in \
+             the node's pod CIDR (/{NODE_PREFIX})"
+        ),
     }
 }
 

@@ -105,7 +105,8 @@ fn describe(overlaps: &[Overlap]) -> String {
 }
 
 fn event(node: &str, message: String) -> EventInfo {
-    // `kubectl describe node` finds the events that have the node's name as their UID, as those of the kubelet do.
+    // `kubectl describe node` finds the events that have the node's name as their UID, as the
+    // events of the kubelet do.
     let regarding = ObjectReference {
         kind: Some("Node".to_owned()),
         name: Some(node.to_owned()),

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use config::data_dir::write_private;
 use k8s_openapi::api::core::v1::Node;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use crate::agent_config::{AgentConfig, NodeKind};
 use crate::cert_renewal::{finish_interrupted, signing_request};
@@ -100,11 +100,25 @@ pub async fn prepare(host: &JoinArgs, node: &NodeArgs) -> Result<PathBuf> {
 
 /// Whether the host's Node was deleted, or does not accept the host's key any more. `false` if no server responds.
 async fn was_deleted(existing: &ExistingNode) -> bool {
+    let node = &existing.name;
     let Ok(client) = existing.file.connect() else {
+        // The error is left out, because it could quote the private key.
+        debug!(%node, "cannot load the node's credentials; assuming that the Node exists");
         return false;
     };
-    let node = client.get::<Node>(None, &existing.name);
-    matches!(tokio::time::timeout(NODE_CHECK_TIMEOUT, node).await, Ok(Err(error)) if matches!(error.code(), Some(403 | 404)))
+
+    match tokio::time::timeout(NODE_CHECK_TIMEOUT, client.get::<Node>(None, node)).await {
+        Ok(Ok(_)) => false,
+        Ok(Err(error)) if matches!(error.code(), Some(403 | 404)) => true,
+        Ok(Err(error)) => {
+            debug!(%error, %node, "cannot read the Node; assuming that it exists");
+            false
+        }
+        Err(_) => {
+            debug!(%node, "reading the Node timed out; assuming that it exists");
+            false
+        }
+    }
 }
 
 /// Error text for a missing or damaged certificate. Without it, the host cannot prove that it is this node.
@@ -228,9 +242,16 @@ pub fn save_node(file: &AgentConfig, key: &str, response: &JoinNodeResponse) -> 
 
 /// Returns the node that this host already runs, if any.
 pub fn existing_node(layout: &DataDir) -> Result<Option<ExistingNode>> {
-    let Ok(nodes) = std::fs::read_dir(layout.nodes()) else {
-        return Ok(None);
+    let path = layout.nodes();
+    let nodes = match std::fs::read_dir(&path) {
+        Ok(nodes) => nodes,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => {
+            warn!(%error, ?path, "cannot list this host's nodes; assuming there are none");
+            return Ok(None);
+        }
     };
+
     let files: Vec<PathBuf> = nodes
         .flatten()
         .map(|node| node.path().join(data_dir::AGENT_FILE))

@@ -55,7 +55,7 @@ use nodeagent_core::lifecycle::NodeStopReason;
 use runtime::{EmbeddedRuntime, EmbeddedRuntimeConfig};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tracing::{error, warn};
+use tracing::{debug, error, warn};
 
 pub use agent_config::{AgentConfig, HostAddresses, NodeKind, OwnServer};
 use config::{data_dir, lock_file};
@@ -334,7 +334,10 @@ impl NodeProcess {
             bail!("not a node with containers");
         };
         let host = &flags.host;
-        let overlay_addresses = self.wireguard.as_ref().map(|(_, it)| it.clone());
+        let overlay_addresses = self
+            .wireguard
+            .as_ref()
+            .map(|(_, addresses)| addresses.clone());
         let client = informers.client().clone();
         let network =
             pod_routes::NodeNetwork::new(file, overlay_addresses.clone(), &flags.trusted_network)?;
@@ -510,8 +513,8 @@ impl NodeProcess {
         cgroup_root: &str,
         informers: &InformerFactory,
     ) -> Result<()> {
-        let open = |it: &proxy::ClusterCidrs| {
-            SocketHolder::open(state_dir, cgroup_root, it.dns, config.netns.as_deref())
+        let open = |cidrs: &proxy::ClusterCidrs| {
+            SocketHolder::open(state_dir, cgroup_root, cidrs.dns, config.netns.as_deref())
         };
         let holders = config.cidrs.iter().map(open).collect::<Result<Vec<_>>>()?;
         let dns_sockets = holders.iter().map(SocketHolder::sockets).collect();
@@ -587,7 +590,12 @@ impl NodeProcess {
         self.shutdown.cancel();
         if matches!(mode, Some(StopMode::KeepContainers | StopMode::Restart)) {
             // The node agent tells the servers that it restarts. Without that, its grace period is only shorter.
-            let _ = tokio::time::timeout(EXIT_TIMEOUT, self.pods_stopped.cancelled()).await;
+            if tokio::time::timeout(EXIT_TIMEOUT, self.pods_stopped.cancelled())
+                .await
+                .is_err()
+            {
+                debug!("the node agent did not stop in time; exiting anyway");
+            }
         }
         self.tasks.shutdown().await;
         let removes_node = mode == Some(StopMode::StopContainers(NodeStopReason::ClusterStop));

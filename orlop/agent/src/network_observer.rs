@@ -14,7 +14,7 @@ use proxy::dns::LookupLog;
 pub struct NodeObserver {
     /// Lookups of the pods. `None` if another process serves DNS.
     lookups: Option<Arc<LookupLog>>,
-    /// Network namespace of the node. `None`: that of this process.
+    /// Network namespace of the node. `None`: the namespace of this process.
     netns: Option<PathBuf>,
     /// Directory of the node's state.
     state_dir: PathBuf,
@@ -50,7 +50,7 @@ impl nodeagent::NetworkObserver for NodeObserver {
                 *address,
             )?);
         }
-        drops.sort_by_key(|it| it.age_seconds);
+        drops.sort_by_key(|dropped| dropped.age_seconds);
         Ok(drops)
     }
 

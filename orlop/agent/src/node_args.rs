@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use anyhow::{Context as _, bail};
 use api::component::taints::{NO_EXECUTE, NO_SCHEDULE, PREFER_NO_SCHEDULE};
 use api::names;
 use clap::Args;
@@ -88,42 +89,44 @@ impl NodeArgs {
     }
 }
 
-fn check(part: &str, problems: &[String]) -> Result<(), String> {
-    if problems.is_empty() {
-        Ok(())
-    } else {
-        Err(format!("invalid {part}: {}", problems.join("; ")))
+fn check(part: &str, problems: &[String]) -> anyhow::Result<()> {
+    if !problems.is_empty() {
+        bail!("invalid {part}: {}", problems.join("; "));
     }
+    Ok(())
 }
 
-fn parse_name(text: &str) -> Result<String, String> {
-    check("name", &names::dns1123_subdomain(text)).map(|()| text.to_owned())
+fn parse_name(text: &str) -> anyhow::Result<String> {
+    check("name", &names::dns1123_subdomain(text))?;
+    Ok(text.to_owned())
 }
 
-fn parse_label(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+fn parse_label(text: &str) -> anyhow::Result<(String, String)> {
+    let (key, value) = text.split_once('=').context("expected KEY=VALUE")?;
     check("key", &names::qualified_name(key))?;
     check("value", &names::label_value(value))?;
+
     if !api::component::node_labels::node_may_set_label(key) {
-        return Err(format!(
-            "a node may not set this label on itself (NodeRestriction); run `orlop label node NODE {text}` instead"
-        ));
+        bail!(
+            "a node may not set this label on itself (NodeRestriction); \
+             run `orlop label node NODE {text}` instead"
+        );
     }
     Ok((key.to_owned(), value.to_owned()))
 }
 
-fn parse_taint(text: &str) -> Result<Taint, String> {
+fn parse_taint(text: &str) -> anyhow::Result<Taint> {
     let (pair, effect) = text
         .rsplit_once(':')
-        .ok_or("expected KEY=VALUE:EFFECT or KEY:EFFECT")?;
+        .context("expected KEY=VALUE:EFFECT or KEY:EFFECT")?;
     let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+
     check("key", &names::qualified_name(key))?;
     check("value", &names::label_value(value))?;
     if ![NO_SCHEDULE, PREFER_NO_SCHEDULE, NO_EXECUTE].contains(&effect) {
-        return Err(format!(
-            "the effect must be {NO_SCHEDULE}, {PREFER_NO_SCHEDULE} or {NO_EXECUTE}"
-        ));
+        bail!("the effect must be {NO_SCHEDULE}, {PREFER_NO_SCHEDULE} or {NO_EXECUTE}");
     }
+
     let value = (!value.is_empty()).then(|| value.to_owned());
     Ok(Taint {
         key: key.to_owned(),

@@ -76,7 +76,12 @@ pub(crate) async fn claim(
         };
         if has_node {
             // Without a quorum, no challenge is decided.
-            let _ = timeout(2 * ANSWER_TIMEOUT, role.wait_for(is_decided)).await;
+            if timeout(2 * ANSWER_TIMEOUT, role.wait_for(is_decided))
+                .await
+                .is_err()
+            {
+                debug!("cannot tell yet whether this node is a duplicate; starting anyway");
+            }
         }
     }
 
@@ -96,12 +101,14 @@ pub(crate) async fn claim(
     Ok(Box::pin(async move {
         // An error means that the task has panicked, which is a reason to restart too.
         if role
-            .wait_for(|it| *it == Some(Role::Duplicate))
+            .wait_for(|role| *role == Some(Role::Duplicate))
             .await
             .is_ok()
         {
             // Without the file, the next agent still asks the servers, but waits only briefly.
-            let _ = fs::write(&marker, "");
+            if let Err(error) = fs::write(&marker, "") {
+                warn!(%error, ?marker, "cannot mark a duplicate node; restarting anyway");
+            }
         }
     }))
 }

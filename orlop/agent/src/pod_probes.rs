@@ -118,8 +118,14 @@ impl PodProbes {
             .get::<Pod>(ListScope::fields(format!("spec.nodeName={}", self.name)));
         pods.synced().await;
         loop {
-            // Error ignored: without running containers, a node that has ready pods keeps waiting.
-            let containers = self.runtime.list_containers().await.unwrap_or_default();
+            let containers = match self.runtime.list_containers().await {
+                Ok(containers) => containers,
+                Err(error) => {
+                    // Without running containers, a node that has ready pods keeps waiting.
+                    warn!(%error, "cannot list containers; assuming that none is running");
+                    Vec::new()
+                }
+            };
             if probes::may_answer(pods.store().iter(), &containers) {
                 break;
             }

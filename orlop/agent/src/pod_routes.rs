@@ -1,5 +1,5 @@
-//! Configures a node's pod network from the Node objects: the node's own pod CIDR, and routes to those of the other
-//! nodes. Also keeps the node's rules in place.
+//! Configures a node's pod network from the Node objects: the node's own pod CIDR, and routes to
+//! the pod CIDRs of the other nodes. Also keeps the node's rules in place.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -22,14 +22,15 @@ use pod_network_core::routes::allowed_routes;
 use pod_network_core::{NetworkConfig, OverlayConfig};
 use runtime::EmbeddedRuntime;
 use tokio::sync::watch;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use crate::agent_config::{AgentConfig, NodeKind};
 
 /// How often the routes are set again: the kernel removes them when a link goes down, and some network managers remove
 /// routes that they did not create.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// How often the node's rules are checked. Most changes are reported earlier, but not those of `ip_tables`.
+/// How often the node's rules are checked. Most changes are reported earlier, but not changes in
+/// `ip_tables`.
 const RULES_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum time between two checks of the rules.
 const RULES_CHECK_DELAY: Duration = Duration::from_millis(500);
@@ -37,7 +38,7 @@ const RULES_CHECK_DELAY: Duration = Duration::from_millis(500);
 /// What the pod network of a node needs to know of the cluster.
 pub struct NodeNetwork {
     config: NetworkConfig,
-    /// Network namespace of the node. `None`: that of this process.
+    /// Network namespace of the node. `None`: the namespace of this process.
     netns: Option<PathBuf>,
     /// Network devices whose packets the host did not forward before the agent enabled it.
     closed_links: BTreeSet<ClosedLink>,
@@ -169,7 +170,7 @@ async fn keep_routes(
         } else if probes.is_none() {
             let opened = runtime.network().route_probes().await;
             probes = opened
-                .inspect_err(|error| tracing::debug!(%error, "cannot probe the plain routes"))
+                .inspect_err(|error| debug!(%error, "cannot probe the plain routes"))
                 .ok();
         }
         let wanted = match (&mut probes, candidates) {
@@ -177,9 +178,8 @@ async fn keep_routes(
             (None, Some(_)) if needs_probe => Some(Vec::new()),
             (_, candidates) => candidates,
         };
-        if let Some(routes) = wanted
-            .as_ref()
-            .filter(|_| wanted != applied || applied_at.elapsed() >= CHECK_INTERVAL)
+        if let Some(routes) = &wanted
+            && (wanted != applied || applied_at.elapsed() >= CHECK_INTERVAL)
         {
             if let Err(error) = runtime.network().set_routes(routes).await {
                 warn!(%error, "cannot set the routes to the pods of other nodes, will retry");
@@ -226,6 +226,7 @@ async fn follow_nodes(
         .await
         .is_err()
     {
+        debug!("the ServiceCIDRs are not synced yet; using the IPs of the Services");
         let informer: SharedInformer<Service> = informers.get(ListScope::all());
         let service_changes = informer.subscribe();
         informer.synced().await;
@@ -246,7 +247,9 @@ async fn follow_nodes(
             _ = check.tick() => true,
         };
         while changes.try_next().is_some() {}
-        services = services.filter(|_| !service_cidrs.is_synced());
+        if service_cidrs.is_synced() {
+            services = None;
+        }
         let additional = if let Some((informer, service_changes)) = &mut services {
             while service_changes.try_next().is_some() {}
             additional_cluster_ips(informer.store().iter(), &network.config.service_cidrs)

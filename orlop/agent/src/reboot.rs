@@ -33,9 +33,8 @@ pub(crate) async fn follow(role: NodeKind, informers: InformerFactory) {
     let mut executed = None;
     loop {
         // The disk cache can have a request that was withdrawn.
-        if let Some(node) = nodes
-            .find(&ObjectKey::cluster(name.as_str()))
-            .filter(|_| !nodes.is_restored())
+        if let Some(node) = nodes.find(&ObjectKey::cluster(name.as_str()))
+            && !nodes.is_restored()
             && let Err(error) = reconcile(informers.client(), &node, &mut executed).await
         {
             warn!("{error:#}");
@@ -62,7 +61,8 @@ async fn reconcile(
             .context("cannot report the need for a reboot")?;
     }
 
-    let Some(reboot) = Reboot::active(node).filter(|it| it.phase == Phase::Rebooting) else {
+    let Some(reboot) = Reboot::active(node).filter(|reboot| reboot.phase == Phase::Rebooting)
+    else {
         return Ok(());
     };
     let boot_id =

@@ -24,7 +24,7 @@ use crate::{cert_renewal, host_lock, join};
 
 /// Environment variable in which the agent gets its [`ServerAgent`], as JSON.
 const VARIABLE: &str = "ORLOP_SERVER_AGENT";
-/// Usual data directories of `orlop agent`: that of its systemd unit, and the default.
+/// Usual data directories of `orlop agent`: the directory of its systemd unit, and the default.
 const AGENT_DATA_DIRS: [&str; 2] = ["/var/lib/orlop-agent", data_dir::DATA_DIR];
 /// Interval at which the server looks for the WireGuard process of its node.
 const WIREGUARD_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(250);
@@ -132,10 +132,11 @@ impl ServerAgent {
         let own = self
             .restored
             .as_ref()
-            .filter(|it| !it.mode.is_test())
-            .map(|it| it.id.clone());
+            .filter(|restored| !restored.mode.is_test())
+            .map(|restored| restored.id.clone());
         let of_node = file.cluster();
-        if file.validity().is_some() && of_node.as_ref() != self.restored.as_ref().map(|it| &it.id)
+        if file.validity().is_some()
+            && of_node.as_ref() != self.restored.as_ref().map(|restored| &restored.id)
         {
             ensure!(
                 of_node < own,
@@ -145,12 +146,21 @@ impl ServerAgent {
         }
 
         let Ok(client) = file.connect_to(&self.server.local.to_string()) else {
+            // The error is left out, because it could quote the private key.
+            tracing::debug!(
+                node = name,
+                "cannot load the node's identity; treating it as invalid"
+            );
             return Ok(false);
         };
         match client.get::<Node>(None, name).await {
             // Without a `Status`, the TLS handshake may have failed.
             Err(error) if error.status().is_some() && error.is_transient() => Err(error.into()),
-            result => Ok(result.is_ok()),
+            Err(error) => {
+                tracing::debug!(%error, node = name, "cannot read the Node with this identity");
+                Ok(false)
+            }
+            Ok(_) => Ok(true),
         }
     }
 
@@ -174,7 +184,7 @@ impl ServerAgent {
         )?;
         file.addresses.history = Some(Default::default());
         if let Some(existing) = join::existing_node(&layout)? {
-            // Otherwise the agent would later replace this identity with that of the renewal.
+            // Otherwise the agent would later replace this identity with the result of the renewal.
             cert_renewal::finish_interrupted(&existing.file)?;
             (file.role, file.addresses) = (existing.file.role, existing.file.addresses);
         }
@@ -208,18 +218,8 @@ impl ServerAgent {
         let layout = self.layout();
         tokio::spawn(async move {
             while !sender.is_closed() {
-                let layout = layout.clone();
-                let node =
-                    tokio::task::spawn_blocking(move || join::existing_node(&layout).ok()?).await;
-                if let Some(dir) = node
-                    .ok()
-                    .flatten()
-                    .and_then(|node| node.path.parent().map(wireguard::dir))
-                    && let Ok(mut connection) = Connection::open(&dir).await
-                {
-                    while let Ok(status) = connection.next().await {
-                        sender.send_replace(status.servers);
-                    }
+                if let Err(error) = forward_server_statuses(layout.clone(), &sender).await {
+                    tracing::debug!("cannot follow the WireGuard process; will retry: {error:#}");
                 }
                 tokio::time::sleep(WIREGUARD_POLL_INTERVAL).await;
             }
@@ -231,7 +231,7 @@ impl ServerAgent {
                 .filter(|server| server.member == member)
                 .map(|server| &server.addresses);
             known
-                .flat_map(|it| it.direct.iter().chain(&it.overlay))
+                .flat_map(|addresses| addresses.direct.iter().chain(&addresses.overlay))
                 .cloned()
                 .collect()
         }
@@ -248,6 +248,24 @@ impl ServerAgent {
     }
 }
 
+/// Publishes what the WireGuard process reports about the servers, until the connection fails.
+/// Returns at once if this host has no node yet.
+async fn forward_server_statuses(
+    layout: DataDir,
+    sender: &watch::Sender<Vec<ServerStatus>>,
+) -> Result<()> {
+    let node = tokio::task::spawn_blocking(move || join::existing_node(&layout)).await??;
+    let Some(dir) = node.and_then(|node| node.path.parent().map(wireguard::dir)) else {
+        return Ok(());
+    };
+
+    let mut connection = Connection::open(&dir).await?;
+    loop {
+        let status = connection.next().await?;
+        sender.send_replace(status.servers);
+    }
+}
+
 /// Waits until the process that holds the stdin of this one has exited.
 pub async fn parent_exit() {
     // Do not use `tokio::io::stdin`: its blocking thread would delay the exit of this process.
@@ -255,7 +273,14 @@ pub async fn parent_exit() {
         .as_fd()
         .try_clone_to_owned()
         .and_then(pipe::Receiver::from_owned_fd);
-    let Ok(mut input) = input else { return };
+    let mut input = match input {
+        Ok(input) => input,
+        Err(error) => {
+            tracing::warn!(%error, "cannot watch stdin; assuming that the parent process exited");
+            return;
+        }
+    };
+
     let mut byte = [0];
     // Nothing is ever written to the pipe: it only ends.
     while matches!(input.read(&mut byte).await, Ok(1..)) {}

@@ -16,7 +16,7 @@ use nodeagent::TunnelConfig;
 use nodeagent_core::api_servers;
 use proxy_core::changes::{BY_SERVICE, service_of};
 use tokio::sync::watch;
-use tracing::warn;
+use tracing::{debug, warn};
 use wireguard::control::ServerStatus;
 
 use crate::agent_config::{AgentConfig, NodeKind};
@@ -84,9 +84,9 @@ pub async fn follow(
 
                 // The endpoints have only addresses of the primary family.
                 let is_left_out = |address: &String| {
-                    address
-                        .parse::<SocketAddr>()
-                        .is_ok_and(|it| it.is_ipv4() != file.networks.cluster_dns.is_ipv4())
+                    address.parse::<SocketAddr>().is_ok_and(|address| {
+                        address.is_ipv4() != file.networks.cluster_dns.is_ipv4()
+                    })
                 };
                 current.extend(
                     servers
@@ -247,18 +247,24 @@ async fn check_join(file: AgentConfig, client: Client) {
     }
 }
 
-/// Sends a request that succeeds only if `address` is that of a server of this node's cluster, or of one that takes it
-/// over. Returns `None` if it cannot be sent, or times out.
+/// Sends a request that succeeds only if `address` is the address of a server of this node's
+/// cluster, or of one that takes it over. Returns `None` if it cannot be sent, or times out.
 async fn check(file: &AgentConfig, address: &str) -> Option<Result<String, ClientError>> {
-    read_ca(&file.connect_to(address).ok()?).await
+    let Ok(client) = file.connect_to(address) else {
+        // The error is left out, because it could quote the private key.
+        debug!(address, "cannot create a client; skipping this address");
+        return None;
+    };
+    read_ca(&client).await
 }
 
 async fn read_ca(client: &Client) -> Option<Result<String, ClientError>> {
     let request = Client::new_request(Method::GET, admin_types::CA).ok()?;
-    // Error ignored: it is the timeout.
-    tokio::time::timeout(CHECK_TIMEOUT, client.request_text(request))
-        .await
-        .ok()
+    let Ok(result) = tokio::time::timeout(CHECK_TIMEOUT, client.request_text(request)).await else {
+        debug!(url = ?client.server_url(), "checking a server timed out; skipping it");
+        return None;
+    };
+    Some(result)
 }
 
 #[cfg(test)]

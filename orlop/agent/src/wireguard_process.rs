@@ -12,7 +12,7 @@ use runtime::cgroup::CgroupManager;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 use tokio::sync::watch;
-use tracing::warn;
+use tracing::{debug, warn};
 use wireguard::control::{Connection, LocalStatus};
 
 use crate::agent_config::{AgentConfig, NodeKind};
@@ -148,6 +148,7 @@ impl Supervisor {
 
     /// Takes over the process of the previous agent, or replaces it.
     async fn connect(&self) -> Result<Connection> {
+        // This fails if no process is running, as after a boot.
         if let Ok(mut connection) = Connection::open(&self.dir).await {
             match tokio::time::timeout(ANSWER_TIMEOUT, connection.next()).await {
                 Ok(Ok(status))
@@ -156,10 +157,17 @@ impl Supervisor {
                     self.status.send_replace(status);
                     return Ok(connection);
                 }
-                // An error means that it has exited.
-                _ => drop(connection.kill().await),
+                Ok(Ok(_)) => debug!("the WireGuard process is outdated; replacing it"),
+                Ok(Err(error)) => {
+                    debug!(%error, "cannot query the WireGuard process; replacing it")
+                }
+                Err(_) => warn!("the WireGuard process does not answer; replacing it"),
+            }
+            if let Err(error) = connection.kill().await {
+                debug!(%error, "cannot kill the WireGuard process; assuming it exited");
             }
         }
+
         self.start()
             .await
             .context("cannot start the WireGuard process")
@@ -198,6 +206,7 @@ impl Supervisor {
             if let Some(status) = child.try_wait()? {
                 bail!("it has exited with {status}; the log says why");
             }
+            // This fails until the process listens.
             if let Ok(connection) = Connection::open(&self.dir).await {
                 tokio::spawn(async move { child.wait().await });
                 return Ok(connection);

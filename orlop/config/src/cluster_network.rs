@@ -69,14 +69,16 @@ const DEFAULT_CIDR_NODES_MAX: usize = 250;
 impl ClusterNetwork {
     /// Whether the cluster is a test restore, which sends no alerts, backups and ACME orders.
     pub fn is_test(&self) -> bool {
-        self.restored.as_ref().is_some_and(|it| it.mode.is_test())
+        self.restored
+            .as_ref()
+            .is_some_and(|restored| restored.mode.is_test())
     }
 
     /// Whether pods must not reach anything outside the cluster.
     pub fn denies_egress(&self) -> bool {
         self.restored
             .as_ref()
-            .is_some_and(|it| it.mode == RestoreMode::Test)
+            .is_some_and(|restored| restored.mode == RestoreMode::Test)
     }
 
     /// Sets the service CIDRs, and the DNS address in the first one.

@@ -78,17 +78,11 @@ pub fn parse(
     let mut flags = Vec::new();
     let mut warnings = Vec::new();
     for (key, value) in std::mem::take(&mut file.values) {
-        let Some(flag) = find_flag(command, &key).filter(|_| key != CONFIG) else {
+        let Some(flag) = flag_for_key(command, &key) else {
             let has_key = |other: &&Command| {
-                find_flag(other, CONFIG)
-                    .and(find_flag(other, &key))
-                    .is_some()
+                find_flag(other, CONFIG).is_some() && flag_for_key(other, &key).is_some()
             };
-            let Some(other) = cli
-                .get_subcommands()
-                .find(has_key)
-                .filter(|_| key != CONFIG)
-            else {
+            let Some(other) = cli.get_subcommands().find(has_key) else {
                 let name = command.get_name();
                 return Err(file.error(&format!(
                     "unknown key {key:?}; the keys are the flags of `orlop {name} --help`, without --config"
@@ -101,8 +95,8 @@ pub fn parse(
             ));
             continue;
         };
-        let converted =
-            to_flags(&key, flag, &value).map_err(|why| file.invalid_value(&key, why))?;
+        let converted = to_flags(&key, flag, &value)
+            .map_err(|error| file.invalid_value(&key, &error.to_string()))?;
         if matches!(
             given.value_source(flag.get_id().as_str()),
             None | Some(ValueSource::DefaultValue)
@@ -118,6 +112,14 @@ pub fn parse(
     Ok(Parsed { matches, warnings })
 }
 
+/// Returns the flag that a key of the file sets. A file cannot set `--config`.
+fn flag_for_key<'a>(command: &'a Command, key: &str) -> Option<&'a Arg> {
+    if key == CONFIG {
+        return None;
+    }
+    find_flag(command, key)
+}
+
 fn find_flag<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
     command
         .get_arguments()
@@ -125,7 +127,8 @@ fn find_flag<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
 }
 
 /// Returns the flags of the command line and the environment. `None` if they are invalid, or no file applies to the
-/// command: `orlop up`, whose data directory has no fixed default, does not use that of this host's server.
+/// command: `orlop up`, whose data directory has no fixed default, does not use the file of this
+/// host's server.
 fn given_flags(command: &Command, arguments: &[OsString]) -> Option<ArgMatches> {
     let data_dir =
         find_flag(command, DATA_DIR).filter(|flag| !flag.get_default_values().is_empty());
@@ -141,23 +144,37 @@ fn given_flags(command: &Command, arguments: &[OsString]) -> Option<ArgMatches> 
     }
 }
 
+/// Why a value in the file cannot be turned into a flag.
+#[derive(Debug, thiserror::Error)]
+enum ValueError {
+    #[error("it is empty")]
+    Empty,
+    #[error("expected a single value, as on the command line")]
+    NotScalar,
+    #[error("expected true or false")]
+    NotBoolean,
+}
+
 /// Returns the flags for a key: one for each item of a list.
-fn to_flags(key: &str, flag: &Arg, value: &Value) -> Result<Vec<String>, &'static str> {
+fn to_flags(key: &str, flag: &Arg, value: &Value) -> Result<Vec<String>, ValueError> {
     let single = |value: &Value| match value {
         Value::String(text) => Ok(format!("--{key}={text}")),
         Value::Bool(_) | Value::Number(_) => Ok(format!("--{key}={value}")),
-        Value::Null => Err("it is empty"),
-        Value::Array(_) | Value::Object(_) => {
-            Err("expected a single value, as on the command line")
-        }
+        Value::Null => Err(ValueError::Empty),
+        Value::Array(_) | Value::Object(_) => Err(ValueError::NotScalar),
     };
+
     match (flag.get_action(), value) {
         (ArgAction::SetTrue, _) => {
             let is_set = value
                 .as_bool()
                 .or_else(|| value.as_str()?.parse().ok())
-                .ok_or("expected true or false")?;
-            Ok(is_set.then(|| format!("--{key}")).into_iter().collect())
+                .ok_or(ValueError::NotBoolean)?;
+            if is_set {
+                Ok(vec![format!("--{key}")])
+            } else {
+                Ok(Vec::new())
+            }
         }
         (ArgAction::Append, Value::Array(items)) => items.iter().map(single).collect(),
         _ => Ok(vec![single(value)?]),
@@ -240,11 +257,11 @@ impl ConfigFile {
             let choices = error
                 .get(ContextKind::ValidValue)
                 .map(ToString::to_string)
-                .filter(|it| !it.is_empty());
+                .filter(|choices| !choices.is_empty());
             let why = error
                 .source()
                 .map(ToString::to_string)
-                .or(choices.map(|it| format!("expected one of {it}")));
+                .or(choices.map(|choices| format!("expected one of {choices}")));
             return self.invalid_value(key, why.as_deref().unwrap_or("it is empty"));
         }
         let text = error.to_string();

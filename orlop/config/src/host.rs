@@ -77,10 +77,19 @@ pub(crate) fn own_address(target: SocketAddr) -> Option<IpAddr> {
     } else {
         "[::]:0"
     };
-    let socket = UdpSocket::bind(any).ok()?;
-    socket.connect(target).ok()?;
-    let address = socket.local_addr().ok()?.ip();
-    (!address.is_unspecified()).then_some(address)
+    let source = UdpSocket::bind(any).and_then(|socket| {
+        socket.connect(target)?;
+        socket.local_addr()
+    });
+
+    match source {
+        Ok(source) if source.ip().is_unspecified() => None,
+        Ok(source) => Some(source.ip()),
+        Err(error) => {
+            tracing::debug!(%error, peer = %target, "cannot find a route; skipping this peer");
+            None
+        }
+    }
 }
 
 /// Returns this host's source address for connections to `HOST:PORT`. A host with IPv4 gets an IPv4 address.

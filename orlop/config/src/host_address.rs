@@ -22,7 +22,8 @@ pub struct AddressHistory {
     /// Addresses that this host had, oldest first. The oldest is preferred: a host returns to its address in a VPN when
     /// that comes up late.
     known: Vec<IpAddr>,
-    /// Address of the first start, until it is seen on this host. It may be that of a NAT gateway.
+    /// Address of the first start, until it is seen on this host. It may be the address of a NAT
+    /// gateway.
     external: Option<IpAddr>,
 }
 
@@ -96,7 +97,7 @@ impl AddressSelector {
         let gone = self
             .policy
             .previous
-            .filter(|previous| !devices.iter().any(|it| it.ip == *previous));
+            .filter(|previous| !devices.iter().any(|device| device.ip == *previous));
         let targets = self
             .policy
             .peers
@@ -134,6 +135,9 @@ impl AddressSelector {
             let mut selector = self.clone();
             let selected = tokio::task::spawn_blocking(move || selector.select())
                 .await
+                .inspect_err(|error| {
+                    tracing::debug!(%error, "cannot check the host's address; will retry");
+                })
                 .ok()
                 .flatten();
             match selected {
@@ -203,10 +207,10 @@ impl AddressSelector {
             .iter()
             .filter(is_usable)
             .filter(|device| device.has_network && device.is_running);
-        others
-            .next()
-            .filter(|_| others.next().is_none())
-            .map(|device| device.ip)
+        match (others.next(), others.next()) {
+            (Some(only_device), None) => Some(only_device.ip),
+            _ => None,
+        }
     }
 }
 
@@ -218,7 +222,9 @@ pub fn has_address(address: IpAddr) -> bool {
 fn device_addresses() -> Option<Vec<DeviceAddress>> {
     let convert = |entry: nix::ifaddrs::InterfaceAddress| {
         let address = entry.address?;
-        let v4 = address.as_sockaddr_in().map(|it| IpAddr::from(it.ip()));
+        let v4 = address
+            .as_sockaddr_in()
+            .map(|address| IpAddr::from(address.ip()));
         let ip = v4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))?;
         let mask = entry
             .netmask
@@ -229,12 +235,14 @@ fn device_addresses() -> Option<Vec<DeviceAddress>> {
             is_running: entry.flags.contains(InterfaceFlags::IFF_RUNNING),
         })
     };
-    Some(
-        nix::ifaddrs::getifaddrs()
-            .ok()?
-            .filter_map(convert)
-            .collect(),
-    )
+
+    match nix::ifaddrs::getifaddrs() {
+        Ok(entries) => Some(entries.filter_map(convert).collect()),
+        Err(error) => {
+            tracing::warn!(%error, "cannot list network devices; the host's addresses are unknown");
+            None
+        }
+    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 
-/// Minimum limits of a daemon and its containers: those of common container runtimes.
+/// Minimum limits of a daemon and its containers: the limits of common container runtimes.
 const LIMITS: [(Resource, rlim_t); 2] = [
     (Resource::RLIMIT_NOFILE, 1 << 20),
     (Resource::RLIMIT_MEMLOCK, 64 << 20),
@@ -14,16 +14,23 @@ const LIMITS: [(Resource, rlim_t); 2] = [
 /// Raises the limits as far as the kernel allows.
 pub fn raise() {
     for (resource, wanted) in LIMITS {
-        let Ok((soft, hard)) = getrlimit(resource) else {
-            continue;
+        let (soft, hard) = match getrlimit(resource) {
+            Ok(limits) => limits,
+            Err(error) => {
+                tracing::warn!(%error, ?resource, "cannot read a resource limit; not raising it");
+                continue;
+            }
         };
         if soft >= wanted {
             continue;
         }
+
         // Only a process with CAP_SYS_RESOURCE can raise the hard limit.
-        if setrlimit(resource, wanted, hard.max(wanted)).is_err()
-            && let Err(error) = setrlimit(resource, hard.min(wanted), hard)
-        {
+        let Err(error) = setrlimit(resource, wanted, hard.max(wanted)) else {
+            continue;
+        };
+        tracing::debug!(%error, ?resource, "cannot raise a hard limit; raising the soft limit");
+        if let Err(error) = setrlimit(resource, hard.min(wanted), hard) {
             tracing::debug!(?resource, %error, "cannot raise a resource limit");
         }
     }
@@ -54,6 +61,8 @@ fn cgroup_memory_limit(cgroups: &str, mount: &Path) -> Option<u64> {
             "memory.max",
         ),
     };
+
+    // A cgroup without a limit lacks the file, or the file contains `max`. Neither is a failure.
     let limit = |cgroup: &Path| {
         std::fs::read_to_string(root.join(cgroup).join(file))
             .ok()?

@@ -33,10 +33,19 @@ pub async fn answer(port: u16) {
 
 async fn answer_on(socket: UdpSocket) {
     let mut datagram = [0; 2 * QUERY.len()];
-    while let Ok((length, sender)) = socket.recv_from(&mut datagram).await {
-        if datagram.get(..length) == Some(QUERY) {
-            // The sender repeats its query.
-            let _ = socket.send_to(ANSWER, sender).await;
+    loop {
+        let (length, sender) = match socket.recv_from(&mut datagram).await {
+            Ok(received) => received,
+            Err(error) => {
+                tracing::warn!(%error, "cannot receive discovery queries; no longer answering");
+                return;
+            }
+        };
+
+        if datagram.get(..length) == Some(QUERY)
+            && let Err(error) = socket.send_to(ANSWER, sender).await
+        {
+            tracing::debug!(%error, %sender, "cannot answer a discovery query; the sender retries");
         }
     }
 }

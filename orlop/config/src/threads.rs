@@ -28,7 +28,7 @@ pub struct ThreadArgs {
 pub enum ProcessRole {
     /// API server, scheduler or controllers: the work grows with the cluster.
     ControlPlane,
-    /// Agent or proxy: the work is that of one node, whose cores are for the pods.
+    /// Agent or proxy: the work is for only one node, whose cores are for the pods.
     Node,
 }
 

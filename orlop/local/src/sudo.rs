@@ -48,7 +48,11 @@ pub fn continue_as_root(if_refused: IfRefused) -> Result<()> {
 
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     let names: Vec<String> = names
-        .filter(|name| VARIABLE_PREFIXES.iter().any(|it| name.starts_with(it)))
+        .filter(|name| {
+            VARIABLE_PREFIXES
+                .iter()
+                .any(|prefix| name.starts_with(prefix))
+        })
         .collect();
     // Only their names are arguments: other users can read the arguments of a process.
     let preserve = (!names.is_empty()).then(|| format!("--preserve-env={}", names.join(",")));

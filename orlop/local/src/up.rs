@@ -40,8 +40,8 @@ use servers::ServerSupervisor;
 
 /// Time to wait for processes of a killed `orlop up` to exit. Longer than their own stop timeout.
 const LEFTOVER_EXIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often the host's rules for the nodes are checked. Most changes are reported earlier, but not those of
-/// `ip_tables`.
+/// How often the host's rules for the nodes are checked. Most changes are reported earlier, but not
+/// changes in `ip_tables`.
 const RULES_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum time between two checks.
 const RULES_CHECK_DELAY: Duration = Duration::from_millis(500);

@@ -83,11 +83,19 @@ fn scan_into(
     depth: usize,
     files: &mut BTreeMap<String, FileStamp>,
 ) {
-    let Ok(entries) = std::fs::read_dir(directory) else {
-        return;
+    let entries = match std::fs::read_dir(directory) {
+        Ok(entries) => entries,
+        // The directory is optional.
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return,
+        Err(error) => {
+            tracing::warn!(%error, ?directory, "cannot list manifests; skipping the directory");
+            return;
+        }
     };
+
     for entry in entries.flatten() {
         let Ok(name) = entry.file_name().into_string() else {
+            tracing::debug!(path = ?entry.path(), "skipping a file whose name is not UTF-8");
             continue;
         };
         if name.starts_with('.') {
@@ -99,10 +107,14 @@ fn scan_into(
             Ok(found) if found.is_dir() && depth > 0 => {
                 scan_into(&entry.path(), &format!("{relative}/"), depth - 1, files);
             }
-            Ok(found) if found.is_file() => drop(files.insert(relative, stamp(&found))),
+            Ok(found) if found.is_file() => {
+                files.insert(relative, stamp(&found));
+            }
             Ok(_) => {}
             // Reading the file fails too, and that error is reported.
-            Err(_) => drop(files.insert(relative, FileStamp::default())),
+            Err(_) => {
+                files.insert(relative, FileStamp::default());
+            }
         }
     }
 }

@@ -62,6 +62,33 @@ struct PendingObject {
     error: String,
 }
 
+/// Failure that affects all files of a round.
+#[derive(Debug, thiserror::Error)]
+enum ApplyError {
+    #[error(transparent)]
+    Discovery(kubectl::error::Error),
+    #[error(transparent)]
+    ReadInventory(ClientError),
+    #[error("cannot update the ConfigMap {NAMESPACE}/{NAME}: {0}")]
+    WriteInventory(ClientError),
+}
+
+/// Why a manifest does not identify an object.
+#[derive(Debug, thiserror::Error)]
+enum ResolveError {
+    #[error(
+        "{kind} {name}: no matches for kind \"{kind}\" in version \"{version}\"; \
+         is its CRD installed?"
+    )]
+    UnknownKind {
+        kind: String,
+        version: String,
+        name: String,
+    },
+    #[error("{kind}: metadata.name is missing")]
+    MissingName { kind: String },
+}
+
 // === impl ManifestApplier ===
 
 impl ManifestApplier {
@@ -109,9 +136,9 @@ impl ManifestApplier {
         let mut errors: BTreeMap<String, Vec<String>> =
             due.iter().map(|file| (file.clone(), Vec::new())).collect();
         if let Err(error) = self.apply_files(&mut errors, &existing).await {
-            errors
-                .values_mut()
-                .for_each(|errors| errors.push(error.clone()));
+            for file_errors in errors.values_mut() {
+                file_errors.push(error.to_string());
+            }
         }
 
         for (file, errors) in errors {
@@ -125,7 +152,7 @@ impl ManifestApplier {
         &mut self,
         errors: &mut BTreeMap<String, Vec<String>>,
         existing: &BTreeSet<String>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ApplyError> {
         let mut pending = self.read_files(errors).await;
         let mut applied: BTreeMap<String, BTreeSet<ObjectId>> = errors
             .keys()
@@ -137,7 +164,7 @@ impl ManifestApplier {
         loop {
             discovery = Discovery::fetch(&self.client)
                 .await
-                .map_err(|error| error.to_string())?;
+                .map_err(ApplyError::Discovery)?;
             let before = pending.len();
             pending = self
                 .apply_objects(pending, &discovery, &mut applied)
@@ -196,18 +223,22 @@ impl ManifestApplier {
         pending: Vec<PendingObject>,
         discovery: &Discovery,
         applied: &mut BTreeMap<String, BTreeSet<ObjectId>>,
-    ) -> Result<Vec<PendingObject>, String> {
+    ) -> Result<Vec<PendingObject>, ApplyError> {
         let mut failed = Vec::new();
         let mut resolved = Vec::new();
         for mut object in pending {
             match resolve(&mut object.value, discovery) {
                 Ok(target) => resolved.push((object, target)),
-                Err(error) => failed.push(PendingObject { error, ..object }),
+                Err(error) => failed.push(PendingObject {
+                    error: error.to_string(),
+                    ..object
+                }),
             }
         }
 
         // Record the objects first, so that they can be found if this process exits while it applies them. Record
-        // those of all files before any is pruned, because objects can move from one file to another.
+        // the objects of all files before any is pruned, because objects can move from one file to
+        // another.
         self.update_inventory(|inventory| {
             for (object, target) in &resolved {
                 inventory.add(&object.file, ObjectId::of(target));
@@ -224,7 +255,9 @@ impl ManifestApplier {
             };
             let id = ObjectId::of(&target);
             match self.client.patch_object(&target, &patch).await {
-                Ok(_) => drop(applied.entry(object.file).or_default().insert(id)),
+                Ok(_) => {
+                    applied.entry(object.file).or_default().insert(id);
+                }
                 Err(error) => failed.push(PendingObject {
                     error: format!("{id}: {error}"),
                     ..object
@@ -277,7 +310,7 @@ impl ManifestApplier {
     }
 
     /// Returns the inventory. Reads it from the cluster at the first call.
-    async fn inventory(&mut self) -> Result<&mut Inventory, String> {
+    async fn inventory(&mut self) -> Result<&mut Inventory, ApplyError> {
         let stored = match self.inventory.take() {
             Some(stored) => stored,
             None => match self.client.get_object(&config_map()).await {
@@ -289,7 +322,7 @@ impl ManifestApplier {
                     inventory: Inventory::default(),
                     uid: String::new(),
                 },
-                Err(error) => return Err(error.to_string()),
+                Err(error) => return Err(ApplyError::ReadInventory(error)),
             },
         };
         Ok(&mut self.inventory.insert(stored).inventory)
@@ -299,7 +332,7 @@ impl ManifestApplier {
     async fn update_inventory(
         &mut self,
         change: impl FnOnce(&mut Inventory),
-    ) -> Result<(), String> {
+    ) -> Result<(), ApplyError> {
         let before = self.inventory().await?.clone();
         let Some(stored) = &mut self.inventory else {
             return Ok(());
@@ -325,9 +358,7 @@ impl ManifestApplier {
             Err(error) => {
                 // Read it again: it is unknown whether the write was applied.
                 self.inventory = None;
-                Err(format!(
-                    "cannot update the ConfigMap {NAMESPACE}/{NAME}: {error}"
-                ))
+                Err(ApplyError::WriteInventory(error))
             }
         }
     }
@@ -386,17 +417,21 @@ fn config_map() -> ObjectRef {
 }
 
 /// Finds the resource of an object, and sets its namespace. Returns the reference to the object.
-fn resolve(value: &mut Value, discovery: &Discovery) -> Result<ObjectRef, String> {
+fn resolve(value: &mut Value, discovery: &Discovery) -> Result<ObjectRef, ResolveError> {
     let version = text_at(value, "/apiVersion");
     let kind = text_at(value, "/kind");
     let name = text_at(value, "/metadata/name").to_owned();
     let Some(found) = discovery.by_kind(version, kind) else {
-        return Err(format!(
-            "{kind} {name}: no matches for kind \"{kind}\" in version \"{version}\"; is its CRD installed?"
-        ));
+        return Err(ResolveError::UnknownKind {
+            kind: kind.to_owned(),
+            version: version.to_owned(),
+            name,
+        });
     };
     if name.is_empty() {
-        return Err(format!("{kind}: metadata.name is missing"));
+        return Err(ResolveError::MissingName {
+            kind: kind.to_owned(),
+        });
     }
 
     let resource = found.resource.clone();

@@ -61,7 +61,7 @@ impl ManifestQueue {
     }
 
     /// Stores the result of applying a file; `error` is empty if it succeeded. Returns whether the result differs from
-    /// that of the previous attempt, and must be logged.
+    /// the result of the previous attempt, and must be logged.
     pub fn finish(&mut self, file: &str, error: &str, now: Instant) -> bool {
         let Some(tracked) = self.files.get_mut(file) else {
             return true;

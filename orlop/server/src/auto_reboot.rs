@@ -49,7 +49,7 @@ pub(crate) async fn run(client: Client, informers: InformerFactory) {
         if is_busy
             || settings
                 .as_ref()
-                .is_some_and(|it| it.open_window(Timestamp::now()).is_some())
+                .is_some_and(|settings| settings.open_window(Timestamp::now()).is_some())
         {
             // A change of the settings interrupts a drain.
             is_busy = tokio::select! {
@@ -103,7 +103,7 @@ async fn step(
     match step {
         Step::Drain => {
             let end = settings
-                .and_then(|it| it.open_window(now))
+                .and_then(|settings| settings.open_window(now))
                 .map_or(now, |(_, end)| end);
             match drain(
                 client,
@@ -141,8 +141,8 @@ async fn may_enter(client: &Client, phase: Phase) -> Result<bool> {
     let backups = client
         .get_opt::<ConfigMap>(Some(NAMESPACE), BACKUPS)
         .await?;
-    let is_backing_up =
-        record::<BackupRecord>(backups.as_ref())?.is_some_and(|it| it.running_since.is_some());
+    let is_backing_up = record::<BackupRecord>(backups.as_ref())?
+        .is_some_and(|record| record.running_since.is_some());
     let question = Question {
         with_summary: true,
         without_logs: true,

@@ -95,7 +95,12 @@ impl Checker {
                     error: error_of(self.check(value, &arguments).await),
                 })
             }
-            Some(Err(_)) | None => None,
+            Some(Err(_)) => {
+                // The error is left out, because it could quote credentials.
+                tracing::debug!("cannot decode the proposed backup settings; skipping their check");
+                None
+            }
+            None => None,
         };
 
         let change = |checks: &mut BackupChecks| {

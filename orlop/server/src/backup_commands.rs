@@ -30,7 +30,7 @@ const MAX_CLIENT_COMMANDS: usize = 4;
 /// Settings of the Secret, or of the flags of this server.
 #[derive(Clone)]
 pub struct Source {
-    /// Schedule and retention. Only those of the Secret have a recovery file.
+    /// Schedule and retention. Only the settings of the Secret have a recovery file.
     pub settings: Settings,
     /// Location of the repository.
     pub repository: String,
@@ -82,7 +82,7 @@ pub(crate) fn scope_of(name: &str) -> ListScope {
 // === impl BackupCommands ===
 
 impl BackupCommands {
-    /// Returns the settings in a value of the Secret, or else those of the flags.
+    /// Returns the settings in a value of the Secret, or else the settings of the flags.
     pub(crate) fn source(&self, value: Option<&[u8]>) -> Result<Option<Source>> {
         let Some(value) = value else {
             return Ok(self.flags.clone());
@@ -279,8 +279,13 @@ impl Running {
                 let named = line.strip_prefix("error: ").map(|error| format!("error: server {}: {error}", self.server));
                 Output::Stderr(named.unwrap_or(line))
             }
-            // Error ignored: without an exit status, the client reports a failure.
-            else => Output::Exit(self.child.wait().await.ok().and_then(|status| status.code())),
+            else => match self.child.wait().await {
+                Ok(status) => Output::Exit(status.code()),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot wait for a backup command; reporting a failure");
+                    Output::Exit(None)
+                }
+            },
         }
     }
 }

@@ -387,8 +387,14 @@ async fn transfer_leader(store: &Store) {
     }
     for member in store.members().await {
         let eligible = !member.is_leader && member.role == Role::Voter && member.applied.is_some();
-        if eligible && store.transfer_leader(member.id).await.is_ok() {
-            return;
+        if !eligible {
+            continue;
+        }
+        match store.transfer_leader(member.id).await {
+            Ok(()) => return,
+            Err(error) => {
+                tracing::debug!(%error, member.id, "cannot transfer leadership; skipping member")
+            }
         }
     }
 }

@@ -208,7 +208,11 @@ impl ServerArgs {
 
     /// Returns the address to listen on. As in Go, the unspecified address of IPv4 includes IPv6 if the host has that.
     fn listen_address(&self) -> SocketAddr {
-        let has_ipv6 = || std::net::UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok();
+        let has_ipv6 = || {
+            std::net::UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))
+                .inspect_err(|error| tracing::debug!(%error, "cannot use IPv6; not adding it"))
+                .is_ok()
+        };
         let is_dual = self.bind_address.is_unspecified() && has_ipv6();
         SocketAddr::new(
             if is_dual {
@@ -328,7 +332,11 @@ fn start_node(
             advertised: file.address,
             listens_on_all_addresses,
         },
-        join: arguments.join.clone().filter(|_| file.joined),
+        join: if file.joined {
+            arguments.join.clone()
+        } else {
+            None
+        },
         flags: arguments.node.clone(),
         restored: file.networks.restored.clone(),
     };
@@ -336,10 +344,8 @@ fn start_node(
         return Ok(None);
     };
     // Behind NAT, this server gets its first snapshot only through WireGuard. So its node joins at another server.
-    if let Some(servers) = agent
-        .join
-        .as_ref()
-        .filter(|_| matches!(agent.host_node(), Ok(HostNode::None)))
+    if let Some(servers) = &agent.join
+        && matches!(agent.host_node(), Ok(HostNode::None))
     {
         let ca = CertificateAuthority::load_or_create(&layout.pki())?
             .with_restored(agent.restored.clone());

@@ -1,7 +1,8 @@
-//! Flags of the node lifecycle controller, named like those of kube-controller-manager.
+//! Flags of the node lifecycle controller, named like the flags of kube-controller-manager.
 
 use std::time::Duration;
 
+use anyhow::{Context as _, bail};
 use clap::Args;
 use controller::NodeLifecycleOptions;
 use serde::{Deserialize, Serialize};
@@ -51,31 +52,29 @@ impl NodeLifecycleArgs {
     }
 }
 
-fn grace_period(text: &str) -> Result<Duration, &'static str> {
+fn grace_period(text: &str) -> anyhow::Result<Duration> {
     let duration = formats::units::parse_signed_duration(text)
-        .ok_or("expected a duration with a unit, such as 40s or 2m")?;
-    let duration = Duration::try_from(duration)
-        .ok()
-        .filter(|duration| *duration >= MIN_GRACE_PERIOD);
-    duration.ok_or(
-        "must be at least 5s, because one lost connection would otherwise make a node NotReady",
-    )
+        .context("expected a duration with a unit, such as 40s or 2m")?;
+    match Duration::try_from(duration) {
+        Ok(duration) if duration >= MIN_GRACE_PERIOD => Ok(duration),
+        _ => bail!(
+            "must be at least 5s, because one lost connection would otherwise make a node NotReady"
+        ),
+    }
 }
 
-fn rate(text: &str) -> Result<f64, &'static str> {
-    let rate = text
-        .parse::<f64>()
-        .ok()
-        .filter(|rate| rate.is_finite() && *rate >= 0.0);
-    rate.ok_or("expected nodes per second, such as 0.1, or 0 for no evictions")
+fn rate(text: &str) -> anyhow::Result<f64> {
+    match text.parse::<f64>() {
+        Ok(rate) if rate.is_finite() && rate >= 0.0 => Ok(rate),
+        _ => bail!("expected nodes per second, such as 0.1, or 0 for no evictions"),
+    }
 }
 
-fn share(text: &str) -> Result<f64, &'static str> {
-    let share = text
-        .parse::<f64>()
-        .ok()
-        .filter(|share| *share > 0.0 && *share <= 1.0);
-    share.ok_or("expected a number above 0 and at most 1, such as 0.55")
+fn share(text: &str) -> anyhow::Result<f64> {
+    match text.parse::<f64>() {
+        Ok(share) if share > 0.0 && share <= 1.0 => Ok(share),
+        _ => bail!("expected a number above 0 and at most 1, such as 0.55"),
+    }
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use tokio::process::{Child, ChildStdin};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use tracing::{error, warn};
+use tracing::{debug, error, warn};
 
 /// First delay before an agent that has exited is started again. It doubles up to [`MAX_DELAY`].
 const MIN_DELAY: Duration = Duration::from_secs(1);
@@ -23,7 +23,7 @@ const MIN_DELAY: Duration = Duration::from_secs(1);
 const MAX_DELAY: Duration = Duration::from_secs(30);
 /// Time that the first start of the agent waits for the API server, so that it does not log failed requests.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for the agent to exit, in addition to that of its pods.
+/// Time for the agent to exit, in addition to the grace period of its pods.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Flags for whether a server runs pods.
@@ -181,8 +181,13 @@ async fn supervise(
             return;
         }
     }
-    // Both outcomes mean that it is time to start the agent.
-    let _ = tokio::time::timeout(READY_TIMEOUT, client.wait_for(Option::is_some)).await;
+
+    if tokio::time::timeout(READY_TIMEOUT, client.wait_for(Option::is_some))
+        .await
+        .is_err()
+    {
+        debug!("the control plane is not ready yet; starting the agent anyway");
+    }
     let identity = tokio::select! {
         never = keep_running(agent, process), if has_identity => match never {},
         identity = new_identity(agent, client) => identity,

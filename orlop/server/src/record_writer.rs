@@ -38,7 +38,10 @@ pub async fn update<T: Serialize + DeserializeOwned>(
             Err(error) if attempt == ATTEMPTS => {
                 tracing::warn!("cannot update the ConfigMap {name}: {error:#}")
             }
-            Err(_) => tokio::time::sleep(RETRY_DELAY).await,
+            Err(error) => {
+                tracing::debug!("cannot update the ConfigMap {name}; will retry: {error:#}");
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
         }
     }
     false

@@ -131,7 +131,7 @@ fn begin_restore(layout: &DataDir) -> Result<()> {
         layout.pki(),
     ]
     .iter()
-    .find(|it| it.exists())
+    .find(|path| path.exists())
     {
         bail!(
             "{} already contains a cluster ({} exists); restore the backup into an empty directory. Do not delete this one: its local volumes may be newer than the backup",
@@ -188,7 +188,9 @@ pub fn force_new_cluster(data_dir: &Path) -> Result<Recovered> {
         .and_then(|()| swap_directories(&new_store, &layout.store()));
     if let Err(error) = swapped {
         // The old store is unchanged: delete the new one.
-        let _ = std::fs::remove_dir_all(&new_store);
+        if let Err(error) = std::fs::remove_dir_all(&new_store) {
+            tracing::debug!(%error, ?new_store, "cannot remove the unused store; leaving it");
+        }
         return Err(error);
     }
     let file = ServerConfig {

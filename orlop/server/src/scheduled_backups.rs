@@ -77,9 +77,14 @@ pub(crate) struct ScheduledBackups {
 /// Waits for the next time of a schedule. After a step forward of the clock, one backup is due for all missed times.
 async fn next_time(schedule: &str) {
     // An invalid schedule is never due, which `orlop status` reports.
-    let Ok(schedule) = Schedule::parse(schedule) else {
-        return std::future::pending().await;
+    let schedule = match Schedule::parse(schedule) {
+        Ok(schedule) => schedule,
+        Err(error) => {
+            tracing::warn!(%error, schedule, "invalid schedule; creating no scheduled backups");
+            return std::future::pending().await;
+        }
     };
+
     let next = || {
         schedule
             .next(Timestamp::now(), &TimeZone::UTC)
@@ -182,14 +187,15 @@ impl ScheduledBackups {
                 }
                 Ok(disabled) => {
                     let change = |record: Option<BackupRecord>| {
-                        record
-                            .filter(|_| disabled.is_none())?
-                            .without_schedule(&self.identity)
+                        if disabled.is_some() {
+                            return None;
+                        }
+                        record?.without_schedule(&self.identity)
                     };
                     record_writer::update(&self.client, leader_records::BACKUPS, change).await;
                 }
-                // The check of each server reports it.
-                Err(_) => {}
+                // The check of each server reports the error.
+                Err(_) => tracing::debug!("cannot use the backup settings; waiting for a change"),
             }
             stored.changed(value.as_deref()).await;
         }
@@ -225,7 +231,7 @@ impl ScheduledBackups {
         let mut arguments = vec!["create".to_owned()];
         if verification::read_record(informers, source)
             .await
-            .is_none_or(|it| it.verification.error.is_none())
+            .is_none_or(|record| record.verification.error.is_none())
         {
             arguments.extend(source.settings.retention.flags());
         }
@@ -284,8 +290,9 @@ impl ScheduledBackups {
     async fn update_record(&self, source: &Source, change: impl Fn(&mut BackupRecord)) {
         let next = |previous: Option<BackupRecord>| {
             // The results with another repository say nothing about this one.
-            let previous = previous
-                .filter(|it| it.repository.is_empty() || it.repository == source.repository);
+            let previous = previous.filter(|record| {
+                record.repository.is_empty() || record.repository == source.repository
+            });
             let schedule = &source.settings.schedule;
             let mut record =
                 BackupRecord::resumed(previous, &self.identity, schedule, Timestamp::now());

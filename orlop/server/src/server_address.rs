@@ -28,10 +28,19 @@ pub fn update(
 ) -> Result<AddressSelector> {
     let previous = file.address;
     let path = layout.address_history();
-    // Error ignored: a damaged file must not keep the server down, and the address in `file` is enough to go on.
-    let stored: Option<AddressHistory> = std::fs::read(&path)
-        .ok()
-        .and_then(|bytes| serde_json::from_slice(&bytes).ok());
+
+    // A damaged file must not keep the server down: the address in `file` is enough to go on.
+    let stored: Option<AddressHistory> = match std::fs::read(&path) {
+        Ok(bytes) => serde_json::from_slice(&bytes)
+            .inspect_err(|error| warn!(%error, ?path, "ignoring invalid address history"))
+            .ok(),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+        Err(error) => {
+            warn!(%error, ?path, "cannot read the address history; ignoring it");
+            None
+        }
+    };
+
     let policy = AddressPolicy {
         configured: flags.advertise,
         allows_external: true,

@@ -1,4 +1,4 @@
-//! Flags of the admission plugin DefaultTolerationSeconds, named like those of kube-apiserver.
+//! Flags of the admission plugin DefaultTolerationSeconds, named like the flags of kube-apiserver.
 
 use api::component::taints::DEFAULT_TOLERATION_SECONDS;
 use apiserver::ApiServerConfig;

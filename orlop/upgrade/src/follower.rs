@@ -88,7 +88,10 @@ impl Follower {
         } else {
             on_disk(&installation, end_unwatched_trial).await?
         };
-        let available_bytes = on_disk(&installation, |it| Ok(it.available_bytes())).await?;
+        let available_bytes = on_disk(&installation, |installation| {
+            Ok(installation.available_bytes())
+        })
+        .await?;
         let report = Report {
             available_bytes,
             ..self.report(marker.as_ref())
@@ -110,14 +113,17 @@ impl Follower {
             return Ok(Next::Report(ACTIVE_INTERVAL));
         }
         if self.role == Role::Server {
-            on_disk(&installation, move |it| {
-                it.record_cluster_version(instruction.cluster_version)
+            on_disk(&installation, move |installation| {
+                installation.record_cluster_version(instruction.cluster_version)
             })
             .await?;
         }
-        match instruction.order.filter(|_| self.role != Role::ServerAgent) {
-            Some(order) => self.obey(&installation, marker, &order).await,
-            None => Ok(Next::Report(IDLE_INTERVAL)),
+
+        match instruction.order {
+            Some(order) if self.role != Role::ServerAgent => {
+                self.obey(&installation, marker, &order).await
+            }
+            _ => Ok(Next::Report(IDLE_INTERVAL)),
         }
     }
 
@@ -136,10 +142,13 @@ impl Follower {
             REPORT_TIMEOUT,
             admin_client::post(&self.client, REPORT, report),
         );
-        // Error ignored: other components warn if no server answers.
-        response
-            .await
-            .ok()?
+
+        // Other components warn if no server answers.
+        let Ok(result) = response.await else {
+            debug!("reporting the version timed out; will retry");
+            return None;
+        };
+        result
             .inspect_err(|error| debug!(%error, "cannot report the version"))
             .ok()
     }
@@ -192,7 +201,11 @@ impl Follower {
                 .collect(),
         };
         let mut report = self.report(Some(&marker));
-        if let Err(error) = on_disk(installation, move |it| it.record(&marker, phase)).await {
+        if let Err(error) = on_disk(installation, move |installation| {
+            installation.record(&marker, phase)
+        })
+        .await
+        {
             // With a full disk, the administrator would otherwise wait without a reason.
             let phase = Phase::Failed(shorten(&format!("{error:#}")));
             report.progress = Some(Progress {
@@ -208,14 +221,15 @@ impl Follower {
     /// Puts the binary next to the installed one, and checks that this host can execute it. Returns the next phase.
     async fn prepare(&self, installation: &Installation, order: &Order) -> Result<Phase> {
         let digest = order.binary.digest.clone();
-        let is_installed = move |it: &Installation| {
-            Ok([Path::new(RUNNING), it.installed.as_path()]
+        let is_installed = move |installation: &Installation| {
+            Ok([Path::new(RUNNING), installation.installed.as_path()]
                 .iter()
                 .all(|path| has_digest(path, &digest)))
         };
         let is_installed = on_disk(installation, is_installed).await?;
 
-        // A node gets its binary from any server, so a server needs those of all architectures.
+        // A node gets its binary from any server, so a server needs the binaries of all
+        // architectures.
         let is_server = self.role == Role::Server;
         let mut wanted = if is_server {
             Vec::from_iter(&order.others)
@@ -234,7 +248,10 @@ impl Follower {
                 }
                 Err(DownloadError::Disk(error)) => {
                     // A partial file must not keep the disk full. If it stays, the next upgrade removes it.
-                    let _ = std::fs::remove_file(dir.join(format!("{}.partial", binary.digest)));
+                    let path = dir.join(format!("{}.partial", binary.digest));
+                    if let Err(error) = std::fs::remove_file(&path) {
+                        debug!(%error, ?path, "cannot remove a partial download; leaving it");
+                    }
                     return Err(error)
                         .with_context(|| format!("cannot write to {}", dir.display()));
                 }
@@ -245,8 +262,8 @@ impl Follower {
         }
 
         let file = dir.join(&order.binary.digest);
-        let stage = move |it: &Installation| {
-            it.stage(&file)?;
+        let stage = move |installation: &Installation| {
+            installation.stage(&file)?;
             if is_server {
                 Ok(())
             } else {
@@ -282,8 +299,8 @@ impl Follower {
 /// Makes room for the binaries of a new rollout. Returns the next phase.
 async fn accept(installation: &Installation, order: &Order) -> Phase {
     let order = order.clone();
-    let remove = move |it: &Installation| {
-        download::remove_others(&it.binaries(), &order)
+    let remove = move |installation: &Installation| {
+        download::remove_others(&installation.binaries(), &order)
             .context("cannot remove the binaries of earlier upgrades")
     };
     match on_disk(installation, remove).await {

@@ -98,19 +98,30 @@ pub fn forget_cluster_version(data_dir: &Path) -> Result<()> {
 
 /// Returns 0 without a readable file. The version in the store is checked too.
 fn recorded_version(dir: &Path) -> u32 {
-    fs::read_to_string(dir.join(VERSION_FILE))
-        .ok()
-        .and_then(|text| text.trim().parse().ok())
-        .unwrap_or_default()
+    let path = dir.join(VERSION_FILE);
+    let text = match fs::read_to_string(&path) {
+        Ok(text) => text,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return 0,
+        Err(error) => {
+            tracing::warn!(%error, ?path, "cannot read the cluster version; ignoring the file");
+            return 0;
+        }
+    };
+
+    text.trim().parse::<u32>().unwrap_or_else(|error| {
+        tracing::warn!(%error, ?path, "invalid cluster version; ignoring the file");
+        0
+    })
 }
 
 /// Whether a file can be read, and has this SHA-256 digest.
 pub(crate) fn has_digest(path: &Path, digest: &str) -> bool {
     let mut hash = Sha256::new();
-    File::open(path)
-        .and_then(|mut file| io::copy(&mut file, &mut hash))
-        .is_ok()
-        && hex::encode(hash.finalize()) == digest
+    if let Err(error) = File::open(path).and_then(|mut file| io::copy(&mut file, &mut hash)) {
+        tracing::debug!(%error, ?path, "cannot hash a binary; treating it as different");
+        return false;
+    }
+    hex::encode(hash.finalize()) == digest
 }
 
 // === impl Installation ===
@@ -148,6 +159,9 @@ impl Installation {
     pub(crate) fn available_bytes(&self) -> Option<u64> {
         let free = |path: &Path| {
             let disk = rustix::fs::statvfs(path)
+                .inspect_err(|error| {
+                    tracing::debug!(%error, ?path, "cannot read the free space; skipping the disk");
+                })
                 .ok()
                 .filter(|disk| disk.f_blocks > 0)?;
             Some(disk.f_bavail.saturating_mul(disk.f_frsize))
@@ -159,7 +173,8 @@ impl Installation {
         Some(least.min(AMPLE_SPACE) / SPACE_UNIT * SPACE_UNIT)
     }
 
-    /// Returns the download directory. An agent deletes its downloads, so it must not use that of a server.
+    /// Returns the download directory. An agent deletes its downloads, so it must not use the
+    /// directory of a server.
     pub(crate) fn binaries(&self) -> PathBuf {
         self.dir.join(if self.command == "agent" {
             "agent-binaries"
@@ -202,7 +217,8 @@ impl Installation {
             return self.write(&path, &content);
         }
         // The candidate must exist until the result is saved: without it, a trial counts as passed.
-        if self.write(&path, &content).is_err() {
+        if let Err(error) = self.write(&path, &content) {
+            tracing::warn!("{error:#}; truncating the staged binary and retrying");
             // Makes space on a full disk. If that fails, the second write reports the cause.
             let _ = File::options()
                 .write(true)
@@ -241,7 +257,13 @@ impl Installation {
 
     fn remove_candidate(&self) {
         // It is usually missing. A leftover only takes space, until the next upgrade.
-        let _ = self.candidate().parent().map(fs::remove_dir_all);
+        let candidate = self.candidate();
+        if let Some(dir) = candidate.parent()
+            && let Err(error) = fs::remove_dir_all(dir)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(%error, ?dir, "cannot remove the staged binary; leaving it");
+        }
     }
 
     /// Copies a binary next to the installed one.

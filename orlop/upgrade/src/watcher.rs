@@ -81,7 +81,7 @@ pub fn before_start(data_dir: &Path, role: Role) -> Result<Option<ExitCode>> {
         Outcome::Rollback => Err(config::restart::exec()),
         Outcome::Successor(binary) => {
             let link = PathBuf::from(format!("/proc/self/fd/{}", binary.as_raw_fd()));
-            // The path keeps the name of the process. That of a replaced file does not exist.
+            // The path keeps the name of the process. The path of a replaced file does not exist.
             let program = std::fs::read_link(&link)
                 .ok()
                 .filter(|path| path.exists())
@@ -142,13 +142,17 @@ async fn watch(installation: &Installation, marker: &Marker, lock: File) -> Outc
         };
     }
     drop(lock);
-    // Error ignored: an unknown exit status counts as a failure.
-    let code = watched
-        .exit()
-        .await
-        .ok()
-        .and_then(|status| u8::try_from(status.code()?).ok())
-        .unwrap_or(1);
+
+    let code = match watched.exit().await {
+        Ok(status) => status
+            .code()
+            .and_then(|code| u8::try_from(code).ok())
+            .unwrap_or(1),
+        Err(error) => {
+            eprintln!("warning: cannot wait for the new binary, assuming that it failed: {error}");
+            1
+        }
+    };
     match code {
         RESTART_CODE if watched.is_stopping => Outcome::Exit(ExitCode::SUCCESS),
         RESTART_CODE => Outcome::Successor(watched.binary),
@@ -166,7 +170,9 @@ fn record_failure(installation: &Installation, marker: &Marker, error: &anyhow::
     }
     eprintln!("warning: the upgrade has failed, keeping the previous binary: {reason}");
     // Without the record, the next start finds an interrupted trial, which is a failure too.
-    let _ = installation.record(marker, Phase::Failed(reason));
+    if let Err(error) = installation.record(marker, Phase::Failed(reason)) {
+        eprintln!("warning: cannot record the failure, leaving that to the next start: {error:#}");
+    }
 }
 
 // === impl Watched ===

@@ -23,8 +23,8 @@ const NODE: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 1);
 /// Maximum time for a packet from one namespace to another.
 const PACKET_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Connects the network namespace of a pod with that of a node, as the node agent does, and sends a packet from one to
-/// the other.
+/// Connects the network namespace of a pod with the namespace of a node, as the node agent does,
+/// and sends a packet from one to the other.
 pub fn check_pod_network(host: HostKind) -> Result<String, Problem> {
     let failed = |what: &'static str| {
         move |error: io::Error| {
@@ -84,7 +84,8 @@ pub fn check_tun_device(host: HostKind) -> Result<String, Problem> {
     Ok("one was created".to_owned())
 }
 
-/// Connects the network namespace `pod` with that of this thread. Returns the pod's address.
+/// Connects the network namespace `pod` with the namespace of this thread. Returns the pod's
+/// address.
 async fn connect_pod(pod: &File) -> Result<IpAddr, NetworkError> {
     const SANDBOX: &str = "000000000000";
     let netns = PathBuf::from(format!("/proc/self/fd/{}", pod.as_raw_fd()));

@@ -14,12 +14,17 @@ pub const ARGV: [&str; 2] = ["internal", "probe-host"];
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ProbeReport {
     /// Whether it is the first process of a PID namespace.
-    pub pid_namespace: Result<(), String>,
+    pub pid_namespace: Result<(), ProbeError>,
     /// Whether it could create a user namespace.
-    pub user_namespace: Result<(), String>,
+    pub user_namespace: Result<(), ProbeError>,
     /// Whether a seccomp filter blocks a system call.
-    pub seccomp: Result<(), String>,
+    pub seccomp: Result<(), ProbeError>,
 }
+
+/// Why a probe failed. The error crosses a process boundary, so it consists only of its message.
+#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
+#[error("{0}")]
+pub struct ProbeError(String);
 
 /// Runs the process.
 pub fn run() -> ExitCode {
@@ -33,10 +38,10 @@ pub fn run() -> ExitCode {
     }
     let pid_namespace = match std::process::id() {
         1 => Ok(()),
-        _ => Err("PID namespaces have no effect".to_owned()),
+        _ => Err(ProbeError("PID namespaces have no effect".to_owned())),
     };
     let user_namespace = unshare(CloneFlags::CLONE_NEWUSER)
-        .map_err(|error| format!("cannot create a user namespace ({error})"));
+        .map_err(|error| ProbeError(format!("cannot create a user namespace ({error})")));
     let report = ProbeReport {
         pid_namespace,
         user_namespace,
@@ -47,8 +52,9 @@ pub fn run() -> ExitCode {
 }
 
 /// Blocks `getcwd` with a seccomp filter, and checks that it fails.
-fn block_system_call() -> Result<(), String> {
-    let failed = |error: &dyn std::fmt::Display| format!("cannot use seccomp ({error})");
+fn block_system_call() -> Result<(), ProbeError> {
+    let failed =
+        |error: &dyn std::fmt::Display| ProbeError(format!("cannot use seccomp ({error})"));
     let arch = std::env::consts::ARCH
         .try_into()
         .map_err(|error| failed(&error))?;
@@ -58,8 +64,9 @@ fn block_system_call() -> Result<(), String> {
         .map_err(|error| failed(&error))?;
     let program: seccompiler::BpfProgram = filter.try_into().map_err(|error| failed(&error))?;
     seccompiler::apply_filter(&program).map_err(|error| failed(&error))?;
+
     match std::env::current_dir() {
-        Ok(_) => Err("seccomp filters have no effect".to_owned()),
+        Ok(_) => Err(ProbeError("seccomp filters have no effect".to_owned())),
         Err(_) => Ok(()),
     }
 }

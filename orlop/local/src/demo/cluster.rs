@@ -131,6 +131,23 @@ impl DemoCluster {
             .await
     }
 
+    /// Like [`DemoCluster::wait_for`], for a condition that yields no value.
+    pub async fn wait_until(&self, what: &str, condition: impl FnMut() -> bool) -> Result<()> {
+        self.wait_until_within(timeouts::scaled(DEFAULT_TIMEOUT), what, condition)
+            .await
+    }
+
+    /// Like [`DemoCluster::wait_until`], with another timeout.
+    pub async fn wait_until_within(
+        &self,
+        timeout: Duration,
+        what: &str,
+        mut condition: impl FnMut() -> bool,
+    ) -> Result<()> {
+        let poll = || if condition() { Some(()) } else { None };
+        self.wait_for_within(timeout, what, poll).await
+    }
+
     /// Like [`DemoCluster::wait_for`], with another timeout.
     pub async fn wait_for_within<T>(
         &self,
@@ -186,7 +203,8 @@ impl DemoCluster {
                 && status.observed_generation == web.metadata.generation
                 && counts.iter().all(|count| count.unwrap_or(0) == expected);
             let pods = self.pods_of("web");
-            (settled && pods.len() == count && pods.values().all(|pod| is_ready(pod))).then_some(())
+            let all_ready = pods.len() == count && pods.values().all(|pod| is_ready(pod));
+            if settled && all_ready { Some(()) } else { None }
         })
         .await
     }

@@ -14,7 +14,7 @@ pub struct DemoReport {
 
 struct Row {
     step: &'static str,
-    outcome: Result<String, String>,
+    outcome: Result<String>,
     duration: Duration,
 }
 
@@ -38,7 +38,7 @@ impl DemoReport {
             eprintln!("… {step}");
         }
         let started = Instant::now();
-        let outcome = work.await.map_err(|error| format!("{error:#}"));
+        let outcome = work.await;
         let duration = started.elapsed();
         if let Some(spinner) = spinner {
             spinner.finish_and_clear();
@@ -46,7 +46,7 @@ impl DemoReport {
 
         match &outcome {
             Ok(summary) => eprintln!("✓ {step}: {summary} ({:.1} s)", duration.as_secs_f64()),
-            Err(error) => eprintln!("✗ {step}: {error} ({:.1} s)", duration.as_secs_f64()),
+            Err(error) => eprintln!("✗ {step}: {error:#} ({:.1} s)", duration.as_secs_f64()),
         }
         let has_passed = outcome.is_ok();
         self.rows.push(Row {
@@ -68,8 +68,8 @@ impl DemoReport {
         println!();
         for row in &self.rows {
             let (mark, colour, text) = match &row.outcome {
-                Ok(summary) => ("✓", "\x1b[32m", summary),
-                Err(error) => ("✗", "\x1b[31m", error),
+                Ok(summary) => ("✓", "\x1b[32m", summary.clone()),
+                Err(error) => ("✗", "\x1b[31m", format!("{error:#}")),
             };
             let (colour, plain) = if self.colours {
                 (colour, "\x1b[0m")

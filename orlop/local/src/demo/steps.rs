@@ -97,9 +97,9 @@ async fn service(demo: &DemoCluster) -> Result<String> {
     let all_pods_responded = || {
         let stats = load.stats();
         // The node's proxy may program the endpoints one after the other.
-        (stats.succeeded() >= LOAD_BALANCING_REQUESTS && stats.responses.len() >= 3).then_some(())
+        stats.succeeded() >= LOAD_BALANCING_REQUESTS && stats.responses.len() >= 3
     };
-    demo.wait_for("responses from every pod", all_pods_responded)
+    demo.wait_until("responses from every pod", all_pods_responded)
         .await?;
 
     let stats = load.finish().await?;
@@ -141,8 +141,8 @@ async fn rolling_update(demo: &DemoCluster) -> Result<String> {
     demo.wait_for_web_pods(3).await?;
 
     let before = load.stats().succeeded();
-    let responses_after_rollout = || (load.stats().succeeded() >= before + 50).then_some(());
-    demo.wait_for("responses of the new release", responses_after_rollout)
+    let responses_after_rollout = || load.stats().succeeded() >= before + 50;
+    demo.wait_until("responses of the new release", responses_after_rollout)
         .await?;
 
     let stats = load.finish().await?;
@@ -176,10 +176,10 @@ async fn broken_release(demo: &DemoCluster) -> Result<String> {
     demo.wait_for("the stalled rollout", || {
         let web = demo.deployments.find(&ObjectKey::new(NAMESPACE, "web"))?;
         let conditions = web.status.as_ref()?.conditions.as_ref()?;
-        conditions
+        let is_stalled = conditions
             .iter()
-            .any(|one| one.reason.as_deref() == Some("ProgressDeadlineExceeded"))
-            .then_some(())
+            .any(|condition| condition.reason.as_deref() == Some("ProgressDeadlineExceeded"));
+        if is_stalled { Some(()) } else { None }
     })
     .await?;
 
@@ -358,7 +358,8 @@ async fn daemon_set(demo: &DemoCluster) -> Result<String> {
             .daemon_sets
             .find(&ObjectKey::new(NAMESPACE, "node-watch"))?;
         let status = set.status.as_ref()?;
-        (status.desired_number_scheduled == 3 && status.number_ready == 3).then_some(())
+        let is_complete = status.desired_number_scheduled == 3 && status.number_ready == 3;
+        if is_complete { Some(()) } else { None }
     })
     .await?;
 
@@ -391,7 +392,7 @@ async fn disconnected_node(demo: &DemoCluster) -> Result<String> {
     // Cut the node off until its pods are replaced. It is reconnected even if that fails.
     demo.cluster.nodes.partition(&node).await?;
     let replaced = demo
-        .wait_for_within(
+        .wait_until_within(
             timeouts::scaled(PARTITION_TIMEOUT),
             "replacement pods on the other nodes",
             || {
@@ -400,14 +401,14 @@ async fn disconnected_node(demo: &DemoCluster) -> Result<String> {
                     .values()
                     .filter(|pod| node_of(pod) != node && is_ready(pod))
                     .count();
-                (ready == 3).then_some(())
+                ready == 3
             },
         )
         .await;
     demo.cluster.nodes.reconnect(&node).await?;
     replaced?;
 
-    demo.wait_for_within(
+    demo.wait_until_within(
         timeouts::scaled(PARTITION_TIMEOUT),
         "the node to become Ready again",
         || {
@@ -420,7 +421,7 @@ async fn disconnected_node(demo: &DemoCluster) -> Result<String> {
             let removed = evicted
                 .iter()
                 .all(|name| demo.pods.store().get_by_name(NAMESPACE, name).is_none());
-            (ready == 3 && removed).then_some(())
+            ready == 3 && removed
         },
     )
     .await?;

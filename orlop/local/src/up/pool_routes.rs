@@ -27,7 +27,7 @@ pub async fn add(network: &LocalNetwork, arguments: &LoadBalancerArgs) -> Result
     let bridge_ip = IpAddr::from(network.bridge_ip);
     let subnet = IpNet::new(bridge_ip, network.prefix)?.trunc();
     let mut used = host.route_destinations().await?;
-    // A more specific route does no harm to those of a VPN, which split the default route.
+    // A more specific route does no harm to the routes of a VPN, which split the default route.
     used.retain(|route| route.prefix_len() > 8 && !subnet.contains(route));
     for part in &pool {
         ensure!(

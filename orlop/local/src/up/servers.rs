@@ -214,7 +214,12 @@ impl ServerProcess {
     }
 
     fn spawn(&self, join: Option<&(String, JoinToken)>) -> Result<Child> {
-        let (join, token) = join.filter(|_| !self.exists()).cloned().unzip();
+        let (join, token) = match join {
+            Some((address, token)) if !self.exists() => {
+                (Some(address.clone()), Some(token.clone()))
+            }
+            _ => (None, None),
+        };
         let arguments = ServerArgs {
             join,
             token,

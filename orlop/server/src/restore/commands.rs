@@ -90,8 +90,8 @@ fn restore_backup(arguments: BackupRestoreArgs) -> anyhow::Result<()> {
         );
     }
     println!("orlop server --data-dir {}", arguments.data_dir.display());
-    let has_images = |it: &backup::Backup| {
-        !it.manifest.images.is_empty() || !it.manifest.failed_images.is_empty()
+    let has_images = |backup: &backup::Backup| {
+        !backup.manifest.images.is_empty() || !backup.manifest.failed_images.is_empty()
     };
     if let Some((_, backup)) = stored
         && (has_images(&backup) || !backup.manifest.volumes.is_empty())

@@ -24,9 +24,15 @@ pub(super) async fn read_record(
     let informer = informers.get::<ConfigMap>(scope_of(BACKUPS));
     informer.synced().await;
     let map = informer.find(&ObjectKey::new(NAMESPACE, BACKUPS))?;
-    // Error ignored: `orlop status` reports an invalid record, and the next backup replaces it.
-    let record: BackupRecord = serde_json::from_str(map.data.as_ref()?.get(KEY)?).ok()?;
-    (record.repository == source.repository).then_some(record)
+
+    match serde_json::from_str::<BackupRecord>(map.data.as_ref()?.get(KEY)?) {
+        Ok(record) if record.repository == source.repository => Some(record),
+        Ok(_) => None,
+        Err(error) => {
+            tracing::warn!(%error, "ignoring invalid ConfigMap {BACKUPS} until the next backup");
+            None
+        }
+    }
 }
 
 impl ScheduledBackups {
@@ -52,8 +58,8 @@ impl ScheduledBackups {
     /// Verifies the newest backup, and records the result.
     async fn verify(&self, source: &Source) {
         let start = Some(Timestamp::now());
-        self.change_record(&|it| {
-            it.verification.first_start = it.verification.first_start.or(start)
+        self.change_record(&|record| {
+            record.verification.first_start = record.verification.first_start.or(start)
         })
         .await;
 
