@@ -12,13 +12,13 @@ pub fn is_storage_version(resource: &Resource) -> bool {
 /// Converts an object from the served version to the storage version.
 /// Does nothing for resources with a conversion webhook.
 pub fn to_storage_version(resource: &Resource, object: &mut Value) {
-    let Some((group, version)) = resource
-        .stored_as
-        .as_ref()
-        .filter(|_| !has_conversion_webhook(resource))
-    else {
+    let Some((group, version)) = &resource.stored_as else {
         return;
     };
+    if has_conversion_webhook(resource) {
+        return;
+    }
+
     let Value::Object(map) = object else { return };
     if let Some(served) = resource.served_version() {
         (served.to_stored)(map);

@@ -131,7 +131,7 @@ impl Template {
     pub fn parse(text: &str) -> Result<Self> {
         parse::template(text)
             .map(Self)
-            .map_err(|reason| parse_error(text, &reason))
+            .map_err(|reason| parse_error(text, &reason.to_string()))
     }
 
     /// Parses a single path, with or without braces and leading dot.

@@ -216,9 +216,10 @@ impl Schemas {
 
     /// Returns the structural schema if `id` is the root type of a custom resource.
     pub(crate) fn structural_schema(&self, id: TypeId) -> Option<&structural::StructuralSchema> {
-        self.root
-            .as_deref()
-            .filter(|_| id == Schemas::first_custom())
+        match self.root.as_deref() {
+            Some(root) if id == Schemas::first_custom() => Some(root),
+            _ => None,
+        }
     }
 
     /// Returns all types with their ids.

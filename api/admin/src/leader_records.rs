@@ -163,7 +163,9 @@ impl BackupRecord {
         if error.is_none() {
             self.verification.last_success = Some(now);
             // The backups since the failure have warned about it.
-            self.warning.take_if(|_| self.verification.error.is_some());
+            if self.verification.error.is_some() {
+                self.warning = None;
+            }
         }
         self.verification.last_end = Some(now);
         self.verification.error =

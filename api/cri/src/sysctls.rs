@@ -27,7 +27,11 @@ const SAFE_WITHOUT_HOST_NETWORK: &[&str] = &[
 pub fn safe_sysctl_path(name: &str, host_network: bool) -> Option<PathBuf> {
     let dotted = name.replace('/', ".");
     let find = |list: &[&'static str]| list.iter().copied().find(|safe| *safe == dotted);
-    let safe = find(SAFE).or_else(|| find(SAFE_WITHOUT_HOST_NETWORK).filter(|_| !host_network))?;
+    let safe = match find(SAFE) {
+        Some(safe) => safe,
+        None if host_network => return None,
+        None => find(SAFE_WITHOUT_HOST_NETWORK)?,
+    };
     Some(Path::new("/proc/sys").join(safe.replace('.', "/")))
 }
 

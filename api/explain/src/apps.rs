@@ -180,9 +180,12 @@ pub fn failed(id: ObjectId, status: &AppStatus, revision: &Revision) -> Finding 
         .change_cause
         .as_ref()
         .map(|cause| format!("the change was: {cause}"));
-    let kept = status
-        .kept_services()
-        .filter(|_| status.revisions.last() == Some(revision));
+    let is_latest = status.revisions.last() == Some(revision);
+    let kept = if is_latest {
+        status.kept_services().collect()
+    } else {
+        Vec::new()
+    };
     revision
         .message
         .clone()

@@ -200,7 +200,9 @@ fn explanation(answer: &Answer, subject: &ObjectId) -> Vec<Line> {
         .flat_map(|finding| &finding.fixes);
     let mut alternatives =
         all.filter(|fix| !fixes.iter().any(|shown| shown.summary == fix.summary));
-    if let Some(fix) = alternatives.next().filter(|_| fixes.len() < MAX_FIXES) {
+    if fixes.len() < MAX_FIXES
+        && let Some(fix) = alternatives.next()
+    {
         let texts = fix_lines(fix)
             .into_iter()
             .map(|text| text.replacen("Fix (", "Other fix (", 1));

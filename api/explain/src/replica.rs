@@ -62,7 +62,11 @@ pub enum State {
 impl Replica {
     /// Returns the roles of a volume that has a claim, without the state of its replica.
     pub fn of(volume: &PersistentVolume, record: &Record) -> Option<Self> {
-        let claim = claim_key(volume).filter(|_| !volume.is_terminating())?;
+        if volume.is_terminating() {
+            return None;
+        }
+
+        let claim = claim_key(volume)?;
         Some(Self {
             namespace: claim.namespace.to_string(),
             name: claim.name.to_string(),

@@ -95,10 +95,15 @@ pub struct PeerListUpdate {
     pub is_linearizable: bool,
 }
 
+/// Text that is not the Base64 encoding of a [`PublicKey`].
+#[derive(Debug, thiserror::Error)]
+#[error("expected 32 bytes in base64")]
+pub struct InvalidPublicKey;
+
 // === impl PublicKey ===
 
 impl TryFrom<String> for PublicKey {
-    type Error = &'static str;
+    type Error = InvalidPublicKey;
 
     fn try_from(text: String) -> Result<PublicKey, Self::Error> {
         // Error ignored: the next line returns a clearer one.
@@ -106,7 +111,7 @@ impl TryFrom<String> for PublicKey {
             .decode(text)
             .ok()
             .and_then(|bytes| bytes.try_into().ok());
-        bytes.map(PublicKey).ok_or("expected 32 bytes in base64")
+        bytes.map(PublicKey).ok_or(InvalidPublicKey)
     }
 }
 

@@ -135,8 +135,9 @@ pub struct ServerReport {
 impl HostStatus {
     /// Returns the report, unless it is older than [`MAX_REPORT_AGE_MS`].
     pub fn current_report(&self) -> Option<&HostReport> {
-        self.report
-            .as_ref()
-            .filter(|_| self.report_age_ms <= MAX_REPORT_AGE_MS)
+        if self.report_age_ms > MAX_REPORT_AGE_MS {
+            return None;
+        }
+        self.report.as_ref()
     }
 }

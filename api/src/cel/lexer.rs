@@ -23,8 +23,22 @@ pub(super) enum TokenKind {
     End,
 }
 
-/// Error of an invalid escape sequence.
-const INVALID_ESCAPE: &str = "Syntax error: unable to unescape string";
+/// Reason why a text is not a valid token.
+#[derive(Debug, thiserror::Error)]
+enum SyntaxError {
+    #[error("Syntax error: token recognition error at: '{0}'")]
+    Unrecognized(String),
+    #[error("Syntax error: unable to unescape string")]
+    InvalidEscape,
+    #[error("invalid double literal")]
+    InvalidDouble,
+    #[error("invalid uint literal")]
+    InvalidUint,
+    #[error("invalid int literal")]
+    InvalidInt,
+    #[error("invalid unicode")]
+    InvalidUnicode,
+}
 
 /// Symbols that start with another symbol come first.
 const SYMBOLS: &[&str] = &[
@@ -46,7 +60,10 @@ pub(super) fn tokens(text: &str) -> Result<Vec<CelToken>, Issue> {
             at += rest.find('\n').unwrap_or(rest.len());
             continue;
         }
-        let (kind, length) = token(rest).map_err(|message| Issue { at, message })?;
+        let (kind, length) = token(rest).map_err(|error| Issue {
+            at,
+            message: error.to_string(),
+        })?;
         tokens.push(CelToken { at, kind });
         at += length;
     }
@@ -57,7 +74,7 @@ pub(super) fn tokens(text: &str) -> Result<Vec<CelToken>, Issue> {
     Ok(tokens)
 }
 
-fn token(rest: &str) -> Result<(TokenKind, usize), String> {
+fn token(rest: &str) -> Result<(TokenKind, usize), SyntaxError> {
     let first = rest.as_bytes()[0];
     if let Some(found) = quoted(rest)? {
         return Ok(found);
@@ -94,15 +111,11 @@ fn token(rest: &str) -> Result<(TokenKind, usize), String> {
     }
     match SYMBOLS.iter().find(|symbol| rest.starts_with(**symbol)) {
         Some(symbol) => Ok((TokenKind::Symbol(symbol), symbol.len())),
-        None => Err(unrecognized(&rest.chars().take(1).collect::<String>())),
+        None => Err(SyntaxError::Unrecognized(rest.chars().take(1).collect())),
     }
 }
 
-fn unrecognized(text: &str) -> String {
-    format!("Syntax error: token recognition error at: '{text}'")
-}
-
-fn number(rest: &str) -> Result<(TokenKind, usize), String> {
+fn number(rest: &str) -> Result<(TokenKind, usize), SyntaxError> {
     let digits = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
     if let Some(hex) = rest.strip_prefix("0x").or_else(|| rest.strip_prefix("0X")) {
         let count = hex.bytes().take_while(u8::is_ascii_hexdigit).count();
@@ -127,16 +140,20 @@ fn number(rest: &str) -> Result<(TokenKind, usize), String> {
     if fraction {
         let parsed = rest[..end]
             .parse::<f64>()
-            .map_err(|_| "invalid double literal")?;
+            .map_err(|_| SyntaxError::InvalidDouble)?;
         return Ok((TokenKind::Literal(CelValue::Double(parsed)), end));
     }
     integer(rest[..end].parse::<u64>().ok(), &rest[end..], end)
 }
 
 /// Integer literal. 2^63 becomes `i64::MIN`, because only a minus sign before it makes it valid.
-fn integer(parsed: Option<u64>, after: &str, length: usize) -> Result<(TokenKind, usize), String> {
+fn integer(
+    parsed: Option<u64>,
+    after: &str,
+    length: usize,
+) -> Result<(TokenKind, usize), SyntaxError> {
     if after.starts_with(['u', 'U']) {
-        let value = parsed.ok_or("invalid uint literal")?;
+        let value = parsed.ok_or(SyntaxError::InvalidUint)?;
         return Ok((TokenKind::Literal(CelValue::Uint(value)), length + 1));
     }
     const MIN_MAGNITUDE: u64 = 1 << 63;
@@ -145,12 +162,12 @@ fn integer(parsed: Option<u64>, after: &str, length: usize) -> Result<(TokenKind
         Some(value) if value < MIN_MAGNITUDE => {
             Ok((TokenKind::Literal(CelValue::Int(value as i64)), length))
         }
-        _ => Err("invalid int literal".to_owned()),
+        _ => Err(SyntaxError::InvalidInt),
     }
 }
 
 /// String or bytes literal with its prefix: `r` for raw, `b` for bytes.
-fn quoted(rest: &str) -> Result<Option<(TokenKind, usize)>, String> {
+fn quoted(rest: &str) -> Result<Option<(TokenKind, usize)>, SyntaxError> {
     let prefix_length = rest.bytes().take_while(|ch| b"rRbB".contains(ch)).count();
     let (prefix, body) = rest.split_at(prefix_length.min(2));
     let quote = match body.as_bytes().first() {
@@ -166,8 +183,10 @@ fn quoted(rest: &str) -> Result<Option<(TokenKind, usize)>, String> {
     let raw = prefix.contains(['r', 'R']);
     let bytes = prefix.contains(['b', 'B']);
     let inner = &body[delimiter.len()..];
-    let length = content_length(inner, &delimiter, raw)
-        .ok_or_else(|| unrecognized(rest.lines().next().unwrap_or_default()))?;
+    let Some(length) = content_length(inner, &delimiter, raw) else {
+        let line = rest.lines().next().unwrap_or_default();
+        return Err(SyntaxError::Unrecognized(line.to_owned()));
+    };
     let content = inner[..length].replace("\r\n", "\n");
     let total = prefix.len() + 2 * delimiter.len() + length;
     let literal = match (raw, bytes) {
@@ -175,8 +194,8 @@ fn quoted(rest: &str) -> Result<Option<(TokenKind, usize)>, String> {
         (true, false) => CelValue::text(content),
         (false, true) => CelValue::bytes(unescaped(&content, true)?),
         (false, false) => {
-            let text =
-                String::from_utf8(unescaped(&content, false)?).map_err(|_| "invalid unicode")?;
+            let text = String::from_utf8(unescaped(&content, false)?)
+                .map_err(|_| SyntaxError::InvalidUnicode)?;
             CelValue::text(text)
         }
     };
@@ -202,7 +221,7 @@ fn content_length(inner: &str, delimiter: &str, raw: bool) -> Option<usize> {
     }
 }
 
-fn unescaped(text: &str, bytes: bool) -> Result<Vec<u8>, String> {
+fn unescaped(text: &str, bytes: bool) -> Result<Vec<u8>, SyntaxError> {
     let mut out = Vec::with_capacity(text.len());
     let mut chars = text.chars();
     let mut utf8 = [0; 4];
@@ -211,7 +230,7 @@ fn unescaped(text: &str, bytes: bool) -> Result<Vec<u8>, String> {
             out.extend(ch.encode_utf8(&mut utf8).bytes());
             continue;
         }
-        let escape = chars.next().ok_or(INVALID_ESCAPE)?;
+        let escape = chars.next().ok_or(SyntaxError::InvalidEscape)?;
         let code = match escape {
             'a' => Some(7),
             'b' => Some(8),
@@ -227,11 +246,11 @@ fn unescaped(text: &str, bytes: bool) -> Result<Vec<u8>, String> {
             '0'..='3' => digits(&mut chars, 2, 8, escape.to_digit(8).unwrap_or_default()),
             _ => None,
         };
-        let code = code.ok_or(INVALID_ESCAPE)?;
+        let code = code.ok_or(SyntaxError::InvalidEscape)?;
         if bytes {
             out.push(code as u8);
         } else {
-            let ch = char::from_u32(code).ok_or(INVALID_ESCAPE)?;
+            let ch = char::from_u32(code).ok_or(SyntaxError::InvalidEscape)?;
             out.extend(ch.encode_utf8(&mut utf8).bytes());
         }
     }

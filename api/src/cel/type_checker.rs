@@ -187,7 +187,7 @@ impl Checker<'_> {
             Some(found) => (found, false),
             None => (functions::overloads(name), target.is_some()),
         };
-        let target = target.filter(|_| is_member_call);
+        let target = if is_member_call { target } else { None };
         let outside = self.allows_mixed_literals;
         self.allows_mixed_literals |= name == "format";
         let mut checked_exprs: Vec<CheckedExpr> = target

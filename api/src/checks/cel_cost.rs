@@ -142,10 +142,8 @@ fn check_rules(
             Err(RuleError::Rule(error)) => expression.invalid(error, errors),
             Err(RuleError::Message(error)) => message.invalid(error, errors),
             Ok(compiled) => {
-                if let Some(list) = context
-                    .uncorrelated
-                    .as_ref()
-                    .filter(|_| compiled.is_transition)
+                if compiled.is_transition
+                    && let Some(list) = &context.uncorrelated
                 {
                     let detail = format!(
                         "oldSelf cannot be used on the uncorrelatable portion of the schema within {list}"

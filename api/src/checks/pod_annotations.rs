@@ -139,11 +139,10 @@ pub fn check_profiles_match(pod: Field<'_, '_>, errors: &mut ErrorList) {
         return;
     };
     let mut compare = |field: Field<'_, '_>, key: &str, kind: &str, parse: fn(&str) -> Value| {
-        let Some(annotated) = annotations[key]
-            .as_str()
-            .filter(|_| field.has("type"))
-            .map(parse)
-        else {
+        if !field.has("type") {
+            return;
+        }
+        let Some(annotated) = annotations[key].as_str().map(parse) else {
             return;
         };
         let parts = [("type", "type"), ("localhostProfile", "profile")];

@@ -24,16 +24,14 @@ pub fn check_pod(pod: &Value, errors: &mut ErrorList) {
     let spec = pod.get("spec");
     pod_annotations::check(metadata.get("annotations"), spec, errors);
     check_spec(spec, metadata.value, errors);
-    for volume in spec
-        .get("volumes")
-        .items()
-        .filter(|_| !spec.has("serviceAccountName"))
-    {
-        for source in volume.get("projected").get("sources").items() {
-            source.get("serviceAccountToken").forbid(
-                "must not be specified when serviceAccountName is not set",
-                errors,
-            );
+    if !spec.has("serviceAccountName") {
+        for volume in spec.get("volumes").items() {
+            for source in volume.get("projected").get("sources").items() {
+                source.get("serviceAccountToken").forbid(
+                    "must not be specified when serviceAccountName is not set",
+                    errors,
+                );
+            }
         }
     }
     spec.each_container(|container| {

@@ -224,9 +224,8 @@ fn check_spread(constraint: Field<'_, '_>, errors: &mut ErrorList) {
     }
     let action = constraint.get("whenUnsatisfiable");
     action.one_of(&["DoNotSchedule", "ScheduleAnyway"], errors);
-    if let Some(domains) = constraint
-        .find("minDomains")
-        .filter(|_| action.text() != "DoNotSchedule")
+    if let Some(domains) = constraint.find("minDomains")
+        && action.text() != "DoNotSchedule"
     {
         domains.invalid(
             format!(

@@ -131,10 +131,11 @@ pub fn describe(kind: &str, source: &Value) -> String {
     let name = ["name", "secretName", "signerName"]
         .iter()
         .find_map(|field| source[field].as_str());
-    let name = name
-        .filter(|_| kind != "podCertificate")
-        .map(|name| format!(" {}", quote(name)));
-    format!("{}{rest}{}", first.to_uppercase(), name.unwrap_or_default())
+    let suffix = match name {
+        Some(name) if kind != "podCertificate" => format!(" {}", quote(name)),
+        _ => String::new(),
+    };
+    format!("{}{rest}{suffix}", first.to_uppercase())
 }
 
 fn check_trust_bundle(bundle: Field<'_, '_>, errors: &mut ErrorList) {

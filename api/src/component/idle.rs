@@ -38,7 +38,11 @@ impl ScaledToZero {
     /// Returns the record of a Deployment with this `spec.replicas` and this value of [`SCALED_TO_ZERO`]. `None` if it
     /// has replicas, or if a user has scaled it to zero.
     pub fn of(replicas: Option<i64>, annotation: Option<&str>) -> Option<ScaledToZero> {
-        let annotation = annotation.filter(|_| replicas == Some(0))?;
+        let annotation = annotation?;
+        if replicas != Some(0) {
+            return None;
+        }
+
         // Error ignored: without a valid record, the Deployment counts as scaled to zero by a user.
         serde_json::from_str(annotation)
             .ok()

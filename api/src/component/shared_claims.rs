@@ -47,9 +47,10 @@ pub fn warning(workload: &Value, is_read_write_once: impl Fn(&str) -> bool) -> O
 fn written_claims(pod: &Value) -> impl Iterator<Item = &str> {
     items(&pod["volumes"]).iter().filter_map(move |volume| {
         let source = &volume["persistentVolumeClaim"];
-        let claim = source["claimName"]
-            .as_str()
-            .filter(|_| source["readOnly"] != true)?;
+        if source["readOnly"] == true {
+            return None;
+        }
+        let claim = source["claimName"].as_str()?;
         writable_mounts(pod)
             .any(|it| it["name"] == volume["name"])
             .then_some(claim)

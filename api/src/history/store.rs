@@ -202,7 +202,11 @@ impl History {
     fn spread(&self, series: &Series, slot: u64) -> Option<Point> {
         const SLOTS: u64 = COARSE_STEP / FINE_STEP;
         let last = self.latest / FINE_STEP;
-        let [value, peak] = series.coarse.get(slot / SLOTS).filter(|_| slot <= last)?;
+        if slot > last {
+            return None;
+        }
+
+        let [value, peak] = series.coarse.get(slot / SLOTS)?;
         let shares = if series.metric.is_count() {
             (last - slot / SLOTS * SLOTS + 1).min(SLOTS)
         } else {

@@ -10,7 +10,40 @@ const MAX_DEPTH: usize = 32;
 /// Longer operators come first, because the first match counts.
 const OPERATORS: [&str; 6] = ["==", "!=", "<=", ">=", "<", ">"];
 
-pub(super) fn template(text: &str) -> Result<Vec<TemplateNode>, String> {
+/// Reason why a template or a path cannot be parsed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SyntaxError {
+    #[error("unclosed action")]
+    UnclosedAction,
+    #[error("not in range, nothing to end")]
+    EndWithoutRange,
+    #[error("too many nested ranges")]
+    TooManyRanges,
+    #[error("unclosed range: {{end}} is missing")]
+    UnclosedRange,
+    #[error("unrecognized text in action: {0:?}")]
+    TrailingText(String),
+    #[error("unrecognized character in action: U+{code:04X} '{character}'")]
+    UnrecognizedCharacter { character: char, code: u32 },
+    #[error("a field name is missing")]
+    MissingFieldName,
+    #[error("unterminated quoted string")]
+    UnterminatedString,
+    #[error("unterminated array")]
+    UnterminatedArray,
+    #[error("too many nested filters")]
+    TooManyFilters,
+    #[error("unterminated filter")]
+    UnterminatedFilter,
+    #[error("unrecognized identifier {0:?}")]
+    UnrecognizedIdentifier(String),
+    #[error("invalid array index {0}")]
+    InvalidIndex(String),
+    #[error("step must be > 0")]
+    InvalidStep,
+}
+
+pub(super) fn template(text: &str) -> Result<Vec<TemplateNode>, SyntaxError> {
     // Ranges without `{end}` so far: their path, and the nodes before them.
     let mut open: Vec<(Vec<PathSegment>, Vec<TemplateNode>)> = Vec::new();
     let mut nodes = Vec::new();
@@ -24,18 +57,18 @@ pub(super) fn template(text: &str) -> Result<Vec<TemplateNode>, String> {
         if !before.is_empty() {
             nodes.push(TemplateNode::Text(before.to_owned()));
         }
-        let end = action_end(action).ok_or("unclosed action")?;
+        let end = action_end(action).ok_or(SyntaxError::UnclosedAction)?;
         let inside = action.get(1..end).unwrap_or_default();
         rest = action.get(end + 1..).unwrap_or_default();
         match inside.trim() {
             "end" => {
-                let (steps, outer) = open.pop().ok_or("not in range, nothing to end")?;
+                let (steps, outer) = open.pop().ok_or(SyntaxError::EndWithoutRange)?;
                 let body = std::mem::replace(&mut nodes, outer);
                 nodes.push(TemplateNode::Range(steps, body));
             }
             word if word == "range" || word.starts_with("range ") => {
                 if open.len() >= MAX_DEPTH {
-                    return Err("too many nested ranges".to_owned());
+                    return Err(SyntaxError::TooManyRanges);
                 }
                 let steps = path(word.get(5..).unwrap_or_default())?;
                 open.push((steps, std::mem::take(&mut nodes)));
@@ -46,12 +79,12 @@ pub(super) fn template(text: &str) -> Result<Vec<TemplateNode>, String> {
     if open.is_empty() {
         Ok(nodes)
     } else {
-        Err("unclosed range: {end} is missing".to_owned())
+        Err(SyntaxError::UnclosedRange)
     }
 }
 
 /// Parses a text that is one path.
-pub(super) fn path(text: &str) -> Result<Vec<PathSegment>, String> {
+pub(super) fn path(text: &str) -> Result<Vec<PathSegment>, SyntaxError> {
     let mut cursor = Cursor::new(text, 0);
     let steps = cursor.path()?;
     cursor.expect_end()?;
@@ -81,7 +114,7 @@ fn unquoted(text: &str) -> impl Iterator<Item = (usize, char)> {
 }
 
 /// Parses the quoted texts and paths of one action.
-fn action_nodes(inside: &str) -> Result<Vec<TemplateNode>, String> {
+fn action_nodes(inside: &str) -> Result<Vec<TemplateNode>, SyntaxError> {
     let mut cursor = Cursor::new(inside, 0);
     let mut nodes = Vec::new();
     loop {
@@ -122,18 +155,18 @@ impl<'a> Cursor<'a> {
         self.rest = self.rest.trim_start();
     }
 
-    fn expect_end(&mut self) -> Result<(), String> {
+    fn expect_end(&mut self) -> Result<(), SyntaxError> {
         self.skip_blanks();
         let rest = self.rest;
         if rest.is_empty() {
             Ok(())
         } else {
-            Err(format!("unrecognized text in action: {rest:?}"))
+            Err(SyntaxError::TrailingText(rest.to_owned()))
         }
     }
 
     /// Parses a path up to a blank or an operator.
-    fn path(&mut self) -> Result<Vec<PathSegment>, String> {
+    fn path(&mut self) -> Result<Vec<PathSegment>, SyntaxError> {
         self.skip_blanks();
         let mut steps = Vec::new();
         let rooted = self.consume("$") || self.consume("@");
@@ -155,15 +188,17 @@ impl<'a> Cursor<'a> {
             }
         }
         match self.peek() {
-            Some(c) if steps.is_empty() && !rooted && !terminates(c) => Err(format!(
-                "unrecognized character in action: U+{:04X} '{c}'",
-                u32::from(c)
-            )),
+            Some(c) if steps.is_empty() && !rooted && !terminates(c) => {
+                Err(SyntaxError::UnrecognizedCharacter {
+                    character: c,
+                    code: u32::from(c),
+                })
+            }
             _ => Ok(steps),
         }
     }
 
-    fn field(&mut self) -> Result<PathSegment, String> {
+    fn field(&mut self) -> Result<PathSegment, SyntaxError> {
         let mut name = String::new();
         let mut rest = self.rest.char_indices();
         let mut end = self.rest.len();
@@ -179,14 +214,14 @@ impl<'a> Cursor<'a> {
         }
         self.rest = self.rest.get(end..).unwrap_or_default();
         match &*name {
-            "" => Err("a field name is missing".to_owned()),
+            "" => Err(SyntaxError::MissingFieldName),
             "*" => Ok(PathSegment::Wildcard),
             _ => Ok(PathSegment::Field(name)),
         }
     }
 
-    fn quoted(&mut self) -> Result<String, String> {
-        let quote = self.peek().ok_or("unterminated quoted string")?;
+    fn quoted(&mut self) -> Result<String, SyntaxError> {
+        let quote = self.peek().ok_or(SyntaxError::UnterminatedString)?;
         let mut text = String::new();
         let mut rest = self.rest.char_indices().skip(1);
         while let Some((at, c)) = rest.next() {
@@ -205,20 +240,20 @@ impl<'a> Cursor<'a> {
                 c => text.push(c),
             }
         }
-        Err("unterminated quoted string".to_owned())
+        Err(SyntaxError::UnterminatedString)
     }
 
-    fn bracket(&mut self) -> Result<PathSegment, String> {
+    fn bracket(&mut self) -> Result<PathSegment, SyntaxError> {
         if self.rest.starts_with("[?(") {
             return self.filter();
         }
-        let end = bracket_end(self.rest).ok_or("unterminated array")?;
+        let end = bracket_end(self.rest).ok_or(SyntaxError::UnterminatedArray)?;
         let inside = self.rest.get(1..end).unwrap_or_default();
         self.rest = self.rest.get(end + 1..).unwrap_or_default();
         let parts = split_commas(inside)
             .into_iter()
             .map(|part| subscript(part, self.depth));
-        let mut steps = parts.collect::<Result<Vec<PathSegment>, String>>()?;
+        let mut steps = parts.collect::<Result<Vec<PathSegment>, SyntaxError>>()?;
         Ok(if steps.len() == 1 {
             steps.remove(0)
         } else {
@@ -226,16 +261,16 @@ impl<'a> Cursor<'a> {
         })
     }
 
-    fn filter(&mut self) -> Result<PathSegment, String> {
+    fn filter(&mut self) -> Result<PathSegment, SyntaxError> {
         if self.depth >= MAX_DEPTH {
-            return Err("too many nested filters".to_owned());
+            return Err(SyntaxError::TooManyFilters);
         }
-        let end = bracket_end(self.rest).ok_or("unterminated filter")?;
+        let end = bracket_end(self.rest).ok_or(SyntaxError::UnterminatedFilter)?;
         let inside = self.rest.get(3..end).unwrap_or_default();
         let inside = inside
             .trim_end()
             .strip_suffix(')')
-            .ok_or("unterminated filter")?;
+            .ok_or(SyntaxError::UnterminatedFilter)?;
         self.rest = self.rest.get(end + 1..).unwrap_or_default();
         let mut cursor = Cursor::new(inside, self.depth + 1);
         let left = cursor.operand()?;
@@ -252,7 +287,7 @@ impl<'a> Cursor<'a> {
         Ok(PathSegment::Filter(left, Some((operator, right))))
     }
 
-    fn operand(&mut self) -> Result<Operand, String> {
+    fn operand(&mut self) -> Result<Operand, SyntaxError> {
         self.skip_blanks();
         match self.peek() {
             Some('"' | '\'') => self
@@ -270,7 +305,7 @@ impl<'a> Cursor<'a> {
                 let literal: Option<Value> = serde_json::from_str(word).ok();
                 literal
                     .map(Operand::Literal)
-                    .ok_or_else(|| format!("unrecognized identifier {word:?}"))
+                    .ok_or_else(|| SyntaxError::UnrecognizedIdentifier(word.to_owned()))
             }
         }
     }
@@ -306,9 +341,9 @@ fn split_commas(text: &str) -> Vec<&str> {
 }
 
 /// Parses one part of `[…]`: an index, a slice, a quoted field name or `*`.
-fn subscript(text: &str, depth: usize) -> Result<PathSegment, String> {
+fn subscript(text: &str, depth: usize) -> Result<PathSegment, SyntaxError> {
     let text = text.trim();
-    let invalid = || format!("invalid array index {text}");
+    let invalid = || SyntaxError::InvalidIndex(text.to_owned());
     if text == "*" {
         return Ok(PathSegment::Wildcard);
     }
@@ -328,7 +363,7 @@ fn subscript(text: &str, depth: usize) -> Result<PathSegment, String> {
         [from, to] => Ok(PathSegment::Slice(number(from)?, number(to)?, 1)),
         [from, to, step] => match number(step)?.unwrap_or(1) {
             step if step > 0 => Ok(PathSegment::Slice(number(from)?, number(to)?, step)),
-            _ => Err("step must be > 0".to_owned()),
+            _ => Err(SyntaxError::InvalidStep),
         },
         _ => Err(invalid()),
     }

@@ -130,9 +130,11 @@ pub fn apply(
     }
     let changes = versions.changes(&entries, writer.subresource, live.as_ref(), &object)?;
     if !force {
-        let from_client_side = live.as_ref().filter(|_| writer.manager == KUBECTL);
         check_conflicts(&entries, &changes, || {
-            client_side_fields(resource, from_client_side?)
+            if writer.manager != KUBECTL {
+                return None;
+            }
+            client_side_fields(resource, live.as_ref()?)
         })?;
     }
     release_fields(&mut entries, &changes);

@@ -211,8 +211,8 @@ impl SchemaWriter<'_> {
             schema.insert("allOf".to_owned(), json!([{"$ref": reference}]));
         }
         self.describe(&mut schema, doc);
-        if let Some(default) =
-            published_default(field).filter(|_| self.openapi_version == OpenApiVersion::V3)
+        if let Some(default) = published_default(field)
+            && self.openapi_version == OpenApiVersion::V3
         {
             schema.insert("default".to_owned(), default.clone());
         }

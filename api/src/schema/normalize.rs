@@ -190,7 +190,9 @@ impl Schemas {
             (FieldType::Fields, Value::Object(_))
             | (FieldType::Time | FieldType::MicroTime, Value::Null) => {}
             (FieldType::Double, Value::Number(number)) => {
-                if let Some(float) = number.as_f64().filter(|_| number.is_f64()) {
+                if number.is_f64()
+                    && let Some(float) = number.as_f64()
+                {
                     *value = crate::json::float(float);
                 }
             }

@@ -218,10 +218,11 @@ impl StructuralSchema {
             .filter_map(ValidationRule::read)
             .collect();
         let mut node = StructuralSchema {
-            kind: text("type")
-                .parse::<JsonType>()
-                .ok()
-                .filter(|_| !int_or_string),
+            kind: if int_or_string {
+                None
+            } else {
+                text("type").parse::<JsonType>().ok()
+            },
             nullable: is("nullable"),
             preserve_unknown_fields: is("x-kubernetes-preserve-unknown-fields"),
             embedded_resource: is("x-kubernetes-embedded-resource"),

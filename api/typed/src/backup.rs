@@ -55,7 +55,11 @@ pub fn data_identity(claim: &ObjectMeta) -> String {
 
 /// Returns the state in the condition of a claim; `None` if it has none, or is excluded.
 pub fn state_of(claim: &PersistentVolumeClaim) -> Option<ClaimState> {
-    let condition = claim.condition(BACKED_UP).filter(|_| !is_excluded(claim))?;
+    if is_excluded(claim) {
+        return None;
+    }
+
+    let condition = claim.condition(BACKED_UP)?;
     Some(ClaimState {
         is_current: condition.is_true(),
         last_good: condition.last_probe_time.as_ref().map(|it| it.0),

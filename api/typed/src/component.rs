@@ -194,15 +194,16 @@ fn container_resources<'a>(
         |status: &'a core::PodStatus| [&status.container_statuses, &status.init_container_statuses];
     let mut statuses = pod_status.into_iter().flat_map(lists).flatten().flatten();
     let status = statuses.find(|status| status.name == container.name);
-    let allocated = status.and_then(|status| status.allocated_resources.as_ref());
+    let allocated = match status {
+        Some(status) if kind == ResourceKind::Requests => status.allocated_resources.as_ref(),
+        _ => None,
+    };
     let actuated = status.and_then(|status| resource_list(status.resources.as_ref(), kind));
 
     ContainerResources {
         is_sidecar: is_sidecar(container),
         desired: amounts(resource_list(container.resources.as_ref(), kind)),
-        allocated: allocated
-            .filter(|_| kind == ResourceKind::Requests)
-            .map(|list| amounts(Some(list))),
+        allocated: allocated.map(|list| amounts(Some(list))),
         actuated: actuated.map(|list| amounts(Some(list))),
     }
 }

@@ -114,7 +114,11 @@ pub fn is_ready(pod: &Pod) -> bool {
 /// Returns the time since which the pod is ready.
 pub fn ready_since(pod: &Pod) -> Option<Timestamp> {
     let ready = ready_condition(pod);
-    ready.last_transition.filter(|_| ready.is_ready)
+    if ready.is_ready {
+        ready.last_transition
+    } else {
+        None
+    }
 }
 
 /// Returns whether the pod has been ready for `min_ready_seconds`.

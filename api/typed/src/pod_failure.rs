@@ -228,12 +228,14 @@ pub fn has_lost_readiness(pod: &Pod) -> bool {
     let states = container_statuses(pod).filter_map(|status| status.state.as_ref());
     let starts = states.filter_map(|state| Some(state.running.as_ref()?.started_at.as_ref()?.0));
     let ready = ready_condition(pod);
-    let times = starts
-        .max()
-        .zip(ready.last_transition.filter(|_| !ready.is_ready));
-    times.is_some_and(|(started, changed)| {
-        changed.duration_since(started).as_secs() > REPORT_SECONDS
-    })
+    if ready.is_ready {
+        return false;
+    }
+
+    let (Some(started), Some(changed)) = (starts.max(), ready.last_transition) else {
+        return false;
+    };
+    changed.duration_since(started).as_secs() > REPORT_SECONDS
 }
 
 /// Returns the spec of a container, and whether it is an init container.

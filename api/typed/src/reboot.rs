@@ -153,9 +153,12 @@ impl Settings {
         let Ok(schedule) = Schedule::parse(&cron) else {
             return None;
         };
+        if from == to {
+            return None;
+        }
 
         let start = schedule.next(now.checked_sub(length).ok()?, &time_zone(&self.time_zone)?)?;
-        Some((start, start.checked_add(length).ok()?)).filter(|_| from != to)
+        Some((start, start.checked_add(length).ok()?))
     }
 
     /// Returns the start and the end of the window, if it is open.

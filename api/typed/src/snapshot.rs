@@ -198,11 +198,10 @@ impl VolumeSnapshotContent {
     pub fn pending_volume(&self) -> Option<&str> {
         let is_done = self.status().snapshot_handle.is_some() || self.status().error.is_some();
         let is_pending = self.is_local() && !is_done && !self.is_terminating();
-        self.spec
-            .source
-            .volume_handle
-            .as_deref()
-            .filter(|_| is_pending)
+        if !is_pending {
+            return None;
+        }
+        self.spec.source.volume_handle.as_deref()
     }
 
     /// Returns whether its data is deleted with it.

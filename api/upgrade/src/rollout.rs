@@ -61,15 +61,13 @@ impl Host {
         let name = name.to_owned();
         let binaries = request.binaries();
         let wanted = &request.binary.build;
-        let for_others = request
-            .others
-            .iter()
-            .filter(|_| self.member.is_some())
-            .map(|binary| binary.size);
-        let needed = for_others.fold(
-            request.binary.size.saturating_mul(COPIES),
-            u64::saturating_add,
-        );
+        let mut needed = request.binary.size.saturating_mul(COPIES);
+        if self.member.is_some() {
+            for binary in &request.others {
+                needed = needed.saturating_add(binary.size);
+            }
+        }
+
         if self.member.is_some_and(|member| !member.is_reachable) {
             return Some(Obstacle::Unreachable(name));
         }
@@ -320,8 +318,10 @@ impl Cluster {
         };
         let lowest = self.servers().map(|(_, host)| installed(host)).min()?;
         // A rollout that is in progress may take the servers back to the previous version.
-        let target = self.rollout.as_ref().filter(|_| !self.pending().is_empty());
-        let limit = target.map_or(u32::MAX, |rollout| rollout.binary.build.protocol);
+        let limit = match &self.rollout {
+            Some(rollout) if !self.pending().is_empty() => rollout.binary.build.protocol,
+            _ => u32::MAX,
+        };
         Some(lowest.min(limit)).filter(|version| *version > self.version)
     }
 }

@@ -166,7 +166,9 @@ impl BackupCommand {
 pub fn run(command: &BackupCommand) -> RunningCommand<'_> {
     on_server::exit_with_server();
     Box::pin(async move {
-        if let Some(connection) = command.for_server().filter(|_| !on_server::is_on_server()) {
+        if let Some(connection) = command.for_server()
+            && !on_server::is_on_server()
+        {
             return on_server::forward(connection).await;
         }
         match command {

@@ -55,7 +55,10 @@ pub async fn revoke(client: &Client, login: &Login) -> Result<()> {
 pub async fn revoke_unbound(client: &Client, new: &Login) -> Result<()> {
     for Record { login, .. } in list(client).await? {
         let is_other = login.user == new.user && login.uid != new.uid;
-        let Some(binding) = binding_of(&login).filter(|_| is_other) else {
+        if !is_other {
+            continue;
+        }
+        let Some(binding) = binding_of(&login) else {
             continue;
         };
 

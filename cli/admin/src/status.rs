@@ -91,7 +91,9 @@ impl StatusArgs {
             .sections
             .iter_mut()
             .find(|named| named.key == sections::nodes::KEY);
-        if let Some(nodes) = nodes.filter(|_| !self.all_nodes) {
+        if !self.all_nodes
+            && let Some(nodes) = nodes
+        {
             sections::nodes::shorten(&mut nodes.section);
         }
         report

@@ -316,7 +316,7 @@ async fn wait(
             }
         }
         if let Some(result) = result(&cluster, request, rollout, changed_at.elapsed(), timeout) {
-            result.map_err(Error::Message)?;
+            result?;
             let hosts = if request.skipped.is_empty() {
                 "all hosts"
             } else {
@@ -339,7 +339,7 @@ fn result(
     rollout: &Rollout,
     idle: Duration,
     timeout: Duration,
-) -> Option<Result<(), String>> {
+) -> Option<Result<()>> {
     let pending = cluster.pending();
     let why_outside = |name: &str| match cluster.left_out(name, request) {
         Some(reason) => format!("\n  {reason}"),
@@ -371,13 +371,18 @@ fn result(
             return Some(Ok(()));
         }
         let problem = "all hosts run the new binary, but the cluster version has not been raised yet; see `orlop status`";
-        return (idle >= timeout).then(|| Err(problem.to_owned()));
+        if idle < timeout {
+            return None;
+        }
+        return Some(message(problem));
     } else if cluster.has_failed() {
         "the upgrade has stopped. Repeat it to try again, or end it with the previous binary and --allow-downgrade. Not upgraded"
     } else if running.is_empty() {
         "not all hosts run the new binary"
-    } else if let Some(stall) = cluster.stall().filter(|_| idle >= timeout.min(STALL_TIME)) {
-        return Some(Err(format!(
+    } else if idle >= timeout.min(STALL_TIME)
+        && let Some(stall) = cluster.stall()
+    {
+        return Some(message(format!(
             "the upgrade cannot go on, because {stall}\nIt continues without this command when the cause is gone. Not upgraded:{hosts}"
         )));
     } else if idle >= timeout || (are_off && idle >= SILENCE) {
@@ -385,7 +390,7 @@ fn result(
     } else {
         return None;
     };
-    Some(Err(format!("{summary}:{hosts}")))
+    Some(message(format!("{summary}:{hosts}")))
 }
 
 #[cfg(test)]
@@ -475,7 +480,7 @@ mod tests {
             assert!(
                 result
                     .and_then(|it| it.err())
-                    .is_none_or(|message| message.contains("node/a"))
+                    .is_none_or(|error| error.to_string().contains("node/a"))
             );
         }
     }

@@ -210,9 +210,10 @@ fn list_replaced(cluster: &Cluster, namespace: &str, claim: &str) -> anyhow::Res
         } else {
             "for a day if space allows"
         };
-        let time = time
-            .filter(|_| file.has_time())
-            .map_or("<unknown>".to_owned(), |it| it.to_string());
+        let time = match time {
+            Some(time) if file.has_time() => time.to_string(),
+            _ => "<unknown>".to_owned(),
+        };
         text.push_str(&format!(
             "{}\t{}\t{time}\t{claim}\t{kept}\n",
             file.number, file.node

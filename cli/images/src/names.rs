@@ -41,10 +41,11 @@ pub fn adopted(text: &str, namespace: &str) -> Result<ImageName> {
         });
     }
     let name = remote(text)?;
-    let official = name
-        .repository
-        .strip_prefix(OFFICIAL_PREFIX)
-        .filter(|_| name.registry == DOCKER_HUB);
+    let official = if name.registry == DOCKER_HUB {
+        name.repository.strip_prefix(OFFICIAL_PREFIX)
+    } else {
+        None
+    };
     Ok(ImageName {
         tag: name.tag.clone(),
         ..ImageName::new(namespace, official.unwrap_or(&name.repository))?

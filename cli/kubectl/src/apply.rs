@@ -466,12 +466,12 @@ pub(crate) fn merge(api: &ApiResource, documents: MergeInput<'_>) -> Option<(Pat
     let id = schemas.type_of(&resource.group, &resource.version, &resource.kind);
     // Custom resources do not support strategic merge patches.
     let is_builtin = !resource.group.contains('.') || resource.group.ends_with(".k8s.io");
-    match id.filter(|_| is_builtin) {
-        Some(id) => Some((
+    match id {
+        Some(id) if is_builtin => Some((
             PatchType::Strategic,
             three_way_merge::strategic(schemas, id, documents)?,
         )),
-        None => Some((PatchType::Merge, three_way_merge::json_merge(documents)?)),
+        _ => Some((PatchType::Merge, three_way_merge::json_merge(documents)?)),
     }
 }
 

@@ -107,9 +107,8 @@ fn parse(root: &Command, words: &[String]) -> CommandLine {
                 .map_or(word.get(2..).unwrap_or_default(), |(_, value)| value);
             values.insert(flag.get_id().to_string(), attached.to_owned());
             pending = value_follows(flag, word).then_some(flag);
-        } else if let Some(subcommand) = command
-            .find_subcommand(word)
-            .filter(|_| positional.is_empty())
+        } else if positional.is_empty()
+            && let Some(subcommand) = command.find_subcommand(word)
         {
             command = subcommand;
         } else if !word.starts_with('-') {
@@ -117,7 +116,9 @@ fn parse(root: &Command, words: &[String]) -> CommandLine {
         }
     }
     let mut prefix = String::new();
-    if let Some((name, _)) = last.split_once('=').filter(|_| pending.is_none()) {
+    if pending.is_none()
+        && let Some((name, _)) = last.split_once('=')
+    {
         pending = find_flag(command, name).or_else(|| find_flag(&globals, name));
         prefix = format!("{name}=");
     }

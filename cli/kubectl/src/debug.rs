@@ -159,7 +159,9 @@ pub async fn run(arguments: &DebugArgs) -> Result<()> {
                 return message(format!("cannot debug a {kind}: specify a pod or a node"));
             }
         };
-        if let Some(container) = container.filter(|_| arguments.attach.unwrap_or(arguments.stdin)) {
+        if arguments.attach.unwrap_or(arguments.stdin)
+            && let Some(container) = container
+        {
             attach(&session, arguments, &pod, container).await?;
         }
     }

@@ -193,12 +193,11 @@ pub fn wait_until_deleted<'a>(
 ) -> BoxFuture<'a, Result<()>> {
     Box::pin(async move {
         let deleted = watch_until::watch_until(&session.client, target, timeout, |object| {
-            Ok(match object {
-                None => Some(()),
-                Some(object) => uid
-                    .is_some_and(|uid| uid != text_at(object, "/metadata/uid"))
-                    .then_some(()),
-            })
+            let is_gone = match object {
+                None => true,
+                Some(object) => uid.is_some_and(|uid| uid != text_at(object, "/metadata/uid")),
+            };
+            if is_gone { Ok(Some(())) } else { Ok(None) }
         });
         match deleted.await? {
             Some(()) => Ok(()),

@@ -158,7 +158,7 @@ async fn connect(
     let mut input = Input {
         stdin: None,
         tty,
-        keys: keys.filter(|_| tty),
+        keys: if tty { keys } else { None },
     };
     if streams.stdin {
         input.stdin = Some(Box::new(tokio::io::stdin()));

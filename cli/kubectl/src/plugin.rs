@@ -88,10 +88,10 @@ pub async fn run(arguments: &PluginArgs) -> Result<()> {
     }
     print_line("The following compatible plugins are available:\n")?;
     for (path, warning) in &plugins {
-        let shown = path
-            .file_name()
-            .filter(|_| name_only)
-            .unwrap_or(path.as_os_str());
+        let shown = match path.file_name() {
+            Some(name) if name_only => name,
+            _ => path.as_os_str(),
+        };
         print_line(&shown.to_string_lossy())?;
         if let Some(warning) = warning {
             report!("  - warning: {warning}");
@@ -154,9 +154,13 @@ fn list(directories: &[PathBuf], built_in: &[String]) -> Vec<(PathBuf, Option<St
                 let name = path
                     .file_name()
                     .and_then(|name| name.to_str()?.strip_prefix(prefix));
-                let Some(name) = name.filter(|_| !path.is_dir()).map(str::to_owned) else {
+                let Some(name) = name.map(str::to_owned) else {
                     continue;
                 };
+                if path.is_dir() {
+                    continue;
+                }
+
                 let command = name.split('-').next().unwrap_or_default().replace('_', "-");
                 let extends = command == EXTENSIBLE && name != EXTENSIBLE;
                 let warning = if !is_executable(&path) {

@@ -149,7 +149,7 @@ async fn listeners(addresses: &[String], mut port: u16) -> Result<Vec<TcpListene
                 Err(error) => bind_error = Some(error),
             }
         }
-        if let Some(error) = bind_error.filter(|_| !listening) {
+        if !listening && let Some(error) = bind_error {
             return message(format!("unable to listen on port {port}: {error}"));
         }
     }

@@ -174,7 +174,11 @@ async fn status(
             print_line(&progress.text)?;
             last_text.clone_from(&progress.text);
         }
-        Ok((progress.done || !watch).then_some(()))
+        if progress.done || !watch {
+            Ok(Some(()))
+        } else {
+            Ok(None)
+        }
     });
     match done.await? {
         Some(()) => Ok(()),

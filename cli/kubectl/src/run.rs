@@ -134,11 +134,13 @@ pub async fn run(arguments: &RunArgs) -> Result<()> {
     if arguments.removal.rm != Some(true) {
         let mut created = Vec::new();
         let result = start(&session, arguments, pod, &mut created).await;
-        for (_, object) in created.iter().rev().filter(|_| !arguments.attaches()) {
-            printer.print_result(
-                object.clone(),
-                &format!("created{}", generated.dry_run.suffix()),
-            )?;
+        if !arguments.attaches() {
+            for (_, object) in created.iter().rev() {
+                printer.print_result(
+                    object.clone(),
+                    &format!("created{}", generated.dry_run.suffix()),
+                )?;
+            }
         }
         let pod = result?;
         return if arguments.attaches() {

@@ -42,12 +42,9 @@ pub fn conflict(left: &Value, right: &Value) -> Option<String> {
         .find_map(|(name, value)| {
             let other = others.get(name)?;
             let order = format!("$setElementOrder/{name}");
-            let Some(first) = left[&order]
-                .get(0)
-                .or(right[&order].get(0))
-                .filter(|_| value.is_array() && other.is_array())
-            else {
-                return conflict(value, other).map(|path| format!(".{name}{path}"));
+            let first = match left[&order].get(0).or(right[&order].get(0)) {
+                Some(first) if value.is_array() && other.is_array() => first,
+                _ => return conflict(value, other).map(|path| format!(".{name}{path}")),
             };
             // The order names the merge key. Sets of scalars have none, and no conflicts.
             let key = first.as_object()?.keys().next()?;

@@ -65,8 +65,12 @@ pub async fn serve(uri: Uri, headers: HeaderMap) -> Response {
     let compressed = asset
         .compressed
         .get_or_init(|| gzip(&without_comments(path, content)))
-        .as_deref()
-        .filter(|_| encodings.contains("gzip"));
+        .as_deref();
+    let compressed = if encodings.contains("gzip") {
+        compressed
+    } else {
+        None
+    };
     let encoding = compressed.map(|_| [(header::CONTENT_ENCODING, "gzip")]);
     (
         [(header::CONTENT_TYPE, media_type)],

@@ -151,7 +151,11 @@ impl<'a> Marks<'a> {
         let is_complete = summary.is_some_and(|summary| summary.omitted == 0);
         Self {
             findings,
-            answer: observation.answer().ok().filter(|_| is_complete),
+            answer: if is_complete {
+                observation.answer().ok()
+            } else {
+                None
+            },
         }
     }
 

@@ -189,11 +189,10 @@ fn preconditions(object: &Value, segments: &[&str]) -> Vec<Value> {
             .into_iter()
             .find_map(|field| Some(test(field, object.pointer(field)?)));
         let is_large = item.to_string().len() > MAX_TESTED_BYTES;
-        tests.push(
-            version
-                .filter(|_| is_large)
-                .unwrap_or_else(|| test(&path, item)),
-        );
+        match version {
+            Some(version) if is_large => tests.push(version),
+            _ => tests.push(test(&path, item)),
+        }
         break;
     }
     tests

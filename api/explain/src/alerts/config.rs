@@ -57,6 +57,23 @@ pub enum Format {
     Heartbeat,
 }
 
+/// Reason why a key of the Secret is invalid. The text continues "the key K of the Secret S".
+#[derive(Debug, thiserror::Error)]
+enum KeyError {
+    #[error("must have 1 to 63 bytes")]
+    NameLength,
+    #[error("must be a number of seconds")]
+    NotSeconds,
+    #[error("must be true or false")]
+    NotBoolean,
+    #[error("is unknown; receivers are webhook, ntfy, slack, alertmanager and heartbeat")]
+    Unknown,
+    #[error("must be a URL that starts with https:// or http://")]
+    NotHttpUrl,
+    #[error("exceeds the limit of 8 receivers with names of 63 characters")]
+    ReceiverLimit,
+}
+
 // === impl Config ===
 
 impl Config {
@@ -104,18 +121,17 @@ impl Config {
             .filter(|receiver| receiver.format != Format::Heartbeat)
     }
 
-    fn set(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
+    fn set(&mut self, key: &str, value: &str) -> Result<(), KeyError> {
         match key {
             "cluster-name" if value.is_empty() || value.len() > MAX_NAME_BYTES => {
-                return Err("must have 1 to 63 bytes");
+                return Err(KeyError::NameLength);
             }
             "cluster-name" => self.cluster_name = crate::render::printable(value, MAX_NAME_BYTES),
             "delay-seconds" => {
-                self.delay =
-                    Duration::from_secs(value.parse().map_err(|_| "must be a number of seconds")?);
+                self.delay = Duration::from_secs(value.parse().map_err(|_| KeyError::NotSeconds)?);
             }
             "include-logs" => {
-                self.includes_logs = value.parse().map_err(|_| "must be true or false")?
+                self.includes_logs = value.parse().map_err(|_| KeyError::NotBoolean)?
             }
             "ca.crt" => self.ca_pem = value.to_owned(),
             _ => self.add_receiver(key, value)?,
@@ -123,25 +139,21 @@ impl Config {
         Ok(())
     }
 
-    fn add_receiver(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
+    fn add_receiver(&mut self, key: &str, value: &str) -> Result<(), KeyError> {
         let format = match key.split_once('.').map_or(key, |(format, _)| format) {
             "webhook" => Format::Webhook,
             "ntfy" => Format::Ntfy,
             "slack" => Format::Slack,
             "alertmanager" => Format::Alertmanager,
             "heartbeat" => Format::Heartbeat,
-            _ => {
-                return Err(
-                    "is unknown; receivers are webhook, ntfy, slack, alertmanager and heartbeat",
-                );
-            }
+            _ => return Err(KeyError::Unknown),
         };
         let url = Url::parse(value)
             .ok()
             .filter(|url| ["http", "https"].contains(&url.scheme()));
-        let mut url = url.ok_or("must be a URL that starts with https:// or http://")?;
+        let mut url = url.ok_or(KeyError::NotHttpUrl)?;
         if self.receivers.len() == MAX_RECEIVERS || key.len() > MAX_NAME_BYTES {
-            return Err("exceeds the limit of 8 receivers with names of 63 characters");
+            return Err(KeyError::ReceiverLimit);
         }
         let path = url.path().trim_end_matches('/').to_owned();
         if format == Format::Alertmanager && !path.ends_with("/api/v2/alerts") {

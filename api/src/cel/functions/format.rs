@@ -52,7 +52,10 @@ const FORMATS: &[Format] = &[
     },
     Format {
         name: "uri",
-        check: |text| Url::parse(text).err().into_iter().collect(),
+        check: |text| match Url::parse(text) {
+            Ok(_) => Vec::new(),
+            Err(error) => vec![error.to_string()],
+        },
     },
     Format {
         name: "uuid",

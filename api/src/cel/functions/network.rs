@@ -178,9 +178,10 @@ fn parse_network(text: &str) -> Result<IpNet, EvalError> {
         .parse()
         .ok()
         .and_then(|prefix| IpNet::new(address, prefix).ok());
-    network.filter(|_| is_plain).ok_or_else(|| {
-        error(format!(
+    match network {
+        Some(network) if is_plain => Ok(network),
+        _ => Err(error(format!(
             "netip.ParsePrefix({text:?}): bad bits after slash: {prefix:?}"
-        ))
-    })
+        ))),
+    }
 }

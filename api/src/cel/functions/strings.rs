@@ -215,7 +215,10 @@ fn last_index_of<'a>(a: &[CelValue<'a>], last: Option<i64>) -> EvalResult<'a> {
     if searched.is_empty() {
         return Ok(CelValue::Int(last.min(count)));
     }
-    let Some(start) = byte_offset(content, last.min(count)).filter(|_| last >= 0) else {
+    if last < 0 {
+        return out_of_range(last);
+    }
+    let Some(start) = byte_offset(content, last.min(count)) else {
         return out_of_range(last);
     };
     // The match may start at this character and end after it.

@@ -16,6 +16,35 @@ pub struct Url {
     query: String,
 }
 
+/// Text that is not a valid URL.
+#[derive(Debug, thiserror::Error)]
+#[error("parse {text:?}: {reason}")]
+pub(super) struct ParseUrlError {
+    text: String,
+    reason: SyntaxError,
+}
+
+/// Reason why a URL is invalid.
+#[derive(Debug, thiserror::Error)]
+enum SyntaxError {
+    #[error("empty url")]
+    Empty,
+    #[error("net/url: invalid control character in URL")]
+    ControlCharacter,
+    #[error("invalid URI for request")]
+    NotAbsolute,
+    #[error("invalid URL escape {0:?}")]
+    InvalidEscape(String),
+    #[error("missing protocol scheme")]
+    MissingScheme,
+    #[error("missing ']' in host")]
+    UnclosedBracket,
+    #[error("invalid port {0:?} after host")]
+    InvalidPort(String),
+    #[error("invalid character {0:?} in host name")]
+    InvalidHostCharacter(String),
+}
+
 pub(super) const FUNCTIONS: &[FunctionDef] = &[
     ("url(string) URL", TRAVERSE, |a| {
         match Url::parse(text(&a[0])?) {
@@ -63,26 +92,29 @@ fn part<'a>(a: &[CelValue<'a>], part: fn(&Url) -> String) -> EvalResult<'a> {
 
 impl Url {
     /// Parses an absolute URI or an absolute path. Errors have the wording of Go's `net/url`.
-    pub(super) fn parse(text: &str) -> Result<Url, String> {
-        Url::read(text).map_err(|reason| format!("parse {text:?}: {reason}"))
+    pub(super) fn parse(text: &str) -> Result<Url, ParseUrlError> {
+        Url::read(text).map_err(|reason| ParseUrlError {
+            text: text.to_owned(),
+            reason,
+        })
     }
 
-    fn read(text: &str) -> Result<Url, String> {
+    fn read(text: &str) -> Result<Url, SyntaxError> {
         if text.is_empty() {
-            return Err("empty url".to_owned());
+            return Err(SyntaxError::Empty);
         }
         if text.chars().any(char::is_control) {
-            return Err("net/url: invalid control character in URL".to_owned());
+            return Err(SyntaxError::ControlCharacter);
         }
         let without_fragment = text.split('#').next().unwrap_or_default();
         let (scheme, rest) = split_scheme(without_fragment)?;
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let relative = !rest.starts_with('/');
         if relative && (scheme.is_empty() || rest.is_empty()) {
-            return Err("invalid URI for request".to_owned());
+            return Err(SyntaxError::NotAbsolute);
         }
-        let (host, path) = match rest.strip_prefix("//").filter(|_| !scheme.is_empty()) {
-            Some(rest) => {
+        let (host, path) = match rest.strip_prefix("//") {
+            Some(rest) if !scheme.is_empty() => {
                 let end = rest.find('/').unwrap_or(rest.len());
                 let authority = &rest[..end];
                 let host = authority
@@ -90,12 +122,12 @@ impl Url {
                     .map_or(authority, |(_, host)| host);
                 (host.to_owned(), &rest[end..])
             }
-            None => (String::new(), rest),
+            _ => (String::new(), rest),
         };
         check_host(&host)?;
         if let Some(at) = find_invalid_escape(path) {
             let escape: String = path[at..].chars().take(3).collect();
-            return Err(format!("invalid URL escape {escape:?}"));
+            return Err(SyntaxError::InvalidEscape(escape));
         }
         Ok(Url {
             text: text.into(),
@@ -107,12 +139,12 @@ impl Url {
     }
 }
 
-fn split_scheme(text: &str) -> Result<(&str, &str), String> {
+fn split_scheme(text: &str) -> Result<(&str, &str), SyntaxError> {
     for (at, ch) in text.char_indices() {
         match ch {
             'a'..='z' | 'A'..='Z' => {}
             '0'..='9' | '+' | '-' | '.' if at > 0 => {}
-            ':' if at == 0 => return Err("missing protocol scheme".to_owned()),
+            ':' if at == 0 => return Err(SyntaxError::MissingScheme),
             ':' => return Ok((&text[..at], &text[at + 1..])),
             _ => return Ok(("", text)),
         }
@@ -120,11 +152,11 @@ fn split_scheme(text: &str) -> Result<(&str, &str), String> {
     Ok(("", text))
 }
 
-fn check_host(host: &str) -> Result<(), String> {
+fn check_host(host: &str) -> Result<(), SyntaxError> {
     let after = match host.strip_prefix('[') {
         Some(rest) => match rest.rfind(']') {
             Some(end) => &rest[end + 1..],
-            None => return Err("missing ']' in host".to_owned()),
+            None => return Err(SyntaxError::UnclosedBracket),
         },
         None => host.find(':').map_or("", |at| &host[at..]),
     };
@@ -133,13 +165,10 @@ fn check_host(host: &str) -> Result<(), String> {
             .strip_prefix(':')
             .is_some_and(|port| port.bytes().all(|digit| digit.is_ascii_digit()));
     if !is_port {
-        return Err(format!("invalid port {after:?} after host"));
+        return Err(SyntaxError::InvalidPort(after.to_owned()));
     }
     match host.chars().find(|ch| " <>\"{}|\\^`".contains(*ch)) {
-        Some(ch) => Err(format!(
-            "invalid character {:?} in host name",
-            String::from(ch)
-        )),
+        Some(ch) => Err(SyntaxError::InvalidHostCharacter(String::from(ch))),
         None => Ok(()),
     }
 }

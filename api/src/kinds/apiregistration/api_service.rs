@@ -107,7 +107,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     };
     errors.required_fields(&service, service.value, &["namespace", "name"]);
     errors.port(&service.field("port"), &service.value["port"]);
-    if let Some(insecure) = insecure.filter(|_| bundle) {
+    if bundle && let Some(insecure) = insecure {
         insecure.invalid("may not be true if caBundle is present", errors);
     }
 }

@@ -22,11 +22,10 @@ const OBJECT_META_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
 /// Decodes the metadata of an embedded resource as `ObjectMeta`, whatever the schema declares.
 pub(super) fn decode_metadata(metadata: &mut Value) -> DecodeReport {
     let schemas = schema::builtin();
-    let id = schemas
-        .by_name("meta.v1.ObjectMeta")
-        .filter(|_| !metadata.is_null());
-    id.map(|id| schemas.decode(id, metadata))
-        .unwrap_or_default()
+    match schemas.by_name("meta.v1.ObjectMeta") {
+        Some(id) if !metadata.is_null() => schemas.decode(id, metadata),
+        _ => DecodeReport::default(),
+    }
 }
 
 impl StructuralSchema {

@@ -361,10 +361,10 @@ impl EnableArgs {
         }
 
         // The environment may have the user's own credentials for S3, which a change of the schedule must not copy.
-        let known = known
-            .filter(|_| !self.new_ssh_key)
-            .map(|it| it.credentials.clone())
-            .unwrap_or_default();
+        let known = match known {
+            Some(target) if !self.new_ssh_key => target.credentials.clone(),
+            _ => Default::default(),
+        };
         if self.repository.is_none() && self.ssh_key.is_none() && !known.is_empty() {
             return Ok(Target {
                 location,

@@ -335,7 +335,12 @@ impl Addition<'_> {
     /// Returns the configuration file of an installed host with the present addresses of the servers, if that differs.
     async fn updated_config(&mut self, cluster: Option<&Cluster>) -> Option<String> {
         let file = self.facts.file("config");
-        let cluster = cluster.filter(|_| host_config::with_join(&file, "").is_some())?;
+        let cluster = cluster?;
+        let has_join_setting = host_config::with_join(&file, "").is_some();
+        if !has_join_setting {
+            return None;
+        }
+
         match self.find_server(EXECUTABLE, cluster).await {
             Ok(join) => host_config::with_join(&file, &join).filter(|updated| *updated != file),
             Err(error) => {
@@ -369,7 +374,7 @@ impl Addition<'_> {
         let node = self.plan.node.clone();
         let needs_token = new.is_some()
             || (role == Role::Agent && cluster.is_some_and(|it| it.node(&node).is_none()));
-        if let Some(client) = self.client.as_ref().filter(|_| needs_token) {
+        if needs_token && let Some(client) = &self.client {
             let ttl = self.arguments.timeout.saturating_add(TOKEN_MARGIN);
             // It is recorded first, so that it is also revoked if the response is lost.
             let token = self.token.insert(generate_token(client).await?);

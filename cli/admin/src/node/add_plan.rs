@@ -169,14 +169,9 @@ fn check_restore(installed: &Installation, facts: &HostFacts, cluster: &Cluster)
     // Only the nodes of a backup can change to a later restore.
     let can_change =
         installed.role == Role::Agent && of_host < own && cluster.node(&installed.node).is_some();
-    let advice = match cluster
-        .restored
-        .as_ref()
-        .filter(|_| can_change)
-        .map(|it| it.mode)
-    {
-        Some(RestoreMode::TakeOver) => return Ok(()),
-        Some(RestoreMode::Separate) => {
+    let advice = match cluster.restored.as_ref().map(|restored| restored.mode) {
+        Some(RestoreMode::TakeOver) if can_change => return Ok(()),
+        Some(RestoreMode::Separate) if can_change => {
             format!(". If that cluster is lost, run `{TAKE_OVER}`, and repeat this command")
         }
         _ => String::new(),

@@ -333,7 +333,9 @@ async fn check(
         }
     };
     remove_plan::check_last_host(&cluster, name, server, arguments.delete_cluster)?;
-    if let Some(server) = server.filter(|_| !arguments.delete_cluster) {
+    if !arguments.delete_cluster
+        && let Some(server) = server
+    {
         remove_plan::check_quorum(&cluster, server)?;
         if host.is_some() {
             remove_plan::check_relay(&cluster, server)?;

@@ -274,9 +274,11 @@ pub fn replica_plan(
     let mut plan = Plan::default();
     for state in Replicated::all(volumes, &cluster.nodes) {
         let claim = state.claim();
-        let target = state
-            .switchover_target()
-            .filter(|_| is_drained && state.record.source() == name);
+        let target = if is_drained && state.record.source() == name {
+            state.switchover_target()
+        } else {
+            None
+        };
         if let Some(to) = target {
             move_steps::add_to_plan(&mut plan, &claim, to, Some(Start::Copy));
         }

@@ -97,14 +97,12 @@ impl Description {
         let is_daemon = pod
             .controller()
             .is_some_and(|owner| owner.kind == DaemonSet::KIND);
-        for path in items(&spec["volumes"])
-            .iter()
-            .filter_map(|it| it["hostPath"]["path"].as_str())
-            .filter(|_| !is_daemon)
-        {
-            self.warnings.insert(format!(
-                "pod {key} uses {path} of its host, whose files are in no backup"
-            ));
+        for volume in items(&spec["volumes"]) {
+            if !is_daemon && let Some(path) = volume["hostPath"]["path"].as_str() {
+                self.warnings.insert(format!(
+                    "pod {key} uses {path} of its host, whose files are in no backup"
+                ));
+            }
         }
 
         if pod.controller().is_none() {

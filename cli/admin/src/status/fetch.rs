@@ -267,14 +267,11 @@ impl Reader {
             Scope::Selected => self.namespace.as_deref(),
             Scope::Namespace(namespace) => Some(namespace),
         };
-        let selected = self
-            .namespace
-            .as_deref()
-            .filter(|_| source.kind == Namespace::KIND)
-            .map(|it| ("metadata.name", it));
-        let field_selector = selected
-            .or(source.field)
-            .map(|(field, value)| format!("{field}={value}"));
+        let selected = match self.namespace.as_deref() {
+            Some(name) if source.kind == Namespace::KIND => Some(("metadata.name", name)),
+            _ => source.field,
+        };
+        let field_selector = selected.map(|(field, value)| format!("{field}={value}"));
         let resource = RestMapping::new(source.group, "v1", source.kind, source.plural, true);
         (
             resource,
@@ -320,10 +317,8 @@ impl Reader {
 
 /// Returns an object with its key, without the largest fields that nothing reads.
 pub fn entry(source: Source, mut object: Value) -> ((String, String), Value) {
-    if let Some(status) = object
-        .get_mut("status")
-        .and_then(Value::as_object_mut)
-        .filter(|_| source.kind == "Image")
+    if source.kind == "Image"
+        && let Some(status) = object.get_mut("status").and_then(Value::as_object_mut)
     {
         status.remove("manifests");
     }

@@ -33,7 +33,8 @@ pub fn format(report: &Report, colors: bool) -> String {
 
 /// Formats one section.
 pub fn section(NamedSection { title, section, .. }: &NamedSection, colors: bool) -> String {
-    let mut out = headline(title, &section.summary, section.mark().filter(|_| colors));
+    let mark = if colors { section.mark() } else { None };
+    let mut out = headline(title, &section.summary, mark);
     out.push_str(&table(&section.table));
     let is_in_summary = |it: &Finding| it.kind.is_empty() && section.summary.ends_with(&it.message);
     let findings: Vec<&Finding> = section

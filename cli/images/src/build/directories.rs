@@ -202,9 +202,12 @@ impl Contexts {
             .checkouts
             .iter()
             .find(|checkout| path.starts_with(checkout.path()));
-        let Some(checkout) = checkout.filter(|_| path.exists()) else {
+        let Some(checkout) = checkout else {
             return Ok(());
         };
+        if !path.exists() {
+            return Ok(());
+        }
 
         let root = checkout.path().canonicalize()?;
         let is_inside = path.canonicalize().is_ok_and(|real| real.starts_with(root));

@@ -223,10 +223,9 @@ impl Steps {
 
     /// Prints the name of a step, if the last line belongs to another one.
     fn switch_to(&mut self, id: StepId) {
-        if let Some(step) = self
-            .steps
-            .get(&id)
-            .filter(|_| self.is_plain && self.current != Some(id))
+        if self.is_plain
+            && self.current != Some(id)
+            && let Some(step) = self.steps.get(&id)
         {
             self.note(format!("#{id} {}", step.name));
             self.current = Some(id);

@@ -77,7 +77,9 @@ pub async fn run(arguments: &HistoryArgs, session: &CliSession, report: &mut Rep
             }
             .to_owned()
         });
-        report.lines.extend(id.clone().filter(|_| arguments.quiet));
+        if arguments.quiet {
+            report.lines.extend(id.clone());
+        }
         let instruction =
             if arguments.no_trunc || instruction.chars().count() <= MAX_INSTRUCTION_CHARS {
                 instruction.to_owned()

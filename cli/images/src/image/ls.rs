@@ -52,11 +52,12 @@ pub async fn run(arguments: &LsArgs, session: &CliSession, report: &mut Report) 
             Vec::from_iter(objects::get(&session.client, name).await?)
         }
         _ => {
-            image_repository::list_images(
-                &session.client,
-                Some(namespace.as_str()).filter(|_| !arguments.all_namespaces),
-            )
-            .await?
+            let scope = if arguments.all_namespaces {
+                None
+            } else {
+                Some(namespace.as_str())
+            };
+            image_repository::list_images(&session.client, scope).await?
         }
     };
     let id = if arguments.digests { "DIGEST" } else { "ID" };

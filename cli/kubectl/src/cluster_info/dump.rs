@@ -90,8 +90,10 @@ pub async fn run(session: &CliSession, arguments: &DumpArgs) -> Result<()> {
         for (resource, file) in RESOURCES {
             let list = dump.list(resource, Some(namespace)).await?;
             dump.write_list(&[namespace.as_str(), file], list.clone())?;
-            for pod in items(&list).into_iter().filter(|_| resource == "pods") {
-                dump.write_logs(namespace, pod).await?;
+            if resource == "pods" {
+                for pod in items(&list) {
+                    dump.write_logs(namespace, pod).await?;
+                }
             }
         }
     }

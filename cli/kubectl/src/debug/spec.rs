@@ -88,7 +88,7 @@ fn plain_copy(flags: &CopyArgs, pod: &Value, name: &str) -> Value {
         ("labels", flags.keep_labels),
         ("annotations", flags.keep_annotations),
     ] {
-        if let Some(value) = pod["metadata"].get(field).filter(|_| keep) {
+        if keep && let Some(value) = pod["metadata"].get(field) {
             metadata[field] = value.clone();
         }
     }

@@ -58,7 +58,7 @@ pub(super) async fn announce(
             let is_group_current = all
                 .iter()
                 .all(|other| !state.moves_with(other) || other.switchover_target().is_some());
-            if let Some(to) = state.switchover_target().filter(|_| is_group_current) {
+            if is_group_current && let Some(to) = state.switchover_target() {
                 report!("{claim} moves to its replica on node {to}, and loses no writes");
                 switchovers.push(Switchover {
                     claim,

@@ -165,9 +165,10 @@ fn equal(left: &Value, right: &Value) -> Result<bool, Error> {
 }
 
 fn compare(left: &Value, right: &Value) -> Result<Ordering, Error> {
-    let order =
-        api::json_path::compare(left, right).filter(|_| left.is_string() || left.is_number());
-    order.map_or_else(|| eval_error("incompatible types for comparison"), Ok)
+    match api::json_path::compare(left, right) {
+        Some(order) if left.is_string() || left.is_number() => Ok(order),
+        _ => eval_error("incompatible types for comparison"),
+    }
 }
 
 /// Joins values like Go's `fmt.Sprint`: with a blank between two values that are not strings.

@@ -155,13 +155,13 @@ impl ContainerStream<'_> {
     ) -> Result<ResponseBody, ClientError> {
         let options = self.options;
         let flag = |is_set: bool| is_set.then(|| "true".to_owned());
-        let since = options.since.filter(|_| attempt.since.is_none());
-        let since = since.map(|since| {
-            since
-                .saturating_add(options.start.elapsed())
-                .as_secs()
-                .max(1)
-        });
+        let since = match options.since {
+            Some(since) if attempt.since.is_none() => {
+                let age = since.saturating_add(options.start.elapsed());
+                Some(age.as_secs().max(1))
+            }
+            _ => None,
+        };
         let parameters = [
             ("container", Some(self.container.clone())),
             ("follow", flag(attempt.follow && !is_previous)),

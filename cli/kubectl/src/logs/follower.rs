@@ -130,7 +130,7 @@ impl Follower {
     pub fn new(status: Option<Instance>, tail: Option<u64>) -> Self {
         let first = status.as_ref().map_or(0, |status| status.restarts);
         Self {
-            tail: tail.filter(|_| status.is_some()),
+            tail: if status.is_some() { tail } else { None },
             status,
             first,
             unread: first,
@@ -157,12 +157,10 @@ impl Follower {
 
     /// Returns the next step.
     pub fn poll_action(&mut self) -> Action {
-        let Some(status) = self.status.as_ref().filter(|_| !self.is_drained) else {
-            return if self.is_closed {
-                Action::Stop
-            } else {
-                Action::Wait(None)
-            };
+        let status = match &self.status {
+            Some(status) if !self.is_drained => status,
+            _ if self.is_closed => return Action::Stop,
+            _ => return Action::Wait(None),
         };
         if let Some(delay) = self.delay.take() {
             return Action::Wait(Some(delay));

@@ -418,16 +418,15 @@ impl PodSet<'_> {
         }
         names.retain(|name| !followed.containers.contains_key(name));
         for container in names {
-            let initial = Instance::of(pod, &container).filter(|_| !self.has_listed);
+            let initial = if self.has_listed {
+                None
+            } else {
+                Instance::of(pod, &container)
+            };
             let key = (text_at(pod, "/metadata/name").to_owned(), container.clone());
-            let follower = match selection
-                .last_times
-                .get(&key)
-                .copied()
-                .filter(|_| !self.has_listed)
-            {
-                Some(time) => Follower::after(initial, time),
-                None => Follower::new(initial, selection.tail),
+            let follower = match selection.last_times.get(&key).copied() {
+                Some(time) if !self.has_listed => Follower::after(initial, time),
+                _ => Follower::new(initial, selection.tail),
             };
             let (sender, status) = watch::channel(None);
             let color = self.has_colors.then_some(followed.color);

@@ -54,10 +54,10 @@ impl FilterArgs {
         let Some(path) = canonical_path(path) else {
             return false;
         };
-        let host = host
-            .rsplit_once(':')
-            .filter(|_| !host.ends_with(']'))
-            .map_or(host, |(name, _)| name);
+        let host = match host.rsplit_once(':') {
+            Some((name, _port)) if !host.ends_with(']') => name,
+            _ => host,
+        };
         let matches =
             |patterns: &[Regex], text: &str| patterns.iter().any(|pattern| pattern.is_match(text));
         matches(&self.accept_hosts, host)

@@ -46,10 +46,10 @@ fn decode(object: &Value) -> Result<(App, AppStatus)> {
 
 /// Returns the last revision, if it is that of the current `spec`.
 fn current<'a>(app: &App, status: &'a AppStatus) -> Option<&'a Revision> {
-    status
-        .revisions
-        .last()
-        .filter(|_| status.observed_generation >= app.metadata.generation.unwrap_or(0))
+    if status.observed_generation < app.metadata.generation.unwrap_or(0) {
+        return None;
+    }
+    status.revisions.last()
 }
 
 /// Returns a message about the last revision, and whether it is rolled out. Fails if it has failed, also after a
@@ -360,11 +360,10 @@ fn plan_rollback(
     }
     .may_wait_for_jobs();
     let ends_wait = stop_jobs && is_waiting;
-    let to_revision = app
-        .spec
-        .rollback_to
-        .filter(|_| ends_wait && to_revision == 0)
-        .unwrap_or(to_revision);
+    let to_revision = match app.spec.rollback_to {
+        Some(requested) if ends_wait && to_revision == 0 => requested,
+        _ => to_revision,
+    };
 
     // Stops and restarts are revisions, but no releases: a rollback neither returns to them nor undoes them.
     let is_same = |spec: &AppSpec| {

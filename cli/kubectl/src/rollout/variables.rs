@@ -194,8 +194,10 @@ impl Stored {
                 data.insert(format!("{STAGED}{name}"), Value::Null);
             }
         }
-        for (name, value) in changes.iter().filter(|_| are_staged) {
-            data.insert(format!("{STAGED}{name}"), encoded(json!(value)));
+        if are_staged {
+            for (name, value) in changes {
+                data.insert(format!("{STAGED}{name}"), encoded(json!(value)));
+            }
         }
 
         let metadata = json!({"name": staging_name(app)});

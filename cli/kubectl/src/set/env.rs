@@ -98,15 +98,19 @@ pub(super) async fn run(
                 find(&changes, &existing["name"])
                     .is_some_and(|other| !is_removal(other) && other != *existing)
             });
-            if let Some(existing) = overwritten.filter(|_| !arguments.overwrite) {
+            if !arguments.overwrite
+                && let Some(existing) = overwritten
+            {
                 let name = text_at(existing, "/name");
                 return message(format!(
                     "'{name}' already has a value, and --overwrite is false"
                 ));
             }
             Ok(containers_patch(object, |container| {
+                if !is_selected(pattern, text_at(container, "/name")) {
+                    return None;
+                }
                 env_patch(items(&container["env"]), &changes)
-                    .filter(|_| is_selected(pattern, text_at(container, "/name")))
             }))
         },
     )
@@ -169,11 +173,16 @@ fn env_patch(existing: &[Value], changes: &[Value]) -> Option<Value> {
         let current = find(existing, name);
         let change = find(changes, name);
         if change.is_some_and(is_removal) {
-            items.extend(change.filter(|_| current.is_some()).cloned());
+            if current.is_some() {
+                items.extend(change.cloned());
+            }
             continue;
         }
         order.push(json!({"name": name}));
-        let Some(change) = change.filter(|_| change != current) else {
+        if change == current {
+            continue;
+        }
+        let Some(change) = change else {
             continue;
         };
         // The fields of the previous source, such as `valueFrom`, must be removed.

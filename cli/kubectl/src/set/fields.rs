@@ -176,12 +176,16 @@ async fn update(
         let result = async {
             let mut changed = value.clone();
             change(&mut changed, &session.namespace)?;
+            if local || dry_run == DryRun::Client {
+                return Ok(changed);
+            }
+
             let patch = json_merge(MergeInput {
                 original: &value,
                 modified: &changed,
                 current: &value,
             });
-            let Some(mut body) = patch.filter(|_| !local && dry_run != DryRun::Client) else {
+            let Some(mut body) = patch else {
                 return Ok(changed);
             };
             // The patch replaces a whole list, so it must not overwrite the additions of others.

@@ -106,7 +106,7 @@ pub(super) async fn run(
     for warning in warnings {
         report!("Warning: {warning}");
     }
-    if let Some(name) = name.filter(|_| is_empty) {
+    if is_empty && let Some(name) = name {
         return message(no_history(name));
     }
     if is_complete {

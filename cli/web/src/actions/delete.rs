@@ -25,7 +25,9 @@ pub const ACTION: Action = Action {
 
 async fn prepare(stream: &Stream) -> Result<Prepared> {
     let found = stream.object().await?;
-    if let Some(app) = owning_app(&found.value).filter(|_| found.api.resource.kind != Job::KIND) {
+    if found.api.resource.kind != Job::KIND
+        && let Some(app) = owning_app(&found.value)
+    {
         return message(format!(
             "app/{app} would create it again; take it out of the project and run `orlop deploy`, or delete the App"
         ));

@@ -38,11 +38,12 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
         && stops_first(&found.value)
         && !written_locations(&found.value).is_empty();
     let second_writer = (owns_files && replicas > 1).then_some(Risk::DeletesData);
-    let risks = Vec::from_iter(
+    let retention = if shrinks {
         retention_risk(&found, "whenScaled")
-            .filter(|_| shrinks)
-            .or(second_writer),
-    );
+    } else {
+        None
+    };
+    let risks = Vec::from_iter(retention.or(second_writer));
     let command = format!(
         "orlop scale {} --replicas {replicas}",
         id_of(&found).arguments()

@@ -177,7 +177,11 @@ fn service(observation: &Observation, rows: &Rows<'_>, app: &app::App, id: Objec
             "stopped"
         }
         .to_owned(),
-        replicas: spec["replicas"].as_i64().filter(|_| runs),
+        replicas: if runs {
+            spec["replicas"].as_i64()
+        } else {
+            None
+        },
         schedule: spec["schedule"].as_str().map(str::to_owned),
         images: images(template)
             .into_iter()

@@ -150,9 +150,11 @@ fn controller_above(
         let job = observation.get(JOBS, namespace, name).ok()??;
         return controller_of(namespace, job).filter(ObjectId::is::<CronJob>);
     }
-    let hash = pod["metadata"]["labels"][POD_TEMPLATE_HASH]
-        .as_str()
-        .filter(|_| controller.is::<ReplicaSet>())?;
+    if !controller.is::<ReplicaSet>() {
+        return None;
+    }
+
+    let hash = pod["metadata"]["labels"][POD_TEMPLATE_HASH].as_str()?;
     Some(ObjectId::named::<Deployment>(
         namespace,
         name.strip_suffix(hash)?.strip_suffix('-')?,

@@ -97,11 +97,9 @@ pub async fn offers(stream: &Stream) -> Result<(Value, Refresh)> {
 pub async fn secret_value(stream: &Stream) -> Result<(Value, Refresh)> {
     let found = stream.object().await?;
     let key = stream.text("key");
-    let Some(encoded) = found.value["data"][key]
-        .as_str()
-        .filter(|_| is_secret(&found.value))
-    else {
-        return message(format!("the Secret has no key {key}"));
+    let encoded = match found.value["data"][key].as_str() {
+        Some(encoded) if is_secret(&found.value) => encoded,
+        _ => return message(format!("the Secret has no key {key}")),
     };
     // Error ignored: the value is then sent as it is stored.
     let text = STANDARD

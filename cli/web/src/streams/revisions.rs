@@ -42,12 +42,16 @@ fn started(workload: &Value, all: &[Revision], index: usize) -> Option<Timestamp
     if !is_reused {
         return created(&all[index]);
     }
+    let is_latest = index + 1 == all.len();
+    if !is_latest {
+        return None;
+    }
+
     let writers = items(&workload["metadata"]["managedFields"]).iter();
     let of_template = writers.filter(|it| it["fieldsV1"]["f:spec"]["f:template"].is_object());
     of_template
         .filter_map(|it| fields::time_at(it, "/time"))
         .max()
-        .filter(|_| index + 1 == all.len())
 }
 
 /// Returns the unified diff of two pod templates.

@@ -52,7 +52,11 @@ pub fn accesses(found: &ResourceInfo) -> Option<Vec<Access>> {
 /// Runs `command` in the `container` of the pod `object`. Its output is sent in Base64.
 pub async fn run(stream: &mut Stream) -> Result<()> {
     let found = stream.object().await?;
-    let accesses = accesses(&found).filter(|_| found.api.resource.is::<Pod>());
+    let accesses = if found.api.resource.is::<Pod>() {
+        accesses(&found)
+    } else {
+        None
+    };
     let (Some(accesses), Some(client)) = (accesses, stream.session.client.kube()) else {
         return message("only a pod has a terminal");
     };

@@ -166,7 +166,9 @@ impl State {
             .alerts
             .iter()
             .position(|alert| alert.phase == Phase::Resolved);
-        if let Some(oldest) = ended.filter(|_| self.alerts.len() >= MAX_ALERTS) {
+        if self.alerts.len() >= MAX_ALERTS
+            && let Some(oldest) = ended
+        {
             self.alerts.remove(oldest);
         }
         self.alerts.len() < MAX_ALERTS

@@ -17,8 +17,9 @@ use crate::context::{Context, ExplainResult};
 pub fn explain(cx: &Context<'_>, app: &App) -> ExplainResult {
     let id = ObjectId::of(app);
     let mut main = apps::state(app, cx.now());
-    let Some(status) = app.status.as_ref().filter(|_| !app.is_terminating()) else {
-        return Ok(vec![main]);
+    let status = match &app.status {
+        Some(status) if !app.is_terminating() => status,
+        _ => return Ok(vec![main]),
     };
     let phase = status
         .revisions
@@ -178,9 +179,12 @@ fn with_remedy(finding: Finding, status: &AppStatus) -> Finding {
         .revisions
         .last()
         .and_then(|last| status.fallback(last.number));
-    let Some(earlier) = earlier.filter(|_| status.kept.is_empty()) else {
+    let Some(earlier) = earlier else {
         return finding;
     };
+    if !status.kept.is_empty() {
+        return finding;
+    }
 
     let command = format!(
         "orlop rollout undo {} --to-revision={}",

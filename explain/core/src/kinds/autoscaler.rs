@@ -230,8 +230,12 @@ fn no_request(cx: &Context<'_>, metric: &MetricSpec, pod: &Pod) -> Option<Findin
         ),
         (None, None) => return None,
     };
-    let why =
-        missing_request(pod, resource, only).filter(|_| target.average_utilization.is_some())?;
+    let needs_request = target.average_utilization.is_some();
+    if !needs_request {
+        return None;
+    }
+
+    let why = missing_request(pod, resource, only)?;
     let template = cx.pod_template(pod);
     let spec = pod.spec.as_ref()?;
     let mut finding = Finding::broken(

@@ -203,7 +203,11 @@ fn add_causes(member: &Member<'_>, failure: &mut Finding) {
             .retain(|cause| cause.reason != "ConnectionFails");
     } else if failure.causes.is_empty() {
         causes = connections::failed_peers(member, &lines);
-        causes.extend(variables::missing(member, &lines).filter(|_| has_exited));
+        if let Some(missing) = variables::missing(member, &lines)
+            && has_exited
+        {
+            causes.push(missing);
+        }
         causes.extend(shared::mismatch(member, &errors));
         if has_exited {
             causes.extend(variables::wrong_value(member, &errors));

@@ -300,9 +300,8 @@ fn to_service(
         family: Some(family),
         ..service::follow(cx, found, index)?
     };
-    if let Some(port) = ports(found)
-        .get(index)
-        .filter(|_| managed_selector(found).is_none())
+    if let Some(port) = ports(found).get(index)
+        && managed_selector(found).is_none()
         && let Some((address, port)) = service::without_selector::endpoint(cx, found, port, family)?
     {
         let connection =
@@ -323,7 +322,9 @@ fn to_service(
     if !is_local && !traffic.targets.is_empty() && managed_selector(found).is_some() {
         traffic.endpoints = service::ready_pods(cx, found)?.0;
     }
-    if let Some(node) = node_name(client).filter(|_| is_local && !traffic.targets.is_empty())
+    if is_local
+        && !traffic.targets.is_empty()
+        && let Some(node) = node_name(client)
         && !service::ready_pods(cx, found)?
             .0
             .iter()

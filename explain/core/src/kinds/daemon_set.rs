@@ -119,8 +119,8 @@ fn no_nodes(id: &ObjectId, spec: &PodSpec, nodes: &[Arc<Node>]) -> Finding {
         .evidence(format!("it selects {}", json!(selector)));
     for (key, value) in selector {
         let values = || nodes.iter().filter_map(|node| node.label(key));
-        if let Some(meant) =
-            near_match::closest(value, values()).filter(|_| values().all(|other| other != value))
+        if let Some(meant) = near_match::closest(value, values())
+            && values().all(|other| other != value)
         {
             let write = Write::set(
                 id.clone(),

@@ -77,7 +77,7 @@ pub fn explain(cx: &Context<'_>, deployment: &Deployment) -> ExplainResult {
     {
         causes.extend(refusal::of_message(cx, &id, "a ReplicaSet", message));
     }
-    if let Some(current) = current.as_ref().filter(|_| !is_paused) {
+    if !is_paused && let Some(current) = &current {
         check_lack_of_room(
             cx,
             deployment,
@@ -217,7 +217,11 @@ fn earlier_revision(cx: &Context<'_>, current: &Set, old: &[Set]) -> Option<Revi
     // Prefer a revision that still has ready pods. The previous one is of interest only shortly after a rollout.
     let working = old.iter().find(|set| set.active().any(|pod| is_ready(pod)));
     let is_recent = cx.age(current.object.creation_timestamp()) < RECENT_ROLLOUT;
-    let set = working.or(old.first().filter(|_| is_recent))?;
+    let set = match working {
+        Some(set) => set,
+        None if is_recent => old.first()?,
+        None => return None,
+    };
 
     let template = json!(set.object.spec.template);
     Some(Revision {

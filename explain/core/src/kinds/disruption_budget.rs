@@ -66,7 +66,9 @@ pub fn explain(cx: &Context<'_>, budget: &PodDisruptionBudget) -> ExplainResult 
 
     let rivals = may_overlap(cx, budget);
     // Selecting the pods of every budget would be slow.
-    if let Some(findings) = allows.as_ref().filter(|_| rivals.is_empty()) {
+    if rivals.is_empty()
+        && let Some(findings) = &allows
+    {
         return Ok(findings.clone());
     }
 

@@ -117,10 +117,8 @@ pub fn add_of_app(
         );
     }
 
-    if let Some(pod) = revision
-        .pod
-        .as_ref()
-        .filter(|_| Verdict::of(&finding.causes) != Verdict::Broken)
+    if let Some(pod) = &revision.pod
+        && Verdict::of(&finding.causes) != Verdict::Broken
     {
         add_pod(cx, pod, content, finding);
     }

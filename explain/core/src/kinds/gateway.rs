@@ -59,11 +59,10 @@ pub fn problems(cx: &Context<'_>, gateway: &Gateway, listeners: &[usize]) -> Vec
             .filter_map(|index| gateway.spec.listeners.get(*index))
     };
     let uses_tls = specs().any(|it| !it.tls.certificate_refs.is_empty());
-    let mut findings = Vec::from_iter(
-        order
-            .filter(|_| uses_tls)
-            .and_then(|condition| tls_secret::order_problem(cx, &id, condition)),
-    );
+    let mut findings: Vec<Finding> = Vec::new();
+    if uses_tls && let Some(condition) = order {
+        findings.extend(tls_secret::order_problem(cx, &id, condition));
+    }
     if findings
         .iter()
         .all(|finding| finding.verdict == Verdict::Notice)
@@ -115,15 +114,15 @@ fn listener_problems(cx: &Context<'_>, gateway: &Gateway, index: usize) -> Vec<F
         Vec::new()
     };
     let mut findings = Vec::new();
-    for (number, reference) in references
-        .iter()
-        .enumerate()
-        .filter(|_| listener.tls.mode != "Passthrough")
-    {
-        let secret =
-            ObjectId::named::<Secret>(reference.namespace_or(gateway.namespace()), &reference.name);
-        let field = format!("{field}.tls.certificateRefs[{number}].name");
-        findings.extend(tls_secret::problem(cx, &id, &field, &secret, &hosts));
+    if listener.tls.mode != "Passthrough" {
+        for (number, reference) in references.iter().enumerate() {
+            let secret = ObjectId::named::<Secret>(
+                reference.namespace_or(gateway.namespace()),
+                &reference.name,
+            );
+            let field = format!("{field}.tls.certificateRefs[{number}].name");
+            findings.extend(tls_secret::problem(cx, &id, &field, &secret, &hosts));
+        }
     }
     if Verdict::of(&findings) > Verdict::Notice {
         return findings;

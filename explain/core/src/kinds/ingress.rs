@@ -264,8 +264,11 @@ fn certificate_problems(cx: &Context<'_>, ingress: &Ingress, only: Option<&str>)
                     .field(format!("spec.tls[{index}].hosts")),
             );
         }
+        if hosts.is_empty() {
+            continue;
+        }
         let name = entry.secret_name.as_deref().filter(|name| !name.is_empty());
-        let Some(name) = name.filter(|_| !hosts.is_empty()) else {
+        let Some(name) = name else {
             continue;
         };
         let secret = ObjectId::named::<Secret>(ingress.namespace(), name);

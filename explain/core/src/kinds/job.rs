@@ -127,9 +127,11 @@ fn has_failed(
     );
     let finding = Finding::broken("Failed", ObjectId::of(job), message);
 
-    let exceeded = spec
-        .active_deadline_seconds
-        .filter(|_| reason == "DeadlineExceeded");
+    let exceeded = if reason == "DeadlineExceeded" {
+        spec.active_deadline_seconds
+    } else {
+        None
+    };
     // The pods that the deadline has ended are being deleted, and their exit says nothing.
     let mut pods = pods.to_vec();
     pods.retain(|pod| exceeded.is_none() || !pod.is_terminating());
@@ -138,7 +140,9 @@ fn has_failed(
         causes = deadline::start_failures(cx, job, spec);
     }
 
-    if let Some(seconds) = exceeded.filter(|_| causes.is_empty()) {
+    if causes.is_empty()
+        && let Some(seconds) = exceeded
+    {
         return finding
             .field("spec.activeDeadlineSeconds")
             .evidence(format!(

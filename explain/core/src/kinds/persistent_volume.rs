@@ -78,7 +78,8 @@ fn deletion_failure(cx: &Context<'_>, volume: &PersistentVolume) -> Option<Strin
     let last = events
         .iter()
         .rfind(|event| event.reason.as_deref() == Some("VolumeFailedDelete"))?;
-    last.message
-        .clone()
-        .filter(|_| cx.age(last_seen(last)) < RECENT)
+    if cx.age(last_seen(last)) >= RECENT {
+        return None;
+    }
+    last.message.clone()
 }

@@ -103,7 +103,11 @@ pub fn amend(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) {
             .and_then(|volume| files::kept_data(cx, &claim, volume)),
     );
     more.extend(Replicated::of(cx, &claim).and_then(|it| it.unprotected(cx, &claim)));
-    more.extend(backups::of_claim(cx, &claim, volume.is_some()).filter(|_| has_data(cx, &claim)));
+    if let Some(finding) = backups::of_claim(cx, &claim, volume.is_some())
+        && has_data(cx, &claim)
+    {
+        more.push(finding);
+    }
     add(findings, more);
 }
 

@@ -298,7 +298,9 @@ fn setting_up(subject: &Subject<'_>) -> Finding {
             event.message
         )
     });
-    if let Some(node) = node_name(subject.pod).filter(|_| verdict != Verdict::Starting) {
+    if verdict != Verdict::Starting
+        && let Some(node) = node_name(subject.pod)
+    {
         let mut problems = subject.cx.node_causes(node);
         problems.retain(|problem| problem.verdict >= verdict);
         causes.extend(problems);

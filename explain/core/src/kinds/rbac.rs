@@ -316,9 +316,10 @@ fn near_rule(cx: &Context<'_>, binding: &Value, request: &DeniedRequest) -> Opti
             if !id.namespace.is_empty() && id.namespace != request.namespace {
                 lacking.push(format!("{id} applies only in namespace {}", id.namespace));
             }
-            let only = lacking
-                .pop()
-                .filter(|_| lacking.is_empty() && has("resources", &request.resource))?;
+            if lacking.len() != 1 || !has("resources", &request.resource) {
+                return None;
+            }
+            let only = lacking.pop()?;
             Some(format!("a rule nearly allows it, but {only}"))
         })
 }

@@ -108,9 +108,10 @@ pub fn last_failure(cx: &Context<'_>, owner: &dyn Object) -> Option<String> {
             Some("FailedCreate" | "SuccessfulCreate")
         )
     })?;
-    last.message
-        .clone()
-        .filter(|_| last.reason.as_deref() == Some("FailedCreate"))
+    if last.reason.as_deref() != Some("FailedCreate") {
+        return None;
+    }
+    last.message.clone()
 }
 
 fn of_document(

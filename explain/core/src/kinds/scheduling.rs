@@ -53,11 +53,8 @@ pub fn explain_unscheduled(cx: &Context<'_>, pod: &Pod) -> ExplainResult {
     let info = PodInfo::read(pod);
     let template = cx.pod_template(pod);
     // Replicas have the same result, unless they have claims.
-    let finding = match pod
-        .controller()
-        .filter(|_| !template.prefix.is_empty() && info.claims.is_empty())
-    {
-        Some(owner) => {
+    let finding = match pod.controller() {
+        Some(owner) if !template.prefix.is_empty() && info.claims.is_empty() => {
             let class = &info.equivalence_class.id;
             let is_nominated = info.nominated_node.is_some();
             let key = format!(
@@ -70,7 +67,7 @@ pub fn explain_unscheduled(cx: &Context<'_>, pod: &Pod) -> ExplainResult {
                 ..shared.0.clone()
             }
         }
-        None => explain(cx, pod, &info, &template),
+        _ => explain(cx, pod, &info, &template),
     };
     Ok(vec![finding])
 }
@@ -92,7 +89,10 @@ fn explain(cx: &Context<'_>, pod: &Pod, info: &PodInfo, template: &PodTemplate) 
     // The scheduler also allocates the devices of ResourceClaims, which are not loaded here.
     let has_devices = cx.may_need_devices(info);
     let cluster = Cluster::of(cx);
-    let checked = Result::as_ref(&cluster).ok().filter(|_| !has_devices);
+    if has_devices {
+        return reported(cx, pod, claims);
+    }
+    let checked = Result::as_ref(&cluster).ok();
     let Some((cluster, result)) =
         checked.and_then(|cluster| Some((cluster, cluster.check(cx, info).ok()?)))
     else {

@@ -67,12 +67,12 @@ fn needs(cx: &Context<'_>, id: &ObjectId) -> Option<Needs> {
     } else if let Some(it) = cx.find::<ReplicationController>(id) {
         let spec = it.spec.as_ref()?;
         (images(spec.template.as_ref()?), spec.replicas == Some(0))
-    } else if let Some(it) = cx.find::<Job>(id) {
+    } else if let Some(job) = cx.find::<Job>(id) {
         let ends = ["Complete", "SuccessCriteriaMet", "Failed", "FailureTarget"];
-        let spec = it
-            .spec
-            .as_ref()
-            .filter(|_| ends.iter().all(|end| it.true_condition(end).is_none()))?;
+        if ends.iter().any(|end| job.true_condition(end).is_some()) {
+            return None;
+        }
+        let spec = job.spec.as_ref()?;
         (images(&spec.template), spec.suspend == Some(true))
     } else {
         let it = cx.find::<CronJob>(id)?;

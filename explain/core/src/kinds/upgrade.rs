@@ -49,7 +49,7 @@ fn unfinished(cx: &Context<'_>, cluster: &Cluster, rollout: &Rollout) -> Option<
     }
     // A start in the future comes from a wrong clock, and must not hide the stall.
     let has_had_time = age.is_none_or(|age| age.unsigned_abs() > STALL_TIME.as_secs());
-    if let Some(stall) = cluster.stall().filter(|_| has_had_time) {
+    if has_had_time && let Some(stall) = cluster.stall() {
         let message = format!("cannot go on, because {stall}");
         return Some(Finding::broken("UpgradeStuck", id, message).fix(repeat));
     }

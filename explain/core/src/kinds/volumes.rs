@@ -298,7 +298,10 @@ fn mount_failure(cx: &Context<'_>, pod: &Pod) -> Option<Finding> {
     let last_start = states()
         .filter_map(|state| Some(state.terminated.as_ref()?.started_at.as_ref()?.0))
         .max();
-    let node = node_name(pod).filter(|_| !is_running)?;
+    if is_running {
+        return None;
+    }
+    let node = node_name(pod)?;
 
     let events = cx.events(pod).ok()?;
     // Any later event shows that the node got further.

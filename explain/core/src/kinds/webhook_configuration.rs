@@ -268,9 +268,14 @@ fn scaled_to_zero(cx: &Context<'_>, service: &ObjectId) -> Option<Finding> {
             .as_ref()
             .is_some_and(|meta| selector.matches(&meta.labels))
     });
-    let first = deployments
-        .first()
-        .filter(|_| deployments.iter().all(|it| it.spec.replicas == Some(0)))?;
+    if deployments
+        .iter()
+        .any(|deployment| deployment.spec.replicas != Some(0))
+    {
+        return None;
+    }
+
+    let first = deployments.first()?;
     let finding = Finding::broken(
         "ScaledToZero",
         ObjectId::of::<Deployment>(first),

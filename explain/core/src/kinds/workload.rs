@@ -127,10 +127,12 @@ impl Replicas<'_> {
         let recent: Vec<&Arc<Pod>> = failed
             .filter(|pod| cx.age(last_transition(pod)) < RECENT_FAILURE)
             .collect();
-        let last = recent
-            .iter()
-            .max_by_key(|pod| last_transition(pod))
-            .filter(|_| self.wanted > 0)?;
+        let wants_pods = self.wanted > 0;
+        if !wants_pods {
+            return None;
+        }
+
+        let last = recent.iter().max_by_key(|pod| last_transition(pod))?;
         let why = last
             .status
             .as_ref()

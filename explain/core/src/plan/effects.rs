@@ -210,13 +210,14 @@ fn workload_of(pod: &Pod) -> ObjectId {
         return ObjectId::of(pod);
     };
     // A Deployment names its ReplicaSets after itself and this label.
-    let hash = pod
-        .label("pod-template-hash")
-        .filter(|_| owner.kind == "ReplicaSet");
-    match hash.and_then(|hash| owner.name.strip_suffix(hash)?.strip_suffix('-')) {
-        Some(name) => ObjectId::new("apps", "Deployment", pod.namespace(), name),
-        None => ObjectId::of_owner(pod.namespace(), owner),
+    if owner.kind == "ReplicaSet"
+        && let Some(hash) = pod.label("pod-template-hash")
+        && let Some(prefix) = owner.name.strip_suffix(hash)
+        && let Some(name) = prefix.strip_suffix('-')
+    {
+        return ObjectId::new("apps", "Deployment", pod.namespace(), name);
     }
+    ObjectId::of_owner(pod.namespace(), owner)
 }
 
 fn count_pods(count: usize) -> String {

@@ -117,9 +117,10 @@ fn replicated_volumes(
     let node = spec.node().unwrap_or_default();
     let mut requests = Vec::new();
     for volume in view.list::<PersistentVolume>("")? {
-        let Some(record) =
-            Record::of(&volume).filter(|_| storage::volume_phase(&volume) == "Bound")
-        else {
+        if storage::volume_phase(&volume) != "Bound" {
+            continue;
+        }
+        let Some(record) = Record::of(&volume) else {
             continue;
         };
         let Some(replica) = Replica::of(&volume, &record) else {
@@ -265,8 +266,11 @@ fn stranded_volumes(cluster: &Cluster<'_>, name: &str) -> Vec<ObjectId> {
     let stranded_claim = |json: &[u8]| {
         // Error ignored: the API server has validated the volume.
         let volume: PersistentVolume = api_typed::json::decode(json).ok()?;
-        let claim =
-            storage::claim_key(&volume).filter(|_| storage::volume_phase(&volume) == "Bound")?;
+        if storage::volume_phase(&volume) != "Bound" {
+            return None;
+        }
+
+        let claim = storage::claim_key(&volume)?;
         let affinity = storage::volume_node_affinity(&volume);
         let fits = |node: &Node| affinity.matches(node.name(), &node.metadata.labels);
         // The node affinity of a shared local volume also admits the nodes that it is served to.

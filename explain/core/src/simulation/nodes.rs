@@ -172,8 +172,10 @@ impl Nodes {
                 }
             }
             Task::LocalVolumes(name) => {
-                let node = self.nodes.get(&name).filter(|_| self.is_alive(&name));
-                if let Some(patch) = node.and_then(|node| volumes::responses(node, api.now.wall)) {
+                if let Some(node) = self.nodes.get(&name)
+                    && self.is_alive(&name)
+                    && let Some(patch) = volumes::responses(node, api.now.wall)
+                {
                     let target = ObjectRef::of::<Node>(ObjectKey::cluster(name));
                     api.send_as_system(Request::merge_patch(&target, &patch));
                 }

@@ -20,7 +20,7 @@ pub(super) fn check(spec: Field<'_, '_>, errors: &mut ErrorList) {
                 .invalid("requires indexed completion mode", errors);
         }
     }
-    if let Some(completions) = spec.value["completions"].as_i64().filter(|_| is_indexed) {
+    if is_indexed && let Some(completions) = spec.value["completions"].as_i64() {
         check_limits(spec, completions, errors);
         if let Some(policy) = spec.find("successPolicy") {
             check_success_rules(policy.get("rules"), completions, errors);
@@ -189,9 +189,13 @@ enum IndexesError {
 
 /// Returns the number of indexes in a list such as `1,3-5`, or why it is invalid.
 fn count_indexes(indexes: &str, completions: i64) -> Result<i64, IndexesError> {
+    if indexes.is_empty() {
+        return Ok(0);
+    }
+
     let mut total = 0;
     let mut previous = -1;
-    for interval in indexes.split(',').filter(|_| !indexes.is_empty()) {
+    for interval in indexes.split(',') {
         for (position, digits) in interval.splitn(2, '-').enumerate() {
             let index: i64 = digits
                 .parse()

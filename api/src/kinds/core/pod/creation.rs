@@ -40,7 +40,8 @@ fn merge_label_keys(spec: &mut JsonObject, labels: &Value) {
                 }
             }
         }
-        if let Some(selector) = existing_child(term, "labelSelector").filter(|_| !added.is_empty())
+        if let Some(selector) = existing_child(term, "labelSelector")
+            && !added.is_empty()
             && let Value::Array(expressions) =
                 selector.entry("matchExpressions").or_insert(json!([]))
         {

@@ -31,7 +31,9 @@ pub fn annotation<'a>(cluster: &'a Cluster, name: &str) -> Option<&'a str> {
 
 /// Ends the promotion of a node, if there is one.
 pub async fn finish(client: &Client, cluster: &Cluster, name: &str) -> Result<()> {
-    if let Some(value) = annotation(cluster, name).filter(|_| cluster.is_run_by_server(name)) {
+    if let Some(value) = annotation(cluster, name)
+        && cluster.is_run_by_server(name)
+    {
         annotate(client, name, None, value == CORDONED).await?;
     }
     Ok(())

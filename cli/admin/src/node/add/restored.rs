@@ -370,10 +370,12 @@ impl<'a> Host<'a> {
 
     /// Returns the name of the restore that has installed the host.
     fn restore(&self) -> Option<String> {
+        if !self.addition.plan.is_installed {
+            return None;
+        }
+
         let config = self.addition.facts.file("config");
-        host_config::restore_of(&config)
-            .filter(|_| self.addition.plan.is_installed)
-            .map(str::to_owned)
+        host_config::restore_of(&config).map(str::to_owned)
     }
 
     fn in_use(&self) -> Error {
@@ -442,7 +444,10 @@ impl<'a> Host<'a> {
         addition.plan = add_plan::plan(request, &addition.facts, Some(&cluster))?;
         addition.client = Some(client.clone());
 
-        let mut new = self.new.take().filter(|_| !addition.plan.is_installed);
+        let mut new = self.new.take();
+        if addition.plan.is_installed {
+            new = None;
+        }
         if let Some((executable, config)) = &mut new {
             let joining = addition.check_with(executable, Some(&cluster)).await?;
             *config =

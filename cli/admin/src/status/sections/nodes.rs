@@ -125,10 +125,11 @@ pub fn shorten(section: &mut Section) {
 
 /// Returns the pods that use resources; `None` unless those of all namespaces are known.
 pub fn pods_by_node(observation: &Observation) -> Option<BTreeMap<&str, Vec<&Value>>> {
-    let pods = observation
-        .objects(PODS)
-        .ok()
-        .filter(|_| observation.namespace.is_none())?;
+    if observation.namespace.is_some() {
+        return None;
+    }
+
+    let pods = observation.objects(PODS).ok()?;
     let mut by_node: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
     for pod in pods.values().filter(|pod| !json::is_terminal(pod)) {
         by_node

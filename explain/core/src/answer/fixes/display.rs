@@ -67,7 +67,10 @@ pub(super) fn add_fix_commands(subject: Option<&Subject>, answer: &mut Answer) {
         }
     }
 
-    let Some(subject) = subject.filter(|_| answer.verdict > Verdict::Starting) else {
+    if answer.verdict <= Verdict::Starting {
+        return;
+    }
+    let Some(subject) = subject else {
         return;
     };
     let to = subject

@@ -82,8 +82,10 @@ fn obstacle(view: &View<'_>, id: &ObjectId, object: &Value, field: &str) -> Opti
         Some(Obstacle::Owner(autoscaler))
     } else if is_of_app {
         is_of_project.then_some(Obstacle::Project)
+    } else if is_left_alone {
+        None
     } else {
-        owner.filter(|_| !is_left_alone).map(Obstacle::Owner)
+        owner.map(Obstacle::Owner)
     }
 }
 

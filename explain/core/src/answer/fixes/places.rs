@@ -104,7 +104,11 @@ fn in_all_places(object: &Value, write: &Write) -> Vec<Write> {
             .rsplit_once('.')
             .and_then(|(parent, _)| value_at(object, parent));
         // The same port or path means something else in another container.
-        let container = field.split_once(']').filter(|_| field.contains("Probe."));
+        let container = if field.contains("Probe.") {
+            field.split_once(']')
+        } else {
+            None
+        };
         (
             parent.and_then(|parent| parent.get(neighbour)).cloned(),
             container.map(|(path, _)| path.to_owned()),

@@ -258,8 +258,10 @@ fn rule_timeouts(cx: &Context<'_>, backend: &Backend<'_>) -> Option<Setting> {
 fn tls_policy(cx: &Context<'_>, backend: &Backend<'_>) -> Option<Setting> {
     let kind = "BackendTLSPolicy";
     let service = &backend.service;
-    cx.resource(GROUP, kind)
-        .filter(|_| backend.owner.kind != "Ingress")?;
+    if cx.resource(GROUP, kind).is_none() || backend.owner.kind == "Ingress" {
+        return None;
+    }
+
     let is_target = |target: &Value| target["name"] == service.name.as_str();
     let policies = cx.list_json(GROUP, kind, &service.namespace).ok()?;
     let policy = policies
@@ -285,9 +287,11 @@ fn contradicted_by_probe(
     backend: &Backend<'_>,
     targets: &[(Arc<Pod>, u16)],
 ) -> Option<Finding> {
-    let (pod, port) = targets
-        .first()
-        .filter(|_| backend.owner.kind == "Ingress")?;
+    if backend.owner.kind != "Ingress" {
+        return None;
+    }
+
+    let (pod, port) = targets.first()?;
     let has_tls = pod.spec.as_ref()?.containers.iter().any(|container| {
         let probe = container
             .readiness_probe

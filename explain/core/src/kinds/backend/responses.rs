@@ -107,8 +107,10 @@ pub fn redirect_loop(cx: &Context<'_>, owner: &ObjectId) -> Option<Finding> {
     let loops = all.iter().filter_map(|series| {
         if let Some(address) = &series.internal_address {
             let is_common = series.has_probed_path && series.errors.clients().count() > 1;
-            let verdict = current_verdict(series, is_common)
-                .filter(|_| is_unreachable(cx, owner, address))?;
+            let verdict = current_verdict(series, is_common)?;
+            if !is_unreachable(cx, owner, address) {
+                return None;
+            }
             return Some((verdict, series));
         }
         let is_common = series.errors.clients().count() > 1 && is_for_known_paths(series);

@@ -160,7 +160,9 @@ fn in_variable(environment: &BTreeMap<String, String>, name: &str, value: &str) 
     let port = environment
         .iter()
         .find(|(other, _)| other.eq_ignore_ascii_case(&port_name));
-    if let Some((other, port)) = port.filter(|_| address.port.is_none() && !port_end.is_empty())
+    if address.port.is_none()
+        && !port_end.is_empty()
+        && let Some((other, port)) = port
         && let Ok(port) = port.parse::<u16>()
     {
         address.port = Some(port);

@@ -230,8 +230,10 @@ impl<'a> Client<'a> {
             });
         }
 
-        let server = mistake.peer.and_then(|peer| peer.pod.as_ref());
-        let Some(server) = server.filter(|_| mistake.finding.reason == networks::SEPARATE) else {
+        if mistake.finding.reason != networks::SEPARATE {
+            return false;
+        }
+        let Some(server) = mistake.peer.and_then(|peer| peer.pod.as_ref()) else {
             return false;
         };
         let own = api_typed::pod::addresses(pod);
@@ -336,9 +338,8 @@ impl<'a> Client<'a> {
         let peer = named
             .or_else(|| others().find(|peer| Some(peer.name.as_str()) == similar))
             .or_else(|| {
-                self.by_port(address)
-                    .filter(|_| !address.is_local())
-                    .map(|(peer, _)| peer)
+                let (peer, _) = self.by_port(address)?;
+                if address.is_local() { None } else { Some(peer) }
             });
 
         let message = format!("connects to {address}, but no service has the name {host}");
@@ -377,9 +378,9 @@ impl<'a> Client<'a> {
             .iter()
             .any(|(_, target)| address.ports().contains(target));
         let server = peer.pod.as_deref();
-        if let Some(finding) = server
-            .filter(|_| !is_published)
-            .and_then(|it| networks::separate(cx, pod, it))
+        if !is_published
+            && let Some(server) = server
+            && let Some(finding) = networks::separate(cx, pod, server)
         {
             return Some(finding);
         }
@@ -416,8 +417,11 @@ impl<'a> Client<'a> {
         let Listening::No(open) = peer.listening(cx, port) else {
             return None;
         };
-        let only = open.first().filter(|_| open.len() == 1);
-        let meant = only.or_else(|| open.iter().find(|port| address.usual_ports.contains(port)));
+        let meant = if open.len() == 1 {
+            open.first()
+        } else {
+            open.iter().find(|port| address.usual_ports.contains(port))
+        };
         let all: Vec<String> = open.iter().map(u16::to_string).collect();
         // A service that has opened no port yet, or not this one that it declares, is starting or has its own problem.
         if open.is_empty() || peer.declares(port) {
@@ -447,7 +451,8 @@ impl<'a> Client<'a> {
 
         let origin = &self.member.origin;
         let old = address.lines(&address.host, address.port);
-        let new = address.lines(host, port.filter(|_| address.port.is_some()));
+        let explicit_port = if address.port.is_some() { port } else { None };
+        let new = address.lines(host, explicit_port);
         origin.edit(
             Fix::observed(format!("connect to {host}{with_port}")),
             origin.diff("environment", &old, &new),

@@ -160,9 +160,11 @@ fn other_value(
             .iter()
             .filter(|(name, value)| is_setting(name) && !value.is_empty())
             .collect();
-        let (name, _) = wanted
-            .first()
-            .filter(|_| wanted.iter().all(|(_, value)| !is_known(value)))?;
+        let (name, _) = wanted.first()?;
+        if wanted.iter().any(|(_, value)| is_known(value)) {
+            return None;
+        }
+
         // The URL of a database has its credentials. That of an API has none of the API's own.
         let url = address
             .filter(|it| !it.usual_ports.is_empty())

@@ -33,8 +33,11 @@ pub(super) fn unkept_data(member: &Member<'_>) -> Vec<Finding> {
 
 /// Returns the line of evidence that a volume which is filled from the image is at the directory of a request's path.
 pub(super) fn hiding(member: &Member<'_>, path: &str) -> Option<String> {
+    let directory = path.split('/').nth(1)?;
     // Like a log, the path comes from the requests of clients.
-    let directory = path.split('/').nth(1).filter(|_| member.may_read_log())?;
+    if !member.may_read_log() {
+        return None;
+    }
     let Ok(options) = of_container(member.pod, &member.container.name) else {
         return None;
     };

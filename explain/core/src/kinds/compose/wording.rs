@@ -298,10 +298,10 @@ fn locate(main: &Origin, object: &Value, field: &str) -> (Origin, Option<&'stati
         .find(|(start, _)| path.starts_with(start))
         .map(|(_, key)| key);
 
-    let indexed = field
-        .split_once(']')
-        .filter(|_| path.starts_with("spec.containers"));
-    let Some((start, _)) = indexed else {
+    if !path.starts_with("spec.containers") {
+        return (main.clone(), key);
+    }
+    let Some((start, _)) = field.split_once(']') else {
         return (main.clone(), key);
     };
     let Some(container) = value_at(object, &format!("{start}]")) else {

@@ -153,9 +153,11 @@ fn lookup(cx: &Context<'_>, host: &str, search: &[&str]) -> Result<Option<Resolv
     let mut unreadable = None;
     let mut failure = None;
     let alias_suffix = format!(".{ALIAS_SUBDOMAIN}.{domain}");
+
+    // A name that ends with a dot is absolute, so the search domains do not apply.
+    let search: &[&str] = if host.ends_with('.') { &[] } else { search };
     let searched = search
         .iter()
-        .filter(|_| !host.ends_with('.'))
         .map(|domain| format!("{host}.{}", domain.trim_end_matches('.')));
     for name in searched.chain([host.trim_end_matches('.').to_owned()]) {
         let labels: Vec<&str> = name

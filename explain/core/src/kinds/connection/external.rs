@@ -320,7 +320,9 @@ fn sources<'a>(client: Option<&'a Pod>, entry: &Entry, target: &Pod) -> Vec<Peer
         ));
     }
     // The node of a pod may translate the other addresses of a Service itself.
-    all.extend(client.filter(|_| !entry.is_node_port).map(Peer::Pod));
+    if !entry.is_node_port {
+        all.extend(client.map(Peer::Pod));
+    }
     all
 }
 

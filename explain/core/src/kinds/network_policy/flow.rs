@@ -308,9 +308,10 @@ fn evaluate(cx: &Context<'_>, connection: &Connection<'_>) -> Result<Option<Drop
         return Ok(None);
     }
     let policies = cx.list::<NetworkPolicy>(pod.namespace())?;
-    let Some(protocol) =
-        Protocol::parse(Some(connection.protocol)).filter(|_| !policies.is_empty())
-    else {
+    if policies.is_empty() {
+        return Ok(None);
+    }
+    let Some(protocol) = Protocol::parse(Some(connection.protocol)) else {
         return Ok(None);
     };
     let family = if let Peer::Address(address) = peer {

@@ -210,7 +210,9 @@ fn wrong_port(
             && listed.end_port.is_none()
             && listed.protocol.as_deref().unwrap_or("TCP") == protocol
     });
-    if let Some(index) = of_service.filter(|_| client_port != port) {
+    if client_port != port
+        && let Some(index) = of_service
+    {
         let field = format!("{path}.ports[{index}].port");
         let fix = Fix::simulated(format!("allow port {port} instead"));
         let message = format!(
@@ -244,12 +246,12 @@ fn wrong_peer(
     path: &str,
     drops: &str,
 ) -> Option<Finding> {
+    if peer.ip_block.is_some() {
+        return None;
+    }
+
     let name = pod.namespace();
-    let namespace = dropped
-        .input
-        .namespaces
-        .get_by_name("", name)
-        .filter(|_| peer.ip_block.is_none())?;
+    let namespace = dropped.input.namespaces.get_by_name("", name)?;
     let has_pod = peer
         .pod_selector
         .as_ref()

@@ -147,11 +147,16 @@ fn missing(
 
 /// Returns the name with a tag that has a typing error, or else with the only tag. A digest is never replaced.
 fn similar_tag(name: &ImageName, status: &ImageStatus) -> Option<ImageName> {
+    if name.digest.is_some() {
+        return None;
+    }
+
     let tags = || status.tags.keys().map(String::as_str);
-    let only = tags().next().filter(|_| status.tags.len() == 1);
-    let tag = near_match::closest(name.tag_or_default(), tags())
-        .or(only)
-        .filter(|_| name.digest.is_none())?;
+    let tag = match near_match::closest(name.tag_or_default(), tags()) {
+        Some(tag) => tag,
+        None if status.tags.len() == 1 => tags().next()?,
+        None => return None,
+    };
     Some(ImageName {
         tag: Some(tag.to_owned()),
         ..name.clone()

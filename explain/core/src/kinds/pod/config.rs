@@ -518,7 +518,10 @@ impl Source {
                     || keys
                         .iter()
                         .any(|key| data.get(format!("f:{key}")).is_some());
-                entry.time.as_ref().map(|time| time.0).filter(|_| is_used)
+                if !is_used {
+                    return None;
+                }
+                entry.time.as_ref().map(|time| time.0)
             });
         changes.max()
     }
@@ -527,16 +530,11 @@ impl Source {
     fn keys(&self, for_volume: bool) -> Vec<&str> {
         let keys: Vec<&String> = match self {
             Self::ConfigMap(map) => {
-                let binary = map
-                    .binary_data
-                    .iter()
-                    .filter(|_| for_volume)
-                    .flat_map(|data| data.keys());
-                map.data
-                    .iter()
-                    .flat_map(|data| data.keys())
-                    .chain(binary)
-                    .collect()
+                let mut keys: Vec<&String> = map.data.iter().flat_map(|data| data.keys()).collect();
+                if for_volume && let Some(binary_data) = &map.binary_data {
+                    keys.extend(binary_data.keys());
+                }
+                keys
             }
             Self::Secret(secret) => secret.data.iter().flat_map(|data| data.keys()).collect(),
         };

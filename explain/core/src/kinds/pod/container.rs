@@ -19,10 +19,10 @@ const PROPOSED_USER: i64 = 1000;
 pub fn explain(container: &PodContainer<'_>) -> Vec<Finding> {
     let failure = container.failure();
     let mut findings = Vec::from_iter(failure.and_then(|failure| of_failure(container, failure)));
-    let Some(since) = container
-        .running_since()
-        .filter(|_| Verdict::of(&findings) != Verdict::Broken)
-    else {
+    if Verdict::of(&findings) == Verdict::Broken {
+        return findings;
+    }
+    let Some(since) = container.running_since() else {
         return findings;
     };
 

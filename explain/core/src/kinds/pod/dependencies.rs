@@ -90,9 +90,12 @@ pub fn problems(container: &PodContainer<'_>, lines: &[String]) -> Vec<Finding> 
             .as_ref()
             .and_then(|spec| spec.ports.as_ref()?.first());
         // The declared ports of a Service that forwards all say nothing about the one in use.
-        let first = first.filter(|_| !has_all_ports(service));
+        let first = if has_all_ports(service) { None } else { first };
         let port = port.or(first.and_then(|first| u16::try_from(first.port).ok()));
-        if let Some(port) = port.filter(|_| own.is_empty() && !errors.is_empty()) {
+        if own.is_empty()
+            && !errors.is_empty()
+            && let Some(port) = port
+        {
             let host = format!("{}.{}", service.name(), service.namespace());
             own.extend(broken_on_way(Destination::tcp(&host, port)));
         }

@@ -125,11 +125,8 @@ pub fn start_error(container: &PodContainer<'_>, message: &str) -> Finding {
     else {
         return finding;
     };
-    if let Some([line]) = container
-        .spec
-        .command
-        .as_deref()
-        .filter(|_| field == "command")
+    if field == "command"
+        && let Some([line]) = container.spec.command.as_deref()
         && line.contains(' ')
     {
         let fix =
@@ -145,12 +142,11 @@ pub fn start_error(container: &PodContainer<'_>, message: &str) -> Finding {
         return finding.field(container.field(field)).fix(fix);
     }
 
-    let mode = paths::mode_field(container).filter(|_| mentions(&message, &["permission denied"]));
-    let finding = match mode {
-        Some(mode) => finding
+    let finding = match paths::mode_field(container) {
+        Some(mode) if mentions(&message, &["permission denied"]) => finding
             .fix(subject.set(Fix::guess(advice), &mode, 0o755))
             .field(mode),
-        None => finding.field(container.field(field)).advice(advice),
+        _ => finding.field(container.field(field)).advice(advice),
     };
     if field == "command" && container.spec.command.is_none() && container.spec.args.is_some() {
         return finding.evidence(

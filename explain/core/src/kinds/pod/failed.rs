@@ -83,7 +83,12 @@ fn evicted(subject: &Subject<'_>, message: &str) -> Finding {
         let named = containers
             .iter()
             .find(|it| message.starts_with(&format!("Container {} ", it.spec.name)));
-        return match named.or(containers.first().filter(|_| containers.len() == 1)) {
+        let culprit = if containers.len() == 1 {
+            containers.first()
+        } else {
+            named
+        };
+        return match culprit {
             Some(container) => resources::at_limit(container, finding, "ephemeral-storage"),
             None => finding.advice("raise the ephemeral-storage limits, or write to a claim"),
         };

@@ -134,7 +134,10 @@ fn similar_image<'p>(wanted: &str, present: &'p BTreeSet<String>) -> Option<&'p 
             .map(|(repository, _)| repository.to_owned())
     };
     let mut tags = tagged().filter(|name| repository(name) == repository(wanted));
-    let only_tag = tags.next().filter(|_| tags.next().is_none());
+    let only_tag = match (tags.next(), tags.next()) {
+        (Some(tag), None) => Some(tag),
+        _ => None,
+    };
     near_match::closest(wanted, tagged()).or(only_tag)
 }
 

@@ -75,11 +75,10 @@ const MAX_SECONDS: i64 = 25 * 3600;
 
 /// Adds the errors that a pod has logged to the findings about the object of a question.
 pub fn add(cx: &Context<'_>, pod: &Pod, findings: &mut Vec<Finding>) {
-    let Some(spec) = pod
-        .spec
-        .as_ref()
-        .filter(|_| is_ready(pod) || phase(pod) == "Succeeded")
-    else {
+    if !is_ready(pod) && phase(pod) != "Succeeded" {
+        return;
+    }
+    let Some(spec) = &pod.spec else {
         return;
     };
     let subject = Subject::new(cx, pod, spec);

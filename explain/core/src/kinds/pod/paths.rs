@@ -69,8 +69,11 @@ pub fn cause(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
             || paths.iter().any(|path| mount.relative(path).is_some())
     });
     let of_mount = named.find_map(|mount| {
-        let directory = || directory_for_file(container, mount, &paths).filter(|_| is_wrong_type);
-        wrong_sub_path(container, mount).or_else(directory)
+        if let Some(finding) = wrong_sub_path(container, mount) {
+            return Some(finding);
+        }
+        let finding = directory_for_file(container, mount, &paths)?;
+        if is_wrong_type { Some(finding) } else { None }
     });
     if mentions(line, &["is a directory", "eisdir"]) {
         return of_mount.or_else(|| {
@@ -252,11 +255,11 @@ fn wrong_sub_path(container: &PodContainer<'_>, mount: &Mount<'_>) -> Option<Fin
         mount.describe()
     );
     let field = format!("{}.subPath", mount.field);
-    let only = files
-        .names
-        .first()
-        .filter(|_| files.names.len() == 1)
-        .map(String::as_str);
+    let only = if files.names.len() == 1 {
+        files.names.first().map(String::as_str)
+    } else {
+        None
+    };
     let fix = match near_match::closest(sub_path, files.names.iter().map(String::as_str)).or(only) {
         Some(name) => {
             container

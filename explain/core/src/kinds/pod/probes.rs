@@ -60,11 +60,11 @@ pub fn killed(container: &PodContainer<'_>, exit: &ContainerStateTerminated) -> 
         .wrong_action(failure)
         .or_else(|| check.wrong_request(failure))
     {
-        finding.fixes.extend(
-            check
-                .readiness_path()
-                .filter(|_| status_of(failure) == Some("404")),
-        );
+        if let Some(path_fix) = check.readiness_path()
+            && status_of(failure) == Some("404")
+        {
+            finding.fixes.push(path_fix);
+        }
         return Some(finding.evidence(evidence).fix(fix));
     }
 
@@ -140,7 +140,12 @@ pub fn not_ready(container: &PodContainer<'_>, since: Timestamp) -> Finding {
         .as_ref()
         .map(|probe| Check::new(container, "Readiness", probe));
     let uptime = subject.age(since);
-    let Some(check) = startup.filter(|_| !is_started).or(readiness) else {
+    let pending_check = if is_started {
+        readiness
+    } else {
+        startup.or(readiness)
+    };
+    let Some(check) = pending_check else {
         // Only a postStart hook or awaited ports keep a container without probes from being ready.
         let verdict = if uptime > super::START_SECONDS {
             Verdict::Broken
@@ -170,10 +175,11 @@ pub fn not_ready(container: &PodContainer<'_>, since: Timestamp) -> Finding {
     };
     let peers = dependencies::unpublished_peers(subject, &lines);
     // Any response can be the intended one while a program starts.
-    if let Some((evidence, fix)) = check.wrong_request(failure).filter(|_| !is_startup) {
+    if let Some((evidence, fix)) = check.wrong_request(failure)
+        && !is_startup
+    {
         // A program can answer with 404 until it has found its peers.
-        let peers = peers.filter(|_| status_of(failure) == Some("404"));
-        finding = if peers.is_some() {
+        finding = if peers.is_some() && status_of(failure) == Some("404") {
             finding.because(peers)
         } else {
             finding.evidence(evidence).fix(fix)

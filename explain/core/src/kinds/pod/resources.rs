@@ -199,7 +199,10 @@ pub fn at_limit(container: &PodContainer<'_>, finding: Finding, resource: &str) 
         .resources
         .as_ref()
         .and_then(|it| it.requests.as_ref()?.get(resource));
-    if let Some(request) = request.filter(|_| resource == "cpu" && !fix.writes.is_empty()) {
+    if resource == "cpu"
+        && !fix.writes.is_empty()
+        && let Some(request) = request
+    {
         fix = container.set(fix, "resources.requests.cpu", request.0.as_str());
     }
     finding.fix(fix)

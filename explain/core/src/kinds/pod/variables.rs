@@ -176,12 +176,13 @@ fn unexpanded(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
         );
     }
     // A script can print its own references.
-    let has_shell = container.script().is_some();
-    for (list, words) in [("command", &spec.command), ("args", &spec.args)] {
-        let words = words.iter().flatten().enumerate().filter(|_| !has_shell);
-        texts.extend(
-            words.map(|(index, word)| (word.as_str(), format!("{list}[{index}]"), own.len())),
-        );
+    if container.script().is_none() {
+        for (list, words) in [("command", &spec.command), ("args", &spec.args)] {
+            let words = words.iter().flatten().enumerate();
+            texts.extend(
+                words.map(|(index, word)| (word.as_str(), format!("{list}[{index}]"), own.len())),
+            );
+        }
     }
     let is_logged = |name: &String| line.contains(&format!("$({name})"));
     for (text, field, before) in texts {

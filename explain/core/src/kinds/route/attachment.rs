@@ -66,7 +66,10 @@ pub(super) fn not_named(
         .filter(|it| takes_kind(it, &route.kind))
         .map(|it| it.name.as_str())
         .collect();
-    let only = names.first().copied().filter(|_| names.len() == 1);
+    let only = match names.as_slice() {
+        [only] => Some(*only),
+        _ => None,
+    };
     // Another listener can have another audience, so this is no more than a guess.
     let Some(meant) = closest(name, names).or(only) else {
         return finding;
@@ -127,12 +130,11 @@ pub(super) fn redirect_loop(
                     && to.path.replace_prefix_match.is_none()
             })
     };
-    let index = route
-        .spec
-        .rules
-        .iter()
-        .position(loops)
-        .filter(|_| listener.protocol == "HTTPS")?;
+    if listener.protocol != "HTTPS" {
+        return None;
+    }
+
+    let index = route.spec.rules.iter().position(loops)?;
     let visible = cx.list_visible::<HttpRoute>();
     let has_rival = visible
         .items

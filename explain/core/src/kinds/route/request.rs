@@ -123,7 +123,7 @@ fn follow(cx: &Context<'_>, route: &Route<'_>, to: &Destination) -> ExplainResul
                 Finding::broken("NoRuleForHost", id.clone(), message).field("spec.hostnames"),
             );
         }
-        Err(reason) => findings.push(routing::bad_request(id.clone(), to, reason)),
+        Err(BadRequest { reason }) => findings.push(routing::bad_request(id.clone(), to, reason)),
     }
     Ok(or_healthy(
         findings,
@@ -191,14 +191,19 @@ fn select_listener<'a>(
     on_port.find(|(_, listener)| listener.hostname == *selection.hostname)
 }
 
+/// Request that the gateway answers with status 400.
+struct BadRequest {
+    reason: &'static str,
+}
+
 /// Returns the route of a listener that gets a request, and the index of its rule. The oldest route must be the first.
 ///
 /// # Errors
-/// The reason for status 400.
+/// Fails if the gateway rejects the request before it selects a route.
 fn select_rule<'r, 'a>(
     routes: &[&'r Route<'a>],
     to: &Destination,
-) -> Result<Option<(&'r Route<'a>, usize)>, &'static str> {
+) -> Result<Option<(&'r Route<'a>, usize)>, BadRequest> {
     let mut translated = Vec::new();
     let mut origins = Vec::new();
     // Without a backend, a route would count as one that blocks its path.
@@ -248,7 +253,7 @@ fn select_rule<'r, 'a>(
             .parse()
             .ok()
             .and_then(|it: usize| origins.get(it).copied())),
-        Some(Outcome::BadRequest(reason)) => Err(reason),
+        Some(Outcome::BadRequest(reason)) => Err(BadRequest { reason }),
         _ => Ok(None),
     }
 }

@@ -191,7 +191,9 @@ impl State {
 
     fn add_pod(&mut self, info: Arc<PodInfo>) {
         self.cache.get_mut().set_pod(Arc::clone(&info));
-        if let Some(node) = info.node.clone().filter(|_| info.uses_node_resources()) {
+        if info.uses_node_resources()
+            && let Some(node) = info.node.clone()
+        {
             self.placed
                 .insert(info.key.clone(), PlacedPod { info, node });
         }

@@ -49,7 +49,9 @@ impl Unschedulable<'_> {
         } else {
             self.cx.causes(&id)
         };
-        if let Some(taint) = of_conditions.first().filter(|_| findings.is_empty()) {
+        if findings.is_empty()
+            && let Some(taint) = of_conditions.first()
+        {
             let message = format!(
                 "has the taint {}, although it reports no problem",
                 taint.key
@@ -283,20 +285,19 @@ impl Unschedulable<'_> {
                     describe_requirement(wanted),
                     self.describe_label(&wanted.key)
                 ));
-                let values = wanted
-                    .values
-                    .as_deref()
-                    .filter(|_| wanted.operator == "In")
-                    .unwrap_or_default();
+                let values = match wanted.values.as_deref() {
+                    Some(values) if wanted.operator == "In" => values,
+                    _ => &[],
+                };
                 let existing = self.values_of(&wanted.key);
                 let meant = values
                     .iter()
                     .find_map(|value| closest(value, existing.iter().copied()));
-                if let Some(meant) = meant.filter(|_| {
-                    !values
+                if let Some(meant) = meant
+                    && !values
                         .iter()
                         .any(|value| existing.contains(&value.as_str()))
-                }) {
+                {
                     let field = format!(
                         "{NODE_AFFINITY}.nodeSelectorTerms[{term_index}].matchExpressions[{index}].values"
                     );

@@ -63,7 +63,9 @@ impl Unschedulable<'_> {
         let mut finding = self.about_template("RequestTooLarge", &request.field, message);
         let meant = smaller_unit(resource, &request.text);
         let text = &request.text;
-        if let Some(meant) = meant.filter(|_| wanted / 8 > largest) {
+        if let Some(meant) = meant
+            && wanted / 8 > largest
+        {
             finding = finding.evidence(format!("check the unit of {text}: {meant} may be meant"));
             finding = finding.advice(format!("request {meant} of {resource}, if that is meant"));
         }

@@ -276,7 +276,9 @@ fn wrong_target(
         .into_iter()
         .find(|(_, port)| name.is_some() && port.name.as_deref() == name);
     // The ports of a pod without a template cannot be changed.
-    if let Some((path, _)) = named.filter(|_| !template.prefix.is_empty()) {
+    if !template.prefix.is_empty()
+        && let Some((path, _)) = named
+    {
         let field = template.field(&format!("{path}.containerPort"));
         let message = format!(
             "declares the port {} as {number}, but {}",

@@ -59,7 +59,9 @@ pub(super) fn explain(
 
     let is_local = volume.as_deref().and_then(node_of).is_some();
     let mut findings: Vec<Finding> = space(cx, claim, is_local).into_iter().collect();
-    if let Some(error) = resize_error(claim).filter(|_| findings.is_empty()) {
+    if findings.is_empty()
+        && let Some(error) = resize_error(claim)
+    {
         let message = format!("cannot grow to {}", size(requested_bytes(claim)));
         let fix =
             Fix::guess("remove the cause that the error names; the expansion is then tried again");

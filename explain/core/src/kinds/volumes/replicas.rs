@@ -54,9 +54,11 @@ pub fn state(cx: &Context<'_>, id: &ObjectId) -> Option<Replica> {
         return None;
     };
     let replicated = Replicated::of(cx, &claim)?;
-    replicated
-        .state(cx)
-        .filter(|_| replicated.record.obstacle != Some(Obstacle::SingleNode))
+    let state = replicated.state(cx)?;
+    if replicated.record.obstacle == Some(Obstacle::SingleNode) {
+        return None;
+    }
+    Some(state)
 }
 
 /// Adds to the finding about a lost node which volumes have failed over, and how the others do.
@@ -68,7 +70,10 @@ pub fn with_failover(cx: &Context<'_>, mut finding: Finding) -> Finding {
     let mut lost_since = Vec::new();
 
     for volume in cx.list_visible::<PersistentVolume>().items {
-        let Some(record) = Record::of(&volume).filter(|_| volume_phase(&volume) == "Bound") else {
+        if volume_phase(&volume) != "Bound" {
+            continue;
+        }
+        let Some(record) = Record::of(&volume) else {
             continue;
         };
         let replicated = Replicated { volume, record };
@@ -173,12 +178,14 @@ fn cause(cx: &Context<'_>, node: &str, problem: &Problem) -> Finding {
         .node_problems(node, &["DiskPressure"])
         .pop()
         .or_else(|| shortage::of_disk(cx, node));
-    full_disk
-        .filter(|_| problem.reason == Reason::NoSpace)
-        .unwrap_or_else(|| {
-            let message = format!("cannot protect its volumes: {}", problem.message);
-            Finding::broken(reason, id, message).fix(Fix::guess(advice))
-        })
+    if problem.reason == Reason::NoSpace
+        && let Some(finding) = full_disk
+    {
+        return finding;
+    }
+
+    let message = format!("cannot protect its volumes: {}", problem.message);
+    Finding::broken(reason, id, message).fix(Fix::guess(advice))
 }
 
 fn broken_if(needs_person: bool) -> Verdict {
@@ -472,9 +479,10 @@ impl Replicated {
             return None;
         };
         let has_volume = Report::of(&node, self.volume.name())?.file == File::Volume;
-        failover
-            .lost_since
-            .filter(|_| has_volume && self.record.source() != lost)
+        if !has_volume || self.record.source() == lost {
+            return None;
+        }
+        failover.lost_since
     }
 
     /// Returns the node that sends, and then the one that receives.

@@ -33,7 +33,11 @@ pub fn of_claim(
     is_local: bool,
 ) -> Option<Finding> {
     let pod = writer(cx, claim)?;
-    let node = node_name(&pod).filter(|_| !claim.is_terminating())?;
+    if claim.is_terminating() {
+        return None;
+    }
+
+    let node = node_name(&pod)?;
     let shortage = cx.storage(node)?.claims.get(&claim.key().to_string())?;
     let usage = &shortage.usage;
 

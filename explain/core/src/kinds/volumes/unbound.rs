@@ -66,9 +66,11 @@ pub(super) fn explain(cx: &Context<'_>, claim: &PersistentVolumeClaim) -> Explai
 
 /// Returns the finding that the built-in provisioner refuses a class.
 pub fn class_problem(class: &StorageClass) -> Option<Finding> {
-    let error = local_volume::check_class(class)
-        .err()
-        .filter(|_| class.provisioner == DRIVER)?;
+    if class.provisioner != DRIVER {
+        return None;
+    }
+
+    let error = local_volume::check_class(class).err()?;
     let field = if matches!(error, Unsupported::ImmediateBinding(_)) {
         "volumeBindingMode"
     } else {
@@ -210,9 +212,10 @@ impl Unbound<'_> {
                     (Err(mismatch), _) => self.describe(volume, mismatch),
                 });
         }
-        let adapt = mismatch
-            .filter(|_| claim_ref(first).is_none())
-            .and_then(|mismatch| self.adapt_to(first, mismatch));
+        let adapt = match mismatch {
+            Some(mismatch) if claim_ref(first).is_none() => self.adapt_to(first, mismatch),
+            _ => None,
+        };
         finding
             .optional_fix(adapt)
             .advice("create a PersistentVolume that satisfies the claim")
@@ -256,8 +259,16 @@ impl Unbound<'_> {
             finding = finding.evidence(self.describe(volume, Mismatch::StorageClass));
             return finding.optional_fix(self.adapt_to(volume, Mismatch::StorageClass));
         }
-        let similar = closest(name, names()).filter(|_| class.is_none());
-        let only = names().next().filter(|_| self.classes.len() == 1);
+        let similar = if class.is_none() {
+            closest(name, names())
+        } else {
+            None
+        };
+        let only = if self.classes.len() == 1 {
+            names().next()
+        } else {
+            None
+        };
         let meant = similar
             .or(self.default_class().map(|class| class.name()))
             .or(only)
@@ -272,9 +283,11 @@ impl Unbound<'_> {
                     .because([cause]),
             );
         }
-        let error = local_volume::check_claim(self.claim)
-            .err()
-            .filter(|_| class.provisioner == DRIVER)?;
+        if class.provisioner != DRIVER {
+            return None;
+        }
+
+        let error = local_volume::check_claim(self.claim).err()?;
         let field = if error == Unsupported::Selector {
             "selector"
         } else {
@@ -307,8 +320,8 @@ impl Unbound<'_> {
         }
         // After a failure on one node, the built-in provisioner tries another.
         let is_retry = Placement::of(self.claim).is_some();
-        if let Some(failure) =
-            last_warning(self.cx, self.claim, "ProvisioningFailed").filter(|_| !is_retry)
+        if let Some(failure) = last_warning(self.cx, self.claim, "ProvisioningFailed")
+            && !is_retry
         {
             // The binder writes this one for a claim that was created before its class.
             if !failure.starts_with("storageclass.storage.k8s.io") {
@@ -322,11 +335,12 @@ impl Unbound<'_> {
             }
         }
         let pod_times = self.pods.iter().map(|pod| pod.creation_timestamp());
-        let first_pod = pod_times.min().filter(|_| waits_for_first_consumer(class));
         let created = self.claim.creation_timestamp();
-        let age = self
-            .cx
-            .age(first_pod.map_or(created, |time| time.max(created)));
+        let waiting_since = match pod_times.min() {
+            Some(first_pod) if waits_for_first_consumer(class) => first_pod.max(created),
+            _ => created,
+        };
+        let age = self.cx.age(waiting_since);
         if age >= FIRST_ATTEMPT && !self.is_installed(provisioner) {
             let message = format!(
                 "has the StorageClass {}, whose provisioner {provisioner} does not seem to be installed",
@@ -370,10 +384,11 @@ impl Unbound<'_> {
 
     /// Returns the finding that no scheduler will select a node, because all pods of the claim name their own.
     fn scheduler_bypassed(&self) -> Option<Finding> {
-        let pod = self
-            .pods
-            .first()
-            .filter(|_| self.pods.iter().all(|pod| node_name(pod).is_some()))?;
+        if self.pods.iter().any(|pod| node_name(pod).is_none()) {
+            return None;
+        }
+
+        let pod = self.pods.first()?;
         let node = node_name(pod)?;
         let template = self.cx.pod_template(pod);
         let mut fix = change(

@@ -67,7 +67,9 @@ fn failures(cx: &Context<'_>, namespace: &str) -> Failures {
             Some("FailedDaemonPod") => Some(name),
             _ => None,
         };
-        if let Some(workload) = workload.filter(|_| cx.age(last_seen(&event)) < RECENT_FAILURE) {
+        if let Some(workload) = workload
+            && cx.age(last_seen(&event)) < RECENT_FAILURE
+        {
             index
                 .entry(workload.to_owned())
                 .or_default()

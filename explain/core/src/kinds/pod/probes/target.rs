@@ -66,10 +66,10 @@ impl Check<'_> {
             .as_ref()?
             .http_get
             .as_ref()?;
-        let path = readiness
-            .path
-            .as_deref()
-            .filter(|_| readiness.port == own.port && readiness.path != own.path)?;
+        if readiness.port != own.port || readiness.path == own.path {
+            return None;
+        }
+        let path = readiness.path.as_deref()?;
 
         let failure = self.container.last_event("Readiness probe ");
         if failure.is_some_and(|event| event.message.contains("statuscode")) {
