@@ -1,7 +1,7 @@
 //! Checks of fields that several kinds share, such as pod specs and label selectors, and the list that collects their
 //! errors.
 //!
-//! They know no kinds: [`crate::kinds`] calls them. Error messages are those of Kubernetes.
+//! They know no kinds: [`crate::kinds`] calls them. Error messages are the same as in Kubernetes.
 
 pub(crate) mod annotations;
 mod cel_cost;

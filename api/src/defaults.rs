@@ -6,7 +6,7 @@ use crate::json::fields::{object_in, set_default};
 use crate::registry::Resource;
 use crate::schema::{self, DefaultsTooLarge, Schemas};
 
-/// Sets all defaults of an object, including those of its schema.
+/// Sets all defaults of an object, including the defaults that its schema declares.
 ///
 /// # Errors
 /// If the defaults of a custom resource are too large. This cannot happen with built-in resources.
@@ -14,7 +14,7 @@ pub fn apply(resource: &Resource, object: &mut Value) -> Result<(), DefaultsTooL
     apply_with_schemas(resource.schemas(), resource, object)
 }
 
-/// Same as [`apply`], with other schemas than those of the resource.
+/// Same as [`apply`], but uses the given schemas instead of the resource's schemas.
 ///
 /// # Errors
 /// If the defaults of a custom resource are too large.

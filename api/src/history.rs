@@ -127,7 +127,7 @@ pub struct Query {
     pub name: String,
     /// [`Subject::owner`] in any case; empty for all.
     pub owner: String,
-    /// Whether containers are separate. Otherwise those of a pod are added up.
+    /// Whether containers are separate. Otherwise the containers of a pod are added up.
     pub containers: bool,
     /// Whether points have [`COARSE_STEP`] instead of [`FINE_STEP`].
     pub coarse: bool,

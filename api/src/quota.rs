@@ -130,7 +130,7 @@ pub fn document(amounts: &ResourceList) -> Value {
     Value::Object(entries.collect::<Map<_, _>>())
 }
 
-/// Adds the quantities of `more` to those of the same name in `to`.
+/// Adds the quantities of `more` to the quantities of the same name in `to`.
 pub fn add(to: &mut ResourceList, more: &ResourceList) {
     for (name, amount) in more {
         *to.entry(name.clone()).or_default() += *amount;

@@ -2,8 +2,8 @@
 
 /// Rule of a role: verbs that are allowed on resources.
 ///
-/// The fields are those of a `PolicyRule`. `"*"` allows everything. A subresource needs its own entry, for example
-/// `pods/status`.
+/// The fields are the same as in a `PolicyRule`. `"*"` allows everything. A subresource needs its
+/// own entry, for example `pods/status`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rule {
     /// API group; `""` is the core group.

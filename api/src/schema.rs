@@ -23,7 +23,7 @@ pub struct TypeId(pub(crate) u32);
 /// Table of types.
 #[derive(Debug)]
 pub struct Schemas {
-    /// Table of the built-in types, whose ids precede those of this table.
+    /// Table of the built-in types, whose ids precede the ids in this table.
     base: Option<&'static Schemas>,
     types: Vec<ObjectType>,
     by_name: BTreeMap<CowStr, TypeId>,

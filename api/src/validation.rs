@@ -1,7 +1,7 @@
 //! Validation that schemas cannot express: names, ranges, dependencies between fields, immutable fields.
 //!
-//! Error messages are those of Kubernetes, because users and programs search for them. Objects must first be pruned,
-//! decoded and defaulted.
+//! Error messages are the same as in Kubernetes, because users and programs search for them.
+//! Objects must first be pruned, decoded and defaulted.
 
 pub mod finalizers;
 mod metadata;

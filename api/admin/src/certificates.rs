@@ -29,7 +29,7 @@ impl NodeCertificate {
         let is_node = subject
             .iter_organization()
             .any(|group| matches!(group.as_str(), Ok("system:nodes")));
-        // Error ignored: a name that is no text is not that of a node.
+        // Error ignored: a name that is not text cannot be a node name.
         let name = subject
             .iter_common_name()
             .next()?

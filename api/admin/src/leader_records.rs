@@ -114,7 +114,8 @@ impl BackupRecord {
         }
     }
 
-    /// Returns whether the schedule is that of `orlop backup enable`, and not that of a server's flags.
+    /// Returns whether the schedule comes from `orlop backup enable`, and not from a server's
+    /// flags.
     pub fn is_from_secret(&self) -> bool {
         !self.repository.is_empty() && self.key_file.is_empty()
     }
@@ -154,7 +155,8 @@ impl BackupRecord {
             && (is_retried || last_end.is_none_or(has_expired))
     }
 
-    /// Records the result of a verification, unless it has read another repository than that of the schedule.
+    /// Records the result of a verification, unless it has read a repository that the schedule does
+    /// not use.
     pub fn set_verified(&mut self, repository: &str, error: Option<&str>, now: Timestamp) {
         if self.repository != repository {
             return;

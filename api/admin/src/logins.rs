@@ -84,7 +84,8 @@ pub struct Login {
 #[error("invalid name {0:?}: use 1 to {MAX_NAME_LENGTH} letters, digits and characters of -_.@")]
 pub struct InvalidName(String);
 
-/// Whether the name of a login may contain this character. A colon would make it look like that of a CI job.
+/// Whether the name of a login may contain this character. A colon would make it look like the name
+/// of a CI job.
 pub fn is_name_character(character: char) -> bool {
     character.is_ascii_alphanumeric() || "-_.@".contains(character)
 }

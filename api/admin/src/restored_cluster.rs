@@ -17,7 +17,8 @@ pub const OTHER_CLUSTER: &str = "OtherCluster";
 /// Cluster that was restored from a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoredCluster {
-    /// Unique ID, in the form of a UID. That of a later restore is greater, and `None` for an original is less than all.
+    /// Unique ID, in the form of a UID. A later restore has a greater ID, and `None` for an
+    /// original is less than all.
     pub id: String,
     /// What the cluster may do. Only the [`RECORD`] has changes since the restore.
     pub mode: RestoreMode,

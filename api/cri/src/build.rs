@@ -96,7 +96,7 @@ pub struct ContainerFiles {
     pub layers: Vec<PathBuf>,
     /// Upper directory of the overlay. No other container, also no later one of the same name, has this path.
     pub upper: PathBuf,
-    /// Ids of the pod's user namespace. `None` if it has those of the host.
+    /// Ids of the pod's user namespace. `None` if it uses the host's ids.
     pub id_mapping: Option<IdMapping>,
     /// Absolute paths in the container at which volumes and files are mounted.
     pub mount_targets: Vec<PathBuf>,
@@ -110,7 +110,7 @@ pub struct ContainerFiles {
 pub trait BuildPod: Send + Sync {
     /// Returns the namespace of the pod.
     fn namespace(&self) -> &str;
-    /// Returns the ids of the pod's user namespace. `None` if it has those of the host.
+    /// Returns the ids of the pod's user namespace. `None` if it uses the host's ids.
     fn id_mapping(&self) -> Option<IdMapping>;
     /// Runs a command in a container of the pod, and sends its standard output and error to `output`. Several can run at
     /// once. If the future is dropped, or the agent is killed, the container is killed and removed.

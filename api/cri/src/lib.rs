@@ -40,7 +40,7 @@ pub struct SandboxConfig {
     pub pod_name: String,
     /// `metadata.namespace` of the pod.
     pub pod_namespace: String,
-    /// Number of this sandbox among those of the same pod.
+    /// Number of this sandbox among the sandboxes of the same pod.
     pub attempt: u32,
     /// Host name inside the sandbox.
     pub hostname: String,
@@ -59,7 +59,7 @@ pub struct SandboxConfig {
     pub host_ipc: bool,
     /// Share one PID namespace between the containers.
     pub share_process_namespace: bool,
-    /// User namespace of the pod. `None`: that of the host.
+    /// User namespace of the pod. `None` means the host's user namespace.
     pub user_namespace: Option<IdMapping>,
     /// Kernel parameters to set in the sandbox, by name.
     pub sysctls: BTreeMap<String, String>,
@@ -149,7 +149,7 @@ pub struct SandboxStatus {
     pub pod_name: String,
     /// `metadata.namespace` of the pod.
     pub pod_namespace: String,
-    /// Number of this sandbox among those of the same pod.
+    /// Number of this sandbox among the sandboxes of the same pod.
     pub attempt: u32,
     /// Whether its namespaces exist and its network is set up.
     pub ready: bool,
@@ -176,9 +176,9 @@ pub struct ContainerConfig {
     pub command: Vec<OsString>,
     /// Replaces the image's arguments if not empty, or if `command` is set.
     pub args: Vec<OsString>,
-    /// Working directory. `None`: that of the image.
+    /// Working directory. `None` means the image's working directory.
     pub working_dir: Option<String>,
-    /// Environment variables in order, already expanded. They override those of the image.
+    /// Environment variables in order, already expanded. They override the image's variables.
     pub env: Vec<(String, OsString)>,
     /// Volumes and files mounted into the container.
     pub mounts: Vec<Mount>,
@@ -575,13 +575,14 @@ pub trait ContainerRuntime: Send + Sync {
     fn stop_sandbox<'a>(&'a self, id: &'a SandboxId) -> RuntimeFuture<'a, ()>;
     /// Removes the sandbox and its containers.
     fn remove_sandbox<'a>(&'a self, id: &'a SandboxId) -> RuntimeFuture<'a, ()>;
-    /// Lists all sandboxes, including those of previous agent processes.
+    /// Lists all sandboxes, even if a previous agent process created them.
     fn list_sandboxes(&self) -> RuntimeFuture<'_, Vec<SandboxStatus>>;
     /// Returns the path of the sandbox's network namespace, or `None` if it is the agent's own.
     fn network_namespace<'a>(&'a self, id: &'a SandboxId) -> RuntimeFuture<'a, Option<PathBuf>>;
     /// Returns the names of the node's interfaces that can be the parent of an [`Attachment`].
     fn parent_interfaces(&self) -> RuntimeFuture<'_, Vec<String>>;
-    /// Returns the status of all interfaces of a pod's ready sandbox, that of the pod network first. Empty if it has none.
+    /// Returns the status of all interfaces of a pod's ready sandbox, starting with the interface
+    /// of the pod network. Empty if it has none.
     fn network_status(&self, pod_uid: &str) -> Vec<NetworkStatus>;
     /// Creates a container without starting it.
     fn create_container<'a>(
@@ -597,7 +598,8 @@ pub trait ContainerRuntime: Send + Sync {
     fn start_container<'a>(&'a self, id: &'a ContainerId) -> RuntimeFuture<'a, ()>;
     /// Sends the stop signal, waits up to `grace`, then kills the container.
     fn stop_container<'a>(&'a self, id: &'a ContainerId, grace: Duration) -> RuntimeFuture<'a, ()>;
-    /// Changes the limits of a pod, and those of its container unless that has exited.
+    /// Changes the limits of a pod, and the limits of its container unless the container has
+    /// exited.
     fn resize_container<'a>(
         &'a self,
         id: &'a ContainerId,
@@ -606,7 +608,7 @@ pub trait ContainerRuntime: Send + Sync {
     ) -> RuntimeFuture<'a, ()>;
     /// Removes a stopped container, but not its log.
     fn remove_container<'a>(&'a self, id: &'a ContainerId) -> RuntimeFuture<'a, ()>;
-    /// Lists all containers, including those of previous agent processes.
+    /// Lists all containers, even if a previous agent process created them.
     fn list_containers(&self) -> RuntimeFuture<'_, Vec<ContainerStatus>>;
     /// Starts a new log file after rotation.
     fn reopen_log<'a>(&'a self, id: &'a ContainerId) -> RuntimeFuture<'a, ()>;
@@ -634,7 +636,7 @@ pub trait ContainerRuntime: Send + Sync {
         files: Vec<Mount>,
         output: futures::channel::mpsc::Sender<Bytes>,
     ) -> RuntimeFuture<'a, build::StepExit>;
-    /// Returns the ids of a sandbox's user namespace. `None` if it has those of the host.
+    /// Returns the ids of a sandbox's user namespace. `None` if it uses the host's ids.
     fn id_mapping(&self, sandbox: &SandboxId) -> Option<IdMapping>;
     /// Returns the resource usage of all running containers.
     fn stats(&self) -> RuntimeFuture<'_, Vec<ContainerStats>>;
@@ -653,7 +655,8 @@ pub trait ContainerRuntime: Send + Sync {
     /// Limits all builds together to the memory that they use and `spare` more bytes, and gives them the lowest CPU
     /// weight. Returns the memory limit. The pod of a build must be running.
     fn limit_builds(&self, spare: u64) -> RuntimeFuture<'_, u64>;
-    /// Returns the bytes that are left below the memory limit of the node and that of its pods. `None` without limits.
+    /// Returns the bytes that are left below the memory limits of the node and of its pods. `None`
+    /// without limits.
     fn available_memory(&self) -> Option<u64>;
     /// Returns detailed metrics of the node, and of its ready sandboxes and running containers.
     fn metrics(&self) -> RuntimeFuture<'_, Vec<metrics::CgroupMetrics>>;

@@ -14,7 +14,7 @@ pub struct ProcessOptions {
     pub groups: Vec<String>,
     /// Resource limits by name, such as `nofile`. The runtime never raises a hard limit.
     pub rlimits: BTreeMap<String, Rlimit>,
-    /// Number of the signal that stops the container. `None`: that of the image.
+    /// Number of the signal that stops the container. `None` means the image's stop signal.
     pub stop_signal: Option<i32>,
     /// Run the program as the child of a process that forwards signals and reaps orphans.
     pub init: bool,

@@ -310,7 +310,7 @@ pub fn evident_risk(write: &Write) -> Option<Risk> {
     let protects = (SECURITY_GROUPS.contains(&id.group.as_str()) && !field.ends_with(".service.port"))
         || ["NetworkPolicy", "ReferenceGrant"].contains(&id.kind.as_str())
         || SECURITY_FIELDS.iter().any(|part| field.contains(part))
-        // Another user ID than that of root forbids more.
+        // A user ID other than root's is more restrictive.
         || (field.contains("securityContext") && !matches!(&write.change, Change::Set { value, .. }
             if field.ends_with(".runAsUser") && value.as_u64().is_some_and(|user| user > 0)));
     if is_deletion && DATA_KINDS.contains(&id.kind.as_str()) {

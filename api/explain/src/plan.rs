@@ -76,7 +76,7 @@ pub struct ObjectChange {
     pub object: ObjectId,
     /// What happens to it.
     pub action: Action,
-    /// Changed fields, one line each: `spec.replicas: 4 -> 3`. Those of a Secret have no values.
+    /// Changed fields, one line each: `spec.replicas: 4 -> 3`. The values of a Secret are omitted.
     pub fields: Vec<String>,
 }
 

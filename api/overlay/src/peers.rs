@@ -48,7 +48,7 @@ pub struct Host {
     pub id: HostId,
     /// Name of the server that runs this node, if one does.
     pub server: Option<String>,
-    /// Overlay addresses, that of the primary IP family first.
+    /// Overlay addresses, starting with the address of the primary IP family.
     pub addresses: Vec<IpAddr>,
     /// Pod CIDRs. With the overlay addresses, they are the allowed IPs of WireGuard.
     pub pod_cidrs: Vec<IpNet>,

@@ -50,7 +50,7 @@ pub(super) enum CheckedExprKind {
     },
 }
 
-/// Type-checked comprehension. Its variables follow those of the enclosing comprehensions.
+/// Type-checked comprehension. Its variables follow the variables of the enclosing comprehensions.
 #[derive(Debug)]
 pub(super) struct CheckedComprehension {
     pub kind: ComprehensionKind,

@@ -1,8 +1,9 @@
 //! Worst-case cost of expressions.
 //!
-//! Kubernetes rejects a CRD whose rules could exceed the cost limit. The costs of operations are those of Kubernetes
-//! (`checker/cost.go` in cel-go, `pkg/cel/library/cost.go` in `k8s.io/apiserver`). The limits of the schema are kept
-//! through every operation, also where Kubernetes loses them, so an estimate can be lower than that of Kubernetes.
+//! Kubernetes rejects a CRD whose rules could exceed the cost limit. Operations cost the same as in
+//! Kubernetes (`checker/cost.go` in cel-go, `pkg/cel/library/cost.go` in `k8s.io/apiserver`). The
+//! limits of the schema are kept through every operation, also where Kubernetes loses them, so an
+//! estimate can be lower than Kubernetes' estimate.
 
 use self::sizes::{SizeEstimate, SizeRange, Step, UNKNOWN};
 use super::Environment;

@@ -33,7 +33,7 @@ struct RuleCosts {
 struct NodeContext {
     /// Maximum number of values of this node in an object. `None` if unlimited.
     max_count: Option<u64>,
-    /// Path of the enclosing list whose items cannot be matched with those of the old object.
+    /// Path of the enclosing list whose items cannot be matched with the items of the old object.
     uncorrelated: Option<String>,
     /// Whether the node is the root object.
     is_root: bool,

@@ -8,7 +8,7 @@ use super::{ErrorList, Field, pod_os};
 use crate::json::fields::items;
 use crate::names;
 
-/// Maximum length of the name of an AppArmor profile: that of a path.
+/// Maximum length of the name of an AppArmor profile, which is the maximum length of a path.
 const MAX_PROFILE_BYTES: usize = 4095;
 /// Sysctls below `kernel` that belong to the IPC namespace.
 const IPC_SYSCTLS: &[&str] = &[

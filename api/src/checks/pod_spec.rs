@@ -58,7 +58,7 @@ pub fn check_template(template: &Value, path: &FieldPath<'_>, errors: &mut Error
         .forbid("ephemeral containers not allowed in pod template", errors);
 }
 
-/// Checks a spec. `metadata` is that of the pod, and null for a template.
+/// Checks a spec. `metadata` is the pod's metadata, or null for a template.
 fn check_spec(spec: Field<'_, '_>, metadata: &Value, errors: &mut ErrorList) {
     let volumes = volumes::check(spec.get("volumes"), text(&metadata["name"]), errors);
     let claims = resources::check_pod_claims(spec.get("resourceClaims"), metadata, errors);

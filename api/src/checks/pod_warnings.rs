@@ -245,7 +245,8 @@ impl Warnings {
         }
     }
 
-    /// Warns if the path of a file is that of another file or of its directory. Only projected sources have a kind.
+    /// Warns if a file has the same path as another file, or as that file's directory. Only
+    /// projected sources have a kind.
     fn overlapping_files<'v>(
         &mut self,
         title: impl Fn() -> String,

@@ -112,7 +112,8 @@ pub fn check_projected(projected: Field<'_, '_>, errors: &mut ErrorList) {
     }
 }
 
-/// Returns the paths of the files of a source. Those of a `podCertificate` come with their content.
+/// Returns the paths of the files of a source. The paths of a `podCertificate` come with their
+/// content.
 pub fn files(source: &Value) -> impl Iterator<Item = (&str, Option<&'static str>)> {
     let plain = items(&source["items"])
         .iter()
@@ -144,7 +145,7 @@ fn check_trust_bundle(bundle: Field<'_, '_>, errors: &mut ErrorList) {
         (Some(_), Some(_)) => bundle.invalid("only one of name and signerName may be used", errors),
         (None, None) => errors.required(&bundle, "either name or signerName must be specified"),
         (Some(name), None) => {
-            // The name can begin with that of a signer, which ends with a colon.
+            // The name can begin with a signer name, which ends with a colon.
             let parts = name
                 .text()
                 .rsplit_once(':')

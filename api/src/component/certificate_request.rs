@@ -81,7 +81,7 @@ pub enum SignerError {
     /// The signer only issues certificates with this usage.
     #[error("usage {0:?} is required")]
     UsageRequired(&'static str),
-    /// The certificate of a node has other groups than that of nodes.
+    /// The certificate of a node has groups other than `system:nodes`.
     #[error("subject organization is not system:nodes")]
     NodeOrganization,
     /// The certificate of a node does not have the user name of a node.
@@ -90,7 +90,7 @@ pub enum SignerError {
     /// The client certificate of a node has alternative names.
     #[error("subjectAltNames are not allowed")]
     AlternativeNames,
-    /// The server certificate of a node has alternative names that are not those of a host.
+    /// The server certificate of a node has alternative names that do not identify a host.
     #[error("email and URI subjectAltNames are not allowed")]
     EmailOrUri,
     /// The server certificate of a node has no alternative name.

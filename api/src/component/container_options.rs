@@ -1,5 +1,5 @@
-//! Settings that Docker's containers have and those of Kubernetes lack: the value of a pod's annotation
-//! [`ANNOTATION`].
+//! Settings that Docker's containers have and Kubernetes' containers lack: the value of a pod's
+//! annotation [`ANNOTATION`].
 //!
 //! Pod Security does not look at them: devices need a `hostPath` volume, which it judges, and the others give no privilege.
 //! `securityContext` stays binding, and the node checks `runAsNonRoot` after it has resolved the user.
@@ -72,7 +72,8 @@ pub struct ContainerOptions {
     pub foreground: bool,
     /// Maximum number of processes and threads, at least 1. The node's limit for the pod applies as well.
     pub pids_limit: Option<i64>,
-    /// `oom_score_adj`, -1000 to 1000. The node raises it to that of the pod's QoS class, with an event.
+    /// `oom_score_adj`, -1000 to 1000. The node raises it to the value for the pod's QoS class,
+    /// with an event.
     pub oom_score_adj: Option<i32>,
     /// Volume mounts, by `mountPath`, that the node fills if they are empty. Their volumes are `emptyDir` on disk,
     /// `ephemeral`, or a `persistentVolumeClaim` without `readOnly`. The mounts themselves can be read-only.

@@ -103,7 +103,7 @@ pub fn qualify<'a>(name: &'a str, driver: &'a str) -> (&'a str, &'a str) {
     name.split_once('/').unwrap_or((driver, name))
 }
 
-/// Returns those of the tolerations that match a taint of a device.
+/// Returns the tolerations that match a taint of a device.
 pub fn matching_tolerations<'a>(
     tolerations: &'a Value,
     taint: &'a Value,

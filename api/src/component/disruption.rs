@@ -20,7 +20,8 @@ pub const SURGE_UNTIL: &str = "orlop.dev/surge-until";
 /// Annotation of a replacement: the name of the pod on a lost node for which it was created.
 pub const REPLACES: &str = "orlop.dev/replaces";
 
-/// Returns the pod condition [`DISRUPTION_TARGET`]. `generation` is that of the pod (KEP-5067).
+/// Returns the pod condition [`DISRUPTION_TARGET`]. `generation` is the pod's generation
+/// (KEP-5067).
 pub fn disruption_target(
     reason: &str,
     message: &str,

@@ -1,4 +1,4 @@
-//! Names of operating systems and architectures, as Kubernetes reports them: those of Go
+//! Names of operating systems and architectures, as Kubernetes reports them. The names come from Go
 //! (<https://go.dev/doc/install/source#environment>).
 
 use std::env::consts::{ARCH, OS};

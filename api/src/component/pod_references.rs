@@ -1,5 +1,5 @@
-//! API objects that a pod refers to. The node authorizer lets a node read those of its pods, and NodeRestriction
-//! rejects mirror pods that have any.
+//! API objects that a pod refers to. The node authorizer lets a node read the objects that its pods
+//! refer to, and NodeRestriction rejects mirror pods that have any.
 
 use std::borrow::Cow;
 

@@ -190,7 +190,7 @@ pub(crate) fn is_native(name: &str) -> bool {
     !name.contains('/') || name.contains("kubernetes.io/")
 }
 
-/// Returns whether a name is that of an extended resource, such as `example.com/gpu`.
+/// Returns whether a name denotes an extended resource, such as `example.com/gpu`.
 pub fn is_extended(name: &str) -> bool {
     !is_native(name)
         && !name.starts_with("requests.")

@@ -33,7 +33,7 @@ pub struct Toleration<S> {
     pub key: S,
     /// `Equal` (the default), `Exists`, `Lt` or `Gt`.
     pub operator: S,
-    /// Value to compare with that of the taint.
+    /// Value to compare with the taint's value.
     pub value: S,
     /// Effect of the tolerated taints; empty for all effects.
     pub effect: S,

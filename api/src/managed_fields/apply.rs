@@ -87,8 +87,9 @@ fn format_errors(errors: &[String]) -> String {
 
 /// Applies `config` to the live object, or creates a new object if `live` is `None`.
 ///
-/// `live` is the stored object, `config` the request body. The caller decodes, defaults and validates the result like
-/// that of any other write. The result may still contain fields that this endpoint does not write, such as `status`.
+/// `live` is the stored object, `config` the request body. The caller decodes, defaults and
+/// validates the result like the result of any other write. The result may still contain fields
+/// that this endpoint does not write, such as `status`.
 pub fn apply(
     converter: &dyn VersionConverter,
     resource: &Resource,
@@ -139,7 +140,8 @@ pub fn apply(
     }
     release_fields(&mut entries, &changes);
     if !applied.is_empty() {
-        // The time is that of the manager's last change. A manager that has never changed the object has none.
+        // The time records the manager's last change. A manager that has never changed the object
+        // has none.
         let time = match live.as_ref() == Some(&object) {
             true => previous
                 .as_ref()

@@ -89,8 +89,8 @@ impl<'a> Versions<'a> {
         }
     }
 
-    /// Adapts entries to the current schemas: drops those of removed versions, and gives a value that has become
-    /// atomic to the owners of its parts.
+    /// Adapts entries to the current schemas: drops the entries of removed versions, and gives a
+    /// value that has become atomic to the owners of its parts.
     pub fn reconcile(self, entries: &mut Vec<Map<String, Value>>) {
         entries.retain_mut(|entry| {
             let Some(version) = self.get(text_in(entry, "apiVersion")) else {
@@ -109,8 +109,8 @@ impl<'a> Versions<'a> {
         });
     }
 
-    /// Returns what a write to `subresource` changes, by `apiVersion`: in the requested version, and in those of
-    /// `entries`. A version that is left out has no changes.
+    /// Returns what a write to `subresource` changes, by `apiVersion`: in the requested version,
+    /// and in the versions of `entries`. A version that is left out has no changes.
     pub fn changes(
         self,
         entries: &[Map<String, Value>],

@@ -42,7 +42,7 @@ pub fn of(object: &Value) -> Value {
     json!({"kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": scale_metadata, "spec": spec, "status": status})
 }
 
-/// Sets `spec.replicas` to that of a `Scale` object. A missing value means 0.
+/// Sets `spec.replicas` to the replica count of a `Scale` object. A missing value means 0.
 pub fn apply(object: &mut Value, scale: &Value) {
     let replicas = scale["spec"]
         .get("replicas")

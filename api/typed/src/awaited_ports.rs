@@ -18,7 +18,7 @@ pub struct AwaitedPorts {
 }
 
 impl AwaitedPorts {
-    /// Returns those of a pod.
+    /// Returns the awaited ports of a pod.
     pub fn of(pod: &Pod) -> Option<Self> {
         // Error ignored: the container then starts as it does on a node that does not know the annotation.
         serde_json::from_str(pod.annotation(AWAITED_PORTS)?).ok()

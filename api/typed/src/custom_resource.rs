@@ -1,7 +1,7 @@
-//! Makes the types that `kube-derive` generates usable like those of built-in kinds.
+//! Makes the types that `kube-derive` generates usable like the types of built-in kinds.
 //!
-//! The types have only the fields that components read, so they must never be written back with PUT. Their schemas are
-//! those of the installed CRDs.
+//! The types have only the fields that components read, so they must never be written back with
+//! PUT. Their schemas come from the installed CRDs.
 
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};

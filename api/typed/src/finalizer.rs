@@ -1,4 +1,4 @@
-//! Patches that add or remove one finalizer, and leave those of other controllers:
+//! Patches that add or remove one finalizer, and keep the finalizers of other controllers:
 //! <https://kubernetes.io/docs/concepts/overview/working-with-objects/finalizers/>.
 
 use serde_json::{Value, json};

@@ -51,7 +51,7 @@ pub struct Reference {
     pub group: String,
     /// Kind.
     pub kind: String,
-    /// Namespace. `None`: that of the object with the reference.
+    /// Namespace. `None` means the namespace of the object with the reference.
     pub namespace: Option<String>,
     /// Name.
     pub name: String,

@@ -39,7 +39,7 @@ pub const ALLOCATION: &str = "allocation";
 pub const ALLOCATION_THIN: &str = "thin";
 /// Value of [`ALLOCATION`]: a volume takes its whole size from the disk when it is created.
 pub const ALLOCATION_FULL: &str = "full";
-/// Start of the name of a snapshot. Requests use these names like those of volumes.
+/// Start of the name of a snapshot. Requests use these names like volume names.
 pub const SNAPSHOT_PREFIX: &str = "snapshot-";
 /// Attribute of a volume: the name of its node.
 pub const NODE_ATTRIBUTE: &str = "node";
@@ -246,8 +246,9 @@ pub fn is_local_claim(claim: &PersistentVolumeClaim) -> bool {
 
 /// Writes the fields that assign a PersistentVolume to a node into its `spec`, or into the `spec` of a merge patch.
 ///
-/// If the `spec` is that of a shared file system, and the node can serve it, the affinity also admits all nodes that can
-/// mount it. After a patch, the controller adds these. So only [`node_of`] says where the data is.
+/// If the `spec` describes a shared file system, and the node can serve it, the affinity also
+/// admits all nodes that can mount it. After a patch, the controller adds these. So only
+/// [`node_of`] says where the data is.
 pub fn set_node(spec: &mut Value, node: &Node) {
     let hostname = node.label(HOSTNAME_LABEL).unwrap_or(node.name());
     let term = |key: &str, value: &str| json!({"matchExpressions": [{"key": key, "operator": "In", "values": [value]}]});

@@ -102,8 +102,8 @@ pub fn selections(pod: &Pod) -> Result<Vec<Selection>, AttachmentError> {
     Ok(all)
 }
 
-/// Returns the interfaces of a pod. `cluster` is the UID of [`CLUSTER_NAMESPACE`], and `config` returns that of a definition
-/// in the pod's namespace.
+/// Returns the interfaces of a pod. `cluster` is the UID of [`CLUSTER_NAMESPACE`], and `config`
+/// returns the configuration of a definition in the pod's namespace.
 pub fn attachments(
     pod: &Pod,
     cluster: &str,

@@ -147,8 +147,8 @@ pub struct ContainerUsage {
 pub struct NodeStorage {
     /// Directory of the files.
     pub directory: String,
-    /// Age of the last write to each file, by its name without the extension: that of a PersistentVolume. A replica
-    /// without an assignment is `replicas/NAME`.
+    /// Age of the last write to each file, by its name without the extension, which is the name of
+    /// a PersistentVolume. A replica without an assignment is `replicas/NAME`.
     pub files: BTreeMap<String, u64>,
     /// Whether files were left out, because there are too many.
     pub has_more_files: bool,

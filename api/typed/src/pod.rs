@@ -135,7 +135,7 @@ pub fn node_name(pod: &Pod) -> Option<&str> {
         .filter(|name| !name.is_empty())
 }
 
-/// Returns the statuses of the containers, then those of the init containers.
+/// Returns the statuses of the containers, then the statuses of the init containers.
 pub fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     pod.status
         .iter()

@@ -141,7 +141,7 @@ pub fn exits(status: &ContainerStatus) -> Vec<(i32, &ContainerStateTerminated)> 
     let last = exit(status.last_state.as_ref());
     let current = exit(status.state.as_ref());
 
-    // During the backoff, the last state is that of the current instance.
+    // During the backoff, the last state describes the current instance.
     let is_waiting = status
         .state
         .as_ref()

@@ -1,6 +1,6 @@
 //! Selects the credentials for an image from a pod's `imagePullSecrets`.
 //!
-//! The rules are those of the kubelet (`pkg/credentialprovider`):
+//! The rules are the same as in the kubelet (`pkg/credentialprovider`):
 //! <https://kubernetes.io/docs/concepts/containers/images/#config-json>.
 
 use std::collections::BTreeMap;

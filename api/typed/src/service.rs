@@ -16,7 +16,8 @@ pub fn cluster_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
     ips.filter_map(|ip| ip.parse().ok())
 }
 
-/// Returns the IP families, the primary one first. Without `spec.ipFamilies` it is that of the cluster IP, or else IPv4.
+/// Returns the IP families, the primary one first. Without `spec.ipFamilies` the result is the
+/// family of the cluster IP, or else IPv4.
 pub fn ip_families(service: &Service) -> Vec<IpFamily> {
     let names = service
         .spec

@@ -245,7 +245,7 @@ impl<'a> Handle<'a> {
     /// Parses a `snapshotHandle`.
     pub fn parse(text: &'a str) -> Option<Self> {
         let (node, file) = text.split_once('/')?;
-        // The name must be valid in an annotation, and must not be that of a volume.
+        // The name must be valid in an annotation, and must not be the name of a volume.
         let is_valid =
             file.starts_with(SNAPSHOT_PREFIX) && api::names::dns1123_label(file).is_empty();
         (is_valid && !node.is_empty()).then_some(Self { node, file })

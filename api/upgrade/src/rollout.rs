@@ -233,7 +233,8 @@ impl Cluster {
             .collect()
     }
 
-    /// Whether a failure has stopped the rollout. That of a node before its turn does not: it has not tried the binary.
+    /// Whether a failure has stopped the rollout. The failure of a node before its turn does not,
+    /// because the node has not tried the binary.
     pub fn has_failed(&self) -> bool {
         let turn = self
             .rollout

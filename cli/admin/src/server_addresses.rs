@@ -7,8 +7,9 @@ use admin_types::MemberInfo;
 use kubectl::client_config::addresses_of;
 use overlay::status::NetworkStatus;
 
-/// Returns the addresses (`HOST:PORT`) for `--join`: that in `url`, which has worked for the caller, those that the
-/// servers advertise, and those of their nodes that are wanted. A server behind NAT does not know the first one.
+/// Returns the addresses (`HOST:PORT`) for `--join`: the address in `url`, which has worked for the
+/// caller, the addresses that the servers advertise, and the wanted addresses of their nodes. A
+/// server behind NAT does not know the address in `url`.
 pub(crate) fn join_addresses(
     members: &[MemberInfo],
     network: &NetworkStatus,

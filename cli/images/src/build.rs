@@ -88,8 +88,9 @@ pub fn build<'a>(
     })
 }
 
-/// Like [`build`], for a context that was read before. A `label` tells the lines of this build from those of others.
-/// Also returns whether the build needed files that the context lacks, so that a hash of its inputs is incomplete.
+/// Like [`build`], for a context that was read before. A `label` tells the lines of this build from
+/// the lines of other builds. Also returns whether the build needed files that the context lacks,
+/// so that a hash of its inputs is incomplete.
 ///
 /// # Errors
 /// As [`build`].

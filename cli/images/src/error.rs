@@ -1,4 +1,4 @@
-//! Conversion of the errors of this crate to those of commands.
+//! Conversion of the errors of this crate to command errors.
 
 use kubectl::error::Error;
 

@@ -80,7 +80,7 @@ pub async fn images(source: &impl Source, root: &Document) -> Result<Vec<(Platfo
             if !config.is_some_and(|config| media_type::is_config(&config.media_type)) {
                 continue;
             }
-            // Error ignored: a configuration without a platform is not that of a container image.
+            // Error ignored: a configuration without a platform does not describe a container image.
             entry.platform = serde_json::from_value(configuration(source, &document).await?).ok();
         }
         let platform = entry

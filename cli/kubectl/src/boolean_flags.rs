@@ -9,7 +9,8 @@ use crate::completion::{find_flag, value_follows};
 
 /// Replaces `--flag=true` by `--flag`, and removes `--flag=false`. The first argument is the program.
 ///
-/// Other commands than those of kubectl stay as they are: there, a missing flag can come from a configuration file.
+/// Commands that kubectl does not have stay as they are: there, a missing flag can come from a
+/// configuration file.
 pub fn normalize(cli: &Command, arguments: Vec<OsString>) -> Vec<OsString> {
     let name = arguments.get(1).and_then(|name| name.to_str());
     if !name.is_some_and(KubectlCommand::has_subcommand) {

@@ -636,7 +636,7 @@ impl CliSession {
         error
     }
 
-    /// Reads the JSON at an API path. Its errors are those of [`CliSession::connection_error`].
+    /// Reads the JSON at an API path. Its errors are converted by [`CliSession::connection_error`].
     pub(crate) async fn get_path(&self, path: &str) -> Result<Value> {
         self.client
             .get_path(path)

@@ -38,9 +38,10 @@ struct Schemas<'a>(&'a Value);
 /// Field or kind with its schemas.
 #[derive(Clone, Copy)]
 struct SchemaNode<'a> {
-    /// Schema of the field itself. It can have its own description in addition to that of its type.
+    /// Schema of the field itself. It can have its own description in addition to the description
+    /// of its type.
     field: &'a Value,
-    /// Schema of the field's type; for a list or map, that of its items.
+    /// Schema of the field's type; for a list or map, the schema of its items.
     element: &'a Value,
 }
 

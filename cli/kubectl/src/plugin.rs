@@ -1,6 +1,7 @@
 //! Plugins: programs on the `PATH` whose name starts with `orlop-` or `kubectl-`, and the command `plugin list`.
 //!
-//! The rules for names are those of <https://kubernetes.io/docs/tasks/extend-kubectl/kubectl-plugins/>.
+//! The rules for names come from
+//! <https://kubernetes.io/docs/tasks/extend-kubectl/kubectl-plugins/>.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

@@ -293,7 +293,8 @@ fn below<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
         .filter(|rest| rest.starts_with('/'))
 }
 
-/// Removes the headers that concern only one connection (RFC 9110, section 7.6.1), except those of an upgrade.
+/// Removes the headers that concern only one connection (RFC 9110, section 7.6.1), except the
+/// headers of an upgrade.
 fn remove_hop_by_hop_headers(headers: &mut HeaderMap) {
     for name in [
         "keep-alive",

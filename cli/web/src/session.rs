@@ -222,7 +222,8 @@ impl Session {
         })
     }
 
-    /// Returns the model of a namespace, or with an empty name that of the cluster, and starts its watches if needed.
+    /// Returns the model of a namespace, or of the cluster if the name is empty, and starts its
+    /// watches if needed.
     pub fn model(self: &Arc<Self>, namespace: &str) -> Result<watch::Receiver<CurrentModel>> {
         let mut models = self.models.lock();
         if let Some(model) = models.get(namespace) {

@@ -12,7 +12,7 @@ pub struct Destination {
     pub scheme: String,
     /// DNS name in lower case, or an IP address without brackets.
     pub host: String,
-    /// Port; by default that of the scheme.
+    /// Port. Defaults to the scheme's port.
     pub port: u16,
     /// Path and query. It is `/` at least for HTTP, and empty for `HOST:PORT`.
     pub path: String,

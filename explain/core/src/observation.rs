@@ -29,7 +29,7 @@ pub enum ObservationRequest {
         pod: PodRef,
         /// Name of the container.
         container: String,
-        /// Whether the log is that of the previous run.
+        /// Whether the log comes from the previous run.
         previous: bool,
     },
     /// Last lines that a node has kept of a container in a deleted pod.
@@ -51,7 +51,8 @@ pub enum ObservationRequest {
     Usage(PodRef),
     /// Volume files and shortages of the node with this name.
     Storage(String),
-    /// Failures at the gateways, for all routes and Services. So their number does not add to that of the requests.
+    /// Failures at the gateways, for all routes and Services. So their number does not add to the
+    /// number of requests.
     GatewayErrors,
     /// API requests of a ServiceAccount that were denied.
     DeniedRequests {

@@ -359,7 +359,7 @@ impl<'a> View<'a> {
         namespace: &str,
         name: &str,
     ) -> Result<Option<(Bytes, &'a StoredValue)>, Unreadable> {
-        // With a slash, the key could be that of an object in a namespace that was not authorized.
+        // With a slash, the key could refer to an object in a namespace that was not authorized.
         if name.contains('/') || namespace.contains('/') {
             return Ok(None);
         }
@@ -445,7 +445,8 @@ impl<'a> View<'a> {
     fn decode_shared<K: TypedObject>(&self, stored: Stored<'_>) -> Result<Arc<K>, Unreadable> {
         self.cache.get_or_decode(stored.1, || {
             let mut object = decode_value::<K>(stored).map_err(|error| self.fail(error))?;
-            // Decoded lists have room for four items, of several KB each. Those of a clone have no unused capacity.
+            // Decoded lists have room for four items, of several KB each. The lists of a clone have
+            // no unused capacity.
             if let Some(pod) = (&mut object as &mut dyn Any).downcast_mut::<Pod>() {
                 *pod = pod.clone();
             }

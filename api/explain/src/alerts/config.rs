@@ -114,7 +114,7 @@ impl Config {
         config
     }
 
-    /// Returns the receivers except those of heartbeats.
+    /// Returns all receivers except heartbeat receivers.
     pub fn message_receivers(&self) -> impl Iterator<Item = &Receiver> {
         self.receivers
             .iter()

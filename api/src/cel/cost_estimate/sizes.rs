@@ -1,4 +1,4 @@
-//! Estimated sizes of values, including those of their elements and fields.
+//! Estimated sizes of values, including the sizes of their elements and fields.
 
 use std::sync::Arc;
 

@@ -19,12 +19,12 @@ pub enum SecurityLevel {
     Restricted,
 }
 
-/// Version of a level: the latest, or that of Kubernetes 1.x.
+/// Version of a level: the latest, or the level as Kubernetes 1.x defines it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SecurityVersion {
     /// The latest one.
     Latest,
-    /// That of a minor version.
+    /// The level as this minor version of Kubernetes defines it.
     Minor(u32),
 }
 

@@ -280,7 +280,7 @@ fn add_job_selector(map: &mut JsonObject, uid: &str) {
     match_labels
         .entry(CONTROLLER_UID[0])
         .or_insert_with(|| uid.into());
-    // A Job without labels gets those of its pod template.
+    // A Job without labels inherits the labels of its pod template.
     object_in(map, "metadata")
         .entry("labels")
         .or_insert(Value::Object(labels));

@@ -60,7 +60,7 @@ fn prepare_for_update(pod: &mut JsonObject, old: &JsonObject) {
 
 const POD_UPDATE_MESSAGE: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
-/// Sets the defaults of a Pod: those of pod templates, and those that only Pods have.
+/// Sets the defaults of a Pod: the defaults of pod templates, and the defaults that only Pods have.
 fn set_defaults(map: &mut JsonObject) {
     let Some(spec) = child(map, "spec") else {
         return;

@@ -62,7 +62,7 @@ pub fn check_device_claim(spec: &Value, root: &FieldPath<'_>, errors: &mut Error
     }
 }
 
-/// Checks that a name is that of a request, or `REQUEST/SUBREQUEST`.
+/// Checks that a name refers to a request, or to `REQUEST/SUBREQUEST`.
 pub fn check_reference(name: Field<'_, '_>, requests: &Value, errors: &mut ErrorList) {
     let wanted = text(name.value);
     let (parent, child) = wanted

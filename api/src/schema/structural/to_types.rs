@@ -97,7 +97,7 @@ impl Schemas {
             first: Schemas::first_custom(),
             meta,
         };
-        // The first type is that of the object itself.
+        // The first type describes the object itself.
         builder.object(&root, CowStr::Owned(name), true);
         let mut types = builder.types;
         types.shrink_to_fit();

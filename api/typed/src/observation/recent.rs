@@ -7,8 +7,8 @@ pub const MAX_AGE_SECONDS: u64 = 600;
 /// Maximum number of owners. The one whose last event is the oldest gives way.
 const MAX_OWNERS: usize = 256;
 
-/// The last `N` different events of each owner, which thus cannot displace those of another. Times are seconds of a
-/// monotonic clock. Needs no timer, and no memory before the first event.
+/// The last `N` different events of each owner, which thus cannot displace another owner's events.
+/// Times are seconds of a monotonic clock. Needs no timer, and no memory before the first event.
 #[derive(Debug)]
 pub struct Recent<O, K, V, const N: usize> {
     /// Oldest first.

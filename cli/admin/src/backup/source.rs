@@ -58,7 +58,8 @@ impl RepositoryArgs {
             .collect()
     }
 
-    /// Returns the repository that the flags name, or else that of the server that has started this process.
+    /// Returns the repository that the flags name, or else the repository of the server that has
+    /// started this process.
     ///
     /// # Errors
     /// When there is neither, or a file cannot be read.

@@ -1,4 +1,5 @@
-//! `orlop node add`: checks a host, installs and starts Orlop, and waits until its pods reach those of the other nodes.
+//! `orlop node add`: checks a host, installs and starts Orlop, and waits until its pods reach the
+//! pods on the other nodes.
 
 mod hosts;
 mod promotion;

@@ -1,4 +1,5 @@
-//! Chooses the CIDRs of a new cluster, and compares those of an existing one with the networks of a host.
+//! Chooses the CIDRs of a new cluster, and compares the CIDRs of an existing cluster with the
+//! networks of a host.
 
 use std::net::{IpAddr, Ipv4Addr};
 

@@ -117,7 +117,8 @@ impl Cluster {
         self.nodes.iter().find(|node| node.name() == name)
     }
 
-    /// Whether a server has joined the node with this name. A node cannot claim that of itself.
+    /// Whether a server has joined the node with this name. A node cannot make this claim about
+    /// itself.
     pub fn is_run_by_server(&self, name: &str) -> bool {
         self.network
             .hosts

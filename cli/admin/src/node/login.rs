@@ -133,8 +133,8 @@ fn name_of(user: &str, host: &str) -> String {
     name.trim_matches('@').to_owned()
 }
 
-/// Revokes the login that a new one with this `name` has replaced in the kubeconfig. One with another name stays valid:
-/// the kubeconfig can be a copy of that of another computer.
+/// Revokes the login that a new one with this `name` has replaced in the kubeconfig. One with
+/// another name stays valid: the kubeconfig can be a copy of another computer's kubeconfig.
 async fn revoke_replaced(client: &Client, previous: &Login, name: &str) {
     let id = logins::id(&previous.uid);
     if previous.name() == name && login_records::revoke(client, previous).await.is_ok() {

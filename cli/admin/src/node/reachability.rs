@@ -47,8 +47,9 @@ async fn is_open(address: &str, port: u16) -> bool {
     answer.is_ok_and(|it| !it.is_err_and(|error| error.kind() == ErrorKind::HostUnreachable))
 }
 
-/// Returns the value of `--node-external-ip` for a host that clients reach at `address`, if it needs one. `is_chosen`
-/// says that the address is from `--address`, and not merely that of SSH.
+/// Returns the value of `--node-external-ip` for a host that clients reach at `address`, if it
+/// needs one. `is_chosen` says that the address is from `--address`, and not merely the SSH
+/// address.
 pub async fn external_ip(address: &str, is_chosen: bool, facts: &HostFacts) -> Option<IpAddr> {
     // A name that only a jump host resolves is no address for clients.
     let resolved = lookup_host((address, 0))
@@ -81,7 +82,7 @@ fn select(mut resolved: Vec<IpAddr>, is_chosen: bool, facts: &HostFacts) -> Opti
     let has_public = defaults
         .iter()
         .any(|it| is_public(*it) && it.is_ipv4() == ip.is_ipv4());
-    // A private address for SSH is often that of a VPN.
+    // A private address for SSH often belongs to a VPN.
     let is_for_clients = is_public(ip) || (is_chosen && !has_public);
     (is_for_clients && !defaults.contains(&ip)).then_some(ip)
 }

@@ -84,7 +84,7 @@ pub struct NodeRemoveArgs {
     cluster: ClusterArgs,
 }
 
-/// Host that is known to be that of the node.
+/// Host that is known to run the node.
 struct Host {
     shell: Shell,
     installation: Option<Installation>,

@@ -35,7 +35,7 @@ pub struct Source {
 pub enum Scope {
     /// The resource has no namespaces.
     Cluster,
-    /// All namespaces, or that of `--namespace`.
+    /// All namespaces, or the namespace that `--namespace` selects.
     Selected,
     /// Always this namespace.
     Namespace(&'static str),

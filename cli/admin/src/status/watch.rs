@@ -97,8 +97,8 @@ fn update(shared: &Shared, change: impl FnOnce(&mut Observation)) {
     });
 }
 
-/// Reads the server again and again, and runs the watches while it is ready. Those of a server that hangs or has no
-/// quorum would stay open, and show the past.
+/// Reads the server again and again, and runs the watches while it is ready. Watches on a server
+/// that hangs or has no quorum would stay open, and show the past.
 async fn poll_server(reader: Reader, sources: Vec<Source>, shared: Shared) {
     let first = reader.observe_server().await;
     let mut server = first.server.clone();

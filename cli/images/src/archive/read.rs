@@ -1,4 +1,5 @@
-//! Reads OCI archives and those of `docker save`. Nothing is extracted, so no path in an archive reaches a file.
+//! Reads OCI archives and archives from `docker save`. Nothing is extracted, so no path in an
+//! archive reaches a file.
 
 use std::collections::BTreeMap;
 use std::io::{BufReader, Read as _};

@@ -109,7 +109,7 @@ fn temporary_file() -> io::Result<File> {
 impl Pattern {
     /// Compiles the pattern of a path.
     pub fn new(path: &ContextPath) -> Self {
-        // Error ignored: the name may be that of a mount, which has no wildcards. Otherwise the node reports it.
+        // Error ignored: the name may refer to a mount, which has no wildcards. Otherwise the node reports it.
         let component = |name: &str| (name.to_owned(), Wildcard::new(name).ok());
         Self(path.pattern.split_terminator('/').map(component).collect())
     }

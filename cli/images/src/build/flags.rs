@@ -17,7 +17,8 @@ pub type Environment<'a> = &'a dyn Fn(&str) -> Option<OsString>;
 /// Smallest memory limit with which a container starts.
 const MIN_MEMORY_BYTES: i64 = 6 << 20;
 
-/// Parses `--build-arg NAME[=VALUE]`. A name without a value takes that of the environment, if it has one.
+/// Parses `--build-arg NAME[=VALUE]`. A name without a value takes its value from the environment,
+/// if the variable is set.
 pub fn build_args(
     flags: &[String],
     environment: Environment<'_>,
@@ -126,7 +127,8 @@ pub fn memory(flag: &str) -> Result<String> {
     Ok(text)
 }
 
-/// Returns the name of an image that has no `-t`. It is not that of a base image, which it would replace in later builds.
+/// Returns the name of an image that has no `-t`. It is never the name of a base image, which it
+/// would replace in later builds.
 pub fn default_tag(context: &Path, base_images: &BTreeSet<String>) -> Result<String> {
     let name = repository_of(context)?;
     let has_name = |base: &String| {
@@ -139,7 +141,7 @@ pub fn default_tag(context: &Path, base_images: &BTreeSet<String>) -> Result<Str
     })
 }
 
-/// Returns the name of a directory as that of a repository.
+/// Converts the name of a directory to a repository name.
 fn repository_of(context: &Path) -> Result<String> {
     let path = context
         .canonicalize()

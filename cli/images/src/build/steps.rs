@@ -7,7 +7,7 @@ use build_protocol::{Event, StepId};
 use formats::units::format_size;
 use kubectl::terminal_text::{StreamFilter, escape_cell};
 
-/// Step in which the client reads the context. Those of the node begin at 1.
+/// Step in which the client reads the context. The node's steps begin at 1.
 pub const CONTEXT_STEP: StepId = 0;
 /// Maximum number of steps that have started and have not succeeded.
 const MAX_STEPS: usize = 1024;

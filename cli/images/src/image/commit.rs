@@ -48,7 +48,7 @@ pub struct CommitArgs {
     pub(super) output: OutputArgs,
 }
 
-/// The blobs of a commit, on top of those of its base.
+/// The blobs of a commit, on top of the blobs of its base image.
 struct Committed {
     blobs: LocalBlobs,
     base: Option<Repository>,

@@ -100,7 +100,8 @@ pub fn apply_changes(config: &mut Value, changes: &[String]) -> Result<()> {
 // === impl NewImage ===
 
 impl NewImage {
-    /// Adds a tar file as the last layer. Returns the manifest, and the blobs that are not those of the base.
+    /// Adds a tar file as the last layer. Returns the manifest, and the blobs that do not come from
+    /// the base image.
     pub async fn finish(
         mut self,
         tar: Slice,

@@ -86,7 +86,8 @@ impl NamedImage {
 // === impl Health ===
 
 impl Health {
-    /// Returns the state of a manifest and of all that it refers to. Conditions are those of the whole repository.
+    /// Returns the state of a manifest and of all that it refers to. Conditions apply to the whole
+    /// repository.
     pub fn of(image: &Image, manifest: &Digest) -> Self {
         let status = &image.status;
         let content = status.content(manifest);

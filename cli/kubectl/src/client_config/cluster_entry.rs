@@ -125,8 +125,8 @@ impl ClusterEntry {
         (after != before).then(|| after.write(cluster))
     }
 
-    /// Returns whether a refresh is due, and notes its start. The time is that of a file in kubectl's cache directory,
-    /// so that the kubeconfig is not written for it.
+    /// Returns whether a refresh is due, and notes its start. The time is stored as the timestamp
+    /// of a file in kubectl's cache directory, so that the kubeconfig is not written for it.
     pub fn start_refresh(&self, known: &KnownServers) -> bool {
         let Some(home) = std::env::home_dir() else {
             return true;

@@ -49,7 +49,8 @@ pub(super) struct Endpoint {
     pub ssh: String,
 }
 
-/// Returns the known addresses of a server's API: the one that it advertises, then those of its node.
+/// Returns the known addresses of a server's API: the one that it advertises, then the addresses of
+/// its node.
 pub fn addresses_of(member: &MemberInfo, network: &NetworkStatus) -> Vec<SocketAddr> {
     let Ok(advertised) = member.address.parse::<SocketAddr>() else {
         return Vec::new();
@@ -66,7 +67,7 @@ pub fn addresses_of(member: &MemberInfo, network: &NetworkStatus) -> Vec<SocketA
 
 /// Returns the port of `HOST:PORT`.
 pub(super) fn port_of(address: &str) -> u16 {
-    // Error ignored: without a port, the last part is that of a host.
+    // Error ignored: without a port, the last part belongs to the host.
     address
         .rsplit_once(':')
         .and_then(|(_, port)| port.parse().ok())
@@ -167,8 +168,8 @@ impl KnownServers {
         cluster["extensions"] = json!(extensions);
     }
 
-    /// Returns all endpoints in the order in which they are tried: that of `server`, other direct ones, the last tunnel,
-    /// other tunnels.
+    /// Returns all endpoints in the order in which they are tried: the endpoint in `server`, other
+    /// direct endpoints, the last tunnel, other tunnels.
     pub fn endpoints(&self) -> Vec<Endpoint> {
         let mut all = vec![Endpoint::direct(&self.address)];
         all.extend(self.given.iter().chain(&self.learnt).cloned());
@@ -187,7 +188,8 @@ impl KnownServers {
     pub fn prefer(&mut self, endpoint: &Endpoint) {
         self.tunnel.clone_from(&endpoint.ssh);
         if endpoint.ssh.is_empty() && endpoint.address != self.address {
-            // The previous address can be one that only the user knows, such as that of a load balancer.
+            // The previous address can be one that only the user knows, such as the address of a
+            // load balancer.
             self.give(Endpoint::direct(&self.address));
             self.address.clone_from(&endpoint.address);
         }

@@ -260,7 +260,7 @@ impl Servers {
 
         // A kubeconfig that cannot be written is no error: each command then finds a server by itself.
         let _ = self.entry.update(&|saved| {
-            // Meanwhile, the entry may have become that of another cluster.
+            // Meanwhile, the entry may have been changed to refer to another cluster.
             if saved.ca == before.ca && saved.address == before.address {
                 change(saved);
             }

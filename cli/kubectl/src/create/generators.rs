@@ -422,7 +422,8 @@ impl CreateSecretCommand {
                 let [user, password, email] = [docker_username, docker_password, docker_email]
                     .map(|flag| flag.as_deref().unwrap_or_default());
                 let auth = STANDARD.encode(format!("{user}:{password}"));
-                // The order of the fields is that of kubectl, because it affects --append-hash.
+                // The order of the fields is the same as in kubectl, because it affects
+                // --append-hash.
                 let fields: Vec<String> = [
                     ("username", user),
                     ("password", password),

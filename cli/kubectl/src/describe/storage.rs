@@ -50,7 +50,7 @@ pub fn persistent_volume(text: &mut PrefixWriter, volume: &Value, now: Timestamp
     volume::write_persistent_source(text, spec);
 }
 
-/// Writes a PersistentVolumeClaim. `pods` are those of its namespace.
+/// Writes a PersistentVolumeClaim. `pods` are the pods in its namespace.
 pub fn claim(text: &mut PrefixWriter, claim: &Value, pods: &[Value], now: Timestamp) {
     let spec = &claim["spec"];
     text.metadata(claim);

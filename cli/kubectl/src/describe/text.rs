@@ -164,8 +164,8 @@ impl PrefixWriter {
         }
     }
 
-    /// Writes the conditions of an object with two times: that of the last transition, and the one in `field`, whose
-    /// column is `title`. `missing` stands for a time that is not set.
+    /// Writes the conditions of an object with two times: the time of the last transition, and the
+    /// time in `field`, whose column is `title`. `missing` stands for a time that is not set.
     pub fn timed_conditions(&mut self, object: &Value, title: &str, field: &str, missing: &str) {
         let conditions = items(&object["status"]["conditions"]);
         if conditions.is_empty() {

@@ -42,7 +42,7 @@ pub struct Input {
     pub keys: Option<DetachKeys>,
 }
 
-/// Destination of the output of a process. Its stderr goes to that of the client.
+/// Destination of the output of a process. Its stderr goes to the client's stderr.
 pub struct Output {
     /// Receiver of its stdout.
     pub stdout: Box<dyn AsyncWrite + Unpin>,

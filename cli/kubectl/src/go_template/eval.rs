@@ -8,7 +8,7 @@ use super::functions::{self, Data, is_true};
 use super::printf::text_of;
 use super::{Control, Error, GoTemplate, Node, Operand, Pipeline, Term, eval_error};
 
-/// Maximum nesting of actions, including those of called templates.
+/// Maximum nesting of actions, including the actions in called templates.
 const MAX_DEPTH: usize = 128;
 /// Maximum size of the output.
 const MAX_OUTPUT_BYTES: usize = 256 << 20;

@@ -68,7 +68,8 @@ async fn send(sink: &Sender<LogEvent>, event: LogEvent) -> Result<()> {
 // === impl Search ===
 
 impl Search {
-    /// Prints each line after the `prefix` for its pod and container. The result is that of [`Search::run`].
+    /// Prints each line after the `prefix` for its pod and container. Returns the same result as
+    /// [`Search::run`].
     pub async fn print(
         self,
         session: &CliSession,
@@ -231,7 +232,7 @@ impl Search {
         }
     }
 
-    /// Sends the matching lines that follow those of [`Search::read`].
+    /// Sends the matching lines that follow the lines from [`Search::read`].
     async fn follow_pods(
         self,
         session: &CliSession,

@@ -44,7 +44,7 @@ fn decode(object: &Value) -> Result<(App, AppStatus)> {
     Ok((app, status))
 }
 
-/// Returns the last revision, if it is that of the current `spec`.
+/// Returns the last revision, if it belongs to the current `spec`.
 fn current<'a>(app: &App, status: &'a AppStatus) -> Option<&'a Revision> {
     if status.observed_generation < app.metadata.generation.unwrap_or(0) {
         return None;
@@ -421,7 +421,8 @@ fn plan_rollback(
     Ok((number, Some(patch)))
 }
 
-/// Returns the last successful revision whose content is not that of the App. It is never one that has failed.
+/// Returns the last successful revision whose content differs from the App's content. It is never
+/// one that has failed.
 fn previous(
     app: &App,
     status: &AppStatus,

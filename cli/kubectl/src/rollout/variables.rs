@@ -31,7 +31,7 @@ const STAGED: &str = "staged.";
 /// All that the cluster has of the variables of an App.
 #[derive(Clone, Default)]
 pub struct Stored {
-    /// Those of the revision that runs, if it has any.
+    /// Variables of the running revision, if it has any.
     pub running: Option<Variables>,
     /// Those that are set: in that revision, or without an App in the last one.
     pub set: BTreeMap<String, String>,

@@ -43,7 +43,7 @@ fn accesses(found: &ResourceInfo) -> Option<Vec<Access>> {
     if id_of(found).is::<App>() {
         return access_if(!is_first, "patch", found);
     }
-    // The revisions of an App's workload are those of the App.
+    // The revisions of an App's workload belong to the App.
     let applies = !is_first && owning_app(&found.value).is_none();
     Some(
         [

@@ -104,7 +104,8 @@ pub(super) fn all(
     Ok(apps)
 }
 
-/// Returns the URLs of the Ingresses that exist. After a rollback, those of the `spec` do not.
+/// Returns the URLs of the Ingresses that exist. After a rollback, the Ingresses in the `spec` do
+/// not exist.
 fn addresses(observation: &Observation, objects: &[ObjectId]) -> Vec<String> {
     let ids = objects.iter().filter(|id| id.is::<Ingress>());
     // Error ignored: the gaps of the applications name it.

@@ -23,7 +23,7 @@ pub struct Overview {
     servers: Vec<Value>,
 }
 
-/// Health of the cluster, which is that of `orlop status`.
+/// Health of the cluster, as `orlop status` reports it.
 #[derive(Serialize)]
 pub struct State {
     pub health: Health,

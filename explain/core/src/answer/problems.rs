@@ -240,7 +240,8 @@ fn take_turns(
     waiting.into_keys().map(str::to_owned).collect()
 }
 
-/// Lets the namespaces take turns among the problems of each verdict, so that one cannot hide those of the others.
+/// Lets the namespaces take turns among the problems of each verdict, so that one namespace cannot
+/// hide the problems of the others.
 fn share_between_namespaces(problems: &mut Vec<Problem>) {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     let mut turns = Vec::new();

@@ -116,7 +116,8 @@ impl Registry {
         findings
     }
 
-    /// Adds an explanation that runs for each object that is being deleted, before that of its kind.
+    /// Adds an explanation that runs for each object that is being deleted, before the explanation
+    /// for its kind.
     pub fn add_for_terminating(&mut self, explain: ExplainJson) {
         self.terminating.push(explain);
     }

@@ -40,7 +40,8 @@ pub fn explain(cx: &Context<'_>, app: &App) -> ExplainResult {
         {
             main = main.because(causes);
         } else if !causes.is_empty() {
-            // The objects are those of the earlier revision again, so their state does not explain the failure.
+            // The objects belong to the earlier revision again, so their state does not explain the
+            // failure.
             let message = format!("is not ready in revision {target}");
             findings.push(effect("NotReady", id.clone(), message, causes));
         }

@@ -274,7 +274,8 @@ fn no_request(cx: &Context<'_>, metric: &MetricSpec, pod: &Pod) -> Option<Findin
         "request {amount} of {resource} for each container without a request"
     ));
     for list in ["containers", "initContainers"] {
-        // A webhook may have added containers to the pod, so the positions are those of the template.
+        // A webhook may have added containers to the pod, so the positions are taken from the
+        // template.
         let containers = stored["spec"]["template"]["spec"][list]
             .as_array()
             .into_iter()

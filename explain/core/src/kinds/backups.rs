@@ -347,7 +347,7 @@ pub(super) fn of_claim(
         _ => return None,
     };
 
-    // Whatever a schedule fails to do is one problem, that of the schedule.
+    // Whatever a schedule fails to do is reported as one problem of the schedule.
     let record = read_record(cx);
     if let Ok(Some(record)) = &record.0 {
         let causes = check_creation(cx);

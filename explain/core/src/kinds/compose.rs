@@ -145,7 +145,8 @@ pub(super) fn amend_app(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Find
         .flat_map(|it| connections::of_failing(it, &lines))
         .collect();
 
-    // The other services are those of the earlier revision again. It may lack some, or have other ports and networks.
+    // The other services belong to the earlier revision again. It may lack some, or have other
+    // ports and networks.
     let mut services = app
         .spec
         .objects

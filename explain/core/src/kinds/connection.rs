@@ -344,8 +344,8 @@ fn to_service(
     Ok(traffic)
 }
 
-/// Follows what only a Service with all ports forwards: a port that it does not declare, and any port while no pod is
-/// ready. `index` is that of the port, if it is declared.
+/// Follows what only a Service with all ports forwards: a port that it does not declare, and any
+/// port while no pod is ready. `index` is the position of the port, if the port is declared.
 fn to_all_ports(
     cx: &Context<'_>,
     client: &Pod,

@@ -135,7 +135,8 @@ pub fn add_of_last_rollout(cx: &Context<'_>, deployment: &Deployment, finding: &
     }
 }
 
-/// Returns the failures in the records of ReplicaSets. That of a rollback repeats the one that has caused it.
+/// Returns the failures in the records of ReplicaSets. The record of a rollback repeats the failure
+/// that caused it.
 fn failures(sets: &[Arc<ReplicaSet>]) -> impl Iterator<Item = Failure> {
     sets.iter().filter_map(|set| match Record::of(set)?.state {
         State::Failed(failure) | State::Restored(failure) => Some(failure),
@@ -171,8 +172,9 @@ fn add_of_rollout(
     }
 }
 
-/// Adds what was wrong with the pod, its last warning, and its last lines. `content` is that of the revision. It names
-/// the Secrets to mask, so without it nothing is shown that the pod wrote.
+/// Adds what was wrong with the pod, its last warning, and its last lines. `content` is the
+/// revision's content. It names the Secrets to mask, so without it nothing is shown that the pod
+/// wrote.
 fn add_pod(cx: &Context<'_>, pod: &FailedPod, content: Option<&Value>, finding: &mut Finding) {
     if !pod.message.is_empty() {
         finding.message = format!("{}: {}", finding.message, pod.message);
@@ -237,7 +239,8 @@ fn log(cx: &Context<'_>, namespace: &str, failed: &FailedPod) -> Result<Vec<Stri
     cx.kept_log(namespace, failed).map(<[String]>::to_vec)
 }
 
-/// Returns the message of the last warning about a pod, such as that of a failing probe. Events outlive it for an hour.
+/// Returns the message of the last warning about a pod, such as a warning about a failing probe.
+/// Events outlive it for an hour.
 fn last_warning(cx: &Context<'_>, namespace: &str, failed: &FailedPod) -> Option<String> {
     let mut pod = Pod::default();
     pod.metadata.namespace = Some(namespace.to_owned());

@@ -27,7 +27,7 @@ const COPY_TIME: SignedDuration = SignedDuration::from_mins(10);
 
 pub fn explain(cx: &Context<'_>, id: &ObjectId, object: &Value) -> ExplainResult {
     let status = decode(cx, id, object)?.status;
-    // After a restore, the conditions are those of the backup.
+    // After a restore, the conditions come from the backup.
     let lost = lost_holders(cx, status.blobs.values());
     let finding = match Health::of(&status) {
         Health::Replicated(_) | Health::SingleCopy(_) if !lost.is_empty() => {

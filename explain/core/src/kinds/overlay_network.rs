@@ -109,8 +109,8 @@ fn evaluate(cx: &Context<'_>) -> Result<Network, Unavailable> {
     Ok(Network::of(status, servers, &is_down))
 }
 
-/// Checks the paths from the node of a client to those of its endpoints. A caller who may not list nodes learns only
-/// whether they work, which the pods could find out themselves.
+/// Checks the paths from the node of a client to the nodes of its endpoints. A caller who may not
+/// list nodes learns only whether they work, which the pods could find out themselves.
 pub(super) fn paths(cx: &Context<'_>, client: &Pod, endpoints: &[Arc<Pod>]) -> Paths {
     let Some(from) = node_name(client) else {
         return Paths::default();
@@ -132,8 +132,9 @@ pub(super) fn to_node(cx: &Context<'_>, client: &Pod, to: &str) -> Vec<Finding> 
     .problems
 }
 
-/// Returns the problems of the paths from the nodes that forward connections for `subject` to those of its endpoints.
-/// These nodes have one of `addresses`. If none is known to, as with a floating address, it can be any node.
+/// Returns the problems of the paths from the nodes that forward connections for `subject` to the
+/// nodes of its endpoints. These nodes have one of `addresses`. If none is known to, as with a
+/// floating address, it can be any node.
 pub(super) fn forwarded(
     cx: &Context<'_>,
     subject: &ObjectId,

@@ -111,7 +111,8 @@ pub fn amend(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) {
     add(findings, more);
 }
 
-/// Returns whether a claim counts as data. Nobody has asked for that of an image's `VOLUME`, and many stay empty.
+/// Returns whether a claim counts as data. Nobody has asked for the claim for an image's `VOLUME`,
+/// and many stay empty.
 fn has_data(cx: &Context<'_>, claim: &PersistentVolumeClaim) -> bool {
     if claim.label(ANONYMOUS_LABEL).is_none() {
         return true;

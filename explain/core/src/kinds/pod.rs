@@ -162,7 +162,8 @@ fn terminating(subject: &Subject<'_>) -> Finding {
         .with_evidence(last_of_node(subject).map(|event| format!("last event: {}", event.message)))
 }
 
-/// Returns the last event, except for that of the scheduler, whose time is more precise and can seem later.
+/// Returns the last event, except for the scheduler's event, whose time is more precise and can
+/// seem later.
 fn last_of_node<'a>(subject: &'a Subject<'_>) -> Option<&'a PodEvent> {
     subject
         .events()

@@ -156,7 +156,8 @@ fn check(cx: &Context<'_>, id: &ObjectId, text: &str) -> Option<Finding> {
     };
     let finding = match Health::of(status) {
         Health::Unavailable(_) => {
-            // The condition is about the whole repository, whose lost blobs may be those of another tag.
+            // The condition is about the whole repository, whose lost blobs may belong to another
+            // tag.
             let content = status.content(manifest);
             let blobs = || {
                 content

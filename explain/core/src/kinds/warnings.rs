@@ -19,7 +19,7 @@ const NOT_REPEATED: [&str; 4] = [
 ];
 /// Time for which events are stored.
 const RETENTION: SignedDuration = SignedDuration::from_hours(1);
-/// Reasons of warnings, each with that of the event that ends it.
+/// Reasons of warnings, each with the reason of the event that ends it.
 const ENDED_BY: [(&str, &str); 3] = [
     ("AddressInUse", "Announcing"),
     ("FailedDelete", "SuccessfulDelete"),

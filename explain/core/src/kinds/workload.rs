@@ -1,4 +1,5 @@
-//! What all workloads with replicas have in common: their state follows from that of their pods.
+//! What all workloads with replicas have in common: their state follows from the state of their
+//! pods.
 
 mod replaced;
 pub mod revisions;

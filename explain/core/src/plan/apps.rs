@@ -15,7 +15,8 @@ use crate::view::View;
 
 const ASSUMPTION: &str = "a new revision of an App causes no crashes, and no errors at the gateway";
 
-/// Adds the changes of its objects after that of each App, and reports a revision that fails.
+/// Adds the changes of each App's objects after the change of the App itself, and reports a
+/// revision that fails.
 pub(super) fn add_effects(view: &View<'_>, states: [&Snapshot; 2], report: &mut Report) {
     let mut seen = BTreeSet::new();
     for change in std::mem::take(&mut report.changes) {

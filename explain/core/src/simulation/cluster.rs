@@ -552,7 +552,7 @@ impl<'a> Cluster<'a> {
     }
 }
 
-/// Returns the message of a refused write. That of a Secret can quote its values.
+/// Returns the message of a refused write. The message for a Secret can quote its values.
 fn refusal(info: &RequestInfo, error: &ClientError) -> String {
     if info.group.is_empty() && info.resource == "secrets" {
         format!(

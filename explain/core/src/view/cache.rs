@@ -72,7 +72,7 @@ impl ObjectCache {
         Ok(object)
     }
 
-    /// Removes the aggregate of a type. It is that of another snapshot and another user.
+    /// Removes the aggregate of a type. It was computed for another snapshot and another user.
     pub(crate) fn take<T: Any>(&self) -> Option<T> {
         let entry = self.0.lock().aggregates.remove(&TypeId::of::<T>())?;
         entry.value.downcast().ok().map(|value| *value)

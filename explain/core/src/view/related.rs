@@ -41,7 +41,7 @@ impl PodTemplate {
         format!("{}{path}", self.prefix)
     }
 
-    /// Whether the template can be changed. Those of pods and Jobs are immutable.
+    /// Whether the template can be changed. The templates of pods and Jobs are immutable.
     pub fn is_mutable(&self) -> bool {
         !self.prefix.is_empty() && self.object.kind != "Job"
     }
@@ -90,8 +90,9 @@ impl View<'_> {
         Ok(events)
     }
 
-    /// Like [`View::events`], but unsorted, and only those whose name is that of the object and a suffix, as event
-    /// recorders name them. It reads no other events, so it can be called for thousands of pods.
+    /// Like [`View::events`], but unsorted, and only the events whose name is the object's name
+    /// plus a suffix, as event recorders name them. It reads no other events, so it can be called
+    /// for thousands of pods.
     pub fn events_named_after(&self, object: &dyn Object) -> Result<Vec<Arc<Event>>, Unreadable> {
         self.require(
             Permission::new("list", "", "events", object.namespace()),

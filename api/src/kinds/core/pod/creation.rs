@@ -102,7 +102,7 @@ pub fn default_pod_level_resources(spec: &mut JsonObject) {
             limits.pod_level.entry(*name).or_insert(*total);
         }
     }
-    // A missing request defaults to that of the containers, or else to the limit.
+    // A missing request defaults to the total request of the containers, or else to the limit.
     let from_containers = total_requests
         .iter()
         .filter(|(name, _)| !name.starts_with(HUGE_PAGES));
@@ -112,7 +112,7 @@ pub fn default_pod_level_resources(spec: &mut JsonObject) {
     {
         requests.pod_level.entry(*name).or_insert(*amount);
     }
-    // A missing limit defaults to that of the containers, if all of them have one.
+    // A missing limit defaults to the total limit of the containers, if all of them have one.
     for (name, total) in total_limits.iter().filter(|(name, _)| is_pod_level(name)) {
         if let Some(request) = requests.pod_level.get(name)
             && limits

@@ -108,7 +108,8 @@ pub async fn install(
     result
 }
 
-/// Logs in to the hosts, and adds them to `hosts`. Returns the backup: that of an interrupted command, if there was one.
+/// Logs in to the hosts, and adds them to `hosts`. Returns the backup to restore. After an
+/// interrupted command, this is the backup that the command used.
 async fn check<'a>(
     all: &'a [NodeAddArgs],
     source: &Source<'_>,

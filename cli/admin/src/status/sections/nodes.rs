@@ -123,7 +123,7 @@ pub fn shorten(section: &mut Section) {
     section.table = table;
 }
 
-/// Returns the pods that use resources; `None` unless those of all namespaces are known.
+/// Returns the pods that use resources; `None` unless the pods of all namespaces are known.
 pub fn pods_by_node(observation: &Observation) -> Option<BTreeMap<&str, Vec<&Value>>> {
     if observation.namespace.is_some() {
         return None;

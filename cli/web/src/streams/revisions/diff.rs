@@ -1,6 +1,7 @@
 //! Differences between two texts, in the unified format.
 //!
-//! `similar::TextDiff` chooses its algorithm at run time, so it would compile all of them. This needs only that of Myers.
+//! `similar::TextDiff` chooses its algorithm at run time, so it would compile all of them. This
+//! needs only Myers' algorithm.
 
 use std::time::{Duration, Instant};
 

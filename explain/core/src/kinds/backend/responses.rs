@@ -322,7 +322,8 @@ fn error_verdict(series: &Series) -> Option<Verdict> {
         return None;
     }
 
-    // No request provokes these errors: those of the start page, and those of a proxy without its upstream.
+    // No request provokes these errors: errors on the start page, and errors from a proxy without
+    // its upstream.
     let all_fail = series.successes.total() == 0;
     let is_outage = all_fail && series.scope == Scope::Service;
     let is_down =

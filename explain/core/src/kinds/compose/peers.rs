@@ -24,7 +24,7 @@ pub(super) struct Peer {
     pub service: Arc<Service>,
     /// Pod that stands for its replicas.
     pub pod: Option<Arc<Pod>>,
-    /// Published ports, each with that of the container.
+    /// Published ports, each with its container port.
     pub published: Vec<(u16, u16)>,
 }
 

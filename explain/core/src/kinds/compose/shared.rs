@@ -165,7 +165,7 @@ fn other_value(
             return None;
         }
 
-        // The URL of a database has its credentials. That of an API has none of the API's own.
+        // The URL of a database has its credentials. The URL of an API has none of the API's own.
         let url = address
             .filter(|it| !it.usual_ports.is_empty())
             .and_then(|it| it.variable.as_ref());

@@ -73,7 +73,7 @@ const KEYS: [(&str, &str); 30] = [
     ("spec.tls", "x-orlop.host"),
     ("spec.volumes", "volumes"),
 ];
-/// Phrases of Kubernetes, each with that of Compose.
+/// Phrases of Kubernetes, each with its equivalent in Compose.
 const PHRASES: [(&str, &str); 7] = [
     ("startup probe, a command", "healthcheck"),
     ("readiness probe, a command", "healthcheck"),

@@ -185,7 +185,7 @@ fn without_local_endpoint(
     found: &Service,
     node: &str,
 ) -> Result<Option<Finding>, Unreadable> {
-    // A node sends its own connections, and those of its pods, to the endpoints of all nodes.
+    // A node sends its own connections, and its pods' connections, to the endpoints of all nodes.
     if !has_local_policy(found) || client.is_some_and(|client| node_name(client) == Some(node)) {
         return Ok(None);
     }

@@ -34,7 +34,7 @@ pub enum Peer<'a> {
     Pod(&'a Pod),
     /// The gateways of all nodes.
     Gateway,
-    /// An address that is not that of a pod.
+    /// An address that does not belong to a pod.
     Address(IpAddr),
 }
 
@@ -49,7 +49,7 @@ pub struct Connection<'a> {
     pub protocol: &'a str,
     /// Port of the destination.
     pub port: u16,
-    /// Port that the client has used: that of the Service, if there is one.
+    /// Port that the client has used: the Service's port, if there is a Service.
     pub client_port: u16,
 }
 
@@ -256,7 +256,7 @@ pub fn check(cx: &Context<'_>, connection: &Connection<'_>) -> Result<Option<Fin
     Ok(Some(finding.fix(allow)))
 }
 
-/// Returns the finding that the policies are those of two networks of a Compose file.
+/// Returns the finding that the policies implement two networks of a Compose file.
 fn between_networks(cx: &Context<'_>, connection: &Connection<'_>) -> Option<Finding> {
     let Peer::Pod(peer) = connection.peer else {
         return None;

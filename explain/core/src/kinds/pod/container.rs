@@ -160,7 +160,8 @@ fn running_init(container: &PodContainer<'_>, uptime: i64) -> Finding {
     finding.because(causes)
 }
 
-/// Returns a TCP port on which the running init container listens; `None` if it can be that of another program.
+/// Returns a TCP port on which the running init container listens; `None` if the port can belong to
+/// another program.
 fn listening_port(subject: &Subject<'_>) -> Option<u16> {
     let has_sidecar = subject
         .containers()

@@ -109,7 +109,8 @@ pub fn problems(container: &PodContainer<'_>, lines: &[String]) -> Vec<Finding> 
         problems.extend(unpublished_peers(subject, lines));
     }
     if problems.is_empty() {
-        // Only names that the container's log or spec contains: the lookups are those of the whole pod.
+        // Only names that the container's log or spec contains: the lookups are recorded for the
+        // whole pod.
         let texts = [errors, container.settings()].concat();
         let lookups = cx.failed_lookups(subject.pod).unwrap_or_default().iter();
         let lookups = lookups
@@ -167,7 +168,7 @@ pub fn unpublished_peers(subject: &Subject<'_>, lines: &[String]) -> Option<Find
     })
 }
 
-/// Whether a host is the name of a headless Service, or that of one of its pods that is not ready.
+/// Whether a host is the name of a headless Service, or of one of its pods that is not ready.
 fn needs_readiness(subject: &Subject<'_>, service: &Service, host: &str) -> bool {
     let name = service.name();
     let namespace = service.namespace();

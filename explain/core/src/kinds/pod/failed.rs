@@ -63,7 +63,7 @@ pub fn explain(subject: &Subject<'_>) -> Vec<Finding> {
     findings
 }
 
-/// The message is that of the node's eviction manager.
+/// Explains an eviction. The message comes from the node's eviction manager.
 fn evicted(subject: &Subject<'_>, message: &str) -> Finding {
     let volume = message
         .strip_prefix("Usage of EmptyDir volume \"")

@@ -184,7 +184,8 @@ fn numbers(text: &str) -> Vec<u16> {
         .collect()
 }
 
-/// Returns the first absolute path that is not that of a shell or script, with which their errors begin.
+/// Returns the first absolute path that does not name a shell or script, with which their errors
+/// begin.
 fn path_in(line: &str) -> Option<&str> {
     let mut words =
         line.split(|character: char| character.is_whitespace() || "\"'`:,()".contains(character));

@@ -83,7 +83,8 @@ pub fn add(cx: &Context<'_>, pod: &Pod, findings: &mut Vec<Finding>) {
     };
     let subject = Subject::new(cx, pod, spec);
 
-    // An init container of a Job does a part of its work. Those of other pods have prepared a start that has worked.
+    // An init container of a Job does a part of its work. The init containers of other pods have
+    // prepared a start that has worked.
     let containers = subject.containers();
     let containers = containers
         .iter()
@@ -226,7 +227,8 @@ fn current_seconds(ages: &[i64], last: &str) -> i64 {
     period.saturating_mul(2).max(minimum)
 }
 
-/// Returns the causes in the words of the Compose file, if there are any, or else in those of Kubernetes.
+/// Returns the causes in the words of the Compose file, if there are any, or else in Kubernetes'
+/// terms.
 fn causes(container: &PodContainer<'_>, errors: &[String]) -> Vec<Finding> {
     let Subject { cx, pod, .. } = *container.subject;
     let causes = compose::causes_of_errors(cx, pod, &container.spec.name, errors);

@@ -75,7 +75,7 @@ pub(super) fn explain(
     Ok(findings)
 }
 
-/// Returns the finding that a volume for one node is attached to another node than that of a pod.
+/// Returns the finding that a volume for one node is attached to a node other than the pod's node.
 pub(super) fn attached_elsewhere(
     cx: &Context<'_>,
     pod: &Pod,

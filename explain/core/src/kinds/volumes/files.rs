@@ -1,7 +1,7 @@
 //! The files of local volumes, as their nodes report them: missing, on a lost node, on two nodes, kept by a restore, or
 //! without a claim.
 //!
-//! A node that loses data loses that of all its claims, so the root cause is about the node.
+//! A node that loses data loses the data of all its claims, so the root cause is about the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

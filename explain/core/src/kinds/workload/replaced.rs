@@ -1,4 +1,5 @@
-//! Failed pods that their controller has deleted, as those of StatefulSets and DaemonSets are. Only events remain.
+//! Failed pods that their controller has deleted, as the StatefulSet and DaemonSet controllers do.
+//! Only events remain.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

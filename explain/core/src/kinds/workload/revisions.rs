@@ -1,4 +1,5 @@
-//! Compares the pod template of a workload with that of an earlier revision, and proposes to roll back.
+//! Compares the pod template of a workload with the template of an earlier revision, and proposes
+//! to roll back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

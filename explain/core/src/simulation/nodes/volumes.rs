@@ -1,4 +1,5 @@
-//! Imitation of provisioners: those of nodes for local volumes, and those of installed CSI drivers.
+//! Imitation of the nodes' provisioners for local volumes, and of the provisioners of installed CSI
+//! drivers.
 
 use api::component::storage::{PROVISIONED_BY, STORAGE_PROVISIONER};
 use api_typed::local_volume::{self, NodeRequests, RESPONSE_PREFIX, Response};
