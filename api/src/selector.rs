@@ -234,9 +234,9 @@ impl LabelSelector {
 
     /// Returns the keys and values of the labels that each matching object has.
     pub fn required_labels(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.requirements
-            .iter()
-            .filter_map(|it| Some((it.key.as_str(), it.required_value()?)))
+        self.requirements.iter().filter_map(|requirement| {
+            Some((requirement.key.as_str(), requirement.required_value()?))
+        })
     }
 
     /// Parses a string such as `app=web,tier in (a,b),!old`.

@@ -133,7 +133,7 @@ impl Login {
         let uid = parsed
             .subject()
             .iter_attributes()
-            .find(|it| it.attr_type().to_id_string() == X509_UID)?;
+            .find(|attribute| attribute.attr_type().to_id_string() == X509_UID)?;
         let (Ok(user), Ok(uid)) = (user.as_str(), uid.as_str()) else {
             return None;
         };

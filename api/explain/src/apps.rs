@@ -29,7 +29,7 @@ pub fn state(app: &App, now: Timestamp) -> Finding {
     let status = app
         .status
         .as_ref()
-        .filter(|it| it.observed_generation >= app.metadata.generation.unwrap_or(0));
+        .filter(|status| status.observed_generation >= app.metadata.generation.unwrap_or(0));
     let Some((status, last)) = status.and_then(|status| Some((status, status.revisions.last()?)))
     else {
         let writes = app
@@ -37,7 +37,7 @@ pub fn state(app: &App, now: Timestamp) -> Finding {
             .managed_fields
             .iter()
             .flatten()
-            .filter_map(|it| Some(it.time.as_ref()?.0));
+            .filter_map(|entry| Some(entry.time.as_ref()?.0));
         return if now.duration_since(writes.fold(app.creation_timestamp(), Timestamp::max))
             < CONTROLLER_DELAY
         {
@@ -117,14 +117,14 @@ fn rolling_out(app: &App, status: &AppStatus, last: &Revision, now: Timestamp) -
         let started = status
             .workloads
             .iter()
-            .map(|it| it.started_at.as_ref())
+            .map(|workload| workload.started_at.as_ref())
             .max()
             .flatten();
         let message = format!("is rolling out revision {number}");
         let has_job = status
             .workloads
             .iter()
-            .any(|it| it.kind == "Job" && it.state == WorkloadState::Progressing);
+            .any(|workload| workload.kind == "Job" && workload.state == WorkloadState::Progressing);
         let seconds = if has_job {
             policy.job_deadline_seconds()
         } else {
@@ -197,17 +197,19 @@ pub fn failed(id: ObjectId, status: &AppStatus, revision: &Revision) -> Finding 
 
 /// Describes the workloads that are neither ready nor complete, in the order in which they start.
 fn unfinished(status: &AppStatus) -> impl Iterator<Item = String> {
-    let open = status
-        .workloads
-        .iter()
-        .filter(|it| !matches!(it.state, WorkloadState::Ready | WorkloadState::Completed));
-    open.map(|it| {
+    let open = status.workloads.iter().filter(|workload| {
+        !matches!(
+            workload.state,
+            WorkloadState::Ready | WorkloadState::Completed
+        )
+    });
+    open.map(|workload| {
         format!(
             "{}/{} ({:?}): {}",
-            it.kind.to_lowercase(),
-            it.name,
-            it.state,
-            it.message
+            workload.kind.to_lowercase(),
+            workload.name,
+            workload.state,
+            workload.message
         )
     })
 }
@@ -237,12 +239,19 @@ pub fn objects(app: &App) -> BTreeSet<ObjectId> {
     let ids = written
         .chain(claims)
         .map(|id| ObjectId::new(&id.group, &id.kind, app.namespace(), &id.name));
-    ids.chain(active_workloads(app).map(|it| workload_id(app, &it.kind, &it.name)))
-        .collect()
+    ids.chain(
+        active_workloads(app).map(|workload| workload_id(app, &workload.kind, &workload.name)),
+    )
+    .collect()
 }
 
 /// Returns the workloads of the target revision that are applied, except Jobs that have completed or do not run.
 pub fn active_workloads(app: &App) -> impl Iterator<Item = &WorkloadStatus> {
     let all = app.status.iter().flat_map(|status| &status.workloads);
-    all.filter(|it| !matches!(it.state, WorkloadState::Waiting | WorkloadState::Completed))
+    all.filter(|workload| {
+        !matches!(
+            workload.state,
+            WorkloadState::Waiting | WorkloadState::Completed
+        )
+    })
 }

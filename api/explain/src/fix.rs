@@ -245,7 +245,7 @@ impl WriteRequest {
             |operation: &Value| format!("{}/", operation["path"].as_str().unwrap_or_default());
         let mut changed: Vec<String> = others
             .iter()
-            .filter(|it| it["op"] != "test")
+            .filter(|operation| operation["op"] != "test")
             .map(path)
             .collect();
         changed.extend(["/metadata/generation/", "/metadata/resourceVersion/"].map(str::to_owned));

@@ -77,7 +77,7 @@ impl ObjectId {
     pub fn parse_part(resource: &str, name: &str) -> Option<Self> {
         let resource = resource
             .strip_suffix(PART_GROUP)
-            .and_then(|it| it.strip_suffix('.'))
+            .and_then(|prefix| prefix.strip_suffix('.'))
             .unwrap_or(resource);
         let singular = resource.strip_suffix('s').unwrap_or(resource);
         PART_KINDS

@@ -111,8 +111,8 @@ impl Replica {
     pub fn failover_line(&self) -> String {
         let lost = self
             .lag_seconds
-            .map_or("the writes of an unknown time".to_owned(), |it| {
-                format!("at most the writes of the last {it} s")
+            .map_or("the writes of an unknown time".to_owned(), |seconds| {
+                format!("at most the writes of the last {seconds} s")
             });
         let node = self.replica.as_deref().unwrap_or("its replica");
         format!(

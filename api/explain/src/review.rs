@@ -123,18 +123,24 @@ impl Answer {
     pub fn has_upgrade(&self) -> bool {
         self.summary
             .iter()
-            .flat_map(|it| &it.findings)
-            .any(|it| it.object.kind == "Upgrade")
+            .flat_map(|summary| &summary.findings)
+            .any(|finding| finding.object.kind == "Upgrade")
     }
 
     /// Whether all was checked, and nothing is broken, unknown or starting, apart from tolerated problems and those with
     /// the reason `except`.
     pub fn is_settled(&self, except: &str) -> bool {
-        let is_bad = |it: &Problem| {
-            it.verdict >= Verdict::Unknown && !it.is_tolerated && it.cause.reason != except
+        let is_bad = |problem: &Problem| {
+            problem.verdict >= Verdict::Unknown
+                && !problem.is_tolerated
+                && problem.cause.reason != except
         };
-        let is_quiet = |it: &Summary| {
-            it.omitted == 0 && it.findings.iter().all(|it| it.verdict != Verdict::Starting)
+        let is_quiet = |summary: &Summary| {
+            summary.omitted == 0
+                && summary
+                    .findings
+                    .iter()
+                    .all(|finding| finding.verdict != Verdict::Starting)
         };
         let is_complete = self.omitted_problems == 0
             && self.unchecked_namespaces.is_empty()

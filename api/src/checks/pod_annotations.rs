@@ -48,7 +48,8 @@ pub fn check(annotations: Field<'_, '_>, spec: Field<'_, '_>, errors: &mut Error
                 Err(error) => errors.invalid(&annotations, key, error.to_string()),
             }
         } else if key == container_options::ANNOTATION {
-            if let Err(error) = PodOptions::parse(value).and_then(|it| it.check_against(spec.value))
+            if let Err(error) =
+                PodOptions::parse(value).and_then(|options| options.check_against(spec.value))
             {
                 errors.invalid(&path, value, error.to_string());
             }

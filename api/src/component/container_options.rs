@@ -238,7 +238,8 @@ impl ContainerOptions {
     /// Returns what is wrong with the first option that is out of range, beginning with its name.
     pub fn problem(&self) -> Option<String> {
         let is_name = |name: &str| {
-            !name.is_empty() && !name.contains(|it: char| it == ':' || it.is_control())
+            !name.is_empty()
+                && !name.contains(|character: char| character == ':' || character.is_control())
         };
         if let Some(user) = self
             .user
@@ -303,7 +304,7 @@ impl ContainerOptions {
         let is_set = |field: &str| {
             [spec, container]
                 .iter()
-                .any(|it| !it["securityContext"][field].is_null())
+                .any(|owner| !owner["securityContext"][field].is_null())
         };
         let conflict = if self.user.is_some() && is_set("runAsUser") {
             "user cannot be set together with runAsUser"
@@ -323,7 +324,8 @@ impl ContainerOptions {
     /// Returns which `hostPath` volume is missing. They keep devices from the pods that Pod Security restricts.
     fn device_conflict(&self, spec: &Value) -> Option<String> {
         let is_host_path = |name: &str| {
-            find(&spec["volumes"], "name", name).is_some_and(|it| it["hostPath"].is_object())
+            find(&spec["volumes"], "name", name)
+                .is_some_and(|volume| volume["hostPath"].is_object())
         };
         let device = self
             .devices

@@ -84,8 +84,9 @@ pub fn results(allocation: &Value) -> &[Value] {
 
 /// Whether an entry of `status.devices` is about a device, or a share of one, in this allocation.
 pub fn is_allocated(allocation: &Value, entry: &Value) -> bool {
-    let is_same = |it: &Value| {
-        DeviceId::of(it) == DeviceId::of(entry) && text(&it["shareID"]) == text(&entry["shareID"])
+    let is_same = |candidate: &Value| {
+        DeviceId::of(candidate) == DeviceId::of(entry)
+            && text(&candidate["shareID"]) == text(&entry["shareID"])
     };
     results(allocation).iter().any(is_same)
 }
@@ -115,7 +116,7 @@ pub fn matching_tolerations<'a>(
     };
     items(tolerations).iter().filter(move |one| {
         let [key, operator, value, effect] =
-            ["key", "operator", "value", "effect"].map(|it| text(&one[it]));
+            ["key", "operator", "value", "effect"].map(|field| text(&one[field]));
         Toleration {
             key,
             operator,

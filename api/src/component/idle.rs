@@ -30,7 +30,7 @@ pub struct InvalidIdleAfter(String);
 pub fn parse_idle_after(text: &str) -> Result<Duration, InvalidIdleAfter> {
     let duration = formats::units::parse_duration(text);
     duration
-        .filter(|it| it.as_secs() >= 1)
+        .filter(|duration| duration.as_secs() >= 1)
         .ok_or_else(|| InvalidIdleAfter(text.chars().take(40).collect()))
 }
 
@@ -46,7 +46,7 @@ impl ScaledToZero {
         // Error ignored: without a valid record, the Deployment counts as scaled to zero by a user.
         serde_json::from_str(annotation)
             .ok()
-            .filter(|it: &ScaledToZero| it.replicas > 0)
+            .filter(|record: &ScaledToZero| record.replicas > 0)
     }
 }
 

@@ -102,9 +102,9 @@ pub fn references(pod: &Value) -> Vec<PodReference<'_>> {
     // Error ignored: with an invalid annotation, the node reads no definition.
     let networks = cni_core::selections(text(&pod["metadata"]["annotations"][cni_core::NETWORKS]))
         .unwrap_or_default();
-    found.extend(networks.into_iter().map(|it| PodReference {
+    found.extend(networks.into_iter().map(|network| PodReference {
         resource: cni_core::RESOURCE,
-        name: it.name.into(),
+        name: network.name.into(),
     }));
     found
 }

@@ -17,7 +17,7 @@ pub fn warning(workload: &Value, is_read_write_once: impl Fn(&str) -> bool) -> O
     let surges = |strategy: &Value| {
         let max_surge = IntOrString::from_value(&strategy["rollingUpdate"]["maxSurge"]);
         strategy["type"] == "RollingUpdate"
-            && max_surge.is_some_and(|it| it.scaled(1, true).is_some_and(|pods| pods > 0))
+            && max_surge.is_some_and(|surge| surge.scaled(1, true).is_some_and(|pods| pods > 0))
     };
     let (cause, advice) = if spec["replicas"].as_i64() > Some(1) {
         (
@@ -52,7 +52,7 @@ fn written_claims(pod: &Value) -> impl Iterator<Item = &str> {
         }
         let claim = source["claimName"].as_str()?;
         writable_mounts(pod)
-            .any(|it| it["name"] == volume["name"])
+            .any(|mount| mount["name"] == volume["name"])
             .then_some(claim)
     })
 }
@@ -62,10 +62,10 @@ pub fn writable_mounts(pod: &Value) -> impl Iterator<Item = &Value> {
     let containers = items(&pod["containers"])
         .iter()
         .chain(items(&pod["initContainers"]));
-    let mounts = containers.flat_map(|it| {
-        items(&it["volumeMounts"])
+    let mounts = containers.flat_map(|container| {
+        items(&container["volumeMounts"])
             .iter()
-            .chain(items(&it["volumeDevices"]))
+            .chain(items(&container["volumeDevices"]))
     });
     mounts.filter(|mount| mount["readOnly"] != true)
 }

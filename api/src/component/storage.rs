@@ -55,7 +55,7 @@ pub const BETA_TOPOLOGY_LABELS: [(&str, &str); 2] = [
 
 /// Returns whether access modes allow writing on one node, and do not declare that the volume is shared.
 pub fn is_read_write_once<T: PartialEq<str>>(access_modes: &[T]) -> bool {
-    let has = |mode: &str| access_modes.iter().any(|it| *it == *mode);
+    let has = |mode: &str| access_modes.iter().any(|access_mode| *access_mode == *mode);
     has("ReadWriteOnce") && !has("ReadWriteMany")
 }
 

@@ -132,7 +132,7 @@ impl History {
             for series in entry
                 .series
                 .iter()
-                .filter(|it| query.histogram || it.metric <= Metric::SlowRequests)
+                .filter(|series| query.histogram || series.metric <= Metric::SlowRequests)
             {
                 let points = self.points(series, now, query);
                 if !points.is_empty() {
@@ -221,7 +221,7 @@ impl History {
         let index = entry
             .series
             .iter()
-            .position(|it| it.metric == metric)
+            .position(|series| series.metric == metric)
             .unwrap_or(entry.series.len());
         if index == entry.series.len() {
             entry.series.reserve_exact(1);
@@ -239,7 +239,7 @@ impl History {
         let mut candidates: Vec<_> = self
             .subjects
             .iter()
-            .filter(|it| it.0.scope != Scope::Node)
+            .filter(|entry| entry.0.scope != Scope::Node)
             .collect();
         candidates.sort_by_key(|(subject, entry)| {
             Reverse((
@@ -256,7 +256,7 @@ impl History {
         }
         let mut victims = Vec::new();
         while bytes > 0
-            && let Some((used, subjects)) = namespaces.values_mut().max_by_key(|it| it.0)
+            && let Some((used, subjects)) = namespaces.values_mut().max_by_key(|usage| usage.0)
             && let Some((subject, entry)) = subjects.pop()
         {
             *used -= entry.bytes(subject);
@@ -293,7 +293,7 @@ impl Entry {
         let rings = self
             .series
             .iter()
-            .flat_map(|it| [it.fine.bytes(), it.coarse.bytes()]);
+            .flat_map(|series| [series.fine.bytes(), series.coarse.bytes()]);
         let allocations = texts.into_iter().map(String::capacity).chain(rings);
         // The nodes of a B-tree can be half empty.
         2 * size_of::<(Subject, Entry)>()

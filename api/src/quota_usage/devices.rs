@@ -33,7 +33,7 @@ pub fn add_extended_resources(
     let mut charged = ResourceList::new();
     if let Some(owner) = items(&claim["metadata"]["ownerReferences"])
         .iter()
-        .find(|it| it["controller"] == true)
+        .find(|owner| owner["controller"] == true)
     {
         let owning = pod(text(&owner["name"]));
         let named = &owning["status"]["extendedResourceClaimStatus"]["resourceClaimName"];

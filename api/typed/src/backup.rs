@@ -41,7 +41,10 @@ pub fn restore_numbers(claim: &ObjectMeta) -> Vec<&str> {
     let numbers = claim
         .annotation(RESTORE_NUMBERS)
         .or(claim.annotation(DATA_REPLACED));
-    numbers.into_iter().flat_map(|it| it.split(',')).collect()
+    numbers
+        .into_iter()
+        .flat_map(|list| list.split(','))
+        .collect()
 }
 
 /// Returns a text that changes when a claim is created again, or gets other data from a restore.
@@ -62,6 +65,6 @@ pub fn state_of(claim: &PersistentVolumeClaim) -> Option<ClaimState> {
     let condition = claim.condition(BACKED_UP)?;
     Some(ClaimState {
         is_current: condition.is_true(),
-        last_good: condition.last_probe_time.as_ref().map(|it| it.0),
+        last_good: condition.last_probe_time.as_ref().map(|time| time.0),
     })
 }

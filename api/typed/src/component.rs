@@ -171,7 +171,8 @@ pub fn pod_resources(pod: &core::Pod, kind: ResourceKind) -> PodResources<'_> {
         pod_level: ResourceList::new(),
         actuated: amounts(status.and_then(|status| resource_list(status.resources.as_ref(), kind))),
         overhead: ResourceList::new(),
-        is_resize_infeasible: resize.is_some_and(|it| it.reason.as_deref() == Some("Infeasible")),
+        is_resize_infeasible: resize
+            .is_some_and(|condition| condition.reason.as_deref() == Some("Infeasible")),
     };
 
     if let Some(spec) = &pod.spec {

@@ -61,7 +61,7 @@ pub fn anonymous_data_mounts(pod: &Pod) -> Vec<(&Container, &VolumeMount)> {
                 .flatten()
                 .find(|volume| volume.name == mount.name);
             let source = volume.and_then(|volume| volume.empty_dir.as_ref());
-            if has_data && source.is_some_and(|it| it.medium.as_deref() != Some("Memory")) {
+            if has_data && source.is_some_and(|source| source.medium.as_deref() != Some("Memory")) {
                 found.push((container, mount));
             }
         }

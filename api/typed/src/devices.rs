@@ -60,7 +60,7 @@ pub fn extended_claim_name(pod: &Pod) -> Option<&str> {
 /// Returns the names of all ResourceClaims of a pod, also of the one for its extended resources.
 pub fn pod_claim_names(pod: &Pod) -> impl Iterator<Item = &str> {
     pod_device_claims(pod)
-        .filter_map(|it| it.claim)
+        .filter_map(|pod_claim| pod_claim.claim)
         .chain(extended_claim_name(pod))
 }
 

@@ -153,8 +153,8 @@ pub fn internal_ips(node: &Node) -> impl Iterator<Item = IpAddr> {
         .iter()
         .flat_map(|status| status.addresses.iter().flatten());
     addresses
-        .filter(|it| it.type_ == "InternalIP")
-        .filter_map(|it| it.address.parse().ok())
+        .filter(|address| address.type_ == "InternalIP")
+        .filter_map(|address| address.address.parse().ok())
 }
 
 /// Returns whether a node is excluded from load balancers by its label.

@@ -217,7 +217,7 @@ pub fn check_claim(claim: &PersistentVolumeClaim) -> Result<(), Unsupported> {
 /// Returns whether the parameters of a class, or the attributes of a volume, have [`ALLOCATION_FULL`].
 pub fn has_full_allocation(parameters: Option<&BTreeMap<String, String>>) -> bool {
     parameters
-        .and_then(|it| it.get(ALLOCATION))
+        .and_then(|parameters| parameters.get(ALLOCATION))
         .is_some_and(|value| value == ALLOCATION_FULL)
 }
 
@@ -234,7 +234,7 @@ pub fn encode(value: &impl Serialize) -> Value {
 /// Returns the node of a volume of the built-in provisioner; `None` for other volumes.
 pub fn node_of(volume: &PersistentVolume) -> Option<&str> {
     let source = storage::csi_source(volume)
-        .filter(|it| it.driver == DRIVER && it.volume_handle == volume.name())?;
+        .filter(|source| source.driver == DRIVER && source.volume_handle == volume.name())?;
     let node = source.volume_attributes.as_ref()?.get(NODE_ATTRIBUTE)?;
     (volume.annotation(PROVISIONED_BY) == Some(DRIVER)).then_some(node)
 }

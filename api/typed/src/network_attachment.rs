@@ -137,18 +137,18 @@ pub fn scheduling_annotations(
     let Ok(all) = found else {
         return [(PARENTS, ANY_PARENT.to_owned()), (ADDRESSES, String::new())];
     };
-    let parents = all.iter().map(|it| {
-        if it.parent.is_empty() {
+    let parents = all.iter().map(|interface| {
+        if interface.parent.is_empty() {
             ANY_PARENT
         } else {
-            it.parent.as_str()
+            interface.parent.as_str()
         }
     });
     let ips = all
         .iter()
-        .flat_map(|it| &it.addresses)
-        .map(|it| it.addr().to_string());
-    let addresses = ips.chain(all.iter().map(|it| format_mac(it.mac)));
+        .flat_map(|interface| &interface.addresses)
+        .map(|address| address.addr().to_string());
+    let addresses = ips.chain(all.iter().map(|interface| format_mac(interface.mac)));
     [
         (PARENTS, Vec::from_iter(parents).join(",")),
         (ADDRESSES, Vec::from_iter(addresses).join(",")),

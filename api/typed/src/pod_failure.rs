@@ -146,7 +146,8 @@ pub fn exits(status: &ContainerStatus) -> Vec<(i32, &ContainerStateTerminated)> 
         .state
         .as_ref()
         .is_some_and(|state| state.waiting.is_some());
-    let is_current = is_waiting && last.is_some_and(|it| it.container_id == status.container_id);
+    let is_current =
+        is_waiting && last.is_some_and(|exit| exit.container_id == status.container_id);
     let restarts = status.restart_count;
     let last = last.map(|exit| {
         (

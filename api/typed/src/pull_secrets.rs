@@ -48,7 +48,7 @@ impl Keyring {
             let bytes = secret.data.as_ref().and_then(|data| data.get(key));
             // Error ignored: it could quote the password, so another one is returned.
             bytes
-                .and_then(|it| serde_json::from_slice::<Value>(&it.0).ok())
+                .and_then(|bytes| serde_json::from_slice::<Value>(&bytes.0).ok())
                 .ok_or(PullSecretError::Json(key))
         };
         let entries = match secret.type_.as_deref() {

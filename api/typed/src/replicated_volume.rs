@@ -69,7 +69,7 @@ impl<'a> Replicated<'a> {
     pub fn has_source(&self) -> bool {
         let node = self.ready_node(self.record.source());
         node.is_some_and(|node| {
-            Report::of(node, self.volume.name()).is_none_or(|it| it.file == File::Volume)
+            Report::of(node, self.volume.name()).is_none_or(|report| report.file == File::Volume)
         })
     }
 
@@ -78,7 +78,7 @@ impl<'a> Replicated<'a> {
         self.usable_replica().is_some()
             && self
                 .report(self.record.source())
-                .is_some_and(|it| it.is_current)
+                .is_some_and(|report| report.is_current)
     }
 
     /// Returns the node to which the volume and its pods can move at once, without losing a write.

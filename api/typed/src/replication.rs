@@ -316,7 +316,7 @@ impl Settings {
             None => Replicate::No,
             Some(value) => [Replicate::No, Replicate::IfPossible, Replicate::Yes]
                 .into_iter()
-                .find(|it| it.as_str() == value)
+                .find(|mode| mode.as_str() == value)
                 .ok_or_else(|| InvalidSetting::Replicate(value.to_owned()))?,
         };
         Ok(Self {
@@ -371,7 +371,7 @@ impl Record {
         is_node_ready(source)
             && self
                 .report(source, volume)
-                .is_some_and(|it| it.file == File::Volume && it.is_current)
+                .is_some_and(|report| report.file == File::Volume && report.is_current)
             && self.has_usable_replica(target, volume)
             && self
                 .report(target, volume)
@@ -405,7 +405,7 @@ impl MoveRequest {
     /// unreplicated claim of `lost`.
     pub fn failover(volume: &PersistentVolume, lost: &str, replica: &Node) -> Option<Self> {
         let record = Record::of(volume)
-            .filter(|it| it.source() == lost && it.unreplicated_claim.is_none())?;
+            .filter(|record| record.source() == lost && record.unreplicated_claim.is_none())?;
         record
             .has_usable_replica(replica, volume.name())
             .then(|| Self {

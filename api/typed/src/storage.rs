@@ -300,8 +300,9 @@ pub fn volume_node_affinity(volume: &PersistentVolume) -> RequiredNodeAffinity {
         .spec
         .as_ref()
         .and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
-    let terms = required.map(|it| {
-        it.node_selector_terms
+    let terms = required.map(|selector| {
+        selector
+            .node_selector_terms
             .iter()
             .filter_map(node_selector_term)
             .collect()
@@ -340,8 +341,8 @@ pub fn is_available(volume: &PersistentVolume) -> bool {
 
 /// Returns whether `claimRef` of a volume names this claim, with its uid or without one.
 pub fn is_reserved_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
-    claim_ref(volume).is_some_and(|it| {
-        it.name == claim.metadata.name && it.namespace == claim.metadata.namespace
+    claim_ref(volume).is_some_and(|reference| {
+        reference.name == claim.metadata.name && reference.namespace == claim.metadata.namespace
     }) && claim_uid(volume).is_none_or(|uid| uid == claim.uid())
 }
 

@@ -266,15 +266,15 @@ impl Report {
     pub fn phase(&self, rollout: &Rollout) -> Option<&Phase> {
         self.progress
             .as_ref()
-            .filter(|it| it.rollout == rollout.id)
-            .map(|it| &it.phase)
+            .filter(|progress| progress.rollout == rollout.id)
+            .map(|progress| &progress.phase)
     }
 
     /// Whether the host may still return to another binary by itself.
     pub fn is_on_trial(&self) -> bool {
         self.progress
             .as_ref()
-            .is_some_and(|it| matches!(it.phase, Phase::Restarting | Phase::Trying))
+            .is_some_and(|progress| matches!(progress.phase, Phase::Restarting | Phase::Trying))
     }
 }
 

@@ -103,7 +103,8 @@ impl Host {
 impl Rollout {
     /// Whether the rollout was started for this host, and not for an earlier one with the same name.
     pub fn includes(&self, name: &str, host: &Host) -> bool {
-        self.hosts.iter().any(|it| it == name) && self.ids.get(name).is_none_or(|id| *id == host.id)
+        self.hosts.iter().any(|host_name| host_name == name)
+            && self.ids.get(name).is_none_or(|id| *id == host.id)
     }
 
     /// Returns the order for a host with this architecture, without sources.
@@ -127,7 +128,7 @@ impl Rollout {
     /// Records that a host is done, if its report says so. Returns whether the rollout has changed.
     pub fn record_done(&mut self, name: &str, report: &Report) -> bool {
         report.phase(self) == Some(&Phase::Done)
-            && self.hosts.iter().any(|it| it == name)
+            && self.hosts.iter().any(|host_name| host_name == name)
             && self.done.insert(name.to_owned())
     }
 }
@@ -142,7 +143,7 @@ impl Cluster {
     pub fn left_out(&self, name: &str, request: &Request) -> Option<Obstacle> {
         let node = self.hosts.get(name).filter(|host| host.member.is_none())?;
         node.obstacle(name, request)
-            .filter(|it| matches!(it, Obstacle::Architecture(..) | Obstacle::Older(..)))
+            .filter(|obstacle| matches!(obstacle, Obstacle::Architecture(..) | Obstacle::Older(..)))
     }
 
     /// Returns the hosts that a request upgrades.
@@ -226,8 +227,14 @@ impl Cluster {
             .filter_map(|name| Some((name.as_str(), self.hosts.get(name)?)));
         let hosts = hosts
             .filter(|(name, host)| rollout.includes(name, host) && !rollout.done.contains(*name));
-        let phases =
-            hosts.map(|(name, host)| (name, host.report.as_ref().and_then(|it| it.phase(rollout))));
+        let phases = hosts.map(|(name, host)| {
+            (
+                name,
+                host.report
+                    .as_ref()
+                    .and_then(|report| report.phase(rollout)),
+            )
+        });
         phases
             .filter(|(_, phase)| *phase != Some(&Phase::Done))
             .collect()
@@ -303,7 +310,7 @@ impl Cluster {
         };
         let all_answer = self
             .servers()
-            .all(|(_, host)| host.member.is_some_and(|it| it.is_reachable));
+            .all(|(_, host)| host.member.is_some_and(|member| member.is_reachable));
         // A follower that has its turn can become the leader.
         let is_next = !own.is_leader || servers.len() == 1 || self.turn() == Some(name);
         all_answer && is_next && servers.iter().all(|(_, phase)| is_prepared(phase))
@@ -314,8 +321,8 @@ impl Cluster {
         let installed = |host: &Host| {
             host.report
                 .as_ref()
-                .filter(|it| !it.is_on_trial())
-                .map_or(0, |it| it.build.protocol)
+                .filter(|report| !report.is_on_trial())
+                .map_or(0, |report| report.build.protocol)
         };
         let lowest = self.servers().map(|(_, host)| installed(host)).min()?;
         // A rollout that is in progress may take the servers back to the previous version.

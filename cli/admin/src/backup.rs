@@ -142,15 +142,21 @@ impl BackupCommand {
     fn for_server(&self) -> Option<&GlobalArgs> {
         let (source, connection) = match self {
             Self::Enable(_) | Self::Disable(_) | Self::RestoreCluster(_) => return None,
-            Self::Create(it) => (&it.source, &it.connection),
-            Self::List(it) => (&it.source, &it.connection),
-            Self::Verify(it) => (&it.common.source, &it.common.connection),
-            Self::Check(it) => (&it.source, &it.connection),
-            Self::Delete(it) => (&it.source, &it.connection),
-            Self::Inspect(it) => (&it.source.repository, &it.connection),
-            Self::RestoreData(it) => (&it.common.source, &it.common.connection),
-            Self::RestoreVolumes(it) => (&it.common.source, &it.common.connection),
-            Self::RestoreNamespace(it) => (&it.common.source, &it.common.connection),
+            Self::Create(arguments) => (&arguments.source, &arguments.connection),
+            Self::List(arguments) => (&arguments.source, &arguments.connection),
+            Self::Verify(arguments) => (&arguments.common.source, &arguments.common.connection),
+            Self::Check(arguments) => (&arguments.source, &arguments.connection),
+            Self::Delete(arguments) => (&arguments.source, &arguments.connection),
+            Self::Inspect(arguments) => (&arguments.source.repository, &arguments.connection),
+            Self::RestoreData(arguments) => {
+                (&arguments.common.source, &arguments.common.connection)
+            }
+            Self::RestoreVolumes(arguments) => {
+                (&arguments.common.source, &arguments.common.connection)
+            }
+            Self::RestoreNamespace(arguments) => {
+                (&arguments.common.source, &arguments.common.connection)
+            }
         };
         (!source.is_given()).then_some(connection)
     }
@@ -158,7 +164,7 @@ impl BackupCommand {
     /// Returns whether it changes nothing, or only adds a backup.
     fn only_reads_or_backs_up(&self) -> bool {
         matches!(self, Self::List(_) | Self::Verify(_) | Self::Inspect(_))
-            || matches!(self, Self::Create(it) if it.retention.retention().is_none())
+            || matches!(self, Self::Create(arguments) if arguments.retention.retention().is_none())
     }
 }
 
@@ -182,8 +188,8 @@ pub fn run(command: &BackupCommand) -> RunningCommand<'_> {
             BackupCommand::RestoreCluster(arguments) => {
                 Box::pin(restore_cluster::run(arguments)).await
             }
-            BackupCommand::Inspect(it) if it.describe => {
-                blocking(&it.source, description::print).await
+            BackupCommand::Inspect(arguments) if arguments.describe => {
+                blocking(&arguments.source, description::print).await
             }
             BackupCommand::Inspect(arguments) => blocking(&arguments.source, inspect).await,
             BackupCommand::RestoreVolumes(arguments) => {
@@ -328,7 +334,7 @@ fn inspect(arguments: SourceArgs) -> anyhow::Result<()> {
         if let Some(damage) = repository
             .verify()?
             .iter()
-            .find(|it| it.backup == backup.id)
+            .find(|damage| damage.backup == backup.id)
         {
             anyhow::bail!("{damage}; `orlop backup verify` shows all backups");
         }

@@ -77,7 +77,9 @@ pub async fn revoke_unbound(client: &Client, new: &Login) -> Result<()> {
 /// Returns the RoleBinding of a CI job; `None` for a person, and for a login for previews.
 fn binding_of(login: &Login) -> Option<ObjectRef> {
     let key = ObjectKey::new(
-        login.namespace().filter(|it| !it.ends_with(PREVIEWS))?,
+        login
+            .namespace()
+            .filter(|namespace| !namespace.ends_with(PREVIEWS))?,
         object_name(&login.uid),
     );
     Some(ObjectRef {

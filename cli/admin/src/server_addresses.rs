@@ -29,8 +29,8 @@ pub(crate) fn join_addresses(
         .flat_map(|member| addresses_of(member, network));
     all.extend(
         further
-            .filter(|it| is_wanted(it.ip()))
-            .map(|it| it.to_string()),
+            .filter(|address| is_wanted(address.ip()))
+            .map(|address| address.to_string()),
     );
     let mut seen = BTreeSet::new();
     all.retain(|address| seen.insert(address.clone()));
@@ -42,7 +42,7 @@ pub(crate) fn is_loopback(address: &str) -> bool {
     address.starts_with("localhost:")
         || address
             .parse()
-            .is_ok_and(|it: SocketAddr| it.ip().is_loopback())
+            .is_ok_and(|address: SocketAddr| address.ip().is_loopback())
 }
 
 #[cfg(test)]

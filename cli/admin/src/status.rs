@@ -117,7 +117,9 @@ impl StatusArgs {
     async fn print_changes(&self, reader: Reader) -> Result<()> {
         let mut watcher = watch::Watcher::start(reader, &[]);
         let mut printed = Vec::new();
-        let evaluate = |it: &Observation| (!it.awaits_problems()).then(|| self.report(it));
+        let evaluate = |observation: &Observation| {
+            (!observation.awaits_problems()).then(|| self.report(observation))
+        };
         while let Some(report) = watcher.next(evaluate).await {
             if let Some(report) = report.filter(|report| report.steady_sections() != printed) {
                 self.print(&report)?;

@@ -130,7 +130,12 @@ pub(crate) async fn lags(client: &Client) -> Lags {
         .into_iter()
         .flat_map(|summary| summary.replicas);
     replicas
-        .filter_map(|it| Some((format!("{}/{}", it.namespace, it.name), it.lag_seconds?)))
+        .filter_map(|replica| {
+            Some((
+                format!("{}/{}", replica.namespace, replica.name),
+                replica.lag_seconds?,
+            ))
+        })
         .collect()
 }
 
@@ -204,7 +209,7 @@ fn list_replaced(cluster: &Cluster, namespace: &str, claim: &str) -> anyhow::Res
     for file in files {
         let time = i64::try_from(file.number)
             .ok()
-            .and_then(|it| Timestamp::from_second(it).ok());
+            .and_then(|seconds| Timestamp::from_second(seconds).ok());
         let kept = if file.is_kept {
             "until it is deleted"
         } else {

@@ -165,7 +165,7 @@ impl<W: Write> Packer<W> {
             header.set_entry_type(EntryType::Directory);
             self.tar.append_data(&mut header, name, io::empty())?;
             let listed = fs::read_dir(path)
-                .and_then(|listed| listed.map(|it| Ok(it?.file_name())).collect());
+                .and_then(|listed| listed.map(|entry| Ok(entry?.file_name())).collect());
             let children: BTreeSet<_> = listed.with_context(failed)?;
             for child in children {
                 let path = path.join(&child);
@@ -288,7 +288,12 @@ mod tests {
 
     #[test]
     fn every_user_can_read_the_files_and_their_time_follows_the_content() {
-        let modes = Vec::from_iter(pack("a", 0o600).1.into_iter().map(|it| (it.0, it.1)));
+        let modes = Vec::from_iter(
+            pack("a", 0o600)
+                .1
+                .into_iter()
+                .map(|entry| (entry.0, entry.1)),
+        );
         let expected = [
             (".", 0o755),
             ("link", 0o777),

@@ -60,7 +60,7 @@ pub async fn serve(uri: Uri, headers: HeaderMap) -> Response {
     let policy = policy(path, content).map(|policy| [(header::CONTENT_SECURITY_POLICY, policy)]);
     let encodings = headers
         .get(header::ACCEPT_ENCODING)
-        .and_then(|it| it.to_str().ok())
+        .and_then(|value| value.to_str().ok())
         .unwrap_or_default();
     let compressed = asset
         .compressed

@@ -143,7 +143,7 @@ async fn guard(State(server): State<Arc<Server>>, request: Request, next: Next) 
     let media_type = response
         .headers()
         .get(header::CONTENT_TYPE)
-        .and_then(|it| it.to_str().ok()?.split(';').next());
+        .and_then(|value| value.to_str().ok()?.split(';').next());
     let further = if matches!(media_type, Some("text/javascript" | "text/css")) {
         &[]
     } else {
@@ -162,10 +162,10 @@ async fn guard(State(server): State<Arc<Server>>, request: Request, next: Next) 
 fn is_from_origin(origin: &str, method: &Method, headers: &HeaderMap) -> bool {
     let host = origin.split_once("://").map_or(origin, |(_, host)| host);
     let only_reads_a_file = method.is_safe() && !headers.contains_key(header::UPGRADE);
-    headers.get(header::HOST).is_some_and(|it| it == host)
+    headers.get(header::HOST).is_some_and(|value| value == host)
         && headers
             .get(header::ORIGIN)
-            .map_or(only_reads_a_file, |it| it == origin)
+            .map_or(only_reads_a_file, |value| value == origin)
 }
 
 async fn login(
@@ -190,8 +190,9 @@ async fn socket(State(server): State<Arc<Server>>, mut request: Request) -> Resp
     let offered = request
         .headers()
         .get(header::SEC_WEBSOCKET_PROTOCOL)
-        .and_then(|it| it.to_str().ok());
-    let Some(login) = offered.and_then(|it| server.logins.get(it.rsplit(',').next()?.trim()))
+        .and_then(|value| value.to_str().ok());
+    let Some(login) =
+        offered.and_then(|protocols| server.logins.get(protocols.rsplit(',').next()?.trim()))
     else {
         return (StatusCode::FORBIDDEN, "not logged in").into_response();
     };

@@ -293,7 +293,7 @@ fn the_filter_applies_to_all_pages() {
             filter: filter.into(),
             page,
         }
-        .select(2, ["a", "b", "Web a"], |it| it.to_string())["items"]
+        .select(2, ["a", "b", "Web a"], |item| item.to_string())["items"]
             .take()
     };
     assert_eq!(select("", 0), json!(["a", "b"]));

@@ -130,7 +130,7 @@ impl Alerter {
         let is_waiting = |name: &String| {
             self.timers
                 .get(name)
-                .is_some_and(|it| !it.retry_in.is_zero())
+                .is_some_and(|timer| !timer.retry_in.is_zero())
         };
         let ready = self
             .config

@@ -145,7 +145,7 @@ pub fn answer_with(
     let summarized = answer
         .summary
         .iter_mut()
-        .flat_map(|it| it.findings.iter_mut().chain(&mut it.pods));
+        .flat_map(|summary| summary.findings.iter_mut().chain(&mut summary.pods));
     for finding in answer.findings.iter_mut().chain(causes).chain(summarized) {
         if question.without_logs {
             finding.visit_mut(&mut |finding| {

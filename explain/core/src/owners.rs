@@ -30,7 +30,7 @@ pub(crate) fn is_changed_by_hand(metadata: &Value, field: &str) -> bool {
     let member = format!("\"f:{}\"", path.rsplit('.').next().unwrap_or_default());
 
     let mut managers = metadata["managedFields"].as_array().into_iter().flatten();
-    managers.any(|it| {
-        it["manager"] != CONTROLLER && it["fieldsV1"]["f:spec"].to_string().contains(&member)
+    managers.any(|entry| {
+        entry["manager"] != CONTROLLER && entry["fieldsV1"]["f:spec"].to_string().contains(&member)
     })
 }

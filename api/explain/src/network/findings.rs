@@ -49,7 +49,7 @@ pub(super) fn all(reports: &Reports<'_>, pairs: &[Pair]) -> Vec<Finding> {
         }
     }
     let unreported =
-        in_state(PathState::Unknown).filter(|pair| !pair.nodes.iter().any(|it| is_silent(it)));
+        in_state(PathState::Unknown).filter(|pair| !pair.nodes.iter().any(|node| is_silent(node)));
     for (node, pairs) in by_node(reports, unreported) {
         let message = format!("has an unknown path to {}", others(node, &pairs));
         findings.push(with_pairs(
@@ -58,7 +58,7 @@ pub(super) fn all(reports: &Reports<'_>, pairs: &[Pair]) -> Vec<Finding> {
         ));
     }
     let (probing, relayed): (Vec<_>, Vec<_>) =
-        in_state(PathState::Relayed).partition(|it| it.advice.is_empty());
+        in_state(PathState::Relayed).partition(|pair| pair.advice.is_empty());
     for (node, pairs) in by_node(reports, relayed) {
         let message = format!("reaches {} only through a relay", others(node, &pairs));
         findings.push(with_pairs(
@@ -94,7 +94,7 @@ fn by_node<'p>(
         let host = reports
             .hosts
             .get(node)
-            .map(|it| (it.current_report().is_none(), it.server.is_none()));
+            .map(|host| (host.current_report().is_none(), host.server.is_none()));
         (counts.get(node).copied(), host)
     };
     let mut assigned: BTreeMap<&str, Vec<&Pair>> = BTreeMap::new();
@@ -129,8 +129,8 @@ fn with_pairs(mut finding: Finding, pairs: &[&Pair]) -> Finding {
     finding.fixes.extend(
         pairs
             .iter()
-            .find(|it| !it.advice.is_empty())
-            .map(|it| Fix::guess(&it.advice)),
+            .find(|pair| !pair.advice.is_empty())
+            .map(|pair| Fix::guess(&pair.advice)),
     );
     finding
 }

@@ -195,26 +195,27 @@ impl<'a> Reports<'a> {
             PathState::Direct | PathState::Plain | PathState::Relayed
         ) {
             let both = || worse.into_iter().chain(self.direction(to, from));
-            pair.mtu = both().map(|it| it.mtu).min();
-            pair.rtt_micros = both().filter_map(|it| it.rtt_us).max();
+            pair.mtu = both().map(|direction| direction.mtu).min();
+            pair.rtt_micros = both().filter_map(|direction| direction.rtt_us).max();
         }
-        if let Some(PathKind::Relayed { server }) = worse.map(|it| &it.path) {
+        if let Some(PathKind::Relayed { server }) = worse.map(|direction| &direction.path) {
             pair.relay = Some(printable(server, MAX_NAME_CHARS));
             pair.is_only_relay = common_relays(a, b).iter().all(|other| other == server);
         }
-        (pair.reason, pair.advice) = match (pair.state, worse.and_then(|it| it.reason)) {
-            (PathState::Relayed | PathState::Unreachable, reason) => {
-                explain(reason.unwrap_or(NoDirectPath::NoAnswer), from, to)
-            }
-            (PathState::Unknown, _) => {
-                (format!("{} has not reported it", from.name), String::new())
-            }
-            (PathState::Plain, _) => (
-                "their network is declared trusted".to_owned(),
-                String::new(),
-            ),
-            _ => Default::default(),
-        };
+        (pair.reason, pair.advice) =
+            match (pair.state, worse.and_then(|direction| direction.reason)) {
+                (PathState::Relayed | PathState::Unreachable, reason) => {
+                    explain(reason.unwrap_or(NoDirectPath::NoAnswer), from, to)
+                }
+                (PathState::Unknown, _) => {
+                    (format!("{} has not reported it", from.name), String::new())
+                }
+                (PathState::Plain, _) => (
+                    "their network is declared trusted".to_owned(),
+                    String::new(),
+                ),
+                _ => Default::default(),
+            };
         Some(pair)
     }
 
@@ -226,7 +227,7 @@ impl<'a> Reports<'a> {
     }
 
     fn state(&self, from: &'a HostStatus, to: &'a HostStatus) -> PathState {
-        match self.direction(from, to).map(|it| &it.path) {
+        match self.direction(from, to).map(|direction| &direction.path) {
             Some(PathKind::Direct { .. }) => PathState::Direct,
             Some(PathKind::Relayed { .. }) => PathState::Relayed,
             Some(PathKind::Plain) => PathState::Plain,
@@ -247,8 +248,8 @@ pub(super) fn relays(host: &HostStatus) -> BTreeSet<&str> {
         .into_iter()
         .flat_map(|report| &report.servers);
     servers
-        .filter(|it| it.address.is_some() && !it.through_overlay)
-        .map(|it| it.name.as_str())
+        .filter(|server| server.address.is_some() && !server.through_overlay)
+        .map(|server| server.name.as_str())
         .collect()
 }
 
@@ -299,13 +300,12 @@ fn explain(reason: NoDirectPath, from: &HostStatus, to: &HostStatus) -> (String,
 
 fn with_endpoints(host: &HostStatus) -> String {
     // Behind NAT, other hosts send to the address of the router.
-    let is_private =
-        |it: &&SocketAddr| matches!(it.ip(), IpAddr::V4(address) if address.is_private());
-    let has_public = !host.endpoints.iter().all(|it| is_private(&it));
+    let is_private = |endpoint: &&SocketAddr| matches!(endpoint.ip(), IpAddr::V4(address) if address.is_private());
+    let has_public = !host.endpoints.iter().all(|endpoint| is_private(&endpoint));
     let endpoints = host
         .endpoints
         .iter()
-        .filter(|it| !has_public || !is_private(it));
+        .filter(|endpoint| !has_public || !is_private(endpoint));
     let endpoints: Vec<String> = endpoints
         .take(MAX_ENDPOINTS)
         .map(ToString::to_string)

@@ -76,7 +76,8 @@ pub fn depending_on(status: &NetworkStatus, removed: &str, remaining: &[String])
         let mut paths = voters
             .iter()
             .filter_map(|voter| reports.direction(host, voter.host?));
-        let has_path = paths.any(|it| matches!(it.path, PathKind::Direct { .. } | PathKind::Plain));
+        let has_path =
+            paths.any(|peer| matches!(peer.path, PathKind::Direct { .. } | PathKind::Plain));
         if !has_path && relays(host).into_iter().eq([removed]) {
             names.push(host.name.clone());
         }
@@ -111,8 +112,8 @@ fn has_quorum<'a>(reports: &Reports<'a>, voters: &[Voter<'a>], lost: Option<&str
     };
     let has_leader = |at_least: Link| {
         left().any(|leader| {
-            let votes = left().filter(|it| {
-                it.name == leader.name || link(reports, leader, *it, lost) >= at_least
+            let votes = left().filter(|voter| {
+                voter.name == leader.name || link(reports, leader, *voter, lost) >= at_least
             });
             votes.count() > voters.len() / 2
         })
@@ -131,9 +132,10 @@ fn link<'a>(reports: &Reports<'a>, a: Voter<'a>, b: Voter<'a>, lost: Option<&str
         .map(|(a, b)| [reports.direction(a, b), reports.direction(b, a)]);
     let paths = paths
         .unwrap_or_default()
-        .map(|direction| direction.map(|it| &it.path));
-    let connects =
-        |from: Voter<'_>, to: Voter<'_>| from.host.is_some_and(|it| relays(it).contains(to.name));
+        .map(|direction| direction.map(|direction| &direction.path));
+    let connects = |from: Voter<'_>, to: Voter<'_>| {
+        from.host.is_some_and(|host| relays(host).contains(to.name))
+    };
     let is_down = |voter: Voter<'_>| voter.host.is_some_and(|host| reports.is_down(host));
     let is_unreachable = paths.contains(&Some(&PathKind::Unreachable));
     // The last report of a host that has just failed still counts as current.

@@ -114,7 +114,7 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
         restore_field(&mut now, &before, "volumeAttributesClassName");
         if let Some(size) = now
             .get_mut("resources")
-            .and_then(|it| it.pointer_mut("/requests/storage"))
+            .and_then(|resources| resources.pointer_mut("/requests/storage"))
         {
             *size = old["spec"]["resources"]["requests"]["storage"].clone();
         }

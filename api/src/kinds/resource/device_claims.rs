@@ -135,7 +135,7 @@ fn check_alternative(request: Field<'_, '_>, errors: &mut ErrorList) {
 
 fn check_toleration(toleration: Field<'_, '_>, errors: &mut ErrorList) {
     let [key, operator, value, effect] =
-        ["key", "operator", "value", "effect"].map(|it| toleration.get(it));
+        ["key", "operator", "value", "effect"].map(|field| toleration.get(field));
     key.empty_or_check(names::qualified_name, errors);
     errors.one_of(&operator, operator.value, &["Equal", "Exists"]);
     if text(operator.value) == "Exists" && is_set(value.value) {

@@ -118,7 +118,7 @@ fn validate_status(new: &Value, old: &Value, errors: &mut ErrorList) {
     }
     let known: BTreeSet<&str> = items(&before["reservedFor"])
         .iter()
-        .map(|it| text(&it["uid"]))
+        .map(|consumer| text(&consumer["uid"]))
         .collect();
     let mut uids = BTreeSet::new();
     for consumer in consumers.items() {

@@ -25,7 +25,7 @@ pub(super) fn print(source: SourceArgs) -> Result<()> {
             .state
             .members
             .iter()
-            .map(|(_, it)| (it.name.clone(), it.address.clone())),
+            .map(|(_, member)| (member.name.clone(), member.address.clone())),
     );
     for (name, why) in backup
         .manifest

@@ -345,7 +345,7 @@ impl EnableArgs {
         let known = present
             .into_iter()
             .chain(saved)
-            .find(|it| it.location == location);
+            .find(|target| target.location == location);
         let key = match (&self.key_file, known.or(present)) {
             (Some(file), _) => backup_key::read(file)?,
             (None, Some(known)) => known.key.clone(),
@@ -387,18 +387,23 @@ impl EnableArgs {
     }
 
     pub(super) fn settings(&self, target: &Target, previous: Option<&Settings>) -> Settings {
-        let schedule = self.schedule.as_ref().or(previous.map(|it| &it.schedule));
-        let freeze_timeout = self.freeze_timeout.or(previous.map(|it| it.freeze_timeout));
+        let schedule = self
+            .schedule
+            .as_ref()
+            .or(previous.map(|settings| &settings.schedule));
+        let freeze_timeout = self
+            .freeze_timeout
+            .or(previous.map(|settings| settings.freeze_timeout));
         let verify_interval = self
             .verify_interval
-            .or(previous.map(|it| it.verify_interval));
+            .or(previous.map(|settings| settings.verify_interval));
         Settings {
             id: rand::random(),
             recovery_file: target.recovery_file(),
             schedule: schedule.map_or(DEFAULT_SCHEDULE, String::as_str).to_owned(),
             retention: self
                 .retention
-                .applied_to(previous.map_or(Retention::DEFAULT, |it| it.retention)),
+                .applied_to(previous.map_or(Retention::DEFAULT, |settings| settings.retention)),
             freeze_timeout: freeze_timeout.unwrap_or(DEFAULT_FREEZE_TIMEOUT),
             verify_interval: verify_interval.unwrap_or_else(default_verify_interval),
             is_disabled: false,

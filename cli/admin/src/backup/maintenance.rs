@@ -60,10 +60,9 @@ pub struct DeleteArgs {
 /// Runs `orlop backup list`. The tab Volumes of the web page reads its first two and last two columns.
 pub(super) fn list(ListArgs { source, .. }: ListArgs) -> Result<()> {
     let catalog = source.open(Mode::Read)?.catalog();
-    let has_images = catalog
-        .backups
-        .iter()
-        .any(|it| !it.manifest.images.is_empty() || !it.manifest.failed_images.is_empty());
+    let has_images = catalog.backups.iter().any(|backup| {
+        !backup.manifest.images.is_empty() || !backup.manifest.failed_images.is_empty()
+    });
     let image_cell = |text: &str| {
         if has_images {
             format!("{text}\t")
@@ -114,7 +113,7 @@ pub(super) fn verify(ListArgs { source, .. }: ListArgs) -> Result<()> {
     for backup in catalog
         .backups
         .iter()
-        .filter(|backup| damages.iter().all(|it| it.backup != backup.id))
+        .filter(|backup| damages.iter().all(|damage| damage.backup != backup.id))
     {
         if let Err(error) = contents::read(&repository, backup) {
             kubectl::report!("backup {} is damaged: {error:#}", backup.id);

@@ -73,7 +73,7 @@ impl ServerCommand {
                 .get_raw(id)
                 .into_iter()
                 .flatten()
-                .map(|it| it.to_string_lossy().into_owned());
+                .map(|value| value.to_string_lossy().into_owned());
             match argument.get_long() {
                 None => positional.extend(values),
                 Some(flag) if !argument.get_action().takes_values() => {

@@ -57,7 +57,7 @@ pub(super) struct CommonRestoreArgs {
 
 /// Arguments of `orlop backup restore-volumes`.
 #[derive(Args, Clone, Debug)]
-#[command(mut_arg("to_node", |it| it.requires("from_node")))]
+#[command(mut_arg("to_node", |arg| arg.requires("from_node")))]
 pub struct RestoreVolumesArgs {
     /// Lost node. Its volumes are restored on nodes with room, or on --to-node, and their pods are deleted. Default: restore
     /// the volumes that are missing on their own nodes

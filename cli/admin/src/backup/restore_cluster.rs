@@ -105,7 +105,7 @@ pub(super) async fn run(arguments: &RestoreClusterArgs) -> Result<()> {
     let (_, settings) = StoredSettings::read(&session.client)
         .await
         .map_err(local_error)?;
-    if !arguments.mode.test && settings.is_some_and(|it| !it.is_disabled) {
+    if !arguments.mode.test && settings.is_some_and(|settings| !settings.is_disabled) {
         report!("creating the first backup of the restored cluster");
         errors.extend(
             on_server::run(&session, &["create".to_owned()], None, &mut |_| {})
@@ -143,7 +143,7 @@ async fn restore_data(
         .await
         .map_err(local_error)?;
     let mut settings = EnableArgs::default().settings(target, previous.as_ref());
-    settings.is_disabled = previous.is_some_and(|it| it.is_disabled);
+    settings.is_disabled = previous.is_some_and(|settings| settings.is_disabled);
     stored
         .set(ACTIVE, Some(&settings))
         .await
@@ -198,17 +198,17 @@ async fn wait_for_workloads(
         tokio::time::sleep(POLL_INTERVAL).await;
         let answer = why::ask(client, &question).await?;
         let findings = answer.summary.iter().flat_map(|summary| &summary.findings);
-        let problems = findings.filter(|it| {
-            it.verdict != Verdict::Notice && WORKLOADS.contains(&it.object.kind.as_str())
+        let problems = findings.filter(|finding| {
+            finding.verdict != Verdict::Notice && WORKLOADS.contains(&finding.object.kind.as_str())
         });
         // The new cluster may have too few hosts for replicas.
         let (unprotected, waiting): (Vec<_>, Vec<_>) =
-            problems.partition(|it| is_about_replica(it));
+            problems.partition(|finding| is_about_replica(finding));
 
         let Some(finding) = waiting.first() else {
             unprotected
                 .iter()
-                .for_each(|it| report!("warning: {} {}", it.object, it.message));
+                .for_each(|finding| report!("warning: {} {}", finding.object, finding.message));
             return Ok(());
         };
         if let Some(host) = missing {

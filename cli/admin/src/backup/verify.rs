@@ -72,7 +72,7 @@ fn read_latest(repository: &Repository, cluster: &ClusterId) -> anyhow::Result<(
         repository
             .verify_backup(&backup)?
             .into_iter()
-            .map(|it| it.problem),
+            .map(|damage| damage.problem),
     );
     anyhow::ensure!(
         problems.is_empty(),

@@ -51,7 +51,7 @@ async fn wait_until_pruned(connection: &GlobalArgs, key: KeyType) -> Result<()> 
             Ok(status)
                 if key
                     .rotation_status(&status)
-                    .is_some_and(|it| it.retired.is_empty()) =>
+                    .is_some_and(|rotation| rotation.retired.is_empty()) =>
             {
                 return Ok(());
             }

@@ -142,7 +142,7 @@ async fn add_host(
     }
     let installation = match cluster
         .as_ref()
-        .filter(|it| addition.is_promotion(Some(*it)))
+        .filter(|cluster| addition.is_promotion(Some(*cluster)))
     {
         Some(cluster) => Some(addition.prepare_promotion(cluster).await?),
         None => addition.prepare(cluster.as_ref()).await?,
@@ -374,7 +374,8 @@ impl Addition<'_> {
         let role = self.plan.role;
         let node = self.plan.node.clone();
         let needs_token = new.is_some()
-            || (role == Role::Agent && cluster.is_some_and(|it| it.node(&node).is_none()));
+            || (role == Role::Agent
+                && cluster.is_some_and(|cluster| cluster.node(&node).is_none()));
         if needs_token && let Some(client) = &self.client {
             let ttl = self.arguments.timeout.saturating_add(TOKEN_MARGIN);
             // It is recorded first, so that it is also revoked if the response is lost.
@@ -422,7 +423,7 @@ impl Addition<'_> {
             let config = self.updated_config(cluster).await.unwrap_or_default();
             // A restart of a server can cost the quorum, and a node that is ready does not need the addresses now.
             let is_ready = cluster
-                .and_then(|it| it.node(&node))
+                .and_then(|cluster| cluster.node(&node))
                 .is_some_and(is_node_ready);
             let restart = if role == Role::Agent && !config.is_empty() && !is_ready {
                 "yes"
@@ -553,12 +554,12 @@ impl Addition<'_> {
             .installation()
             .ok()
             .flatten()
-            .and_then(|it| it.server)
+            .and_then(|installation| installation.server)
             .map(|server| server.member);
         let member = cluster
             .members
             .iter()
-            .find(|it| id.map_or(it.name == *name, |id| it.id == id));
+            .find(|member| id.map_or(member.name == *name, |id| member.id == id));
         let votes = member.is_some_and(|member| is_voter(member) && member.applied_index.is_some());
         (self.plan.role == Role::Server && !votes)
             .then(|| format!("server {name} is not a reachable voter; see `orlop member list`"))

@@ -141,7 +141,7 @@ fn check_promotion(node: &str, facts: &HostFacts, cluster: &Cluster) -> Result<(
         "the servers have an earlier release"
     } else if cluster
         .node(node)
-        .is_some_and(|it| it.label(external_kubelet::LABEL).is_some())
+        .is_some_and(|node| node.label(external_kubelet::LABEL).is_some())
     {
         "it has an external kubelet"
     } else if facts.get("agent-movable").is_empty() {
@@ -161,7 +161,10 @@ fn check_restore(installed: &Installation, facts: &HostFacts, cluster: &Cluster)
         None if facts.all("agent-node-certificate").is_empty() => return Ok(()),
         None => cluster_of_pem(&facts.file("agent-node-certificate")),
     };
-    let own = cluster.restored.as_ref().map(|it| it.id.clone());
+    let own = cluster
+        .restored
+        .as_ref()
+        .map(|restored| restored.id.clone());
     if of_host == own {
         return Ok(());
     }
@@ -224,9 +227,9 @@ fn install(
     }
     // The host of an interrupted promotion has no identity.
     let known = cluster.and_then(|cluster| cluster.node(&node));
-    let is_resumed = known.is_some_and(|it| {
-        it.annotation(PROMOTION_ANNOTATION).is_some()
-            && !is_other_machine(it, facts.get("machine-id"))
+    let is_resumed = known.is_some_and(|node| {
+        node.annotation(PROMOTION_ANNOTATION).is_some()
+            && !is_other_machine(node, facts.get("machine-id"))
     });
     let is_promotion = role == Role::Server && (is_resumed || facts.get("agent-node") == node);
     if let Some(cluster) = cluster {
@@ -234,7 +237,7 @@ fn install(
         let mut servers = cluster
             .members
             .iter()
-            .filter(|it| is_voter(it) || it.applied_index.is_some());
+            .filter(|member| is_voter(member) || member.applied_index.is_some());
         if (known.is_some() && !is_promotion) || servers.any(|server| server.name == node) {
             return message(format!(
                 "the cluster already has a node or server named {node}; choose another --name. If that host is gone or was reinstalled, run `orlop node remove {node} --dead`"

@@ -107,11 +107,11 @@ impl CidrArgs {
             if chosen.is_empty() && has_ipv4 {
                 // Docker takes its networks from 172.17.0.0/16 upwards, and AWS uses 172.31.0.0/16.
                 let others = (245..=254)
-                    .map(|it| range(10, it))
-                    .chain((18..=30).rev().map(|it| range(172, it)));
+                    .map(|octet| range(10, octet))
+                    .chain((18..=30).rev().map(|octet| range(172, octet)));
                 let is_free = |cidr: &IpNet| {
                     find_overlaps(&[*cidr], &[], &[], networks).is_empty()
-                        && !taken.iter().any(|it| overlap(*it, *cidr))
+                        && !taken.iter().any(|taken_cidr| overlap(*taken_cidr, *cidr))
                 };
                 let Some(free) = std::iter::once(default).chain(others).find(is_free) else {
                     return message(format!(

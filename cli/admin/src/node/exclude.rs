@@ -168,8 +168,8 @@ async fn plan(
     let name = &arguments.name;
     let abandoned = remove_plan::stranded_claims(cluster, name, volumes);
     // A switchover would need the help of the host, and the user must decide whether to trust what it has written.
-    let failover =
-        remove_plan::failover_advice(cluster, name, volumes).map(|it| format!("afterwards, {it}"));
+    let failover = remove_plan::failover_advice(cluster, name, volumes)
+        .map(|advice| format!("afterwards, {advice}"));
     if !abandoned.is_empty() && !arguments.abandon_volumes && cluster.node(name).is_some() {
         return message(format!(
             "only node {name} has the volumes of these claims: {}; add --abandon-volumes, and restore them from a backup afterwards{}",
@@ -231,7 +231,7 @@ fn record_name(node: &str) -> String {
 async fn read_record(client: &Client, cluster: &Cluster, name: &str) -> Result<Exposure> {
     let record = record_name(name);
     let stored: Option<ConfigMap> = client.get_opt(Some(NAMESPACE), &record).await?;
-    let json = stored.and_then(|it| it.data?.remove(RECORD_KEY));
+    let json = stored.and_then(|object| object.data?.remove(RECORD_KEY));
     let stored = json
         .map(|json| serde_json::from_str::<Exposure>(&json))
         .transpose()
@@ -329,7 +329,7 @@ async fn revoke(client: &Client, secret_type: &str) -> Result<()> {
     for secret in secrets::of_type(client, secret_type)
         .await?
         .iter()
-        .filter(|it| it.uid() != own)
+        .filter(|secret| secret.uid() != own)
     {
         let name = secret.name();
         unless_missing(

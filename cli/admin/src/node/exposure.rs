@@ -30,7 +30,10 @@ impl Exposure {
     /// Adds what the Node authorizer allows because of a pod. `volumes` are all PersistentVolumes.
     pub fn add_pod(&mut self, pod: &Value, volumes: &[PersistentVolume]) {
         let namespace = text_at(pod, "/metadata/namespace");
-        for reference in references(pod).iter().filter(|it| !it.name.is_empty()) {
+        for reference in references(pod)
+            .iter()
+            .filter(|reference| !reference.name.is_empty())
+        {
             let key = format!("{namespace}/{}", reference.name);
             match reference.resource {
                 Secret::URL_PATH_SEGMENT => self.objects.extend([format!("Secret {key}")]),
@@ -46,12 +49,12 @@ impl Exposure {
     /// Adds the Secrets that nodes pass to the CSI driver of the volume of the claim `NAMESPACE/NAME`.
     fn add_claim(&mut self, claim: &str, volumes: &[PersistentVolume]) {
         let is_bound = |volume: &&PersistentVolume| {
-            claim_key(volume).is_some_and(|it| it.to_string() == claim)
+            claim_key(volume).is_some_and(|key| key.to_string() == claim)
         };
         for csi in volumes
             .iter()
             .filter(is_bound)
-            .filter_map(|it| it.spec.as_ref()?.csi.as_ref())
+            .filter_map(|volume| volume.spec.as_ref()?.csi.as_ref())
         {
             let secrets = [
                 &csi.node_stage_secret_ref,

@@ -60,7 +60,7 @@ pub fn login_of(configs: &[Value], name: &str) -> Option<Login> {
     let user = configs
         .iter()
         .flat_map(|config| entries(config, "users"))
-        .find(|it| it["name"] == name)?;
+        .find(|user| user["name"] == name)?;
     Login::of_certificate(&decode(text_at(user, "/user/client-certificate-data")))
 }
 
@@ -118,8 +118,8 @@ impl Credentials {
         let files = connection.files();
         // An entry or a current context in an earlier file would hide the new one.
         let has_name = |config: &Value| LISTS.iter().any(|list| has_entry(config, list, name));
-        let path = file::choose(&files, |it| {
-            has_name(it) || !text_at(it, "/current-context").is_empty()
+        let path = file::choose(&files, |config| {
+            has_name(config) || !text_at(config, "/current-context").is_empty()
         })?;
         let mut previous = String::new();
         file::modify(path, |config| {

@@ -89,7 +89,9 @@ pub async fn run(arguments: &PersonalLoginArgs) -> Result<()> {
         .connect(destination, HostKey::Configured)
         .await?;
     let installation = HostFacts::read(&mut shell).await?.installation()?;
-    let Some((identity, node)) = installation.and_then(|it| Some((it.server?, it.node))) else {
+    let Some((identity, node)) =
+        installation.and_then(|installation| Some((installation.server?, installation.node)))
+    else {
         return message(format!(
             "{destination} has no server in {DATA_DIR}; name a server of the cluster"
         ));

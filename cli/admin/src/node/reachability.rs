@@ -44,7 +44,8 @@ pub async fn warn_about_ports(address: &str, facts: &HostFacts, plan: &Plan) {
 /// Whether packets from this machine get to a TCP port. Nothing has to listen there: the host then refuses the connection.
 async fn is_open(address: &str, port: u16) -> bool {
     let answer = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect((address, port))).await;
-    answer.is_ok_and(|it| !it.is_err_and(|error| error.kind() == ErrorKind::HostUnreachable))
+    answer
+        .is_ok_and(|result| !result.is_err_and(|error| error.kind() == ErrorKind::HostUnreachable))
 }
 
 /// Returns the value of `--node-external-ip` for a host that clients reach at `address`, if it
@@ -56,7 +57,7 @@ pub async fn external_ip(address: &str, is_chosen: bool, facts: &HostFacts) -> O
         .await
         .into_iter()
         .flatten()
-        .map(|it| it.ip());
+        .map(|socket| socket.ip());
     select(resolved.collect(), is_chosen, facts)
 }
 
@@ -77,11 +78,11 @@ fn select(mut resolved: Vec<IpAddr>, is_chosen: bool, facts: &HostFacts) -> Opti
     let defaults: Vec<IpAddr> = facts
         .all("default-address")
         .iter()
-        .flat_map(|it| it.parse::<IpAddr>())
+        .flat_map(|address| address.parse::<IpAddr>())
         .collect();
     let has_public = defaults
         .iter()
-        .any(|it| is_public(*it) && it.is_ipv4() == ip.is_ipv4());
+        .any(|address| is_public(*address) && address.is_ipv4() == ip.is_ipv4());
     // A private address for SSH often belongs to a VPN.
     let is_for_clients = is_public(ip) || (is_chosen && !has_public);
     (is_for_clients && !defaults.contains(&ip)).then_some(ip)

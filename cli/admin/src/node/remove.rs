@@ -250,7 +250,7 @@ async fn uninstall(host: &mut Host, installation: &Installation) -> Result<()> {
         .shell
         .check("uninstall orlop", script, &arguments)
         .await?;
-    for line in output.lines().filter(|it| !it.is_empty()) {
+    for line in output.lines().filter(|line| !line.is_empty()) {
         report!("{line}");
     }
     Ok(())

@@ -54,10 +54,12 @@ pub fn identify(cluster: &Cluster, name: &str, facts: &HostFacts) -> Result<Opti
         Some(_) if reason == Some(NOT_REPORTED) => {
             "it belongs to the original of this restored cluster".to_owned()
         }
-        Some(it) if !is_same_cluster(&it.ca, &cluster.ca) => {
+        Some(installation) if !is_same_cluster(&installation.ca, &cluster.ca) => {
             "it belongs to another cluster".to_owned()
         }
-        Some(it) if it.node != name => format!("it is node {}", it.node),
+        Some(installation) if installation.node != name => {
+            format!("it is node {}", installation.node)
+        }
         _ if node.is_some_and(|node| is_other_machine(node, facts.get("machine-id"))) => {
             "its machine ID is not that of the Node".to_owned()
         }
@@ -91,8 +93,8 @@ pub fn server_to_remove<'a>(
     }
 
     let describe = |server: Option<&MemberInfo>| {
-        server.map_or("no server".to_owned(), |it| {
-            format!("server {} (id {})", it.name, it.id)
+        server.map_or("no server".to_owned(), |server| {
+            format!("server {} (id {})", server.name, server.id)
         })
     };
     message(format!(
@@ -111,7 +113,7 @@ pub fn check_last_host(
 ) -> Result<()> {
     let is_last = server.is_some()
         && cluster.members.len() == 1
-        && cluster.nodes.iter().all(|it| it.name() == name);
+        && cluster.nodes.iter().all(|node| node.name() == name);
     match (is_last, deletes_cluster) {
         (true, false) => message(format!(
             "{name} is the last host, and the cluster would be lost with it; to delete the cluster with all its objects and images, add --delete-cluster"
@@ -132,7 +134,7 @@ pub fn check_dead(cluster: &Cluster, name: &str, server: Option<&MemberInfo>) ->
         ));
     }
     if cluster.node(name).is_some_and(is_node_ready)
-        || server.is_some_and(|it| it.applied_index.is_some())
+        || server.is_some_and(|server| server.applied_index.is_some())
     {
         return message(format!(
             "{name} still counts as running; remove it without --dead, or turn it off and wait until it is NotReady. If it was broken into, run `orlop node exclude {name}`"
@@ -146,7 +148,7 @@ pub fn check_quorum<'a>(cluster: &'a Cluster, server: &MemberInfo) -> Result<&'a
     let others: Vec<&MemberInfo> = cluster
         .members
         .iter()
-        .filter(|it| it.id != server.id && is_voter(it))
+        .filter(|member| member.id != server.id && is_voter(member))
         .collect();
     let (reachable, down): (Vec<&MemberInfo>, Vec<&MemberInfo>) = others
         .iter()
@@ -172,7 +174,7 @@ pub fn check_relay(cluster: &Cluster, server: &MemberInfo) -> Result<()> {
     let others = cluster
         .members
         .iter()
-        .filter(|it| it.id != server.id && is_voter(it));
+        .filter(|member| member.id != server.id && is_voter(member));
     let others: Vec<String> = others.map(|member| member.name.clone()).collect();
     let hosts = explain_types::network::depending_on(&cluster.network, &server.name, &others);
     if hosts.is_empty() {
@@ -203,12 +205,12 @@ pub fn check_access(
         cluster
             .addresses_of(member)
             .iter()
-            .any(|it| Some(it.port()) == port)
+            .any(|address| Some(address.port()) == port)
     };
     // Servers can share an address. A port that none of them has may be forwarded to this one.
     let is_port_of_other = !has_port(server) && others.clone().any(has_port);
     // A name for several servers keeps working.
-    let is_own = |ip: &IpAddr| host.contains(ip) || own.iter().any(|it| it.ip() == *ip);
+    let is_own = |ip: &IpAddr| host.contains(ip) || own.iter().any(|address| address.ip() == *ip);
     if is_port_of_other || api.is_empty() || !api.iter().all(is_own) {
         return Ok(());
     }
@@ -258,7 +260,7 @@ pub fn failover_advice(
     volumes: &[PersistentVolume],
 ) -> Option<String> {
     let mut all = Replicated::all(volumes, &cluster.nodes);
-    all.retain(|it| it.record.source() == name && it.usable_replica().is_some());
+    all.retain(|volume| volume.record.source() == name && volume.usable_replica().is_some());
     let claims = Vec::from_iter(all.iter().map(Replicated::claim)).join(", ");
     (!all.is_empty())
         .then(|| format!("`orlop volume failover {name}` uses the replicas of {claims}"))

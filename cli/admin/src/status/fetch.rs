@@ -135,8 +135,11 @@ impl Reader {
             version: version.map(|(version, _)| version),
             failed_checks,
             members,
-            heartbeats: heartbeats
-                .map(|all| all.into_iter().map(|it| (it.node.clone(), it)).collect()),
+            heartbeats: heartbeats.map(|all| {
+                all.into_iter()
+                    .map(|heartbeat| (heartbeat.node.clone(), heartbeat))
+                    .collect()
+            }),
             ca_bundle: ca_bundle.map(|(pem, _)| pem),
             keys,
             network,

@@ -216,7 +216,7 @@ impl Observation {
             .members
             .iter()
             .find_map(Members::outage)
-            .filter(|it| it.reason == NO_QUORUM);
+            .filter(|outage| outage.reason == NO_QUORUM);
         if outage.is_none() || matches!(failure.cause, Cause::Forbidden | Cause::NotFound) {
             return failure;
         }

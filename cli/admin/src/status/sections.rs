@@ -31,18 +31,28 @@ const SECTIONS: &[(&str, &str, Fill)] = &[
     ("components", "Components", components::section),
     (nodes::KEY, "Nodes", nodes::section),
     (network::KEY, "Network", network::section),
-    ("apps", "Apps", |it| counted(it, "apps", "ready")),
-    ("workloads", "Workloads", |it| {
-        counted(it, "workloads", "ready")
+    ("apps", "Apps", |observation| {
+        counted(observation, "apps", "ready")
     }),
-    ("jobs", "Jobs", |it| counted(it, "jobs", "ok")),
-    ("claims", "Claims", |it| counted(it, "claims", "ok")),
+    ("workloads", "Workloads", |observation| {
+        counted(observation, "workloads", "ready")
+    }),
+    ("jobs", "Jobs", |observation| {
+        counted(observation, "jobs", "ok")
+    }),
+    ("claims", "Claims", |observation| {
+        counted(observation, "claims", "ok")
+    }),
     (replicas::KEY, "Replicas", replicas::section),
-    ("images", "Images", |it| counted(it, "images", "available")),
-    ("services", "Services", |it| {
-        counted(it, "services", "ready")
+    ("images", "Images", |observation| {
+        counted(observation, "images", "available")
     }),
-    ("routes", "Routes", |it| counted(it, "routes", "ok")),
+    ("services", "Services", |observation| {
+        counted(observation, "services", "ready")
+    }),
+    ("routes", "Routes", |observation| {
+        counted(observation, "routes", "ok")
+    }),
     ("certificates", "Certificates", certificates::section),
     ("versions", "Versions", versions::section),
     ("backups", "Backups", backups::section),
@@ -146,7 +156,7 @@ fn found<'a>(observation: &'a Observation, key: &str) -> Reading<Vec<&'a explain
         .summary()?
         .findings
         .iter()
-        .filter(|it| section_of(it) == Some(key))
+        .filter(|finding| section_of(finding) == Some(key))
         .collect())
 }
 
@@ -155,7 +165,7 @@ fn findings(observation: &Observation, key: &str) -> Vec<Finding> {
     match found(observation, key) {
         Ok(all) => all
             .into_iter()
-            .filter(|it| it.verdict != Verdict::Healthy)
+            .filter(|finding| finding.verdict != Verdict::Healthy)
             .map(Finding::from)
             .collect(),
         Err(failure) => vec![failure.into()],

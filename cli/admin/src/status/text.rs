@@ -36,11 +36,12 @@ pub fn section(NamedSection { title, section, .. }: &NamedSection, colors: bool)
     let mark = if colors { section.mark() } else { None };
     let mut out = headline(title, &section.summary, mark);
     out.push_str(&table(&section.table));
-    let is_in_summary = |it: &Finding| it.kind.is_empty() && section.summary.ends_with(&it.message);
+    let is_in_summary =
+        |finding: &Finding| finding.kind.is_empty() && section.summary.ends_with(&finding.message);
     let findings: Vec<&Finding> = section
         .findings
         .iter()
-        .filter(|it| !is_in_summary(it))
+        .filter(|finding| !is_in_summary(finding))
         .collect();
     out.push_str(&table(
         &findings

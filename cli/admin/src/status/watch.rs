@@ -80,7 +80,7 @@ impl Watcher {
             let current = self.observation.borrow_and_update();
             if let Some(observation) = current
                 .as_ref()
-                .filter(|it| it.lists.len() == self.source_count)
+                .filter(|observation| observation.lists.len() == self.source_count)
             {
                 self.batch_time = BATCH_TIME;
                 return Some(evaluate(observation));
@@ -107,12 +107,12 @@ async fn poll_server(reader: Reader, sources: Vec<Source>, shared: Shared) {
     loop {
         if let Some(failure) = outage(&server) {
             watches.shutdown().await;
-            update(&shared, |it| {
-                it.lists = sources
+            update(&shared, |observation| {
+                observation.lists = sources
                     .iter()
                     .map(|source| (*source, Err(failure.clone())))
                     .collect();
-                it.problems = Err(failure);
+                observation.problems = Err(failure);
             });
         } else if watches.is_empty() {
             watches.spawn(poll_problems(reader.clone(), shared.clone()));
@@ -121,7 +121,7 @@ async fn poll_server(reader: Reader, sources: Vec<Source>, shared: Shared) {
             }
         }
         let before = silent_hosts(&server);
-        update(&shared, |it| it.server = server);
+        update(&shared, |observation| observation.server = server);
 
         sleep(POLL_INTERVAL).await;
         server = reader.read_server().await;
@@ -148,7 +148,7 @@ async fn poll_problems(reader: Reader, shared: Shared) {
     loop {
         let started = Instant::now();
         let problems = reader.problems().await;
-        update(&shared, |it| it.problems = problems);
+        update(&shared, |observation| observation.problems = problems);
         // The server looks at all objects, and must not spend more than a third of its time on that.
         sleep((2 * started.elapsed()).clamp(2 * BATCH_TIME, PROBLEMS_INTERVAL)).await;
         // Problems also come with time and with observations of nodes.
@@ -174,7 +174,9 @@ async fn follow(reader: Reader, source: Source, shared: Shared) {
     loop {
         let Err(failure) = list_and_watch(&reader, source, &shared).await;
         let is_refused = matches!(failure.cause, Cause::Forbidden | Cause::NotFound);
-        update(&shared, |it| drop(it.lists.insert(source, Err(failure))));
+        update(&shared, |observation| {
+            drop(observation.lists.insert(source, Err(failure)))
+        });
         shared.changed.notify_one();
         sleep(if is_refused {
             REFUSED_DELAY
@@ -191,7 +193,9 @@ async fn list_and_watch(
     shared: &Shared,
 ) -> Reading<std::convert::Infallible> {
     let (objects, mut version) = reader.list(source).await?;
-    update(shared, |it| drop(it.lists.insert(source, Ok(objects))));
+    update(shared, |observation| {
+        drop(observation.lists.insert(source, Ok(objects)))
+    });
     let (resource, namespace, params) = reader.request_for(source);
     loop {
         let params = ListParams {

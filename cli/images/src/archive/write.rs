@@ -181,7 +181,7 @@ impl ArchiveWriter {
             return Ok(());
         };
         let config = blob_path(&config.digest);
-        let layers = image.layers.iter().map(|it| blob_path(&it.digest));
+        let layers = image.layers.iter().map(|layer| blob_path(&layer.digest));
         match self
             .docker_images
             .iter_mut()

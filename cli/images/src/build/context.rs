@@ -118,7 +118,10 @@ impl Pattern {
     fn overlaps(&self, path: &str) -> bool {
         let mut pairs = self.0.iter().zip(path.split('/'));
         pairs.all(|((text, wildcard), name)| {
-            text == name || wildcard.as_ref().is_some_and(|it| it.matches(name))
+            text == name
+                || wildcard
+                    .as_ref()
+                    .is_some_and(|wildcard| wildcard.matches(name))
         })
     }
 }
@@ -208,8 +211,8 @@ impl Context {
     /// Returns the entries of a directory. `prefix` is its path in the context, with a slash unless it is the root.
     fn scan_directory(&mut self, root: &Root, dir: &Path, prefix: &str) -> Result<Vec<Entry>> {
         // All entries are read first, so that a deep tree does not need a file descriptor for each level.
-        let listed =
-            fs::read_dir(dir).and_then(|listed| listed.map(|it| Ok(it?.file_name())).collect());
+        let listed = fs::read_dir(dir)
+            .and_then(|listed| listed.map(|entry| Ok(entry?.file_name())).collect());
         let names: BTreeSet<_> =
             listed.with_context(|| format!("cannot read {}", dir.display()))?;
         let depth = prefix.matches('/').count() + 1;

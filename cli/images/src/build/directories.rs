@@ -129,7 +129,12 @@ async fn check_out(location: &str, parent: &Path) -> Result<PathBuf> {
             Err(error) if error.to_string().contains("shallow") => {
                 git(
                     &root,
-                    &Vec::from_iter(arguments.iter().copied().filter(|it| *it != SHALLOW)),
+                    &Vec::from_iter(
+                        arguments
+                            .iter()
+                            .copied()
+                            .filter(|argument| *argument != SHALLOW),
+                    ),
                 )
                 .await?;
             }

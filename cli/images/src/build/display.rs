@@ -105,8 +105,8 @@ impl Display {
         let mut paths = context
             .summaries
             .iter()
-            .filter(|it| !it.is_link && !it.content.is_empty())
-            .map(|it| &it.path);
+            .filter(|summary| !summary.is_link && !summary.content.is_empty())
+            .map(|summary| &summary.path);
         if let Some(path) = paths.find(|path| is_env_file(path)) {
             self.event(Event::Warning(format!(
                 "the build reads {path}, and everyone who may view the namespace can pull the image; if the file is \

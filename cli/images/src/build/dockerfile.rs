@@ -119,7 +119,7 @@ impl Dockerfile {
             .unwrap_or_default();
         let mut ranges = instructions
             .iter()
-            .map(|it| it.line as usize..=it.end_line as usize);
+            .map(|instruction| instruction.line as usize..=instruction.end_line as usize);
         let marked = ranges
             .find(|range| range.contains(&line))
             .unwrap_or(line..=line);

@@ -132,7 +132,7 @@ pub fn memory(flag: &str) -> Result<String> {
 pub fn default_tag(context: &Path, base_images: &BTreeSet<String>) -> Result<String> {
     let name = repository_of(context)?;
     let has_name = |base: &String| {
-        oci::ImageName::parse_short(base, "default").is_ok_and(|it| it.repository == name)
+        oci::ImageName::parse_short(base, "default").is_ok_and(|image| image.repository == name)
     };
     Ok(if base_images.iter().any(has_name) {
         format!("{name}-build")

@@ -85,7 +85,7 @@ impl BuildRequest {
         let patterns = match &outline.paths {
             Some(paths) => paths
                 .iter()
-                .filter(|it| it.context == name)
+                .filter(|path| path.context == name)
                 .map(Pattern::new)
                 .collect(),
             None => vec![Pattern::default()],
@@ -132,7 +132,7 @@ impl BuildRequest {
                     images.extend(
                         needed
                             .into_iter()
-                            .map(|it| (it.name, empty.to_string().into_bytes())),
+                            .map(|input| (input.name, empty.to_string().into_bytes())),
                     );
                 }
                 Ok(Planned::Ready(plan)) => break Some(plan),

@@ -145,7 +145,12 @@ fn entries(image: &Image, with_untagged: bool) -> Vec<(ImageName, &Digest)> {
         entries.extend(untagged.map(|digest| (by_digest(&name, digest), digest)));
     }
     entries.sort_by_key(|(_, digest)| {
-        std::cmp::Reverse(status.manifests.get(*digest).map(|it| it.push_time))
+        std::cmp::Reverse(
+            status
+                .manifests
+                .get(*digest)
+                .map(|manifest| manifest.push_time),
+        )
     });
     entries
 }
@@ -164,7 +169,11 @@ fn add(
         message,
     } = Health::of(image, digest);
     let size = image.status.content_size(digest);
-    let pushed = image.status.manifests.get(digest).map(|it| it.push_time);
+    let pushed = image
+        .status
+        .manifests
+        .get(digest)
+        .map(|manifest| manifest.push_time);
     report.items.push(json!({
         "name": name.to_string(), "namespace": name.namespace, "repository": name.repository, "tag": name.tag,
         "digest": digest, "pushTime": pushed, "size": size, "copies": copies, "status": status, "message": message,

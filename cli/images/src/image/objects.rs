@@ -94,7 +94,7 @@ impl Health {
         let children = content
             .iter()
             .filter_map(|digest| status.manifests.get(*digest))
-            .flat_map(|it| &it.children);
+            .flat_map(|manifest| &manifest.children);
         let holders = |digest: &Digest| {
             status
                 .blobs

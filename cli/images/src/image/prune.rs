@@ -58,8 +58,8 @@ pub async fn run(arguments: &PruneArgs, session: &CliSession, report: &mut Repor
         kubectl::report!("Remove this? [y/N]");
         let answer =
             tokio::task::spawn_blocking(|| std::io::stdin().lines().next().transpose()).await??;
-        let is_confirmed =
-            answer.is_some_and(|it| ["y", "yes"].contains(&it.trim().to_lowercase().as_str()));
+        let is_confirmed = answer
+            .is_some_and(|answer| ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()));
         ensure!(is_confirmed, "nothing was removed");
     }
 

@@ -102,7 +102,7 @@ async fn default_platforms(
         .into_iter()
         .map(|architecture| Platform::linux(architecture));
     let (common, missing): (Vec<_>, Vec<_>) =
-        platforms.partition(|it| images.iter().any(|(found, _)| found == it));
+        platforms.partition(|platform| images.iter().any(|(found, _)| found == platform));
     let available = tree::platform_list(&images);
     ensure!(
         !common.is_empty(),

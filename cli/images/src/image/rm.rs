@@ -112,7 +112,7 @@ async fn require_unused(client: &Client, name: &ImageName, references: &[Referen
         if let Some(used) = uses
             .of(&name.repository)
             .iter()
-            .find(|it| references.contains(&it.reference))
+            .find(|usage| references.contains(&usage.reference))
         {
             bail!(
                 "{} uses {name}; to remove it nevertheless, set --force",
@@ -132,8 +132,10 @@ async fn require_unused(client: &Client, name: &ImageName, references: &[Referen
 /// Whether an object is a pod or a Job that starts no more containers.
 fn has_finished(object: &Value) -> bool {
     let status = &object["status"];
-    let is_final =
-        |it: &Value| it["status"] == "True" && (it["type"] == "Complete" || it["type"] == "Failed");
+    let is_final = |condition: &Value| {
+        condition["status"] == "True"
+            && (condition["type"] == "Complete" || condition["type"] == "Failed")
+    };
     matches!(status["phase"].as_str(), Some("Succeeded" | "Failed"))
         || status["conditions"]
             .as_array()

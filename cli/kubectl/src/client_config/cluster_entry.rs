@@ -69,7 +69,7 @@ impl ClusterEntry {
         let context = config
             .contexts
             .iter()
-            .find(|it| it.name == *context)?
+            .find(|entry| entry.name == *context)?
             .context
             .as_ref()?;
         let name = connection
@@ -91,7 +91,7 @@ impl ClusterEntry {
         let cluster = &config
             .clusters
             .iter()
-            .find(|it| it.name == self.name)?
+            .find(|entry| entry.name == self.name)?
             .cluster;
         KnownServers::read(&json!(cluster), self.is_own)
     }
@@ -143,7 +143,7 @@ impl ClusterEntry {
         let is_unchanged = std::fs::read_to_string(&path).is_ok_and(|text| text == state);
         if is_unchanged
             && std::fs::metadata(&path)
-                .and_then(|it| it.modified())
+                .and_then(|metadata| metadata.modified())
                 .is_ok_and(is_recent)
         {
             return false;

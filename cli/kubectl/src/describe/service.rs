@@ -120,7 +120,7 @@ pub fn endpoints(port_name: &str, slices: &[Value]) -> String {
         };
         let ready = items(&slice["endpoints"])
             .iter()
-            .filter(|it| it["conditions"]["ready"] != false);
+            .filter(|endpoint| endpoint["conditions"]["ready"] != false);
         for ip in ready
             .flat_map(|endpoint| items(&endpoint["addresses"]))
             .map(plain)

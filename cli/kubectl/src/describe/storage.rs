@@ -21,9 +21,13 @@ pub fn persistent_volume(text: &mut PrefixWriter, volume: &Value, now: Timestamp
         storage_class_name(volume).unwrap_or_default(),
     );
     text.field(0, "Status", status(volume, now));
-    let claim = spec
-        .get("claimRef")
-        .map(|it| format!("{}/{}", plain(&it["namespace"]), plain(&it["name"])));
+    let claim = spec.get("claimRef").map(|reference| {
+        format!(
+            "{}/{}",
+            plain(&reference["namespace"]),
+            plain(&reference["name"])
+        )
+    });
     text.field(0, "Claim", claim.unwrap_or_default());
     text.field(
         0,
@@ -85,7 +89,7 @@ pub fn claim(text: &mut PrefixWriter, claim: &Value, pods: &[Value], now: Timest
     let uses_claim = |pod: &&Value| {
         items(&pod["spec"]["volumes"])
             .iter()
-            .any(|it| it["persistentVolumeClaim"]["claimName"] == claim["metadata"]["name"])
+            .any(|volume| volume["persistentVolumeClaim"]["claimName"] == claim["metadata"]["name"])
             || super::owned_by(claim, pod)
     };
     let users: Vec<String> = pods
@@ -118,7 +122,10 @@ pub fn class(text: &mut PrefixWriter, class: &Value) {
         &pairs(class.get("parameters"), "=").join(","),
     );
     let expansion = class["allowVolumeExpansion"].as_bool();
-    let allows_expansion = expansion.map_or("<unset>", |it| if it { "True" } else { "False" });
+    let allows_expansion = expansion.map_or(
+        "<unset>",
+        |is_allowed| if is_allowed { "True" } else { "False" },
+    );
     text.field(0, "AllowVolumeExpansion", allows_expansion);
     text.line(
         0,

@@ -43,7 +43,7 @@ pub(super) async fn announce(
         let namespace = text(&pod["metadata"]["namespace"]);
         let sources = items(&pod["spec"]["volumes"])
             .iter()
-            .map(|it| &it["persistentVolumeClaim"]);
+            .map(|volume| &volume["persistentVolumeClaim"]);
         used.extend(sources.map(|source| format!("{namespace}/{}", text(&source["claimName"]))));
     }
 
@@ -75,9 +75,12 @@ pub(super) async fn announce(
     // The server of a shared volume is created again on the node of the volume, also if that is cordoned.
     let served = volumes
         .iter()
-        .filter(|volume| Export::of(volume).is_some_and(|it| it.node == node));
+        .filter(|volume| Export::of(volume).is_some_and(|export| export.node == node));
     for claim in served.filter_map(claim_key).map(|key| key.to_string()) {
-        if switchovers.iter().all(|it| it.claim != claim) {
+        if switchovers
+            .iter()
+            .all(|switchover| switchover.claim != claim)
+        {
             report!(
                 "Warning: node {node} still serves {claim} to pods on other nodes, which hang while it is down; \
                  `orlop volume move` moves the volume"

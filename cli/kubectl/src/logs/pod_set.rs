@@ -379,8 +379,12 @@ impl PodSet<'_> {
             return Ok(());
         };
         let statuses = self.pods.values().flat_map(|pod| pod.containers.values());
-        let running =
-            statuses.filter(|status| status.borrow().as_ref().is_some_and(|it| it.is_running));
+        let running = statuses.filter(|status| {
+            status
+                .borrow()
+                .as_ref()
+                .is_some_and(|instance| instance.is_running)
+        });
         check_stream_limit(running.count(), limit)
     }
 

@@ -83,12 +83,14 @@ pub(super) fn progress(object: &Value, revision: i64) -> Result<(String, bool)> 
         let text = format!("app {name:?} successfully rolled out revision {number}{warning}");
         return Ok((text, true));
     }
-    let unready = status
-        .workloads
-        .iter()
-        .filter(|it| matches!(it.state, WorkloadState::Progressing | WorkloadState::Failed));
+    let unready = status.workloads.iter().filter(|workload| {
+        matches!(
+            workload.state,
+            WorkloadState::Progressing | WorkloadState::Failed
+        )
+    });
     let mut details: Vec<_> = unready
-        .map(|it| format!("{}/{}: {}", it.kind, it.name, it.message))
+        .map(|workload| format!("{}/{}: {}", workload.kind, workload.name, workload.message))
         .collect();
     if details.is_empty() {
         details.extend(
@@ -388,7 +390,8 @@ fn plan_rollback(
         (to_revision, content(stored, kept(status, to_revision)?)?.0)
     };
     let target = status.revision(status.target_revision);
-    let running = target.and_then(|it| it.verified_spec(&stored.get(&it.number)?["data"]));
+    let running =
+        target.and_then(|revision| revision.verified_spec(&stored.get(&revision.number)?["data"]));
     spec.keep_stops_and_restarts(running.as_ref().unwrap_or(&app.spec));
     spec.retry = app.spec.retry;
     spec.stop_jobs = stop_jobs;
@@ -430,8 +433,9 @@ fn previous(
     is_same: impl Fn(&AppSpec) -> bool,
 ) -> Result<(i64, AppSpec)> {
     let before = current(app, status).map_or(i64::MAX, |last| last.number);
-    for revision in std::iter::successors(status.fallback(before), |it| status.fallback(it.number))
-    {
+    for revision in std::iter::successors(status.fallback(before), |revision| {
+        status.fallback(revision.number)
+    }) {
         let (spec, _) = content(stored, revision)?;
         if !is_same(&spec) {
             return Ok((revision.number, spec));

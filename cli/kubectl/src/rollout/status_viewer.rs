@@ -107,12 +107,13 @@ fn observed_rollout(object: &Value, name: &str) -> Result<Progress> {
         .as_array()
         .into_iter()
         .flatten();
-    let condition = conditions.find(|it| is_current && it["type"] == auto_rollback::CONDITION);
-    match condition.map(|it| {
+    let condition =
+        conditions.find(|condition| is_current && condition["type"] == auto_rollback::CONDITION);
+    match condition.map(|condition| {
         (
-            text_at(it, "/status"),
-            text_at(it, "/reason"),
-            text_at(it, "/message"),
+            text_at(condition, "/status"),
+            text_at(condition, "/reason"),
+            text_at(condition, "/message"),
         )
     }) {
         None | Some((_, auto_rollback::PROGRESSING | auto_rollback::OBSERVING, _)) => {

@@ -148,11 +148,18 @@ impl Stored {
     /// Returns all variables, ordered by name.
     pub fn list(&self) -> Vec<Listed> {
         let mut all = BTreeMap::new();
-        for (name, value) in self.running.iter().flat_map(|it| &it.generated) {
+        for (name, value) in self
+            .running
+            .iter()
+            .flat_map(|variables| &variables.generated)
+        {
             all.insert(name, ("generated", value.clone()));
         }
         for (name, value) in &self.set {
-            let is_used = self.running.as_ref().is_none_or(|it| it.uses(name));
+            let is_used = self
+                .running
+                .as_ref()
+                .is_none_or(|variables| variables.uses(name));
             all.insert(
                 name,
                 (if is_used { "set" } else { "unused" }, value.clone()),
@@ -249,7 +256,7 @@ fn staged_change_stays_until_it_has_taken_effect() {
         staged,
         ..Stored::default()
     };
-    let states = Vec::from_iter(stored.list().iter().map(|it| it.state));
+    let states = Vec::from_iter(stored.list().iter().map(|variable| variable.state));
     assert_eq!(states, ["staged", "staged"]);
 
     let secret = stored.staging("shop", &Changes::new(), false).unwrap();

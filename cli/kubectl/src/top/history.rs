@@ -304,12 +304,13 @@ fn cells(all: &Value, (name, title, show): Row) -> Option<String> {
     let (columns, summary) = if name == "requestSeconds" {
         let requests = numbers(&all["requests"]["values"]);
         let ratio = |seconds: Option<f64>, requests: Option<f64>| {
-            Some(seconds? / requests.filter(|it| *it > 0.0)?)
+            Some(seconds? / requests.filter(|count| *count > 0.0)?)
         };
         let pairs = columns(&values, mean)
             .into_iter()
             .zip(columns(&requests, mean));
-        let summary = ratio(mean(&values), mean(&requests)).map(|it| format!("mean {}", show(it)));
+        let summary =
+            ratio(mean(&values), mean(&requests)).map(|value| format!("mean {}", show(value)));
         (
             pairs
                 .map(|(seconds, requests)| ratio(seconds, requests))

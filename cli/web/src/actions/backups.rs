@@ -39,7 +39,7 @@ pub async fn restore(stream: &mut Stream) -> Result<()> {
     summary.extend(
         plan.data_loss
             .iter()
-            .map(|it| format!("volume {} {lost}", it.object.name)),
+            .map(|loss| format!("volume {} {lost}", loss.object.name)),
     );
     summary.extend(plan.warnings);
     summary.extend(plan.steps.into_iter().map(|step| step.message));

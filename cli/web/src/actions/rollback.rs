@@ -24,8 +24,8 @@ pub const ACTION: Action = Action {
 /// Returns the permission to list the revisions of an object; `None` if its kind has none.
 pub fn history_access(found: &ResourceInfo) -> Option<Access> {
     let revisions = match &found.api.resource {
-        it if it.is::<Deployment>() => RestMapping::of::<ReplicaSet>(),
-        it if it.is::<StatefulSet>() || it.is::<DaemonSet>() => {
+        resource if resource.is::<Deployment>() => RestMapping::of::<ReplicaSet>(),
+        resource if resource.is::<StatefulSet>() || resource.is::<DaemonSet>() => {
             RestMapping::of::<ControllerRevision>()
         }
         _ => return None,

@@ -158,7 +158,7 @@ fn at_version(mut write: WriteRequest, version: Value) -> WriteRequest {
         body => {
             if let Some(Value::Object(fields)) = body
                 .as_object_mut()
-                .map(|it| it.entry(parent).or_insert(json!({})))
+                .map(|object| object.entry(parent).or_insert(json!({})))
             {
                 fields.insert("resourceVersion".to_owned(), version);
             }

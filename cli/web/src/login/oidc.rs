@@ -89,7 +89,7 @@ impl Provider {
             let endpoint = document[name]
                 .as_str()
                 .and_then(|text| Url::parse(text).ok());
-            let endpoint = endpoint.filter(|it| it.scheme() == "https");
+            let endpoint = endpoint.filter(|url| url.scheme() == "https");
             endpoint.ok_or_else(|| Error::Message(format!("{url} has no {name} with HTTPS")))
         };
         let secret = arguments

@@ -87,7 +87,7 @@ impl Application {
             .services
             .shown
             .iter()
-            .flat_map(|it| std::iter::once(&it.item).chain(&it.routes.shown));
+            .flat_map(|service| std::iter::once(&service.item).chain(&service.routes.shown));
         self.workload
             .iter()
             .chain(services)
@@ -107,8 +107,8 @@ pub(super) fn gaps(observation: &Observation) -> Vec<String> {
         .filter_map(|source| observation.objects(source).err());
     Vec::from_iter(BTreeSet::from_iter(
         failures
-            .filter(|it| it.cause != Cause::NotFound)
-            .map(|it| it.message),
+            .filter(|failure| failure.cause != Cause::NotFound)
+            .map(|failure| failure.message),
     ))
 }
 
@@ -120,8 +120,8 @@ pub(super) fn all(
 ) -> Vec<Application> {
     let mut workloads: BTreeMap<ObjectId, Workload<'_>> = BTreeMap::new();
     for source in WORKLOADS {
-        for object in
-            readable(observation, source).filter(|it| fields::controller_kind(it) != CronJob::KIND)
+        for object in readable(observation, source)
+            .filter(|object| fields::controller_kind(object) != CronJob::KIND)
         {
             workloads.entry(id_of(source, object)).or_default().object = Some(object);
         }
@@ -137,8 +137,8 @@ pub(super) fn all(
     }
     let unattached = attach_services(observation, marks, pods, &mut workloads).into_iter();
     let mut all: Vec<_> = unattached
-        .map(|it| Application {
-            services: Shortlist::from_iter([it]),
+        .map(|service| Application {
+            services: Shortlist::from_iter([service]),
             ..Application::default()
         })
         .collect();
@@ -187,7 +187,7 @@ fn attach_services(
         .iter()
         .filter(|(_, workload)| workload.pods.is_empty());
     let templates: Vec<_> = without_pods
-        .filter_map(|(id, it)| Some((id.clone(), it.template()?)))
+        .filter_map(|(id, workload)| Some((id.clone(), workload.template()?)))
         .collect();
     let mut routes = routes::by_service(observation, marks);
     let mut unattached = Vec::new();
@@ -197,7 +197,7 @@ fn attach_services(
         let selector = &object["spec"]["selector"];
         let ports: Vec<String> = items(&object["spec"]["ports"])
             .iter()
-            .map(|it| format!(":{}", it["port"]))
+            .map(|port| format!(":{}", port["port"]))
             .collect();
         let detail = format!("{} {}", text_at(object, "/spec/type"), ports.join(" "));
         let service = Service {
@@ -215,9 +215,9 @@ fn attach_services(
                 pods.into_iter()
                     .filter_map(|pod| workload_of.get(&(namespace, fields::name(pod))).copied()),
             );
-            let matching = templates
-                .iter()
-                .filter(|(id, it)| id.namespace == namespace && has_labels(it, selector));
+            let matching = templates.iter().filter(|(id, template)| {
+                id.namespace == namespace && has_labels(template, selector)
+            });
             selected.extend(matching.map(|(id, _)| id));
         }
         for id in &selected {
@@ -351,7 +351,7 @@ impl<'a> Workload<'a> {
             .chain(self.template())
             .flat_map(|pod| items(&pod["spec"]["volumes"]));
         let names: BTreeSet<&str> = volumes
-            .filter_map(|it| it["persistentVolumeClaim"]["claimName"].as_str())
+            .filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())
             .collect();
         let item = |name| {
             let id = ObjectId::new("", "PersistentVolumeClaim", namespace, name);

@@ -64,14 +64,14 @@ pub fn of(observation: &Observation, report: &Report) -> Reading<Option<Map>> {
     let drawn = |host: Host| {
         let own = findings
             .iter()
-            .filter(|it| it.name == host.name)
-            .map(|it| it.health);
+            .filter(|finding| finding.name == host.name)
+            .map(|finding| finding.health);
         let health = if host.is_down {
             Health::Problem
         } else {
             own.max().unwrap_or(Health::Healthy)
         };
-        let is_needed = matches!((&quorum, &host.server), (Quorum::DependsOn(all), Some(it)) if all.contains(it));
+        let is_needed = matches!((&quorum, &host.server), (Quorum::DependsOn(all), Some(server)) if all.contains(server));
         DrawnHost {
             host,
             health,
@@ -80,10 +80,10 @@ pub fn of(observation: &Observation, report: &Report) -> Reading<Option<Map>> {
     };
     let mut hosts: Vec<DrawnHost> = hosts.into_iter().map(drawn).collect();
     let omitted_hosts = hosts.len().saturating_sub(MAX_HOSTS);
-    hosts.sort_by_key(|it| Reverse((it.health, it.host.server.is_some())));
+    hosts.sort_by_key(|entry| Reverse((entry.health, entry.host.server.is_some())));
     hosts.truncate(MAX_HOSTS);
     hosts.sort_by(|a, b| a.host.name.cmp(&b.host.name));
-    let is_drawn = |name: &String| hosts.iter().any(|it| it.host.name == *name);
+    let is_drawn = |name: &String| hosts.iter().any(|entry| entry.host.name == *name);
     let links = pairs
         .iter()
         .filter(|pair| pair.state != PathState::Down && pair.nodes.iter().all(is_drawn));

@@ -79,7 +79,7 @@ pub(super) fn all(
         let disk = amount(&node["status"]["capacity"]["ephemeral-storage"]);
         let address = items(&node["status"]["addresses"])
             .first()
-            .and_then(|it| it["address"].as_str());
+            .and_then(|address| address["address"].as_str());
         let here = workloads.get(name).into_iter().flatten();
         let mut here: Vec<_> = here
             .map(|(id, (health, count))| ((*id).clone(), *health, *count))

@@ -109,13 +109,16 @@ fn state(observation: &Observation, report: &Report, problems: &[Problem]) -> St
         .iter()
         .filter(|problem| problem.verdict == Verdict::Broken)
         .count();
-    let worst = report
-        .sections
-        .iter()
-        .flat_map(|named| named.section.findings.iter().map(move |it| (named, it)));
+    let worst = report.sections.iter().flat_map(|named| {
+        named
+            .section
+            .findings
+            .iter()
+            .map(move |finding| (named, finding))
+    });
     let worst = worst
         .filter(|(_, finding)| finding.health == health)
-        .min_by_key(|(_, it)| it.reason != "NoQuorum");
+        .min_by_key(|(_, finding)| finding.reason != "NoQuorum");
     let selected = observation.namespace.as_deref();
     if let Some(name) = selected.filter(|name| observation.get(NAMESPACES, "", name) == Ok(None)) {
         return State {
@@ -184,12 +187,13 @@ fn section(
 ) -> Value {
     let mut seen = BTreeSet::new();
     // Root causes are shown with their fixes; only what could not be checked remains here.
-    let is_shown = |it: &&Finding| {
-        !section.summary.contains(&it.message) && (*key != "problems" || it.kind.is_empty())
+    let is_shown = |finding: &&Finding| {
+        !section.summary.contains(&finding.message)
+            && (*key != "problems" || finding.kind.is_empty())
     };
     let findings = section.findings.iter().filter(is_shown);
     let findings: Vec<&Finding> = findings
-        .filter(|it| seen.insert((&it.namespace, &it.name, &it.message)))
+        .filter(|finding| seen.insert((&finding.namespace, &finding.name, &finding.message)))
         .collect();
     json!({
         "key": key,
@@ -198,7 +202,7 @@ fn section(
         "notes": if matches!(*key, "backups" | "certificates" | "replicas") { &section.table[..] } else { &[] },
         "summary": section.summary,
         "counts": section.counts,
-        "isForbidden": section.counts.is_empty() && section.findings.first().is_some_and(|it| it.reason == "Forbidden"),
+        "isForbidden": section.counts.is_empty() && section.findings.first().is_some_and(|finding| finding.reason == "Forbidden"),
         "findings": findings[..findings.len().min(MAX_FINDINGS)],
         "omitted": findings.len().saturating_sub(MAX_FINDINGS),
     })
@@ -218,8 +222,12 @@ fn servers(observation: &Observation, report: &Report) -> Vec<Value> {
         .flat_map(|members| &members.list);
     members
         .map(|member| {
-            let own = findings().filter(|it| it.kind == "Server" && it.name == member.name);
-            let health = own.map(|it| it.health).max().unwrap_or(Health::Healthy);
+            let own = findings()
+                .filter(|finding| finding.kind == "Server" && finding.name == member.name);
+            let health = own
+                .map(|finding| finding.health)
+                .max()
+                .unwrap_or(Health::Healthy);
             let role = if member.leader && member.applied_index.is_some() {
                 "leader"
             } else {

@@ -85,7 +85,7 @@ fn of_route(route: &Value) -> Backends {
                 addresses.extend(
                     items_or_null(&rule["matches"])
                         .iter()
-                        .map(|it| address(host, &it["path"]["value"])),
+                        .map(|route_match| address(host, &route_match["path"]["value"])),
                 );
             }
         }

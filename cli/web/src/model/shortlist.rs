@@ -31,7 +31,7 @@ impl<T: HasHealth> Shortlist<T> {
     pub fn push(&mut self, object: T) {
         self.shown.insert(
             self.shown
-                .partition_point(|it| it.health() >= object.health()),
+                .partition_point(|shown| shown.health() >= object.health()),
             object,
         );
         self.omitted += self.shown.len().saturating_sub(MAX_SHOWN);

@@ -26,7 +26,7 @@ pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
         .await?;
     let bytes = stored.and_then(|secret| secret.data?.remove(KEY));
     let state = bytes
-        .map(|it| serde_json::from_slice::<Value>(&it.0))
+        .map(|bytes| serde_json::from_slice::<Value>(&bytes.0))
         .transpose()
         .map_err(admin_commands::local_error)?;
 

@@ -36,8 +36,8 @@ pub async fn follow(stream: &Stream, select: fn(&Model, &Query) -> Result<Value>
 /// Returns the state of the cluster with one page of its problems.
 pub fn overview(model: &Model, Query { paging, .. }: &Query) -> Result<Value> {
     let mut overview = json!(model.overview);
-    overview["problems"] = paging.select(8, &model.overview.problems, |it| {
-        it.problem.source.name.clone()
+    overview["problems"] = paging.select(8, &model.overview.problems, |entry| {
+        entry.problem.source.name.clone()
     });
     Ok(overview)
 }
@@ -45,13 +45,13 @@ pub fn overview(model: &Model, Query { paging, .. }: &Query) -> Result<Value> {
 /// Returns a page of the applications, or of those that contain `object`.
 pub fn applications(model: &Model, Query { paging, object, .. }: &Query) -> Result<Value> {
     let selected = model.applications.iter();
-    let selected = selected.filter(|it| {
+    let selected = selected.filter(|application| {
         object
             .as_ref()
-            .is_none_or(|id| it.items().any(|item| item.id == *id))
+            .is_none_or(|id| application.items().any(|item| item.id == *id))
     });
-    let mut page = paging.select(20, selected, |it| {
-        it.items().map(|item| item.search_text()).collect()
+    let mut page = paging.select(20, selected, |application| {
+        application.items().map(|item| item.search_text()).collect()
     });
     page["gaps"] = json!(model.application_gaps);
     page["caveats"] = json!(model.pod_gaps);
@@ -99,15 +99,15 @@ pub fn pods(model: &Model, Query { paging, object, .. }: &Query) -> Result<Value
 
 /// Returns a page of the images.
 pub fn images(model: &Model, Query { paging, .. }: &Query) -> Result<Value> {
-    Ok(paging.select(50, read(&model.images)?, |it| {
-        it.item.search_text() + &it.repository
+    Ok(paging.select(50, read(&model.images)?, |image| {
+        image.item.search_text() + &image.repository
     }))
 }
 
 /// Returns a page of the builds.
 pub fn builds(model: &Model, Query { paging, .. }: &Query) -> Result<Value> {
-    Ok(paging.select(50, read(&model.builds)?, |it| {
-        it.item.search_text() + &it.tags
+    Ok(paging.select(50, read(&model.builds)?, |build| {
+        build.item.search_text() + &build.tags
     }))
 }
 

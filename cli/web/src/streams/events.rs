@@ -65,7 +65,7 @@ pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
     });
     let text = |row: &Value| {
         ["/type", "/reason", "/message", "/object/name"]
-            .map(|it| text_at(row, it))
+            .map(|pointer| text_at(row, pointer))
             .join(" ")
     };
     let mut page = decode::<Paging>(&stream.params)?.select(50, rows, text);

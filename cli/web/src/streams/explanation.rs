@@ -33,7 +33,7 @@ pub async fn why(stream: &Stream) -> Result<()> {
         answer
             .findings
             .iter_mut()
-            .for_each(|finding| finding.visit_mut(&mut |it| it.fixes.clear()));
+            .for_each(|finding| finding.visit_mut(&mut |finding| finding.fixes.clear()));
         // The releases of an App show the same without digests and paths of fields.
         for finding in answer
             .findings

@@ -12,7 +12,7 @@ use crate::stream::{Refresh, Stream};
 pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
     let session = &stream.session;
     let namespace = Some(stream.text("namespace"))
-        .filter(|it| !it.is_empty())
+        .filter(|namespace| !namespace.is_empty())
         .unwrap_or("default");
     let spec = json!({"spec": {"namespace": namespace}});
     let review = session

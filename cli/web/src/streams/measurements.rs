@@ -88,7 +88,7 @@ pub async fn pod_memory(stream: &Stream) -> Result<()> {
     let memory = |pod: &Value| {
         let bytes: Option<f64> = items(&pod["containers"])
             .iter()
-            .map(|it| amount(&it["usage"]["memory"]))
+            .map(|container| amount(&container["usage"]["memory"]))
             .sum();
         (fields::name(pod).to_owned(), json!(bytes))
     };
@@ -118,7 +118,7 @@ pub async fn node_usage(stream: &Stream) -> Result<()> {
             (
                 id.name,
                 usage
-                    .map(|it| json!({"cpu": amount(&it["cpu"]), "memory": amount(&it["memory"])}))
+                    .map(|usage| json!({"cpu": amount(&usage["cpu"]), "memory": amount(&usage["memory"])}))
                     .into(),
             )
         }

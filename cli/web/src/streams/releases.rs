@@ -43,7 +43,7 @@ pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
                 .as_ref()?
                 .items
                 .iter()
-                .find(|it| it.name() == revision.name)?,
+                .find(|object| object.name() == revision.name)?,
         )
     };
     let status = app.status.clone().unwrap_or_default();
@@ -52,7 +52,7 @@ pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
         let base = status
             .revisions
             .iter()
-            .rfind(|it| it.number < revision.number && !it.phase.has_failed());
+            .rfind(|earlier| earlier.number < revision.number && !earlier.phase.has_failed());
         let before = if revision.number == 1 {
             Some(AppSpec::default())
         } else {

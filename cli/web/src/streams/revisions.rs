@@ -48,9 +48,10 @@ fn started(workload: &Value, all: &[Revision], index: usize) -> Option<Timestamp
     }
 
     let writers = items(&workload["metadata"]["managedFields"]).iter();
-    let of_template = writers.filter(|it| it["fieldsV1"]["f:spec"]["f:template"].is_object());
+    let of_template =
+        writers.filter(|writer| writer["fieldsV1"]["f:spec"]["f:template"].is_object());
     of_template
-        .filter_map(|it| fields::time_at(it, "/time"))
+        .filter_map(|writer| fields::time_at(writer, "/time"))
         .max()
 }
 

@@ -39,8 +39,7 @@ pub async fn get(session: &Session, path: &str) -> Result<Value> {
 
 /// Returns the name of each column of a Table, and whether only `-o wide` has it.
 pub fn column_names(table: &Value) -> Value {
-    let column =
-        |it: &Value| json!({"name": it["name"], "isWide": it["priority"].as_i64() > Some(0)});
+    let column = |column: &Value| json!({"name": column["name"], "isWide": column["priority"].as_i64() > Some(0)});
     items(&table["columnDefinitions"])
         .iter()
         .map(column)

@@ -22,8 +22,8 @@ pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
 
     let revealed = all
         .iter()
-        .find(|it| it.name == stream.text("reveal"))
-        .map(|it| &it.value);
+        .find(|variable| variable.name == stream.text("reveal"))
+        .map(|variable| &variable.value);
     Ok((
         json!({"variables": all, "revealed": revealed}),
         Refresh::with_object(&found),

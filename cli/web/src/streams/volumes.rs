@@ -47,7 +47,8 @@ pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
 
     let describe = |claim: &PersistentVolumeClaim| {
         let mut replicas = summary.iter().flat_map(|summary| &summary.replicas);
-        let replica = replicas.find(|it| it.namespace == namespace && it.name == claim.name());
+        let replica =
+            replicas.find(|replica| replica.namespace == namespace && replica.name == claim.name());
         let backup = state_of(claim);
         json!({
             "id": explain_types::ObjectId::of(claim),
@@ -55,13 +56,13 @@ pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
             "used": used.get(&format!("{namespace}/{}", claim.name())),
             "replica": replica,
             "isExcluded": is_excluded(claim),
-            "hasFailed": backup.is_some_and(|it| !it.is_current),
-            "backedUp": backup.and_then(|it| it.last_good),
+            "hasFailed": backup.is_some_and(|backup| !backup.is_current),
+            "backedUp": backup.and_then(|backup| backup.last_good),
         })
     };
     let volumes: Vec<Value> = claims
         .iter()
-        .filter(|it| has_claim(&app.spec, it.name()))
+        .filter(|claim| has_claim(&app.spec, claim.name()))
         .map(describe)
         .collect();
 

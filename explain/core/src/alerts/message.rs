@@ -43,7 +43,7 @@ pub(super) fn alerts(
         (Format::Alertmanager, _) => post(
             alerts
                 .iter()
-                .map(|it| alertmanager(config, it, now))
+                .map(|alert| alertmanager(config, alert, now))
                 .collect(),
         ),
         (Format::Webhook, Some(alert)) => post(webhook(config, alert)),

@@ -214,7 +214,7 @@ impl Alert {
         let is_silenced = config
             .silences
             .iter()
-            .any(|it| it.covers(&problem.source, &problem.affected, now));
+            .any(|silence| silence.covers(&problem.source, &problem.affected, now));
         if self.progress >= config.delay && !is_silenced {
             self.phase = Phase::Firing;
             self.progress = Duration::ZERO;

@@ -122,7 +122,7 @@ fn objects(
         all.extend(cx.ids(group, kind, scope));
         if cx
             .resource(group, kind)
-            .is_some_and(|it| cx.may_list(group, &it.plural, scope))
+            .is_some_and(|resource| cx.may_list(group, &resource.plural, scope))
         {
             summary.counts.insert(kind.to_owned(), Count::default());
         }

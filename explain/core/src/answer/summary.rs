@@ -21,14 +21,14 @@ pub(super) fn add(cx: &Context<'_>, summary: &mut Summary, id: &ObjectId, findin
 
     let is_ready = findings
         .iter()
-        .all(|it| matches!(it.verdict, Verdict::Healthy | Verdict::Notice));
+        .all(|finding| matches!(finding.verdict, Verdict::Healthy | Verdict::Notice));
     if let Some(count) = summary.counts.get_mut(&id.kind) {
         count.ready += usize::from(is_ready);
     }
 
     for finding in findings
         .iter()
-        .filter(|it| it.verdict != Verdict::Healthy)
+        .filter(|finding| finding.verdict != Verdict::Healthy)
         .map(shortened)
     {
         // It can be about the object's template, or about what the object refers to.
@@ -62,8 +62,14 @@ pub(super) fn finish(cx: &Context<'_>, mut summary: Summary) -> Summary {
 
 /// Returns a finding with only its first root cause, and the sentence of its first fix.
 pub(super) fn shortened(finding: &Finding) -> Finding {
-    let statement =
-        |it: &Finding| Finding::new(it.verdict, &it.reason, it.object.clone(), &it.message);
+    let statement = |finding: &Finding| {
+        Finding::new(
+            finding.verdict,
+            &finding.reason,
+            finding.object.clone(),
+            &finding.message,
+        )
+    };
     let root = std::iter::successors(finding.causes.first(), |cause| cause.causes.first()).last();
 
     Finding {

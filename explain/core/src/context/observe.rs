@@ -59,7 +59,8 @@ impl<'a> Context<'a> {
             pod,
             container: container.into(),
         });
-        let Ok(Observation::TimedLog(lines)) = request.and_then(|it| self.observe(it)) else {
+        let Ok(Observation::TimedLog(lines)) = request.and_then(|request| self.observe(request))
+        else {
             return Vec::new();
         };
 
@@ -154,7 +155,7 @@ impl<'a> Context<'a> {
             let needed = self.needed.borrow();
             let all = self.observations.keys().chain(needed.iter());
             if all
-                .filter(|it| matches!(it, ObservationRequest::Storage(_)))
+                .filter(|request| matches!(request, ObservationRequest::Storage(_)))
                 .count()
                 >= MAX_STORAGE_NODES
             {
@@ -272,8 +273,8 @@ impl<'a> Context<'a> {
         else {
             return None;
         };
-        all.get(all.partition_point(|it| it.node.as_str() < node))
-            .filter(|it| it.node == node)
+        all.get(all.partition_point(|entry| entry.node.as_str() < node))
+            .filter(|entry| entry.node == node)
     }
 
     /// Replaces the values of a pod's Secrets in a text that the pod wrote, such as a termination message.
@@ -304,7 +305,7 @@ impl<'a> Context<'a> {
             let lines = value
                 .lines()
                 .map(str::trim)
-                .filter(|it| (MIN_SECRET_BYTES..=text.len()).contains(&it.len()));
+                .filter(|line| (MIN_SECRET_BYTES..=text.len()).contains(&line.len()));
             parts.extend(lines.map(|line| (line.to_owned(), mask(&key))));
         }
         api::work::charge(parts.len().saturating_mul(text.len()));

@@ -163,7 +163,7 @@ impl Registry {
 
         let has_others = findings
             .iter()
-            .any(|it| it.object.kind == id.kind && it.verdict == Verdict::Healthy);
+            .any(|finding| finding.object.kind == id.kind && finding.verdict == Verdict::Healthy);
         findings.retain(|finding| finding.object == *id);
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.verdict));
         if findings.is_empty() && has_others {

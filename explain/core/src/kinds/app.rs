@@ -28,7 +28,7 @@ pub fn explain(cx: &Context<'_>, app: &App) -> ExplainResult {
         .unwrap_or_default();
     let (notices, causes): (Vec<_>, Vec<_>) = object_findings(cx, app, phase)
         .into_iter()
-        .partition(|it| it.verdict == Verdict::Notice);
+        .partition(|finding| finding.verdict == Verdict::Notice);
     let target = status.target_revision;
     let mut findings = Vec::new();
     if main.verdict == Verdict::Broken && phase.has_failed() {
@@ -76,7 +76,11 @@ fn followed_tags(app: &App) -> Vec<Finding> {
             let message = format!("cannot follow the tag {tag}");
             notices.push(Finding::notice("TagNotFollowed", id, message).evidence(state.error));
         } else if app.spec.images.get(&tag) == Some(&state.pinned) && state.latest != state.pinned {
-            let deploys = app.spec.follow.get(&tag).is_some_and(|it| it.deploy);
+            let deploys = app
+                .spec
+                .follow
+                .get(&tag)
+                .is_some_and(|follow| follow.deploy);
             let reason = if state.has_tried(&state.latest) {
                 "the App has had that image before, so it is not deployed automatically"
             } else {
@@ -106,13 +110,13 @@ fn followed_tags(app: &App) -> Vec<Finding> {
 fn object_findings(cx: &Context<'_>, app: &App, phase: Phase) -> Vec<Finding> {
     let is_settled = matches!(phase, Phase::Succeeded | Phase::RolledBack);
     let mut ids: Vec<ObjectId> = active_workloads(app)
-        .map(|it| workload_id(app, &it.kind, &it.name))
+        .map(|workload| workload_id(app, &workload.kind, &workload.name))
         .collect();
     if is_settled || phase == Phase::Observing {
         let is_listed = |id: &ObjectId| {
             cx.registry()
                 .listed_kinds()
-                .any(|it| it == (&*id.group, &*id.kind))
+                .any(|kind| kind == (&*id.group, &*id.kind))
         };
         let others: Vec<_> = apps::objects(app)
             .into_iter()
@@ -122,7 +126,9 @@ fn object_findings(cx: &Context<'_>, app: &App, phase: Phase) -> Vec<Finding> {
     }
     let mut findings: Vec<Finding> = ids.iter().flat_map(|id| cx.explain(id)).collect();
     // During a rollout, the status names an object before it is created, and after it is pruned.
-    findings.retain(|it| it.verdict != Verdict::Healthy && (is_settled || it.reason != "NotFound"));
+    findings.retain(|finding| {
+        finding.verdict != Verdict::Healthy && (is_settled || finding.reason != "NotFound")
+    });
     if phase == Phase::Succeeded {
         findings.extend(unused_claims(cx, app));
     }
@@ -164,7 +170,10 @@ fn failed_job(cx: &Context<'_>, app: &App, status: &AppStatus) -> Vec<Finding> {
     let Some(last) = status.revisions.last() else {
         return Vec::new();
     };
-    let workload = last.workload.as_deref().and_then(|it| it.split_once('/'));
+    let workload = last
+        .workload
+        .as_deref()
+        .and_then(|workload| workload.split_once('/'));
     let Some((_, name)) = workload.filter(|(kind, _)| kind.eq_ignore_ascii_case("Job")) else {
         return Vec::new();
     };

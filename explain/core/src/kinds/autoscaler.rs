@@ -124,10 +124,10 @@ pub fn add_to_target(
     let autoscalers = cx
         .list::<HorizontalPodAutoscaler>(&id.namespace)
         .unwrap_or_default();
-    let is_target = |it: &HorizontalPodAutoscaler| {
-        it.spec.scale_target_ref.name == id.name && target_of(it) == *id
+    let is_target = |autoscaler: &HorizontalPodAutoscaler| {
+        autoscaler.spec.scale_target_ref.name == id.name && target_of(autoscaler) == *id
     };
-    let Some(autoscaler) = autoscalers.iter().find(|it| is_target(it)) else {
+    let Some(autoscaler) = autoscalers.iter().find(|autoscaler| is_target(autoscaler)) else {
         return;
     };
     let own = ObjectId::of::<HorizontalPodAutoscaler>(autoscaler);
@@ -193,7 +193,7 @@ fn no_target(cx: &Context<'_>, id: ObjectId, target: &ObjectId) -> Finding {
         ));
         let Some(meant) = cx
             .resources()
-            .find(|it| it.kind.eq_ignore_ascii_case(&target.kind))
+            .find(|resource| resource.kind.eq_ignore_ascii_case(&target.kind))
         else {
             return finding;
         };

@@ -212,7 +212,7 @@ fn delay(cx: &Context<'_>, record: &BackupRecord) -> Option<Finding> {
     let last = record
         .running_since
         .max(record.last_success)
-        .map_or(record.since, |it| it.max(record.since));
+        .map_or(record.since, |time| time.max(record.since));
     if last.duration_since(cx.now()) > START_TIME {
         let message = format!(
             "cannot be checked: its last time is in the future, {}",
@@ -294,7 +294,7 @@ fn was_due_twice(cx: &Context<'_>, record: &BackupRecord, since: Timestamp) -> b
 pub(crate) fn is_preview(cx: &Context<'_>, name: &str) -> bool {
     let is_visible = !name.is_empty() && cx.may_get("", "namespaces", "", name);
     is_visible
-        && matches!(cx.get::<Namespace>("", name), Ok(Some(it)) if api_typed::preview::ttl(&it).is_some())
+        && matches!(cx.get::<Namespace>("", name), Ok(Some(namespace)) if api_typed::preview::ttl(&namespace).is_some())
 }
 
 /// Returns the finding that a bound claim has no recent backup.
@@ -313,7 +313,7 @@ pub(super) fn of_claim(
     let has_failed = last_result(claim) == Some(FAILED);
     let why = claim
         .condition(BACKED_UP)
-        .and_then(|it| it.message.as_deref())
+        .and_then(|condition| condition.message.as_deref())
         .unwrap_or("no reason is given");
     let left_out = Finding::notice(
         "NotInBackup",

@@ -80,10 +80,10 @@ pub fn latest(cx: &Context<'_>, name: &ImageName) -> Option<ObjectId> {
             .filter(|build| build.status.phase != Phase::Cancelled)
             .collect();
         // Creation times have whole seconds.
-        builds.sort_by_key(|it| {
+        builds.sort_by_key(|build| {
             (
-                it.metadata.creation_timestamp,
-                it.status.completion_time.unwrap_or(Timestamp::MAX),
+                build.metadata.creation_timestamp,
+                build.status.completion_time.unwrap_or(Timestamp::MAX),
             )
         });
         Latest(

@@ -142,7 +142,7 @@ pub(super) fn amend_app(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Find
     let members = Member::all(cx, &template, &workload);
     let mut causes: Vec<Finding> = members
         .iter()
-        .flat_map(|it| connections::of_failing(it, &lines))
+        .flat_map(|member| connections::of_failing(member, &lines))
         .collect();
 
     // The other services belong to the earlier revision again. It may lack some, or have other

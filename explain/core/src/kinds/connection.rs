@@ -45,15 +45,19 @@ pub fn explain(cx: &Context<'_>, from: &ObjectId, to: &Destination) -> ExplainRe
     if from.is::<Ingress>() {
         return cx
             .get::<Ingress>(namespace, name)?
-            .map_or_else(missing, |it| ingress::request::explain(cx, &it, to));
+            .map_or_else(missing, |object| ingress::request::explain(cx, &object, to));
     } else if from.is::<Gateway>() {
         return cx
             .get::<Gateway>(namespace, name)?
-            .map_or_else(missing, |it| route::request::through_gateway(cx, &it, to));
+            .map_or_else(missing, |gateway| {
+                route::request::through_gateway(cx, &gateway, to)
+            });
     } else if from.is::<HttpRoute>() {
         return cx
             .get::<HttpRoute>(namespace, name)?
-            .map_or_else(missing, |it| route::request::through_route(cx, &it, to));
+            .map_or_else(missing, |http_route| {
+                route::request::through_route(cx, &http_route, to)
+            });
     }
     // Asked about a Service and one of its outer addresses, the client is outside of the cluster.
     if from.is::<Service>()
@@ -250,7 +254,7 @@ pub(super) fn client(cx: &Context<'_>, from: &ObjectId) -> Result<Option<Arc<Pod
     });
     let Some(selector) = selector
         .ok()
-        .filter(|it| written.is_object() && !it.is_everything())
+        .filter(|selector| written.is_object() && !selector.is_everything())
     else {
         return Ok(None);
     };
@@ -526,7 +530,7 @@ fn to_address(
         let found = services
             .items
             .iter()
-            .find(|it| cluster_ips(it).any(|ip| ip == address));
+            .find(|service| cluster_ips(service).any(|ip| ip == address));
         return match (found, services.incomplete) {
             (Some(found), _) => to_service(cx, client, found, family, to),
             (None, Some(error)) => Err(error),

@@ -229,7 +229,7 @@ fn blocked(
     let has_cause = finding
         .causes
         .iter()
-        .any(|it| it.verdict == Verdict::Broken || it.reason == "ContainerKeepsRunning");
+        .any(|cause| cause.verdict == Verdict::Broken || cause.reason == "ContainerKeepsRunning");
     if is_expected || has_cause {
         return finding;
     }

@@ -192,8 +192,8 @@ fn unavailable_apis(cx: &Context<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for api in cx.list_json(GROUP, "APIService", "").unwrap_or_default() {
         let mut conditions = api["status"]["conditions"].as_array().into_iter().flatten();
-        let Some(failure) =
-            conditions.find(|it| it["type"] == "Available" && it["status"] != "True")
+        let Some(failure) = conditions
+            .find(|condition| condition["type"] == "Available" && condition["status"] != "True")
         else {
             continue;
         };

@@ -151,7 +151,8 @@ fn progress_failure(deployment: &Deployment) -> Option<(&str, &str)> {
 /// Adds that the last rollout has failed its observation. After an automatic rollback, the pods do not show that.
 fn add_failed_rollout(cx: &Context<'_>, deployment: &Deployment, findings: &mut Vec<Finding>) {
     let condition = deployment.condition(auto_rollback::CONDITION);
-    let Some(failure) = condition.filter(|it| it.status.as_deref() == Some("False")) else {
+    let Some(failure) = condition.filter(|condition| condition.status.as_deref() == Some("False"))
+    else {
         return;
     };
 

@@ -248,7 +248,7 @@ fn may_overlap(cx: &Context<'_>, budget: &PodDisruptionBudget) -> Vec<Arc<PodDis
     others.retain(|other| {
         let mut labels = selector_of(other)
             .into_iter()
-            .flat_map(|it| it.match_labels.iter().flatten());
+            .flat_map(|selector| selector.match_labels.iter().flatten());
         other.name() != budget.name()
             && labels.all(|(key, value)| {
                 own.and_then(|own| own.get(key))

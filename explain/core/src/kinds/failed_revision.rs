@@ -52,7 +52,10 @@ fn of_app(cx: &Context<'_>, id: &ObjectId, number: i64) -> Result<Option<Finding
     let Some(status) = app.as_ref().and_then(|app| app.status.as_ref()) else {
         return Ok(None);
     };
-    let Some(revision) = status.revision(number).filter(|it| it.phase.has_failed()) else {
+    let Some(revision) = status
+        .revision(number)
+        .filter(|revision| revision.phase.has_failed())
+    else {
         return Ok(None);
     };
 
@@ -103,7 +106,7 @@ pub fn add_of_app(
 
     let earlier = status
         .fallback(revision.number)
-        .and_then(|it| Some((it.number, stored(it)?)));
+        .and_then(|fallback| Some((fallback.number, stored(fallback)?)));
     if let Some((content, (number, earlier))) = content.zip(earlier) {
         let objects = [
             items(&earlier.data.0["objects"]),

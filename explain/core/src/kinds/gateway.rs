@@ -58,7 +58,7 @@ pub fn problems(cx: &Context<'_>, gateway: &Gateway, listeners: &[usize]) -> Vec
             .iter()
             .filter_map(|index| gateway.spec.listeners.get(*index))
     };
-    let uses_tls = specs().any(|it| !it.tls.certificate_refs.is_empty());
+    let uses_tls = specs().any(|listener| !listener.tls.certificate_refs.is_empty());
     let mut findings: Vec<Finding> = Vec::new();
     if uses_tls && let Some(condition) = order {
         findings.extend(tls_secret::order_problem(cx, &id, condition));
@@ -90,7 +90,7 @@ pub fn problems(cx: &Context<'_>, gateway: &Gateway, listeners: &[usize]) -> Vec
             None if gateway.spec.addresses.is_empty()
                 && matches!(&found, Ok(Some(class)) if class.spec.controller_name == CONTROLLER_NAME) =>
             {
-                let ports: Vec<u16> = specs().map(|it| it.port).collect();
+                let ports: Vec<u16> = specs().map(|listener| listener.port).collect();
                 Vec::from_iter(port_problem(cx, &id, &ports))
             }
             None => Vec::new(),
@@ -159,8 +159,9 @@ pub fn failed_condition<'a>(
             .is_none_or(|(seen, now)| seen >= now)
     };
     types.iter().find_map(|name| {
-        conditions(status)
-            .find(|it| it["type"] == *name && it["status"] != "True" && is_current(it))
+        conditions(status).find(|condition| {
+            condition["type"] == *name && condition["status"] != "True" && is_current(condition)
+        })
     })
 }
 

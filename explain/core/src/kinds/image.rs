@@ -111,7 +111,12 @@ pub fn may_get(cx: &Context<'_>, name: &ImageName) -> bool {
 pub fn tags(status: &ImageStatus) -> String {
     let mut tags: Vec<_> = status.tags.iter().collect();
     tags.sort_by_key(|(_, digest)| {
-        std::cmp::Reverse(status.manifests.get(digest).map(|it| it.push_time))
+        std::cmp::Reverse(
+            status
+                .manifests
+                .get(digest)
+                .map(|manifest| manifest.push_time),
+        )
     });
     let names: Vec<&str> = tags.into_iter().map(|(tag, _)| tag.as_str()).collect();
     if names.is_empty() {
@@ -149,12 +154,13 @@ pub fn lost_holders<'a>(
 /// Returns the finding about lost blobs. `holders` is the result of [`lost_holders`].
 pub fn unavailable(id: ObjectId, message: &str, holders: Vec<Finding>) -> Finding {
     // That a node was removed is nothing to repair, so the image is the root cause.
-    let (removed, holders): (Vec<Finding>, Vec<Finding>) =
-        holders.into_iter().partition(|it| it.reason == "NotFound");
+    let (removed, holders): (Vec<Finding>, Vec<Finding>) = holders
+        .into_iter()
+        .partition(|holder| holder.reason == "NotFound");
     let evidence = Vec::from_iter(
         removed
             .iter()
-            .map(|it| format!("it was on {}, which does not exist", it.object)),
+            .map(|holder| format!("it was on {}, which does not exist", holder.object)),
     );
 
     let node = if holders.is_empty() {

@@ -45,7 +45,7 @@ pub fn explain(cx: &Context<'_>, policy: &NetworkPolicy) -> ExplainResult {
     let has_ingress = spec.ingress.is_some_and(|rules| !rules.is_empty());
     let has_egress = spec.egress.is_some_and(|rules| !rules.is_empty());
     for (kind, has_rules) in [("Ingress", has_ingress), ("Egress", has_egress)] {
-        if has_rules && !types.is_empty() && !types.iter().any(|it| it == kind) {
+        if has_rules && !types.is_empty() && !types.iter().any(|policy_type| policy_type == kind) {
             let message = format!(
                 "has {} rules without effect: policyTypes lacks {kind}",
                 kind.to_lowercase()
@@ -79,7 +79,7 @@ pub fn explain(cx: &Context<'_>, policy: &NetworkPolicy) -> ExplainResult {
     let own_drops = |is_egress: bool| -> Vec<Finding> {
         let found = sampled
             .iter()
-            .flat_map(|pod| drops::notices(cx, pod, &|it| it.egress == is_egress));
+            .flat_map(|pod| drops::notices(cx, pod, &|packet| packet.egress == is_egress));
         found
             .filter(|finding| finding.object == id)
             .take(MAX_NOTICES)

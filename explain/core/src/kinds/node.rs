@@ -62,7 +62,7 @@ const PROBLEMS: [(&str, Verdict, &str, &str); 4] = [
 pub fn explain(cx: &Context<'_>, node: &Node) -> ExplainResult {
     let id = ObjectId::of(node);
     let mut findings =
-        Vec::from_iter(readiness(cx, node).map(|it| files::with_stranded_data(cx, it)));
+        Vec::from_iter(readiness(cx, node).map(|finding| files::with_stranded_data(cx, finding)));
     findings.extend(duplicate_machine(node));
     for (kind, verdict, message, advice) in PROBLEMS {
         if let Some(condition) = node.true_condition(kind) {
@@ -109,7 +109,11 @@ pub fn amend_storage(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding
 fn duplicate_machine(node: &Node) -> Option<Finding> {
     let claim = api_typed::node_machine::Claim::of(node)?;
     let holder = claim.holder.address;
-    let duplicate = claim.challenge.filter(|it| it.is_refused)?.machine.address;
+    let duplicate = claim
+        .challenge
+        .filter(|challenge| challenge.is_refused)?
+        .machine
+        .address;
 
     let message = format!("is two machines: {holder} runs its pods, and {duplicate} runs none");
     let advice =

@@ -50,7 +50,7 @@ pub fn amend_node(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) 
     let mut own: Vec<Finding> = network
         .findings
         .iter()
-        .filter(|it| it.object == *id)
+        .filter(|finding| finding.object == *id)
         .cloned()
         .collect();
     // A missing path is a finding about only one of its nodes, but affects both.
@@ -61,8 +61,8 @@ pub fn amend_node(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) 
     let causes = network
         .findings
         .iter()
-        .filter(|it| it.reason == "NoPath" && peers.contains(&&it.object.name));
-    if !peers.is_empty() && !own.iter().any(|it| it.reason == "NoPath") {
+        .filter(|finding| finding.reason == "NoPath" && peers.contains(&&finding.object.name));
+    if !peers.is_empty() && !own.iter().any(|finding| finding.reason == "NoPath") {
         own.push(
             Finding::broken("PeerUnreachable", id.clone(), "cannot reach all nodes")
                 .because(causes.cloned()),
@@ -71,7 +71,7 @@ pub fn amend_node(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) 
     add(findings, own);
     if let Some(healthy) = findings
         .iter_mut()
-        .find(|it| it.verdict == Verdict::Healthy)
+        .find(|finding| finding.verdict == Verdict::Healthy)
     {
         healthy
             .evidence
@@ -181,7 +181,7 @@ pub(super) fn has_address(node: &Node, addresses: &[&str]) -> bool {
         .status
         .iter()
         .flat_map(|status| status.addresses.iter().flatten());
-    own.any(|it| addresses.contains(&it.address.as_str()))
+    own.any(|address| addresses.contains(&address.address.as_str()))
 }
 
 /// Returns the nodes of endpoints, each with the reason why it matters.

@@ -102,7 +102,9 @@ pub fn amend(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) {
             .as_deref()
             .and_then(|volume| files::kept_data(cx, &claim, volume)),
     );
-    more.extend(Replicated::of(cx, &claim).and_then(|it| it.unprotected(cx, &claim)));
+    more.extend(
+        Replicated::of(cx, &claim).and_then(|replicated| replicated.unprotected(cx, &claim)),
+    );
     if let Some(finding) = backups::of_claim(cx, &claim, volume.is_some())
         && has_data(cx, &claim)
     {

@@ -119,12 +119,14 @@ pub fn explain(cx: &Context<'_>, pod: &Pod) -> ExplainResult {
         .iter()
         .all(|finding| finding.verdict == Verdict::Notice)
     {
-        let is_set_up = containers
-            .iter()
-            .any(|it| it.running_since().is_some() || it.last_exit().is_some());
+        let is_set_up = containers.iter().any(|container| {
+            container.running_since().is_some() || container.last_exit().is_some()
+        });
         // After a reboot, a pod whose containers have run is set up again.
         let is_set_up = is_set_up
-            && (containers.iter().any(|it| it.running_since().is_some())
+            && (containers
+                .iter()
+                .any(|container| container.running_since().is_some())
                 || !last_of_node(&subject).is_some_and(is_setup_failure));
         findings.push(if is_set_up {
             not_ready(&subject)
@@ -249,7 +251,7 @@ fn setting_up(subject: &Subject<'_>) -> Finding {
     let scheduled = subject
         .pod
         .true_condition("PodScheduled")
-        .and_then(|it| it.transition_time());
+        .and_then(|condition| condition.transition_time());
     let age = subject.age(scheduled.unwrap_or_else(|| subject.pod.creation_timestamp()));
     // Any later event shows that the node got further.
     let last = last_of_node(subject);
@@ -326,7 +328,9 @@ fn not_ready(subject: &Subject<'_>) -> Finding {
     let pod = subject.pod;
     let containers = subject.containers();
     let regular = || containers.iter().filter(|container| !container.is_init);
-    if let Some(done) = regular().find(|it| it.current_exit().is_some_and(|exit| !is_lost(exit))) {
+    if let Some(done) =
+        regular().find(|container| container.current_exit().is_some_and(|exit| !is_lost(exit)))
+    {
         // It will not be ready again, which only a Job does not need.
         let is_of_job = pod.controller().is_some_and(|owner| owner.kind == "Job");
         let verdict = if is_of_job {
@@ -349,10 +353,9 @@ fn not_ready(subject: &Subject<'_>) -> Finding {
         .chain(ready.and_then(|ready| ready.transition_time()))
         .max();
     let age = changed.map_or(0, |time| subject.age(time));
-    if let Some(waiting) = containers
-        .iter()
-        .find(|it| it.running_since().is_none() && it.current_exit().is_none_or(is_lost))
-    {
+    if let Some(waiting) = containers.iter().find(|container| {
+        container.running_since().is_none() && container.current_exit().is_none_or(is_lost)
+    }) {
         let verdict = if age > START_SECONDS {
             overdue_verdict(subject, &[])
         } else {

@@ -296,7 +296,7 @@ fn near_rule(cx: &Context<'_>, binding: &Value, request: &DeniedRequest) -> Opti
                     .into_iter()
                     .flatten()
                     .map(text)
-                    .any(|it| it == value || it == "*")
+                    .any(|entry| entry == value || entry == "*")
             };
             let mut lacking = Vec::new();
             for (field, value) in [("apiGroups", &request.group), ("verbs", &request.verb)] {

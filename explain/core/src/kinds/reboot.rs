@@ -63,11 +63,11 @@ pub(crate) fn is_planned(cx: &Context<'_>, cause: &ObjectId) -> bool {
     let is_server = |node: &Node| node.label(CONTROL_PLANE_LABEL).is_some();
     let is_host = cause.is::<Node>() || *cause == ObjectId::part("Server", &cause.name);
     let is_quorum = *cause == ObjectId::part("Cluster", "servers");
-    let is_cause = |it: &Node| {
+    let is_cause = |node: &Node| {
         if is_host {
-            it.name() == cause.name
+            node.name() == cause.name
         } else {
-            is_server(it)
+            is_server(node)
         }
     };
     (is_host || is_quorum)
@@ -75,5 +75,5 @@ pub(crate) fn is_planned(cx: &Context<'_>, cause: &ObjectId) -> bool {
             .list_visible::<Node>()
             .items
             .iter()
-            .any(|it| is_cause(it) && is_on_time(it))
+            .any(|node| is_cause(node) && is_on_time(node))
 }

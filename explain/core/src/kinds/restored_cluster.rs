@@ -39,13 +39,14 @@ pub fn check(cx: &Context<'_>) -> Vec<Finding> {
 /// Withdraws the notices about what a test restore has switched off.
 #[expect(clippy::ptr_arg, reason = "all amendments have this signature")]
 pub fn amend(cx: &Context<'_>, _: &ObjectId, findings: &mut Vec<Finding>) {
-    let is_expected =
-        |it: &Finding| it.verdict == Verdict::Notice && SWITCHED_OFF.contains(&it.reason.as_str());
+    let is_expected = |finding: &Finding| {
+        finding.verdict == Verdict::Notice && SWITCHED_OFF.contains(&finding.reason.as_str())
+    };
     if !findings.iter().any(is_expected) || !mode(cx).is_some_and(RestoreMode::is_test) {
         return;
     }
 
-    for finding in findings.iter_mut().filter(|it| is_expected(it)) {
+    for finding in findings.iter_mut().filter(|finding| is_expected(finding)) {
         *finding = Finding::healthy(
             &finding.reason,
             finding.object.clone(),

@@ -60,8 +60,8 @@ pub fn explain<K: RouteKind>(cx: &Context<'_>, route: &K) -> ExplainResult {
         .iter()
         .filter_map(|entry| entry["conditions"].as_array())
         .flatten();
-    if let Some(partial) =
-        conditions.find(|it| it["type"] == "PartiallyInvalid" && it["status"] == "True")
+    if let Some(partial) = conditions
+        .find(|condition| condition["type"] == "PartiallyInvalid" && condition["status"] == "True")
     {
         let finding = Finding::notice(
             "PartiallyInvalid",
@@ -202,7 +202,7 @@ impl<'a> Route<'a> {
         let mut listeners: Vec<(usize, &ListenerSpec)> = all
             .iter()
             .enumerate()
-            .filter(|(_, it)| names_listener(parent, it))
+            .filter(|(_, listener)| names_listener(parent, listener))
             .collect();
         let Some(&named) = listeners.first() else {
             return Ok(Some(attachment::not_named(
@@ -213,7 +213,7 @@ impl<'a> Route<'a> {
             let message = "is not accepted (NotAllowedByListeners)";
             Some(effect("NotAttached", self.id.clone(), message, vec![cause]))
         };
-        listeners.retain(|(_, it)| attachment::takes_kind(it, &self.id.kind));
+        listeners.retain(|(_, listener)| attachment::takes_kind(listener, &self.id.kind));
         let Some(&first) = listeners.first() else {
             return Ok(not_allowed(attachment::kind_refused(
                 &id,
@@ -225,13 +225,13 @@ impl<'a> Route<'a> {
         let meant = listeners
             .iter()
             .copied()
-            .find(|(_, it)| has_hostname(it))
+            .find(|(_, listener)| has_hostname(listener))
             .unwrap_or(first);
         let namespace = cx.get::<Namespace>("", &self.id.namespace)?;
         let is_same = id.namespace == self.id.namespace;
-        listeners.retain(|(_, it)| {
+        listeners.retain(|(_, listener)| {
             allows_namespace(
-                &it.allowed_routes.namespaces,
+                &listener.allowed_routes.namespaces,
                 "Same",
                 is_same,
                 namespace.as_deref(),
@@ -240,14 +240,14 @@ impl<'a> Route<'a> {
         if listeners.is_empty() {
             return Ok(not_allowed(self.namespace_refused(&id, meant)));
         }
-        listeners.retain(|(_, it)| has_hostname(it));
+        listeners.retain(|(_, listener)| has_hostname(listener));
         if listeners.is_empty() {
             let lack = format!("for its hostnames {}", self.spec.hostnames.join(", "));
             let finding =
                 attachment::no_listener(&self.id, &id, all, "NoMatchingListenerHostname", &lack);
             return Ok(Some(finding.field("spec.hostnames")));
         }
-        listeners.retain(|(_, it)| port.is_none_or(|port| port == it.port));
+        listeners.retain(|(_, listener)| port.is_none_or(|port| port == listener.port));
         let causes = gateway::problems(
             cx,
             &gateway,
@@ -257,9 +257,9 @@ impl<'a> Route<'a> {
                 .collect::<Vec<_>>(),
         );
         if causes.is_empty() {
-            return Ok(listeners
-                .iter()
-                .find_map(|(_, it)| attachment::redirect_loop(cx, self, &id, it, field)));
+            return Ok(listeners.iter().find_map(|(_, listener)| {
+                attachment::redirect_loop(cx, self, &id, listener, field)
+            }));
         }
         Ok(Some(effect(
             "GatewayFails",
@@ -287,7 +287,7 @@ impl<'a> Route<'a> {
             .list_visible::<Gateway>()
             .items
             .iter()
-            .find(|it| it.name() == parent.name)
+            .find(|gateway| gateway.name() == parent.name)
         {
             let namespace = other.namespace();
             finding.evidence.push(format!(

@@ -23,7 +23,7 @@ pub fn check(cx: &Context<'_>) -> Vec<Finding> {
             .members
             .findings()
             .into_iter()
-            .map(|it| with_cause(cx, it)),
+            .map(|finding| with_cause(cx, finding)),
     );
     let has_no_node = cx.names("", "Node", "").is_ok_and(|names| names.is_empty());
     if has_no_node && !plane.members.list.is_empty() {

@@ -94,8 +94,8 @@ pub fn explain(cx: &Context<'_>, service: &Service) -> ExplainResult {
             .collect();
         for (port, traffic) in ports(service).iter().zip(&by_port) {
             for (pod, target) in &traffic.targets {
-                let notices = drops::notices(cx, pod, &|it| {
-                    !it.egress && it.port == *target && it.protocol == protocol(port)
+                let notices = drops::notices(cx, pod, &|packet| {
+                    !packet.egress && packet.port == *target && packet.protocol == protocol(port)
                 });
                 if !notices.is_empty() {
                     let message = format!(
@@ -168,10 +168,10 @@ fn is_harmless(service: &Service, port: &ServicePort, problem: &Finding) -> bool
 pub(super) fn with_alias(cx: &Context<'_>, namespace: &str, alias: &str) -> Option<Arc<Service>> {
     let owners = cx.cached(namespace, || {
         let services = cx.list_if_allowed::<Service>(namespace);
-        let aliases = services.iter().flat_map(|it| {
-            dns_aliases(it)
+        let aliases = services.iter().flat_map(|service| {
+            dns_aliases(service)
                 .into_iter()
-                .map(|name| (name, Arc::clone(it)))
+                .map(|name| (name, Arc::clone(service)))
         });
         Aliases(aliases.collect())
     });

@@ -87,8 +87,8 @@ fn sources(cx: &Context<'_>, id: &ObjectId, verdict: Verdict) -> Vec<ObjectId> {
         .map(|path| &path["backend"]["service"]);
     let backends = of_paths.chain(rules.iter().flat_map(|rule| items(&rule["backendRefs"])));
     let names = backends
-        .filter(|it| it["namespace"].is_null())
-        .filter_map(|it| it["name"].as_str());
+        .filter(|backend| backend["namespace"].is_null())
+        .filter_map(|backend| backend["name"].as_str());
     let names: BTreeSet<&str> = names.collect();
     names
         .into_iter()

@@ -33,8 +33,9 @@ pub fn amend(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) {
         return;
     };
     for text in images.iter().take(MAX_IMAGES) {
-        let is_reported =
-            |it: &Finding| it.reason.starts_with("Image") && it.message.ends_with(text.as_str());
+        let is_reported = |finding: &Finding| {
+            finding.reason.starts_with("Image") && finding.message.ends_with(text.as_str())
+        };
         if findings.iter().flat_map(Finding::all).any(is_reported) {
             continue;
         }
@@ -44,28 +45,34 @@ pub fn amend(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) {
         if is_idle {
             finding.verdict = Verdict::Notice;
         }
-        findings.retain(|it| it.verdict != Verdict::Healthy);
+        findings.retain(|finding| finding.verdict != Verdict::Healthy);
         findings.insert(
-            findings.partition_point(|it| it.verdict >= finding.verdict),
+            findings.partition_point(|existing| existing.verdict >= finding.verdict),
             finding,
         );
     }
 }
 
 fn needs(cx: &Context<'_>, id: &ObjectId) -> Option<Needs> {
-    let (images, is_idle) = if let Some(it) = cx.find::<Deployment>(id) {
-        (images(&it.spec.template), it.spec.replicas == Some(0))
-    } else if let Some(it) = cx.find::<StatefulSet>(id) {
-        (images(&it.spec.template), it.spec.replicas == Some(0))
-    } else if let Some(it) = cx.find::<DaemonSet>(id) {
-        (images(&it.spec.template), false)
-    } else if let Some(it) = cx.find::<ReplicaSet>(id) {
+    let (images, is_idle) = if let Some(workload) = cx.find::<Deployment>(id) {
         (
-            images(it.spec.template.as_ref()?),
-            it.spec.replicas == Some(0),
+            images(&workload.spec.template),
+            workload.spec.replicas == Some(0),
         )
-    } else if let Some(it) = cx.find::<ReplicationController>(id) {
-        let spec = it.spec.as_ref()?;
+    } else if let Some(workload) = cx.find::<StatefulSet>(id) {
+        (
+            images(&workload.spec.template),
+            workload.spec.replicas == Some(0),
+        )
+    } else if let Some(workload) = cx.find::<DaemonSet>(id) {
+        (images(&workload.spec.template), false)
+    } else if let Some(workload) = cx.find::<ReplicaSet>(id) {
+        (
+            images(workload.spec.template.as_ref()?),
+            workload.spec.replicas == Some(0),
+        )
+    } else if let Some(workload) = cx.find::<ReplicationController>(id) {
+        let spec = workload.spec.as_ref()?;
         (images(spec.template.as_ref()?), spec.replicas == Some(0))
     } else if let Some(job) = cx.find::<Job>(id) {
         let ends = ["Complete", "SuccessCriteriaMet", "Failed", "FailureTarget"];
@@ -75,10 +82,10 @@ fn needs(cx: &Context<'_>, id: &ObjectId) -> Option<Needs> {
         let spec = job.spec.as_ref()?;
         (images(&spec.template), spec.suspend == Some(true))
     } else {
-        let it = cx.find::<CronJob>(id)?;
+        let workload = cx.find::<CronJob>(id)?;
         (
-            images(&it.spec.job_template.spec.as_ref()?.template),
-            it.spec.suspend == Some(true),
+            images(&workload.spec.job_template.spec.as_ref()?.template),
+            workload.spec.suspend == Some(true),
         )
     };
     (!images.is_empty() && cx.is_terminating(id) != Ok(true)).then_some(Needs { images, is_idle })
@@ -99,8 +106,8 @@ fn images(template: &PodTemplateSpec) -> BTreeSet<String> {
         .flatten()
         .filter_map(|volume| volume.image.as_ref());
     containers
-        .map(|it| (&it.image, &it.image_pull_policy))
-        .chain(volumes.map(|it| (&it.reference, &it.pull_policy)))
+        .map(|container| (&container.image, &container.image_pull_policy))
+        .chain(volumes.map(|volume| (&volume.reference, &volume.pull_policy)))
         .filter(|(_, policy)| policy.as_deref() != Some("Never"))
         .filter_map(|(image, _)| {
             image
@@ -141,7 +148,7 @@ fn check(cx: &Context<'_>, id: &ObjectId, text: &str) -> Option<Finding> {
         Err(error) => return Some(unknown().because([error.finding(image::id(&name))])),
     };
     let Some((status, (manifest, _))) =
-        status.and_then(|it| Some((it, it.resolve(&name.reference())?)))
+        status.and_then(|status| Some((status, status.resolve(&name.reference())?)))
     else {
         let missing = image::missing(cx, &name, status);
         let builds = build::latest(cx, &name)

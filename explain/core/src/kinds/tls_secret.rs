@@ -123,7 +123,7 @@ fn content_problem(
             .data
             .as_ref()
             .and_then(|data| data.get(name))
-            .map_or(&[][..], |it| &it.0[..])
+            .map_or(&[][..], |bytes| &bytes.0[..])
     };
     let period = validity(file("tls.crt"));
 
@@ -182,7 +182,8 @@ fn expiry_problem(
             secret.namespace(),
             name,
         ))?;
-        let renewal = certificate.and_then(|it| time(&it["status"]["renewalTime"]));
+        let renewal =
+            certificate.and_then(|certificate| time(&certificate["status"]["renewalTime"]));
         if renewal.is_some_and(|renewal| cx.age(renewal) < RENEWAL_TIME) {
             return Ok(None);
         }

@@ -57,7 +57,7 @@ pub fn problems_of_pod(cx: &Context<'_>, pod: &Pod) -> ExplainResult {
             Ok(Some(claim)) if is_pending => {
                 findings.extend(
                     unusable(cx, pod, &used, &claim)
-                        .map_or_else(|| state_of(cx, &claim), |it| vec![it]),
+                        .map_or_else(|| state_of(cx, &claim), |finding| vec![finding]),
                 );
             }
             Ok(Some(claim)) => findings.extend(state_of(cx, &claim)),
@@ -75,9 +75,12 @@ pub fn problems_of_pod(cx: &Context<'_>, pod: &Pod) -> ExplainResult {
 
 /// Returns the finding that a pod waits for a volume. After a reboot, its containers show only how they have ended.
 pub(super) fn unmounted(cx: &Context<'_>, pod: &Pod) -> Option<Finding> {
-    if container_statuses(pod)
-        .any(|status| status.state.as_ref().is_some_and(|it| it.running.is_some()))
-    {
+    if container_statuses(pod).any(|status| {
+        status
+            .state
+            .as_ref()
+            .is_some_and(|state| state.running.is_some())
+    }) {
         return None;
     }
 
@@ -92,7 +95,7 @@ pub(super) fn unmounted(cx: &Context<'_>, pod: &Pod) -> Option<Finding> {
         && pod
             .spec
             .iter()
-            .flat_map(|it| it.volumes.iter().flatten())
+            .flat_map(|spec| spec.volumes.iter().flatten())
             .any(holds_state)
     {
         causes.extend(mount_failure(cx, pod));

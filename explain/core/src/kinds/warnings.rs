@@ -45,7 +45,7 @@ pub fn recent(
             event
                 .reason
                 .as_deref()
-                .is_some_and(|it| it == reason || Some(it) == end)
+                .is_some_and(|event_reason| event_reason == reason || Some(event_reason) == end)
         })?;
         let age = cx.age(last_seen(last));
         let limit = if NOT_REPEATED.contains(&reason) {

@@ -261,8 +261,9 @@ fn scaled_to_zero(cx: &Context<'_>, service: &ObjectId) -> Option<Finding> {
         .filter(|labels| !labels.is_empty())?;
     let selector = service::selector_of(labels);
     let mut deployments = cx.list::<Deployment>(&service.namespace).ok()?;
-    deployments.retain(|it| {
-        it.spec
+    deployments.retain(|deployment| {
+        deployment
+            .spec
             .template
             .metadata
             .as_ref()

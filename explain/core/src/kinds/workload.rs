@@ -281,7 +281,7 @@ pub fn access(cx: &Context<'_>, id: &ObjectId, pods: &[Arc<Pod>]) -> Option<Find
     // A faulty binding that is meant for this account is the better explanation.
     if let Some(denial) = causes
         .iter_mut()
-        .find(|it| it.reason == "RequestsDenied" && it.causes.is_empty())
+        .find(|cause| cause.reason == "RequestsDenied" && cause.causes.is_empty())
         && let Some((request, others)) = super::rbac::allowed_accounts(cx, &account)
     {
         let others = others.join(" or ");

@@ -65,8 +65,9 @@ pub(super) fn add_effects(view: &View<'_>, states: [&Snapshot; 2], report: &mut 
 /// Returns the objects of an App, with the latest run of each Job.
 fn objects(app: &App) -> BTreeSet<ObjectId> {
     let runs = app.status.iter().flat_map(|status| &status.jobs);
-    let jobs = runs
-        .map(|it| explain_types::apps::workload_id(app, "Job", &job_name(&it.name, it.revision)));
+    let jobs = runs.map(|run| {
+        explain_types::apps::workload_id(app, "Job", &job_name(&run.name, run.revision))
+    });
     explain_types::apps::objects(app)
         .into_iter()
         .chain(jobs)

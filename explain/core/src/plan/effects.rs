@@ -186,7 +186,7 @@ fn lasting_claims(cluster: &Cluster<'_>) -> BTreeMap<String, PersistentVolumeCla
             claim
                 .status
                 .as_ref()
-                .is_some_and(|it| it.phase.as_deref() == Some("Bound"))
+                .is_some_and(|status| status.phase.as_deref() == Some("Bound"))
         })
         .map(|claim| (claim.uid().to_owned(), claim))
         .collect()

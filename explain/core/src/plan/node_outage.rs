@@ -134,9 +134,10 @@ fn replicated_volumes(
             let source = record.source();
             let has_source = view
                 .get::<Node>("", source)?
-                .is_some_and(|it| is_node_ready(&it));
+                .is_some_and(|node| is_node_ready(&node));
             let holder = view.get::<Node>("", target)?;
-            if !has_source && holder.is_some_and(|it| record.has_usable_replica(&it, volume.name()))
+            if !has_source
+                && holder.is_some_and(|node| record.has_usable_replica(&node, volume.name()))
             {
                 let name = claim.arguments();
                 report.problems.push(format!(
@@ -147,7 +148,10 @@ fn replicated_volumes(
             continue;
         }
 
-        let Some(target) = view.get::<Node>("", target)?.filter(|it| is_node_ready(it)) else {
+        let Some(target) = view
+            .get::<Node>("", target)?
+            .filter(|node| is_node_ready(node))
+        else {
             continue;
         };
         let Some(request) = MoveRequest::failover(&volume, node, &target) else {
@@ -158,7 +162,7 @@ fn replicated_volumes(
         let is_cordoned = target
             .spec
             .as_ref()
-            .is_some_and(|it| it.unschedulable == Some(true));
+            .is_some_and(|spec| spec.unschedulable == Some(true));
         if (spec.lose.is_empty() && is_cordoned)
             || matches!(record.obstacle, Some(Obstacle::Immovable(_)))
         {

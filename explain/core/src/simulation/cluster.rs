@@ -129,9 +129,11 @@ impl<'a> Cluster<'a> {
             .controllers()
             .iter()
             .enumerate()
-            .filter(|(_, it)| !DISABLED.contains(&it.name));
+            .filter(|(_, controller)| !DISABLED.contains(&controller.name));
         let controllers = enabled
-            .map(|(index, it)| (index, User::service_account("kube-system", it.name)))
+            .map(|(index, controller)| {
+                (index, User::service_account("kube-system", controller.name))
+            })
             .collect();
         let mut cluster = Self {
             caller,

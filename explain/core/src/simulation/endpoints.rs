@@ -40,8 +40,9 @@ impl EndpointCounts {
                 .iter()
                 .flatten()
                 .map(|endpoint| endpoint.conditions.as_ref());
-            let ready =
-                conditions.filter(|conditions| conditions.and_then(|it| it.ready) != Some(false));
+            let ready = conditions.filter(|conditions| {
+                conditions.and_then(|conditions| conditions.ready) != Some(false)
+            });
             slices.insert(
                 slice.name().to_owned(),
                 (slice.address_type == "IPv6", ready.count()),

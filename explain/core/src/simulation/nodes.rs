@@ -166,7 +166,7 @@ impl Nodes {
                 let pod = self
                     .pods
                     .get(&key)
-                    .filter(|pod| node_name(pod).is_some_and(|it| self.is_alive(it)));
+                    .filter(|pod| node_name(pod).is_some_and(|node| self.is_alive(node)));
                 if let Some(pod) = pod.cloned() {
                     self.sync_pod(api, caller, &pod);
                 }

@@ -32,7 +32,7 @@ impl View<'_> {
         let mut changes = Vec::new();
         self.compare::<K>(listed, &mut |(before, after)| {
             let [before, after] =
-                [before, after].map(|stored| stored.map(|it| self.decode_shared(it)));
+                [before, after].map(|stored| stored.map(|object| self.decode_shared(object)));
             changes.push(Change {
                 before: before.transpose()?,
                 after: after.transpose()?,

@@ -72,7 +72,7 @@ impl View<'_> {
             self.lifecycle(json)
                 .controller
                 .as_ref()
-                .map(|it| it.uid.clone())
+                .map(|owner| owner.uid.clone())
         })
     }
 
@@ -223,7 +223,7 @@ impl View<'_> {
                 .lifecycle(json)
                 .controller
                 .as_ref()
-                .map(|it| ObjectId::of_owner(namespace, it));
+                .map(|owner| ObjectId::of_owner(namespace, owner));
             ids.push((ObjectId::new(group, kind, namespace, name), owner));
         }
         ids

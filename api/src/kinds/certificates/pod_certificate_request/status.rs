@@ -36,7 +36,7 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
         }
         for field in ["lastTransitionTime", "reason"]
             .into_iter()
-            .filter(|it| text(&condition[it]).is_empty())
+            .filter(|field| text(&condition[field]).is_empty())
         {
             errors.required(&path.field(field), "");
         }
@@ -100,7 +100,10 @@ fn check_chain(status: &Value, spec: &Value) -> Result<(), FieldError> {
 
 fn check_subject(leaf: &X509Certificate<'_>, spec: &Value) -> Result<(), FieldError> {
     let extension = leaf.subject_alternative_name().ok().flatten();
-    for name in extension.iter().flat_map(|it| &it.value.general_names) {
+    for name in extension
+        .iter()
+        .flat_map(|extension| &extension.value.general_names)
+    {
         let (name, detail) = match *name {
             GeneralName::DNSName("") => ("", "leaf certificate should not contain empty DNSName"),
             GeneralName::DNSName(name) if name.contains("..") => {

@@ -39,7 +39,7 @@ pub fn validate(spec: Field<'_, '_>, errors: &mut ErrorList) {
         let expected = families
             .get(index)
             .and_then(|name| IpFamily::from_name(text(name)));
-        if let Some(expected) = expected.filter(|it| family_of(ip) == Some(it.other())) {
+        if let Some(expected) = expected.filter(|family| family_of(ip) == Some(family.other())) {
             let detail =
                 format!("expected an {expected} value as indicated by `ipFamilies[{index}]`");
             errors.invalid(&path.index(index), text(ip), detail);

@@ -18,8 +18,8 @@ const APPS: &str = "apps";
 
 /// Arguments of `orlop backup restore-data`.
 #[derive(Args, Clone, Debug)]
-#[command(mut_arg("overwrite", |it| it.hide(true)))]
-#[command(mut_arg("adopt", |it| it.hide(true).conflicts_with("targets")))]
+#[command(mut_arg("overwrite", |arg| arg.hide(true)))]
+#[command(mut_arg("adopt", |arg| arg.hide(true).conflicts_with("targets")))]
 pub struct RestoreDataArgs {
     /// Claims, as pvc/NAME, or one App, as app/NAME. Their pods stop only after the data has been written
     #[arg(required = true, value_name = "TYPE/NAME")]

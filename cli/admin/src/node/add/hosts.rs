@@ -24,7 +24,9 @@ pub async fn run(arguments: &NodeAddArgs) -> Result<()> {
         logins.push(log_in(host).await?);
     }
     let facts = Vec::from_iter(logins.iter().map(|(_, _, facts)| facts));
-    let first_server = facts[0].installation()?.and_then(|it| it.server);
+    let first_server = facts[0]
+        .installation()?
+        .and_then(|installation| installation.server);
     if arguments.new_cluster && first_server.is_some_and(|server| server.has_joined) {
         let destination = &arguments.destination;
         return message(format!(

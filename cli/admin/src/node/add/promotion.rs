@@ -60,7 +60,7 @@ impl Addition<'_> {
     /// Whether the host gets a server in place of its agent.
     pub(super) fn is_promotion(&self, cluster: Option<&Cluster>) -> bool {
         let was_node = !self.facts.all("agent-node").is_empty()
-            || cluster.is_some_and(|it| it.node(&self.plan.node).is_some());
+            || cluster.is_some_and(|cluster| cluster.node(&self.plan.node).is_some());
         was_node && self.plan.role == Role::Server && !self.plan.is_installed
     }
 

@@ -93,7 +93,7 @@ pub async fn install(
         arguments
             .destinations
             .iter()
-            .map(|it| arguments.for_host(it, source)),
+            .map(|destination| arguments.for_host(destination, source)),
     );
     let mut hosts = Vec::new();
     let result = match check(&all, source, &mut hosts).await {
@@ -153,7 +153,10 @@ async fn check<'a>(
                 && host.restore().as_ref() == Some(&name)
                 && is_same_cluster(ca, &backup.ca)
         };
-        if facts.installation()?.is_some_and(|it| !is_own(&it.ca)) {
+        if facts
+            .installation()?
+            .is_some_and(|installation| !is_own(&installation.ca))
+        {
             return Err(host.in_use());
         }
         if hosts[..index]
@@ -220,7 +223,7 @@ async fn start(
         names
             .iter()
             .chain(backup.servers.keys())
-            .any(|it| it == name)
+            .any(|used_name| used_name == name)
     };
     let cluster = wait(&client, arguments.deadline(), &|_| None).await?;
     for node in cluster
@@ -284,7 +287,7 @@ async fn wait(
     loop {
         let result = Cluster::read(client)
             .await
-            .and_then(|it| missing(&it).map_or(Ok(it), message));
+            .and_then(|cluster| missing(&cluster).map_or(Ok(cluster), message));
         if result.is_ok() || Instant::now() >= deadline {
             return result;
         }
@@ -331,10 +334,10 @@ impl<'a> Host<'a> {
     async fn connect(arguments: &'a NodeAddArgs, is_server: bool) -> Result<Self> {
         let (address, shell, facts) = log_in(arguments).await?;
         let plan = match facts.installation()? {
-            Some(it) => Plan {
-                role: it.role,
-                node: it.node,
-                port: it.server.map_or(0, |it| it.port),
+            Some(installation) => Plan {
+                role: installation.role,
+                node: installation.node,
+                port: installation.server.map_or(0, |server| server.port),
                 is_installed: true,
             },
             None => add_plan::plan(

@@ -14,8 +14,8 @@ pub fn section(observation: &Observation) -> Reading<Section> {
     let of_others = section
         .findings
         .iter()
-        .filter(|it| it.kind != "Key")
-        .map(|it| it.health)
+        .filter(|finding| finding.kind != "Key")
+        .map(|finding| finding.health)
         .max();
 
     let ca = server

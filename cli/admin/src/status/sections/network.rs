@@ -30,8 +30,8 @@ pub fn evaluate(observation: &Observation) -> Reading<Network> {
         .iter()
         .flat_map(|members| &members.list);
     let voters: Vec<String> = members
-        .filter(|it| it.role == "voter")
-        .map(|it| it.name.clone())
+        .filter(|member| member.role == "voter")
+        .map(|member| member.name.clone())
         .collect();
     let down = super::nodes::not_ready(observation)?;
     Ok(Network::of(status, &voters, &|name| down.contains(name)))

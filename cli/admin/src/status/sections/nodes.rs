@@ -45,8 +45,8 @@ pub fn section(observation: &Observation) -> Reading<Section> {
         let ready = (!down.contains(name.as_str())).then_some("Ready");
         let reasons = findings
             .iter()
-            .filter(|it| it.name == *name)
-            .map(|it| it.reason.as_str());
+            .filter(|finding| finding.name == *name)
+            .map(|finding| finding.reason.as_str());
         let mut row = vec![
             name.clone(),
             Vec::from_iter(ready.into_iter().chain(reasons)).join(","),
@@ -85,8 +85,8 @@ pub fn section(observation: &Observation) -> Reading<Section> {
 pub(super) fn not_ready(observation: &Observation) -> Reading<BTreeSet<&str>> {
     let findings = super::found(observation, KEY)?.into_iter();
     Ok(findings
-        .filter(|it| NOT_READY.contains(&it.reason.as_str()))
-        .map(|it| it.object.name.as_str())
+        .filter(|finding| NOT_READY.contains(&finding.reason.as_str()))
+        .map(|finding| finding.object.name.as_str())
         .collect())
 }
 

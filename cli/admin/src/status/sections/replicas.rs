@@ -19,7 +19,10 @@ pub fn section(observation: &Observation) -> Reading<Section> {
     };
 
     let all = &summary.replicas;
-    let ready = all.iter().filter(|it| it.state == State::Current).count();
+    let ready = all
+        .iter()
+        .filter(|replica| replica.state == State::Current)
+        .count();
     let count = Count {
         total: all.len(),
         ready,
@@ -29,7 +32,7 @@ pub fn section(observation: &Observation) -> Reading<Section> {
     section.table = all
         .iter()
         .take(MAX_ROWS)
-        .map(|it| vec![it.line()])
+        .map(|replica| vec![replica.line()])
         .collect();
     if all.len() > MAX_ROWS {
         section.table.push(vec![format!(

@@ -22,7 +22,7 @@ pub fn section(observation: &Observation) -> Reading<Section> {
         _ => members
             .findings()
             .iter()
-            .filter(|it| it.verdict != Verdict::Healthy)
+            .filter(|finding| finding.verdict != Verdict::Healthy)
             .map(Finding::from)
             .collect(),
     };

@@ -17,13 +17,14 @@ const MAX_EVENTS: usize = 10;
 
 /// Lists the latest warnings.
 pub fn section(observation: &Observation) -> Reading<Section> {
-    let is_recent = |it: &&Value| observation.age(event::last_seen(it).parse().ok()) < MAX_AGE;
+    let is_recent =
+        |warning: &&Value| observation.age(event::last_seen(warning).parse().ok()) < MAX_AGE;
     let mut recent: Vec<&Value> = observation
         .objects(WARNINGS)?
         .values()
         .filter(is_recent)
         .collect();
-    recent.sort_by_key(|it| Reverse(event::last_seen(it)));
+    recent.sort_by_key(|warning| Reverse(event::last_seen(warning)));
     let mut table = Vec::new();
     for warning in recent.iter().take(MAX_EVENTS) {
         let kind = text_at(warning, "/involvedObject/kind").to_lowercase();

@@ -41,9 +41,9 @@ pub async fn stored_revisions(
         return Ok(Vec::new());
     }
 
-    let reads = revisions
-        .iter()
-        .map(|it| client.get_opt::<ControllerRevision>(Some(app.namespace()), &it.name));
+    let reads = revisions.iter().map(|revision| {
+        client.get_opt::<ControllerRevision>(Some(app.namespace()), &revision.name)
+    });
     Ok(try_join_all(reads).await?.into_iter().flatten().collect())
 }
 
@@ -56,7 +56,7 @@ pub async fn running_spec(client: &Client, app: &App) -> Result<Option<AppSpec>,
     let status = app
         .status
         .as_ref()
-        .filter(|it| Some(it.observed_generation) >= app.metadata.generation);
+        .filter(|status| Some(status.observed_generation) >= app.metadata.generation);
     let Some(status) = status.filter(|status| status.phase.is_some_and(Phase::has_failed)) else {
         return Ok(Some(app.spec.clone()));
     };
@@ -64,7 +64,9 @@ pub async fn running_spec(client: &Client, app: &App) -> Result<Option<AppSpec>,
     let stored = stored_revisions(client, app).await?;
     // Error ignored: it is what `None` stands for.
     Ok(app
-        .target_spec(status, &|name| stored.iter().find(|it| it.name() == name))
+        .target_spec(status, &|name| {
+            stored.iter().find(|revision| revision.name() == name)
+        })
         .ok())
 }
 
@@ -94,7 +96,7 @@ pub async fn current(
 
     let mut secrets: BTreeMap<_, _> = known
         .iter()
-        .map(|it| (it.name.clone(), it.data.clone()))
+        .map(|secret| (secret.name.clone(), secret.data.clone()))
         .collect();
     let names: BTreeSet<&String> = applied.secrets.iter().chain(&next.secrets).collect();
     let reads = names

@@ -64,7 +64,8 @@ pub(super) fn problem(
     let is_of_port = |error: &GatewayError| {
         let failed = error.backend.parse::<SocketAddr>().ok();
         targets.is_empty()
-            || failed.is_none_or(|it| targets.iter().any(|(_, port)| *port == it.port()))
+            || failed
+                .is_none_or(|endpoint| targets.iter().any(|(_, port)| *port == endpoint.port()))
     };
     let current = errors
         .iter()
@@ -192,9 +193,10 @@ fn settings(
         }
         return found;
     }
-    found.extend(
-        protocols.filter(|it| stage != Stage::Http2 || !it.value.eq_ignore_ascii_case("http")),
-    );
+    found
+        .extend(protocols.filter(|setting| {
+            stage != Stage::Http2 || !setting.value.eq_ignore_ascii_case("http")
+        }));
     let field = format!("spec.ports[{index}].appProtocol");
     found.extend(
         port.app_protocol
@@ -266,7 +268,7 @@ fn tls_policy(cx: &Context<'_>, backend: &Backend<'_>) -> Option<Setting> {
     let policies = cx.list_json(GROUP, kind, &service.namespace).ok()?;
     let policy = policies
         .iter()
-        .find(|it| items(&it["spec"]["targetRefs"]).iter().any(is_target))?;
+        .find(|policy| items(&policy["spec"]["targetRefs"]).iter().any(is_target))?;
     let object = ObjectId::new(
         GROUP,
         kind,
@@ -303,8 +305,9 @@ fn contradicted_by_probe(
                 IntOrString::Int(number) => *number == i32::from(*port),
                 IntOrString::String(name) => {
                     let mut declared = container.ports.iter().flatten();
-                    declared.any(|it| {
-                        it.name.as_ref() == Some(name) && it.container_port == i32::from(*port)
+                    declared.any(|declared_port| {
+                        declared_port.name.as_ref() == Some(name)
+                            && declared_port.container_port == i32::from(*port)
                     })
                 }
             })

@@ -63,9 +63,10 @@ pub(super) fn problem(
     let pod_of = |series: &Series| {
         let endpoint = series
             .endpoint
-            .filter(|it| targets.iter().any(|(_, port)| *port == it.port()))?;
-        let was_ready =
-            |pod: &Pod| ready_seconds(cx, pod).is_none_or(|it| series.age_seconds <= it + 1);
+            .filter(|endpoint| targets.iter().any(|(_, port)| *port == endpoint.port()))?;
+        let was_ready = |pod: &Pod| {
+            ready_seconds(cx, pod).is_none_or(|seconds| series.age_seconds <= seconds + 1)
+        };
         pods.iter()
             .find(|pod| has_address(pod, endpoint) && was_ready(pod))
             .cloned()
@@ -199,9 +200,9 @@ fn is_unreachable(cx: &Context<'_>, owner: &ObjectId, address: &str) -> bool {
     }
     let mut published = services
         .iter()
-        .filter(|it| is_load_balancer(it))
-        .flat_map(|it| service::ports(it));
-    published.all(|it| it.port.to_string() != port)
+        .filter(|service| is_load_balancer(service))
+        .flat_map(|balancer| service::ports(balancer));
+    published.all(|service_port| service_port.port.to_string() != port)
 }
 
 fn internal_redirect(
@@ -464,9 +465,9 @@ fn rejected(
         backend.owner,
         "nginx.ingress.kubernetes.io/rewrite-target",
     );
-    if let Some(target) =
-        target.filter(|it| it.starts_with('/') && !it.contains('$') && it.as_str() != prefix)
-    {
+    if let Some(target) = target.filter(|target| {
+        target.starts_with('/') && !target.contains('$') && target.as_str() != prefix
+    }) {
         let evidence = format!(
             "rewrite-target has no capture group, so it replaces the whole path with {target}"
         );
@@ -557,8 +558,8 @@ fn prefix<'v>(backend: &Backend<'_>, owner: &'v Value) -> Option<(String, &'v st
 fn unchanged_seconds(cx: &Context<'_>, object: &Value) -> Option<u64> {
     let writers = items(&object["metadata"]["managedFields"]).iter();
     let times = writers
-        .filter(|it| it["subresource"].is_null())
-        .filter_map(|it| it["time"].as_str());
+        .filter(|writer| writer["subresource"].is_null())
+        .filter_map(|writer| writer["time"].as_str());
     let last = times.flat_map(str::parse::<Timestamp>).max()?;
     Some(cx.age(last).as_secs().unsigned_abs())
 }

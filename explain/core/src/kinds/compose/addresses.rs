@@ -84,7 +84,9 @@ pub(super) fn in_variables(environment: &BTreeMap<String, String>) -> Vec<Addres
 
 /// Returns the words of a text that have the form `HOST:PORT`.
 pub(super) fn in_text(text: &str) -> Vec<Address> {
-    let words = text.split(|it: char| !it.is_ascii_alphanumeric() && !".-_:[]".contains(it));
+    let words = text.split(|character: char| {
+        !character.is_ascii_alphanumeric() && !".-_:[]".contains(character)
+    });
     let addresses = words.filter_map(|word| parse(word.trim_end_matches([':', '.'])));
     addresses
         .filter(|address| address.port.is_some())
@@ -186,8 +188,11 @@ fn in_connection_string(value: &str) -> Option<Address> {
         let mut settings = value
             .split([';', ' '])
             .filter_map(|part| part.split_once('='));
-        let (_, found) =
-            settings.find(|(name, _)| names.iter().any(|it| name.eq_ignore_ascii_case(it)))?;
+        let (_, found) = settings.find(|(name, _)| {
+            names
+                .iter()
+                .any(|candidate| name.eq_ignore_ascii_case(candidate))
+        })?;
         Some(found.to_owned())
     };
 
@@ -209,8 +214,8 @@ fn parse(text: &str) -> Option<Address> {
     let is_name = (1..=253).contains(&host.len())
         && host
             .chars()
-            .all(|it| it.is_ascii_alphanumeric() || "._-".contains(it))
-        && !host.chars().all(|it| it.is_ascii_digit());
+            .all(|character| character.is_ascii_alphanumeric() || "._-".contains(character))
+        && !host.chars().all(|character| character.is_ascii_digit());
     (is_name || host == "::1").then(|| Address {
         host,
         port,
@@ -221,8 +226,8 @@ fn parse(text: &str) -> Option<Address> {
 fn usual_ports(text: &str) -> &'static [u16] {
     let text = text.to_ascii_lowercase();
     let has_word = |start: &str| {
-        text.split(|it: char| !it.is_ascii_alphanumeric())
-            .any(|it| it.starts_with(start))
+        text.split(|character: char| !character.is_ascii_alphanumeric())
+            .any(|word| word.starts_with(start))
     };
     let backend = BACKENDS
         .into_iter()
@@ -254,8 +259,9 @@ impl Address {
     /// Whether a line of a log is about this address. Its host may be masked there, as a value of a Secret.
     pub fn is_named_in(&self, line: &str) -> bool {
         let has = |wanted: &str| {
-            let mut words =
-                line.split(|it: char| !it.is_ascii_alphanumeric() && !"._-".contains(it));
+            let mut words = line.split(|character: char| {
+                !character.is_ascii_alphanumeric() && !"._-".contains(character)
+            });
             words.any(|word| word.trim_end_matches('.').eq_ignore_ascii_case(wanted))
         };
         match self.port {

@@ -55,10 +55,11 @@ pub(super) fn of_failing(member: &Member<'_>, lines: &[String]) -> Vec<Finding> 
     let local_port = logged
         .find(Address::is_loopback)
         .and_then(|address| address.port);
-    let local_port = local_port.filter(|port| addresses.iter().all(|it| it.port != Some(*port)));
+    let local_port =
+        local_port.filter(|port| addresses.iter().all(|address| address.port != Some(*port)));
     let mut portless: Vec<&mut Address> = addresses
         .iter_mut()
-        .filter(|it| it.is_loopback() && it.port.is_none())
+        .filter(|address| address.is_loopback() && address.port.is_none())
         .collect();
     if let [only] = portless.as_mut_slice() {
         only.logged_port = local_port;
@@ -159,9 +160,9 @@ pub(super) fn failed_peers(member: &Member<'_>, lines: &[String]) -> Vec<Finding
     });
 
     let peers = peers::of_app(member.cx, &member.origin);
-    let used = peers
-        .iter()
-        .filter(|peer| !is_own(member, peer) && addresses.iter().any(|it| peer.has_name(&it.host)));
+    let used = peers.iter().filter(|peer| {
+        !is_own(member, peer) && addresses.iter().any(|address| peer.has_name(&address.host))
+    });
     let causes = used
         .take(MAX_FINDINGS)
         .flat_map(|peer| member.cx.causes(&ObjectId::of::<Service>(&peer.service)));
@@ -224,9 +225,9 @@ impl<'a> Client<'a> {
         let Member { cx, pod, .. } = *self.member;
         if mistake.finding.reason == UNKNOWN_HOST && self.member.may_read_log() {
             return cx.failed_lookups(pod).is_ok_and(|lookups| {
-                lookups
-                    .iter()
-                    .any(|it| it.name == address.host && it.age_seconds <= RECENT_SECONDS)
+                lookups.iter().any(|lookup| {
+                    lookup.name == address.host && lookup.age_seconds <= RECENT_SECONDS
+                })
             });
         }
 
@@ -238,8 +239,9 @@ impl<'a> Client<'a> {
         };
         let own = api_typed::pod::addresses(pod);
         cx.policy_drops(server).is_ok_and(|drops| {
-            drops.iter().any(|it| {
-                own.contains(&it.peer.to_string().as_str()) && it.age_seconds <= RECENT_SECONDS
+            drops.iter().any(|packet| {
+                own.contains(&packet.peer.to_string().as_str())
+                    && packet.age_seconds <= RECENT_SECONDS
             })
         })
     }
@@ -391,7 +393,7 @@ impl<'a> Client<'a> {
             let workload = cx.pod_template(server?).object;
             return Member::all(cx, server?, &workload)
                 .first()
-                .map(|it| health::on_loopback(it, port));
+                .map(|member| health::on_loopback(member, port));
         };
 
         let key = variable_key(

@@ -24,7 +24,7 @@ pub(super) fn amend(member: &Member<'_>, findings: &mut [Finding]) {
         .container
         .startup_probe
         .as_ref()
-        .filter(|it| it.failure_threshold == Some(i32::MAX));
+        .filter(|probe| probe.failure_threshold == Some(i32::MAX));
     let (Some(probe), Some(uptime)) = (probe, member.uptime()) else {
         return;
     };
@@ -196,8 +196,9 @@ fn deadline(member: &Member<'_>) -> (i64, bool) {
     };
 
     let mut workloads = app.status.iter().flat_map(|status| &status.workloads);
-    let has_failed =
-        workloads.any(|it| it.name == member.workload.name && it.state == WorkloadState::Failed);
+    let has_failed = workloads.any(|workload| {
+        workload.name == member.workload.name && workload.state == WorkloadState::Failed
+    });
     let is_first_start = member
         .status()
         .is_some_and(|status| status.restart_count == 0);

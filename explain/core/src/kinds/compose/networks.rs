@@ -13,8 +13,9 @@ pub(super) const SEPARATE: &str = "SeparateNetworks";
 /// Returns the finding that two pods of one App are in different networks.
 pub(in crate::kinds) fn separate(cx: &Context<'_>, client: &Pod, server: &Pod) -> Option<Finding> {
     let origin = Origin::of_pod(client)?;
-    let other = Origin::of_pod(server)
-        .filter(|it| it.app == origin.app && it.namespace == origin.namespace)?;
+    let other = Origin::of_pod(server).filter(|server_origin| {
+        server_origin.app == origin.app && server_origin.namespace == origin.namespace
+    })?;
     let own = networks(client);
     let theirs = networks(server);
     if own.is_empty() || own.iter().any(|network| theirs.contains(network)) {

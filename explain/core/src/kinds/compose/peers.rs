@@ -40,8 +40,9 @@ pub(super) fn of_app(cx: &Context<'_>, origin: &Origin) -> Rc<Vec<Peer>> {
             return Vec::new();
         };
 
-        let (public, internal): (Vec<_>, Vec<_>) =
-            services.into_iter().partition(|it| is_load_balancer(it));
+        let (public, internal): (Vec<_>, Vec<_>) = services
+            .into_iter()
+            .partition(|service| is_load_balancer(service));
         let peers = internal.into_iter().filter_map(|service| {
             let name = service.label(SERVICE_LABEL)?.to_owned();
             let own = public

@@ -167,8 +167,8 @@ fn other_value(
 
         // The URL of a database has its credentials. The URL of an API has none of the API's own.
         let url = address
-            .filter(|it| !it.usual_ports.is_empty())
-            .and_then(|it| it.variable.as_ref());
+            .filter(|address| !address.usual_ports.is_empty())
+            .and_then(|address| address.variable.as_ref());
         let variable = own.keys().find(|name| is_setting(name)).or(url)?;
 
         let service = &server.origin.service;

@@ -72,7 +72,7 @@ pub(super) fn wrong_value(member: &Member<'_>, errors: &[&str]) -> Option<Findin
     let is_login = errors.iter().any(|line| mentions(line, &ANONYMOUS_LOGIN));
 
     member.environment()?.iter().find_map(|(name, value)| {
-        let is_quoted = ['"', '\''].iter().any(|it| value.starts_with(*it) && value.ends_with(*it));
+        let is_quoted = ['"', '\''].iter().any(|quote| value.starts_with(*quote) && value.ends_with(*quote));
         let (reason, message, advice) = if is_quoted && is_named(errors, name) {
             (
                 "QuotedValue",
@@ -141,7 +141,7 @@ pub(super) fn dollar_hint(member: &Member<'_>, errors: &[&str]) -> Option<String
 
 /// Whether an error has the name of a variable, as the mask of its value does too.
 fn is_named(errors: &[&str], name: &str) -> bool {
-    let is_separator = |it: char| !it.is_ascii_alphanumeric() && it != '_';
+    let is_separator = |character: char| !character.is_ascii_alphanumeric() && character != '_';
     errors
         .iter()
         .any(|line| line.split(is_separator).any(|word| word == name))
@@ -195,8 +195,10 @@ fn demanded(lines: &[String]) -> Vec<&str> {
 
         if is_demand || is_listed {
             names.extend(
-                line.split(|it: char| !it.is_ascii_alphanumeric() && !"_/".contains(it))
-                    .find(|word| is_name(word)),
+                line.split(|character: char| {
+                    !character.is_ascii_alphanumeric() && !"_/".contains(character)
+                })
+                .find(|word| is_name(word)),
             );
         }
         is_listed = is_demand && line.trim_end().ends_with(':');
@@ -207,8 +209,8 @@ fn demanded(lines: &[String]) -> Vec<&str> {
 /// Whether a word is written like the name of a variable, and is no path or error code.
 fn is_name(word: &str) -> bool {
     word.contains('_')
-        && word.starts_with(|it: char| it.is_ascii_uppercase())
-        && !word.contains(|it: char| it.is_ascii_lowercase() || it == '/')
+        && word.starts_with(|character: char| character.is_ascii_uppercase())
+        && !word.contains(|character: char| character.is_ascii_lowercase() || character == '/')
         && !["ERR_", "ER_", "E_"]
             .iter()
             .any(|start| word.starts_with(start))

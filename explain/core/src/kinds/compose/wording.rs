@@ -197,7 +197,7 @@ pub(crate) fn reword(view: &View<'_>, finding: &mut Finding) {
         .and_then(Value::as_array)
         .into_iter()
         .flatten()
-        .filter_map(|it| it["name"].as_str());
+        .filter_map(|container| container["name"].as_str());
     let services = names.enumerate().map(|(index, name)| {
         (
             format!("container {name}"),
@@ -278,7 +278,9 @@ pub(super) fn port_setting(
     let public = ObjectId::named::<Service>(&origin.namespace, &format!("{workload}-public"));
     if let Ok(Some(service)) = view.get_json(&public)
         && let Some(ports) = service["spec"]["ports"].as_array()
-        && let Some(published) = ports.iter().find(|it| it["targetPort"] == port)
+        && let Some(published) = ports
+            .iter()
+            .find(|service_port| service_port["targetPort"] == port)
     {
         return ("ports", format!("{}:", published["port"]));
     }

@@ -183,7 +183,7 @@ fn lookup(cx: &Context<'_>, host: &str, search: &[&str]) -> Result<Option<Resolv
             }
         } else if let Some((alias, namespace)) = name
             .strip_suffix(&alias_suffix)
-            .and_then(|it| it.rsplit_once('.'))
+            .and_then(|prefix| prefix.rsplit_once('.'))
             && let Some(found) = service::with_alias(cx, namespace, alias)
         {
             return Ok(Some(Resolved::Service(found)));
@@ -290,7 +290,7 @@ fn not_found(cx: &Context<'_>, pod: &Pod, host: &str) -> Option<Finding> {
         let lookups = cx.failed_lookups(pod).ok()?;
         let failed = lookups
             .iter()
-            .find(|it| it.name == host && it.age_seconds <= MAX_LOOKUP_SECONDS)?;
+            .find(|lookup| lookup.name == host && lookup.age_seconds <= MAX_LOOKUP_SECONDS)?;
         let message = format!(
             "got {} for {host} from the upstream DNS servers {} s ago",
             failed.code, failed.age_seconds

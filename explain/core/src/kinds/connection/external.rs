@@ -44,7 +44,7 @@ pub(super) fn find(cx: &Context<'_>, services: &[Arc<Service>], to: &Destination
         .find_map(|found| {
             let has_address = load_balancer::ingress(found)
                 .iter()
-                .any(|it| it.ip.as_ref() == Some(&to.host))
+                .any(|ingress| ingress.ip.as_ref() == Some(&to.host))
                 || has_external_ip(found, &to.host);
             let has_node_ports =
                 node.is_some() && ip_families(found).contains(&IpFamily::of(address));
@@ -128,9 +128,9 @@ pub(super) fn follow(
     );
     traffic
         .problems
-        .extend(reported.into_iter().map(|it| Finding {
+        .extend(reported.into_iter().map(|finding| Finding {
             verdict: Verdict::Unknown,
-            ..it
+            ..finding
         }));
     Ok(traffic)
 }
@@ -176,7 +176,7 @@ fn has_external_ip(found: &Service, address: &str) -> bool {
         .spec
         .iter()
         .flat_map(|spec| spec.external_ips.iter().flatten())
-        .any(|it| it == address)
+        .any(|ip| ip == address)
 }
 
 fn without_local_endpoint(
@@ -262,12 +262,12 @@ fn dropped(
         let Some(first) = side.first() else { continue };
         let results = side
             .iter()
-            .map(|it| flow::check(cx, it))
+            .map(|connection| flow::check(cx, connection))
             .collect::<Result<Vec<_>, _>>()?;
         let are_known = entry.is_node_port
             && !side
                 .iter()
-                .any(|it| matches!(it.peer, Peer::Address(ip) if ip == some_address(family)));
+                .any(|connection| matches!(connection.peer, Peer::Address(ip) if ip == some_address(family)));
         let is_certain = results.iter().all(Option::is_some)
             && (are_known || !flow::has_ip_blocks(cx, first.pod.namespace(), first.direction)?);
         let Some(finding) = results.into_iter().flatten().next() else {
@@ -301,7 +301,7 @@ fn sources<'a>(client: Option<&'a Pod>, entry: &Entry, target: &Pod) -> Vec<Peer
     let local = client.filter(|client| entry.is_on_node_of(client));
     // The node of a pod masquerades its connections to the addresses of other nodes.
     let arriving = local.map_or_else(
-        || address(client.and_then(|it| host_ip(it, family))),
+        || address(client.and_then(|pod| host_ip(pod, family))),
         Peer::Pod,
     );
     let is_forwarded =
@@ -331,7 +331,7 @@ fn host_ip(pod: &Pod, family: IpFamily) -> Option<IpAddr> {
     let all = status
         .host_ip
         .iter()
-        .chain(status.host_ips.iter().flatten().map(|it| &it.ip));
+        .chain(status.host_ips.iter().flatten().map(|host_ip| &host_ip.ip));
     all.filter_map(|ip| ip.parse::<IpAddr>().ok())
         .find(|ip| family.has(*ip))
 }

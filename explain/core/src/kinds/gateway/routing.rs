@@ -42,8 +42,8 @@ pub fn select(mut fragments: Vec<Fragment>, to: &Destination) -> Option<Selectio
     let mut routes = Vec::new();
     for route in fragments
         .iter_mut()
-        .flat_map(|it| &mut it.attachments)
-        .flat_map(|it| &mut it.routes)
+        .flat_map(|fragment| &mut fragment.attachments)
+        .flat_map(|attachment| &mut attachment.routes)
     {
         charge_expressions(route);
         let numbered = format!("{}#{}", route.name, routes.len());
@@ -103,10 +103,10 @@ pub fn select(mut fragments: Vec<Fragment>, to: &Destination) -> Option<Selectio
     if let Err(Failure::BadRequest(reason)) = plan.action {
         return selected(Outcome::BadRequest(reason));
     }
-    let number = plan.route.and_then(|it| {
+    let number = plan.route.and_then(|selected| {
         router
             .route_names
-            .get(it.index)?
+            .get(selected.index)?
             .rsplit('#')
             .next()?
             .parse()
@@ -126,7 +126,10 @@ pub fn bad_request(id: ObjectId, to: &Destination, reason: &str) -> Finding {
 }
 
 fn charge_expressions(route: &Route) {
-    let paths = route.matches.iter().filter_map(|it| it.path.expression());
+    let paths = route
+        .matches
+        .iter()
+        .filter_map(|route_match| route_match.path.expression());
     for expression in paths.chain(route.filters.iter().filter_map(Filter::expression)) {
         api::work::charge((pattern::cost(expression) as usize).saturating_mul(WORK_PER_COST));
     }

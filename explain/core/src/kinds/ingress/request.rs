@@ -155,7 +155,9 @@ pub fn explain(cx: &Context<'_>, ingress: &Ingress, to: &Destination) -> Explain
 
 /// Returns what the gateway does with a request.
 fn select(fragments: &[Fragment], to: &Destination) -> Option<Outcome> {
-    let outcome = |to: &Destination| routing::select(fragments.to_vec(), to).map(|it| it.outcome);
+    let outcome = |to: &Destination| {
+        routing::select(fragments.to_vec(), to).map(|selection| selection.outcome)
+    };
     match outcome(&Destination {
         scheme: String::new(),
         ..to.clone()

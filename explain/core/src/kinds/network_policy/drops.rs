@@ -54,7 +54,7 @@ fn notice(cx: &Context<'_>, pod: &Pod, packet: &PolicyDrop) -> Option<Finding> {
                 index.extend(
                     addresses(&pod)
                         .into_iter()
-                        .map(|it| (it.to_owned(), Arc::clone(&pod))),
+                        .map(|address| (address.to_owned(), Arc::clone(&pod))),
                 );
             }
         }
@@ -63,7 +63,7 @@ fn notice(cx: &Context<'_>, pod: &Pod, packet: &PolicyDrop) -> Option<Finding> {
     let peer = pods
         .0
         .get(&address.to_string())
-        .map_or(Peer::Address(address), |it| Peer::Pod(it.as_ref()));
+        .map_or(Peer::Address(address), |pod| Peer::Pod(pod.as_ref()));
     let connection = Connection {
         direction: if packet.egress {
             Direction::Egress

@@ -270,10 +270,15 @@ fn between_networks(cx: &Context<'_>, connection: &Connection<'_>) -> Option<Fin
 /// Returns the evidence that the node has dropped such a packet.
 fn observed(cx: &Context<'_>, connection: &Connection<'_>, flow: &Flow) -> Option<String> {
     let peer = flow.peer?;
-    let packet = cx.policy_drops(connection.pod).ok()?.iter().find(|it| {
-        it.egress == (flow.direction == Direction::Egress)
-            && (it.peer, it.port, it.protocol.as_str()) == (peer, flow.port, connection.protocol)
-    })?;
+    let packet = cx
+        .policy_drops(connection.pod)
+        .ok()?
+        .iter()
+        .find(|packet| {
+            packet.egress == (flow.direction == Direction::Egress)
+                && (packet.peer, packet.port, packet.protocol.as_str())
+                    == (peer, flow.port, connection.protocol)
+        })?;
     Some(format!(
         "the node has dropped such a packet {} s ago",
         packet.age_seconds

@@ -118,13 +118,13 @@ fn describe_peer(cx: &Context<'_>, peer: &NetworkPolicyPeer) -> String {
         return text;
     }
     let describe = |selector: Option<&LabelSelector>, kind: &str| match selector {
-        Some(it)
-            if it
+        Some(selector)
+            if selector
                 .match_expressions
                 .as_ref()
                 .is_some_and(|all| !all.is_empty()) =>
         {
-            format!("{kind} with {}", json!(it))
+            format!("{kind} with {}", json!(selector))
         }
         Some(LabelSelector {
             match_labels: Some(labels),
@@ -137,7 +137,7 @@ fn describe_peer(cx: &Context<'_>, peer: &NetworkPolicyPeer) -> String {
     let namespaces = peer
         .namespace_selector
         .as_ref()
-        .map(|it| describe(Some(it), "namespaces"));
+        .map(|selector| describe(Some(selector), "namespaces"));
     format!(
         "{} in {}",
         describe(peer.pod_selector.as_ref(), "pods"),

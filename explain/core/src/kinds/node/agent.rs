@@ -59,7 +59,7 @@ pub fn amend(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) {
 
     let has_no_path = findings
         .iter()
-        .any(|it| matches!(it.reason.as_str(), "NoPath" | "PeerUnreachable"));
+        .any(|finding| matches!(finding.reason.as_str(), "NoPath" | "PeerUnreachable"));
     let network = if has_no_path {
         None
     } else {
@@ -76,7 +76,7 @@ fn is_running(cx: &Context<'_>, node: &Node) -> bool {
 fn pod_network(cx: &Context<'_>, node: &Node) -> Option<Finding> {
     let id = ObjectId::of(node);
     let condition = node.condition(POD_NETWORK);
-    if let Some(condition) = condition.filter(|it| it.status == "Unknown") {
+    if let Some(condition) = condition.filter(|condition| condition.status == "Unknown") {
         let finding = Finding::notice(
             "PodNetworkNotProbed",
             id,
@@ -89,15 +89,15 @@ fn pod_network(cx: &Context<'_>, node: &Node) -> Option<Finding> {
     let heartbeat = cx.heartbeat(node.name());
     let is_up = |peer: &&str| {
         cx.heartbeat(peer)
-            .is_some_and(|it| it.age_millis <= MAX_AGE_MILLIS)
+            .is_some_and(|heartbeat| heartbeat.age_millis <= MAX_AGE_MILLIS)
     };
     let peers = heartbeat
         .iter()
-        .flat_map(|it| &it.unreachable_nodes)
+        .flat_map(|heartbeat| &heartbeat.unreachable_nodes)
         .map(String::as_str);
     let peers: Vec<&str> = peers.filter(is_up).collect();
-    let reported = condition.filter(|it| it.status == "True");
-    let is_explained = heartbeat.is_some_and(|it| !it.unreachable_nodes.is_empty());
+    let reported = condition.filter(|condition| condition.status == "True");
+    let is_explained = heartbeat.is_some_and(|heartbeat| !heartbeat.unreachable_nodes.is_empty());
     if peers.is_empty() && (reported.is_none() || is_explained) {
         return None;
     }

@@ -83,8 +83,9 @@ pub fn own_image(container: &PodContainer<'_>, text: &str) -> Option<Fix> {
         ))
     };
     Some(
-        similar_tag(&name, &image.status)
-            .map_or_else(advice, |it| use_image(container, &it, Fix::guess)),
+        similar_tag(&name, &image.status).map_or_else(advice, |similar_name| {
+            use_image(container, &similar_name, Fix::guess)
+        }),
     )
 }
 

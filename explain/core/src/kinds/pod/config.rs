@@ -48,11 +48,11 @@ pub fn variable_references<'a>(container: &PodContainer<'a>) -> Vec<Reference<'a
         let map = from
             .config_map_ref
             .as_ref()
-            .map(|it| (false, "configMapRef", &it.name, it.optional));
+            .map(|source| (false, "configMapRef", &source.name, source.optional));
         let secret = from
             .secret_ref
             .as_ref()
-            .map(|it| (true, "secretRef", &it.name, it.optional));
+            .map(|source| (true, "secretRef", &source.name, source.optional));
         let Some((is_secret, kind, name, optional)) = map.or(secret) else {
             continue;
         };
@@ -67,14 +67,24 @@ pub fn variable_references<'a>(container: &PodContainer<'a>) -> Vec<Reference<'a
         let Some(from) = &variable.value_from else {
             continue;
         };
-        let map = from
-            .config_map_key_ref
-            .as_ref()
-            .map(|it| (false, "configMapKeyRef", &it.name, &it.key, it.optional));
-        let secret = from
-            .secret_key_ref
-            .as_ref()
-            .map(|it| (true, "secretKeyRef", &it.name, &it.key, it.optional));
+        let map = from.config_map_key_ref.as_ref().map(|selector| {
+            (
+                false,
+                "configMapKeyRef",
+                &selector.name,
+                &selector.key,
+                selector.optional,
+            )
+        });
+        let secret = from.secret_key_ref.as_ref().map(|selector| {
+            (
+                true,
+                "secretKeyRef",
+                &selector.name,
+                &selector.key,
+                selector.optional,
+            )
+        });
         let Some((is_secret, kind, name, key, optional)) = map.or(secret) else {
             continue;
         };
@@ -95,8 +105,8 @@ pub fn volume_references<'a>(subject: &Subject<'a>) -> Vec<Reference<'a>> {
     let is_mounted = |volume: &Volume| {
         containers
             .iter()
-            .flat_map(|it| it.spec.volume_mounts.iter().flatten())
-            .any(|it| it.name == volume.name)
+            .flat_map(|container| container.spec.volume_mounts.iter().flatten())
+            .any(|mount| mount.name == volume.name)
     };
     let volumes = spec
         .volumes
@@ -151,7 +161,7 @@ fn of_volume<'a>(volume: &'a Volume, path: &str) -> Vec<Reference<'a>> {
     for (index, source) in volume
         .projected
         .iter()
-        .flat_map(|it| it.sources.iter().flatten())
+        .flat_map(|projected| projected.sources.iter().flatten())
         .enumerate()
     {
         let path = format!("{path}.projected.sources[{index}]");
@@ -211,7 +221,7 @@ pub fn notices(subject: &Subject<'_>, containers: &[PodContainer<'_>]) -> Vec<Fi
         for reference in variables
             .iter()
             .chain(&volumes)
-            .filter(|it| it.is_readable(subject))
+            .filter(|reference| reference.is_readable(subject))
         {
             let Ok(source) = reference.read(subject) else {
                 continue;
@@ -257,10 +267,10 @@ fn outdated(
             .volume_mounts
             .iter()
             .flatten()
-            .filter(|it| it.name == reference.volume);
+            .filter(|mount| mount.name == reference.volume);
         let files: Vec<&str> = mounts
-            .filter_map(|it| it.sub_path.as_deref())
-            .filter(|it| !it.is_empty())
+            .filter_map(|mount| mount.sub_path.as_deref())
+            .filter(|sub_path| !sub_path.is_empty())
             .collect();
         files.first()?;
         if keys.is_empty() {
@@ -307,7 +317,7 @@ fn outdated(
 pub fn changed_secret(container: &PodContainer<'_>) -> Option<String> {
     let subject = container.subject;
     let references = variable_references(container);
-    references.iter().filter(|it| it.is_secret && it.is_readable(subject)).find_map(|reference| {
+    references.iter().filter(|reference| reference.is_secret && reference.is_readable(subject)).find_map(|reference| {
         let Ok(Some(source)) = reference.read(subject) else { return None };
         let keys: Vec<&str> = reference.keys.iter().map(|(key, _)| *key).collect();
         let created = source.metadata().creation_timestamp.as_ref()?.0;
@@ -322,21 +332,22 @@ pub fn changed_secret(container: &PodContainer<'_>) -> Option<String> {
 /// Returns a variable of the container that is almost one which its log names and which it lacks.
 pub fn misspelled_variable(container: &PodContainer<'_>, lines: &[String]) -> Option<Finding> {
     let subject = container.subject;
-    let words = lines
-        .iter()
-        .rev()
-        .flat_map(|line| line.split(|it: char| !it.is_ascii_alphanumeric() && it != '_'));
+    let words = lines.iter().rev().flat_map(|line| {
+        line.split(|character: char| !character.is_ascii_alphanumeric() && character != '_')
+    });
     let is_variable = |word: &&str| {
         word.len() >= 4
-            && word.starts_with(|it: char| it.is_ascii_uppercase())
+            && word.starts_with(|character: char| character.is_ascii_uppercase())
             && *word == word.to_uppercase()
     };
     let words: Vec<&str> = words.filter(is_variable).take(MAX_WORDS).collect();
     words.first()?;
     let references = variable_references(container);
-    let sources = references.iter().filter(|it| it.keys.is_empty());
+    let sources = references
+        .iter()
+        .filter(|reference| reference.keys.is_empty());
     let sources: Vec<_> = sources
-        .filter_map(|it| Some((it, it.read(subject).ok()??)))
+        .filter_map(|reference| Some((reference, reference.read(subject).ok()??)))
         .collect();
     let own = container.spec.env.as_deref().unwrap_or_default();
     let mut names: Vec<String> = own.iter().map(|variable| variable.name.clone()).collect();
@@ -387,7 +398,7 @@ pub fn variable_values(container: &PodContainer<'_>) -> Vec<(ObjectId, String, S
     let mut values = Vec::new();
     for reference in variable_references(container)
         .iter()
-        .filter(|it| !it.is_secret && it.is_readable(subject))
+        .filter(|reference| !reference.is_secret && reference.is_readable(subject))
     {
         let Ok(Some(Source::ConfigMap(map))) = reference.read(subject) else {
             continue;

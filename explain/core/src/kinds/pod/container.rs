@@ -166,7 +166,7 @@ fn listening_port(subject: &Subject<'_>) -> Option<u16> {
     let has_sidecar = subject
         .containers()
         .iter()
-        .any(|it| it.is_init && !it.must_complete());
+        .any(|container| container.is_init && !container.must_complete());
     if has_sidecar || subject.spec.host_network == Some(true) {
         return None;
     }

@@ -136,7 +136,9 @@ pub fn unpublished_peers(subject: &Subject<'_>, lines: &[String]) -> Option<Find
         return None;
     }
     let mut services = cx.list_if_allowed::<Service>(subject.pod.namespace());
-    services.retain(|it| is_headless(it) && !publishes_not_ready(it) && selects(it, subject.pod));
+    services.retain(|service| {
+        is_headless(service) && !publishes_not_ready(service) && selects(service, subject.pod)
+    });
     if services.is_empty() {
         return None;
     }
@@ -149,8 +151,8 @@ pub fn unpublished_peers(subject: &Subject<'_>, lines: &[String]) -> Option<Find
     let lookups = cx.failed_lookups(subject.pod).unwrap_or_default().iter();
     names.extend(
         lookups
-            .filter(|it| it.age_seconds <= LOOKUP_SECONDS)
-            .map(|it| it.name.as_str()),
+            .filter(|lookup| lookup.age_seconds <= LOOKUP_SECONDS)
+            .map(|lookup| lookup.name.as_str()),
     );
     services.iter().find_map(|service| {
         let name = names
@@ -241,7 +243,7 @@ fn service_of(subject: &Subject<'_>, host: &str) -> Option<Arc<Service>> {
     let own = subject.pod.namespace();
     if let Ok(address) = host.parse::<IpAddr>() {
         let mut services = subject.cx.list::<Service>(own).ok()?.into_iter();
-        return services.find(|it| cluster_ips(it).any(|ip| ip == address));
+        return services.find(|service| cluster_ips(service).any(|ip| ip == address));
     }
     let mut labels = host.split('.');
     let name = labels.next()?;

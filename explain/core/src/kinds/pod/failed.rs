@@ -47,7 +47,7 @@ pub fn explain(subject: &Subject<'_>) -> Vec<Finding> {
     // Sidecars are stopped when the others have ended.
     let failed = containers
         .iter()
-        .filter(|it| !it.is_init || it.must_complete())
+        .filter(|container| !container.is_init || container.must_complete())
         .filter_map(|container| {
             let last = container.last_exit().filter(|last| last.exit_code != 0)?;
             Some(exit::explain(container, last))
@@ -82,7 +82,7 @@ fn evicted(subject: &Subject<'_>, message: &str) -> Finding {
         let containers = subject.containers();
         let named = containers
             .iter()
-            .find(|it| message.starts_with(&format!("Container {} ", it.spec.name)));
+            .find(|container| message.starts_with(&format!("Container {} ", container.spec.name)));
         let culprit = if containers.len() == 1 {
             containers.first()
         } else {

@@ -41,9 +41,12 @@ pub fn explain(subject: &Subject<'_>, age: i64) -> Option<Finding> {
         let message = format!("waits for the readiness gate {gate}");
         let mut finding =
             Finding::new(verdict, "ReadinessGate", subject.id(), message).field(field);
-        finding
-            .evidence
-            .extend(condition.and_then(|it| it.message.clone().or_else(|| it.reason.clone())));
+        finding.evidence.extend(condition.and_then(|condition| {
+            condition
+                .message
+                .clone()
+                .or_else(|| condition.reason.clone())
+        }));
         return Some(if verdict == Verdict::Broken {
             finding.fix(check)
         } else {

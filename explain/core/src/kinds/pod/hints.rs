@@ -262,21 +262,27 @@ fn of_errors(container: &PodContainer<'_>, errors: &[&str]) -> Vec<String> {
         hints.extend(
             spec.working_dir
                 .as_ref()
-                .map(|it| format!("relative paths start at workingDir, {it}")),
+                .map(|directory| format!("relative paths start at workingDir, {directory}")),
         );
         let mounts = spec
             .volume_mounts
             .iter()
             .flatten()
-            .filter(|it| !it.name.starts_with("kube-api-access-"));
+            .filter(|mount| !mount.name.starts_with("kube-api-access-"));
         let mounts: Vec<String> = mounts
-            .map(|it| format!("{} at {}", it.name, it.mount_path))
+            .map(|mount| format!("{} at {}", mount.name, mount.mount_path))
             .collect();
         hints.push(format!("its volumeMounts: {}", listed(&mounts)));
     }
     if is_about(&["permission denied", "not permitted", "root", "uid"]) {
-        let own = spec.security_context.as_ref().and_then(|it| it.run_as_user);
-        let user = own.or(pod.security_context.as_ref().and_then(|it| it.run_as_user));
+        let own = spec
+            .security_context
+            .as_ref()
+            .and_then(|context| context.run_as_user);
+        let user = own.or(pod
+            .security_context
+            .as_ref()
+            .and_then(|context| context.run_as_user));
         hints.extend(user.map(|user| format!("securityContext.runAsUser is {user}")));
     }
     if is_about(&[
@@ -309,10 +315,13 @@ fn of_errors(container: &PodContainer<'_>, errors: &[&str]) -> Vec<String> {
             .env
             .iter()
             .flatten()
-            .find(|it| mentions(&it.name, &["http_proxy", "https_proxy"]));
-        hints.extend(
-            proxy.map(|it| format!("{} also applies to Services that NO_PROXY omits", it.name)),
-        );
+            .find(|variable| mentions(&variable.name, &["http_proxy", "https_proxy"]));
+        hints.extend(proxy.map(|variable| {
+            format!(
+                "{} also applies to Services that NO_PROXY omits",
+                variable.name
+            )
+        }));
     }
     hints
 }

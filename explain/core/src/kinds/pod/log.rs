@@ -125,7 +125,7 @@ pub fn causes(container: &PodContainer<'_>, lines: &[String]) -> Vec<Finding> {
         causes.extend(
             findings
                 .into_iter()
-                .filter(|it| matches!(it.verdict, Verdict::Notice | Verdict::Broken)),
+                .filter(|finding| matches!(finding.verdict, Verdict::Notice | Verdict::Broken)),
         );
     }
     causes
@@ -138,7 +138,7 @@ fn port_conflict(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
     let containers = subject.containers();
     let others = containers
         .iter()
-        .filter(|it| it.spec.name != container.spec.name && !it.must_complete());
+        .filter(|sibling| sibling.spec.name != container.spec.name && !sibling.must_complete());
     let others: Vec<_> = others.map(|other| (other, ports(other))).collect();
     let sockets = subject.cx.sockets(subject.pod).ok();
     let is_taken = |port: &&u16| match sockets {
@@ -227,7 +227,7 @@ fn read_only(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
         .and_then(|path| path.rsplit_once('/'))
         .map(|(directory, _)| directory);
     let directory = directory
-        .filter(|it| !it.is_empty())
+        .filter(|directory| !directory.is_empty())
         .unwrap_or("the directory that it writes to");
     container
         .spec
@@ -246,12 +246,12 @@ fn not_permitted(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
     let of_pod = container.subject.spec.security_context.as_ref();
     let own = container.spec.security_context.as_ref();
     let user = own
-        .and_then(|it| it.run_as_user)
-        .or(of_pod.and_then(|it| it.run_as_user));
+        .and_then(|context| context.run_as_user)
+        .or(of_pod.and_then(|context| context.run_as_user));
     let of_image = container
         .status
         .and_then(|status| status.user.as_ref()?.linux.as_ref());
-    let user = user.or(of_image.map(|it| it.uid));
+    let user = user.or(of_image.map(|user| user.uid));
     let path = path_in(line);
     let Some(user) = user.filter(|user| *user != 0) else {
         let dropped = own?
@@ -268,7 +268,7 @@ fn not_permitted(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
         return Some(finding.field(container.field("securityContext.capabilities.drop")));
     };
     let advice = match path.map(|path| mount_of(container, path)) {
-        Some(Some((_, name))) if of_pod.is_none_or(|it| it.fs_group.is_none()) => {
+        Some(Some((_, name))) if of_pod.is_none_or(|context| context.fs_group.is_none()) => {
             format!(
                 "set spec.securityContext.fsGroup, so that the user has access to the volume {name}"
             )

@@ -88,7 +88,7 @@ pub fn add(cx: &Context<'_>, pod: &Pod, findings: &mut Vec<Finding>) {
     let containers = subject.containers();
     let containers = containers
         .iter()
-        .filter(|it| !it.must_complete() || phase(pod) == "Succeeded");
+        .filter(|container| !container.must_complete() || phase(pod) == "Succeeded");
     for container in containers.take(MAX_CONTAINERS) {
         add_of_container(container, findings);
     }
@@ -168,7 +168,7 @@ fn merge(findings: &mut Vec<Finding>, new: Finding, mut causes: Vec<Finding>) {
     causes.retain(|cause| {
         !known
             .iter()
-            .any(|it| it.object == cause.object && it.reason == cause.reason)
+            .any(|finding| finding.object == cause.object && finding.reason == cause.reason)
     });
     if causes.is_empty() && count > 0 {
         return;
@@ -199,8 +199,8 @@ fn errors(log: Vec<(i64, String)>) -> Vec<(i64, String)> {
             && mentions(&line, &["no such file"])
             && !mentions(&line, &ASSETS);
         let has_word = |wanted: &str| {
-            line.split(|it: char| !it.is_alphabetic())
-                .any(|it| it.eq_ignore_ascii_case(wanted))
+            line.split(|character: char| !character.is_alphabetic())
+                .any(|word| word.eq_ignore_ascii_case(wanted))
         };
         if !mentions(&line, &log::ERROR_WORDS) && !mentions(&line, &SYMPTOMS) {
             if RECOVERY_WORDS.into_iter().any(has_word) && !has_word("not") {

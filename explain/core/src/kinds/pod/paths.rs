@@ -79,7 +79,7 @@ pub fn cause(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
         return of_mount.or_else(|| {
             mounts
                 .iter()
-                .find_map(|it| host_directory(container, it, &paths))
+                .find_map(|mount| host_directory(container, mount, &paths))
         });
     }
     of_mount.or_else(|| {
@@ -89,10 +89,10 @@ pub fn cause(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
                 Some((_, name)) => {
                     let covering = mounts
                         .iter()
-                        .filter(|it| it.spec.name == name && it.relative(path).is_some());
+                        .filter(|mount| mount.spec.name == name && mount.relative(path).is_some());
                     covered(
                         container,
-                        covering.max_by_key(|it| it.spec.mount_path.len())?,
+                        covering.max_by_key(|mount| mount.spec.mount_path.len())?,
                         path,
                     )
                 }
@@ -119,7 +119,7 @@ pub fn notices(container: &PodContainer<'_>) -> Vec<Finding> {
         mount
             .files
             .as_ref()
-            .is_some_and(|it| !it.is_optional && it.absent.is_empty())
+            .is_some_and(|files| !files.is_optional && files.absent.is_empty())
     });
     let findings = mounts
         .iter()
@@ -171,7 +171,8 @@ fn mounts<'a>(container: &PodContainer<'a>) -> Vec<Mount<'a>> {
 
 /// Returns the absolute paths in a line, and the relative ones if the working directory is known.
 fn paths_in(container: &PodContainer<'_>, line: &str) -> Vec<String> {
-    let words = line.split(|it: char| it.is_whitespace() || "\"'`:,;=()[]\\".contains(it));
+    let words = line
+        .split(|character: char| character.is_whitespace() || "\"'`:,;=()[]\\".contains(character));
     let paths = words
         .map(|word| word.trim_end_matches('.'))
         .filter_map(|word| {
@@ -182,7 +183,8 @@ fn paths_in(container: &PodContainer<'_>, line: &str) -> Vec<String> {
                 return (!is_other).then(|| word.to_owned());
             }
             let directory = container.spec.working_dir.as_deref()?.trim_end_matches('/');
-            let is_file = word.contains('.') && word.ends_with(|it: char| it.is_ascii_lowercase());
+            let is_file = word.contains('.')
+                && word.ends_with(|character: char| character.is_ascii_lowercase());
             is_file.then(|| format!("{directory}/{}", word.trim_start_matches("./")))
         });
     let mut paths: Vec<String> = paths.collect();
@@ -298,7 +300,7 @@ fn directory_for_file(
     let file = files
         .names
         .iter()
-        .find(|it| *it == name || files.names.len() == 1);
+        .find(|file| *file == name || files.names.len() == 1);
     let fix = match file {
         Some(file) => {
             let fix = Fix::guess(format!("mount the file with subPath {file}"));
@@ -360,7 +362,7 @@ fn covered(container: &PodContainer<'_>, mount: &Mount<'_>, path: &str) -> Optio
         finding.evidence.extend(
             mount
                 .sub_path()
-                .map(|it| format!("it mounts only the subPath {it}")),
+                .map(|sub_path| format!("it mounts only the subPath {sub_path}")),
         );
         let containers = container.subject.containers();
         for other in containers
@@ -372,13 +374,13 @@ fn covered(container: &PodContainer<'_>, mount: &Mount<'_>, path: &str) -> Optio
                 .volume_mounts
                 .iter()
                 .flatten()
-                .find(|it| it.name == mount.spec.name);
+                .find(|other_mount| other_mount.name == mount.spec.name);
             finding.evidence.extend(match own {
                 Some(own) => {
                     let part = own
                         .sub_path
                         .as_ref()
-                        .map(|it| format!(", with subPath {it}"));
+                        .map(|sub_path| format!(", with subPath {sub_path}"));
                     Some(format!(
                         "{other} mounts it at {}{}",
                         own.mount_path,
@@ -436,11 +438,11 @@ fn elsewhere(container: &PodContainer<'_>, mounts: &[Mount<'_>], path: &str) -> 
             None => mount
                 .files
                 .as_ref()
-                .is_some_and(|files| files.names.iter().any(|it| base_name(it) == name)),
+                .is_some_and(|files| files.names.iter().any(|file| base_name(file) == name)),
         };
         has_file
             || (at.len() > 5
-                && near_match::distance(at, &start.join("/")).is_some_and(|it| it <= 1))
+                && near_match::distance(at, &start.join("/")).is_some_and(|distance| distance <= 1))
     })?;
     let message = format!(
         "looks for {path}, but mounts {} at {}",
@@ -464,12 +466,11 @@ fn not_mounted(container: &PodContainer<'_>, path: &str) -> Option<Finding> {
             .volume_mounts
             .iter()
             .flatten()
-            .any(|it| it.name == volume.name);
+            .any(|mount| mount.name == volume.name);
         !is_mounted
-            && (containers
-                .iter()
-                .any(|it| mount_of(it, path).is_some_and(|(_, name)| name == volume.name))
-                || path.split('/').any(|part| part == volume.name)
+            && (containers.iter().any(|container| {
+                mount_of(container, path).is_some_and(|(_, name)| name == volume.name)
+            }) || path.split('/').any(|part| part == volume.name)
                 || contents::files(subject, volume).is_some_and(|files| files.has(base_name(path))))
     })?;
     let message = format!(

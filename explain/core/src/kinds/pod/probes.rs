@@ -38,7 +38,7 @@ pub fn killed(container: &PodContainer<'_>, exit: &ContainerStateTerminated) -> 
         .or(spec.liveness_probe.as_ref())?;
     let event = container
         .last_event(" probe, will be restarted")
-        .filter(|it| explains(it, exit))?;
+        .filter(|event| explains(event, exit))?;
     let check = if event.message.contains("failed startup probe") {
         Check::new(container, "Startup", spec.startup_probe.as_ref()?)
     } else {
@@ -407,7 +407,10 @@ impl<'a> Check<'a> {
         let port = match port {
             IntOrString::Int(port) => port,
             IntOrString::String(name) => {
-                match declared.iter().find(|it| it.name.as_ref() == Some(&name)) {
+                match declared
+                    .iter()
+                    .find(|port| port.name.as_ref() == Some(&name))
+                {
                     Some(named) => named.container_port,
                     None => {
                         let fix = Fix::guess(
@@ -445,11 +448,15 @@ impl<'a> Check<'a> {
             .subject
             .containers()
             .iter()
-            .filter(|it| !it.must_complete())
+            .filter(|container| !container.must_complete())
             .count()
             == 1
             && self.subject.spec.host_network != Some(true);
-        let is_declared = |port: i32| declared.iter().any(|it| it.container_port == port);
+        let is_declared = |port: i32| {
+            declared
+                .iter()
+                .any(|declared_port| declared_port.container_port == port)
+        };
         let open = others.iter().filter(|socket| !socket.address.is_loopback());
         let mut open: Vec<i32> = open.map(|socket| i32::from(socket.port)).collect();
         open.retain(|port| is_alone || is_declared(*port));
@@ -459,8 +466,8 @@ impl<'a> Check<'a> {
             .container
             .running_since()
             .map(|since| self.subject.age(since));
-        let is_warm =
-            self.container.restarts() > 0 || uptime.is_some_and(|it| it > self.allowed_seconds());
+        let is_warm = self.container.restarts() > 0
+            || uptime.is_some_and(|seconds| seconds > self.allowed_seconds());
         let &[open] = open.as_slice() else {
             return None;
         };

@@ -48,13 +48,15 @@ pub fn out_of_memory(container: &PodContainer<'_>) -> Finding {
         }
     };
     let volumes = container.subject.spec.volumes.iter().flatten();
-    let in_memory = volumes.filter(|it| {
-        it.empty_dir
+    let in_memory = volumes.filter(|volume| {
+        volume
+            .empty_dir
             .as_ref()
             .is_some_and(|dir| dir.medium.as_deref() == Some("Memory"))
     });
     finding.with_evidence(
-        in_memory.map(|it| format!("the files in the emptyDir {} count as memory", it.name)),
+        in_memory
+            .map(|volume| format!("the files in the emptyDir {} count as memory", volume.name)),
     )
 }
 
@@ -92,9 +94,14 @@ pub fn notices(subject: &Subject<'_>, containers: &[PodContainer<'_>]) -> Vec<Fi
         .volumes
         .iter()
         .flatten()
-        .filter_map(|it| it.empty_dir.as_ref());
+        .filter_map(|volume| volume.empty_dir.as_ref());
     let has_size_limit = empty_dirs.any(|dir| dir.size_limit.is_some());
-    if !running().any(|it| has_size_limit || limit(it, "cpu").or(limit(it, "memory")).is_some()) {
+    if !running().any(|container| {
+        has_size_limit
+            || limit(container, "cpu")
+                .or(limit(container, "memory"))
+                .is_some()
+    }) {
         return Vec::new();
     }
     let Some(usage) = subject.cx.optional_usage(subject.pod) else {
@@ -198,7 +205,7 @@ pub fn at_limit(container: &PodContainer<'_>, finding: Finding, resource: &str) 
         .spec
         .resources
         .as_ref()
-        .and_then(|it| it.requests.as_ref()?.get(resource));
+        .and_then(|resources| resources.requests.as_ref()?.get(resource));
     if resource == "cpu"
         && !fix.writes.is_empty()
         && let Some(request) = request
@@ -246,7 +253,7 @@ fn size_limit(subject: &Subject<'_>, name: &str) -> Option<(usize, Quantity)> {
         .iter()
         .flatten()
         .enumerate()
-        .find(|(_, it)| it.name == name)?;
+        .find(|(_, volume)| volume.name == name)?;
     let source = volume
         .empty_dir
         .as_ref()

@@ -74,19 +74,24 @@ pub fn hints(container: &PodContainer<'_>, errors: &[&str]) -> Vec<String> {
     let own = container.spec.env.as_deref().unwrap_or_default();
     let mut hints = Vec::new();
     let imported = contents::imported(container);
-    let is_imported = |name: &str| imported.iter().flatten().any(|it| it.name == name);
+    let is_imported = |name: &str| {
+        imported
+            .iter()
+            .flatten()
+            .any(|variable| variable.name == name)
+    };
     let named: Vec<&str> = errors.iter().copied().flat_map(names_in).collect();
     for (index, variable) in own.iter().enumerate() {
         api::work::charge(own.len());
         let name = variable.name.as_str();
         let value = variable.value.as_deref().unwrap_or_default();
-        let position = |name: &str| own.iter().position(|it| it.name == name);
+        let position = |name: &str| own.iter().position(|variable| variable.name == name);
         let later = references(value)
             .into_iter()
-            .find(|it| position(it.as_str()) > Some(index));
+            .find(|reference| position(reference.as_str()) > Some(index));
         let is_quoted = ['"', '\'']
             .iter()
-            .any(|it| value.starts_with(*it) && value.ends_with(*it));
+            .any(|quote| value.starts_with(*quote) && value.ends_with(*quote));
         let hint = if let Some(later) = later.filter(|later| !is_imported(later.as_str())) {
             format!("refers to $({later}), which is defined later and so is not expanded")
         } else if position(name) != Some(index) {
@@ -106,9 +111,13 @@ pub fn hints(container: &PodContainer<'_>, errors: &[&str]) -> Vec<String> {
     }
     for name in named
         .into_iter()
-        .filter(|name| name.contains('_') && !own.iter().any(|it| it.name == *name))
+        .filter(|name| name.contains('_') && !own.iter().any(|variable| variable.name == *name))
     {
-        if let Some(variable) = imported.iter().flatten().rfind(|it| it.name == name) {
+        if let Some(variable) = imported
+            .iter()
+            .flatten()
+            .rfind(|variable| variable.name == name)
+        {
             hints.push(format!(
                 "the log names {name}, which comes from {}",
                 variable.field
@@ -116,7 +125,7 @@ pub fn hints(container: &PodContainer<'_>, errors: &[&str]) -> Vec<String> {
         } else if imported.is_some()
             && errors
                 .iter()
-                .any(|it| it.contains(name) && mentions(it, &UNSET))
+                .any(|error| error.contains(name) && mentions(error, &UNSET))
         {
             hints.push(format!(
                 "the log names {name}, which neither env nor envFrom sets"
@@ -132,11 +141,11 @@ pub fn hints(container: &PodContainer<'_>, errors: &[&str]) -> Vec<String> {
 /// Returns the words that are written like the names of variables.
 fn names_in(line: &str) -> Vec<&str> {
     let words = line
-        .split(|it: char| !it.is_ascii_alphanumeric() && it != '_')
+        .split(|character: char| !character.is_ascii_alphanumeric() && character != '_')
         .filter(|word| {
             word.len() >= 3
-                && word.starts_with(|it: char| it.is_ascii_uppercase())
-                && !word.contains(|it: char| it.is_ascii_lowercase())
+                && word.starts_with(|character: char| character.is_ascii_uppercase())
+                && !word.contains(|character: char| character.is_ascii_lowercase())
                 && !["ERROR", "FATAL", "WARN", "INFO", "DEBUG"].contains(word)
         });
     words.take(MAX_NAMES).collect()
@@ -157,7 +166,7 @@ fn shell_reference<'t>(text: &'t str, line: &str) -> Option<&'t str> {
     names_in(text).into_iter().find(|name| {
         [format!("${name}"), format!("${{{name}}}")]
             .iter()
-            .any(|it| text.contains(it) && line.contains(it))
+            .any(|reference| text.contains(reference) && line.contains(reference))
     })
 }
 
@@ -206,7 +215,10 @@ fn unexpanded(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
                 }
                 _ => (
                     format!("gets $({name}) unexpanded, because no earlier variable has that name"),
-                    match near_match::closest(&name, own.iter().map(|it| it.name.as_str())) {
+                    match near_match::closest(
+                        &name,
+                        own.iter().map(|variable| variable.name.as_str()),
+                    ) {
                         Some(similar) => format!("refer to $({similar})"),
                         None => format!(
                             "define {name} in env; variables of the image cannot be referred to"
@@ -275,10 +287,10 @@ fn unset(container: &PodContainer<'_>, name: &str) -> Option<Finding> {
         return optional(&field);
     }
     let imported = contents::imported(container)?;
-    if imported.iter().any(|it| it.name == name) {
+    if imported.iter().any(|variable| variable.name == name) {
         return None;
     }
-    if let Some(variable) = imported.iter().find(|it| it.key == name) {
+    if let Some(variable) = imported.iter().find(|variable| variable.key == name) {
         let finding = lacks(
             &format!("the prefix makes it {}", variable.name),
             format!("{}.prefix", variable.field),
@@ -289,14 +301,19 @@ fn unset(container: &PodContainer<'_>, name: &str) -> Option<Finding> {
         return Some(finding);
     }
     let containers = subject.containers();
-    let other = containers
-        .iter()
-        .find(|other| other.spec.env.iter().flatten().any(|it| it.name == name));
+    let other = containers.iter().find(|other| {
+        other
+            .spec
+            .env
+            .iter()
+            .flatten()
+            .any(|variable| variable.name == name)
+    });
     let mut volumes = subject.spec.volumes.iter().flatten();
     let why = if let Some(other) = other {
         format!("only {other} has it, and containers share no variables")
     } else if let Some(volume) =
-        volumes.find(|it| contents::files(subject, it).is_some_and(|it| it.has(name)))
+        volumes.find(|volume| contents::files(subject, volume).is_some_and(|files| files.has(name)))
     {
         format!(
             "it is a file of the volume {}, and volumes set no variables",
@@ -306,8 +323,8 @@ fn unset(container: &PodContainer<'_>, name: &str) -> Option<Finding> {
         // A misspelled name explains more than a source that is allowed to be missing.
         let names = own
             .iter()
-            .map(|it| it.name.as_str())
-            .chain(imported.iter().map(|it| it.name.as_str()));
+            .map(|variable| variable.name.as_str())
+            .chain(imported.iter().map(|variable| variable.name.as_str()));
         return if near_match::closest(name, names).is_some() {
             None
         } else {

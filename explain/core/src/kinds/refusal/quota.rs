@@ -97,8 +97,8 @@ fn membership(refusal: &Refusal<'_>, scope: &str) -> (String, &'static str) {
             "limit the affinity terms to the namespace of the pods",
         ),
         "PriorityClass" => {
-            let class = class.map_or("no priorityClassName".to_owned(), |it| {
-                format!("the priorityClassName {it}")
+            let class = class.map_or("no priorityClassName".to_owned(), |name| {
+                format!("the priorityClassName {name}")
             });
             return (
                 format!("their template has {class}"),
@@ -144,7 +144,7 @@ pub fn unspecified(cx: &Context<'_>, refusal: &Refusal<'_>, name: &str) -> Findi
             let lacking = containers
                 .iter()
                 .enumerate()
-                .filter(|(_, it)| names.split(',').any(|name| name == it.name));
+                .filter(|(_, container)| names.split(',').any(|name| name == container.name));
             for (index, container) in lacking {
                 let path = template.field(&format!("spec.{field}[{index}].resources"));
                 let amount = proposal(&quota, container, resource, shares).to_string();

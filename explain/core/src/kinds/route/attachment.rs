@@ -29,7 +29,12 @@ pub(super) fn no_listener(
 pub(super) fn listed(all: &[ListenerSpec]) -> String {
     let all: Vec<String> = all
         .iter()
-        .map(|it| format!("{} ({} {}:{})", it.name, it.protocol, it.hostname, it.port))
+        .map(|listener| {
+            format!(
+                "{} ({} {}:{})",
+                listener.name, listener.protocol, listener.hostname, listener.port
+            )
+        })
         .collect();
     format!("its listeners are {}", all.join(", "))
 }
@@ -43,7 +48,8 @@ pub(super) fn not_named(
     path: &str,
 ) -> Finding {
     let section = parent.section_name.as_deref();
-    let Some(name) = section.filter(|name| all.iter().all(|it| it.name != *name)) else {
+    let Some(name) = section.filter(|name| all.iter().all(|listener| listener.name != *name))
+    else {
         let named = section
             .map(|name| format!("named {name} "))
             .unwrap_or_default();
@@ -63,8 +69,8 @@ pub(super) fn not_named(
     .field(field);
     let names: Vec<&str> = all
         .iter()
-        .filter(|it| takes_kind(it, &route.kind))
-        .map(|it| it.name.as_str())
+        .filter(|listener| takes_kind(listener, &route.kind))
+        .map(|listener| listener.name.as_str())
         .collect();
     let only = match names.as_slice() {
         [only] => Some(*only),
@@ -94,7 +100,7 @@ pub(super) fn kind_refused(
         .allowed_routes
         .kinds
         .iter()
-        .map(|it| it.kind.as_str())
+        .map(|route_kind| route_kind.kind.as_str())
         .collect();
     let (field, why) = if kinds.is_empty() || kinds.contains(&kind) {
         ("protocol", format!("its protocol is {}", listener.protocol))
@@ -122,7 +128,9 @@ pub(super) fn redirect_loop(
             .filters
             .iter()
             .filter_map(|filter| filter.request_redirect.as_ref());
-        rule.matches.iter().all(|it| it.headers.is_empty())
+        rule.matches
+            .iter()
+            .all(|route_match| route_match.headers.is_empty())
             && redirects.any(|to| {
                 (to.scheme.as_deref(), to.port.unwrap_or(443)) == (Some("https"), listener.port)
                     && to.hostname.is_none()
@@ -141,10 +149,10 @@ pub(super) fn redirect_loop(
         .iter()
         .filter(|other| other.uid() != route.object.uid())
         .any(|other| {
-            other.spec.0.parent_refs.iter().any(|it| {
-                it.name == gateway.name
-                    && it.namespace_or(other.namespace()) == gateway.namespace
-                    && names_listener(it, listener)
+            other.spec.0.parent_refs.iter().any(|parent| {
+                parent.name == gateway.name
+                    && parent.namespace_or(other.namespace()) == gateway.namespace
+                    && names_listener(parent, listener)
             })
         });
     let verdict = if has_rival || visible.incomplete.is_some() {

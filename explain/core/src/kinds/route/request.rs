@@ -31,10 +31,11 @@ pub fn through_gateway(cx: &Context<'_>, gateway: &Gateway, to: &Destination) ->
     };
     let mut visible = cx.list_visible::<HttpRoute>();
     visible.items.retain(|route| {
-        route.spec.0.parent_refs.iter().any(|it| {
-            it.is(GROUP, "Gateway")
-                && (it.namespace_or(route.namespace()), &it.name) == (&id.namespace, &id.name)
-                && names_listener(it, listener)
+        route.spec.0.parent_refs.iter().any(|parent| {
+            parent.is(GROUP, "Gateway")
+                && (parent.namespace_or(route.namespace()), &parent.name)
+                    == (&id.namespace, &id.name)
+                && names_listener(parent, listener)
         })
     });
     visible
@@ -103,8 +104,8 @@ fn follow(cx: &Context<'_>, route: &Route<'_>, to: &Destination) -> ExplainResul
                 .get(index)
                 .into_iter()
                 .flat_map(|rule| &rule.backend_refs);
-            for backend in
-                backends.filter(|it| it.weight != Some(0) && it.reference.is("", "Service"))
+            for backend in backends
+                .filter(|backend| backend.weight != Some(0) && backend.reference.is("", "Service"))
             {
                 let namespace = backend.reference.namespace_or(&id.namespace);
                 let name = &backend.reference.name;
@@ -168,7 +169,7 @@ fn select_listener<'a>(
         .listeners
         .iter()
         .enumerate()
-        .filter(|(_, it)| it.port == to.port);
+        .filter(|(_, listener)| listener.port == to.port);
     let hosts = on_port.clone().map(|(_, listener)| {
         // The status of the Gateway says whether another protocol is served.
         let protocol =
@@ -252,7 +253,7 @@ fn select_rule<'r, 'a>(
             .name
             .parse()
             .ok()
-            .and_then(|it: usize| origins.get(it).copied())),
+            .and_then(|index: usize| origins.get(index).copied())),
         Some(Outcome::BadRequest(reason)) => Err(BadRequest { reason }),
         _ => Ok(None),
     }
@@ -295,9 +296,9 @@ fn no_rule(route: &Route<'_>, path: &str) -> Finding {
         .rules
         .iter()
         .flat_map(|rule| &rule.matches)
-        .filter_map(|it| it.path.as_ref());
+        .filter_map(|route_match| route_match.path.as_ref());
     let listed: Vec<String> = matches
-        .map(|it| format!("{} ({})", it.value, it.r#type))
+        .map(|path| format!("{} ({})", path.value, path.r#type))
         .collect();
     Finding::broken(
         "NoRuleForPath",

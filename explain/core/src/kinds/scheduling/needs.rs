@@ -37,7 +37,7 @@ pub fn of(pod: &Pod, message: &str) -> Vec<String> {
         for (resource, amount) in container
             .resources
             .iter()
-            .flat_map(|it| it.requests.iter().flatten())
+            .flat_map(|resources| resources.requests.iter().flatten())
         {
             if message.contains(&format!("Insufficient {resource}")) {
                 requests.push(format!(
@@ -59,13 +59,14 @@ pub fn of(pod: &Pod, message: &str) -> Vec<String> {
         .affinity
         .as_ref()
         .and_then(|affinity| affinity.node_affinity.as_ref());
-    let required = affinity.and_then(|it| {
-        it.required_during_scheduling_ignored_during_execution
+    let required = affinity.and_then(|affinity| {
+        affinity
+            .required_during_scheduling_ignored_during_execution
             .as_ref()
     });
     let terms = required
         .into_iter()
-        .flat_map(|it| &it.node_selector_terms)
+        .flat_map(|selector| &selector.node_selector_terms)
         .map(|term| json!(term).to_string());
     add(
         is_selected,
@@ -76,7 +77,7 @@ pub fn of(pod: &Pod, message: &str) -> Vec<String> {
         .topology_spread_constraints
         .iter()
         .flatten()
-        .map(|it| it.topology_key.clone());
+        .map(|constraint| constraint.topology_key.clone());
     add(
         message.contains("topology spread"),
         "it is spread over",

@@ -338,7 +338,9 @@ impl Unschedulable<'_> {
         let mut first_move = None;
         for claim in self.claims() {
             let local = volumes::local_volume(self.cx, &claim);
-            if first_move.is_none() && local.is_some_and(|it| node_of(&it) != Some(&*node.name)) {
+            if first_move.is_none()
+                && local.is_some_and(|volume| node_of(&volume) != Some(&*node.name))
+            {
                 first_move = Some(volumes::files::move_command(&claim, &node.name));
             }
 
@@ -389,7 +391,7 @@ impl Unschedulable<'_> {
             let volume = self.cx.get::<PersistentVolume>("", bound_volume_name(&claim)?).ok()??;
             let name = claim.name();
             let node = api_typed::local_volume::node_of(&volume)?;
-            let can_serve = self.cluster.nodes.values().any(|it| &*it.name == node && it.labels.contains_key(SERVER_LABEL));
+            let can_serve = self.cluster.nodes.values().any(|candidate| &*candidate.name == node && candidate.labels.contains_key(SERVER_LABEL));
             is_shared(&volume).then(|| {
                 if can_serve {
                     format!("claim {name} is shared from {node}, but only with nodes whose kernel has the NFS client (module nfsv4)")
@@ -430,7 +432,7 @@ impl Unschedulable<'_> {
                 term.match_expressions
                     .iter()
                     .flatten()
-                    .map(|it| self.describe_label(&it.key)),
+                    .map(|requirement| self.describe_label(&requirement.key)),
             );
         }
         evidence.dedup();

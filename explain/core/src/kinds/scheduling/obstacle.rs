@@ -113,7 +113,7 @@ pub(super) fn decisive(reasons: &[Reason]) -> impl Iterator<Item = &Reason> {
             && reason
                 .subject
                 .as_deref()
-                .is_some_and(|it| it.contains(UNREACHABLE))
+                .is_some_and(|subject| subject.contains(UNREACHABLE))
     });
     reasons
         .iter()

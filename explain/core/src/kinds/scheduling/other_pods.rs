@@ -87,8 +87,9 @@ impl Unschedulable<'_> {
             .spec
             .as_ref()
             .and_then(|spec| spec.affinity.as_ref()?.pod_affinity.as_ref());
-        for term in affinity.iter().flat_map(|it| {
-            it.required_during_scheduling_ignored_during_execution
+        for term in affinity.iter().flat_map(|affinity| {
+            affinity
+                .required_during_scheduling_ignored_during_execution
                 .iter()
                 .flatten()
         }) {
@@ -127,7 +128,7 @@ impl Unschedulable<'_> {
         let has_room = |reasons: &[scheduler_core::Reason]| {
             reasons
                 .iter()
-                .all(|it| Obstacle::of(it) != Obstacle::Spread)
+                .all(|reason| Obstacle::of(reason) != Obstacle::Spread)
         };
         let emptier = enumerate(
             self.reasons

@@ -35,7 +35,7 @@ pub fn exceeded(
     let constraints = constraints.unwrap_or_default();
     let mut required = constraints
         .iter()
-        .filter(|it| it.when_unsatisfiable != "ScheduleAnyway")
+        .filter(|constraint| constraint.when_unsatisfiable != "ScheduleAnyway")
         .peekable();
     // Until a drain has evicted its pods, they exist beside their replacements.
     if required.peek().is_none() || pods.iter().any(|pod| is_being_replaced(cx, pod)) {

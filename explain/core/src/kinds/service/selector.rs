@@ -28,7 +28,10 @@ pub(super) fn without_pods(
         .iter()
         .filter(|(_, replicas)| matches!(replicas, None | Some(0)))
     {
-        if cx.get_json(workload)?.is_some_and(|it| is_stopped(&it)) {
+        if cx
+            .get_json(workload)?
+            .is_some_and(|object| is_stopped(&object))
+        {
             let message = format!("has no endpoints, because {workload} is stopped");
             return Ok(
                 Finding::healthy(STOPPED, id, message).evidence("`orlop compose start` starts it")
@@ -41,7 +44,7 @@ pub(super) fn without_pods(
     {
         let idle = cx
             .get::<Deployment>(&workload.namespace, &workload.name)?
-            .and_then(|it| scaled_to_zero(&it));
+            .and_then(|deployment| scaled_to_zero(&deployment));
         if idle.is_some_and(|idle| idle.service == service.name())
             && service.annotation(IDLE_AFTER).is_some()
         {

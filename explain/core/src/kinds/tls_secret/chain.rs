@@ -35,7 +35,10 @@ pub(super) fn problem(
     }
 
     let served = others.iter().filter(|other| is_issuer(other, leaf));
-    let (verdict, message) = match served.map(|it| it.validity().not_after.timestamp()).max() {
+    let (verdict, message) = match served
+        .map(|certificate| certificate.validity().not_after.timestamp())
+        .max()
+    {
         Some(end) if end > now.as_second() => return None,
         Some(_) => (
             Verdict::Broken,
@@ -92,9 +95,9 @@ fn needs_intermediate(
     let names_download =
         leaf.iter_extensions()
             .any(|extension| match extension.parsed_extension() {
-                ParsedExtension::AuthorityInfoAccess(access) => access
-                    .iter()
-                    .any(|it| it.access_method == OID_PKIX_ACCESS_DESCRIPTOR_CA_ISSUERS),
+                ParsedExtension::AuthorityInfoAccess(access) => access.iter().any(|description| {
+                    description.access_method == OID_PKIX_ACCESS_DESCRIPTOR_CA_ISSUERS
+                }),
                 _ => false,
             });
     names_download || !others.is_empty()

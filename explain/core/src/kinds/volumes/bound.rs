@@ -94,9 +94,9 @@ pub(super) fn attached_elsewhere(
         return None;
     }
     let users = users(cx, claim).ok()?;
-    let other = users
-        .iter()
-        .find(|other| has_run(other) && node_name(other).is_some_and(|it| it != node))?;
+    let other = users.iter().find(|other| {
+        has_run(other) && node_name(other).is_some_and(|other_node| other_node != node)
+    })?;
     let id = ObjectId::of(claim);
     let other_node = node_name(other)?;
     let message = format!(
@@ -169,10 +169,12 @@ fn space(cx: &Context<'_>, claim: &PersistentVolumeClaim, is_local: bool) -> Opt
         return None;
     }
     let id = ObjectId::of(claim);
-    let usage = cx
-        .usage(pod)
-        .ok()
-        .and_then(|usage| usage.volumes.iter().find(|it| it.name == used.volume.name));
+    let usage = cx.usage(pod).ok().and_then(|usage| {
+        usage
+            .volumes
+            .iter()
+            .find(|volume| volume.name == used.volume.name)
+    });
     let Some(usage) = usage else {
         return warning.map(|warning| {
             Finding::notice("NearlyFull", id, "was nearly full recently").evidence(warning)

@@ -191,7 +191,7 @@ pub fn second_file(
     let own_age = *cx.storage(node)?.files.get(name)?;
     let (other, age) = file_elsewhere(cx, volume)?;
     // A former primary has yet to give up its file.
-    if Record::of(volume).is_some_and(|record| record.nodes().any(|it| it == other)) {
+    if Record::of(volume).is_some_and(|record| record.nodes().any(|holder| holder == other)) {
         return None;
     }
     // A restore writes the file before it assigns the volume.
@@ -246,8 +246,8 @@ pub fn kept_data(
     let kept: Vec<(&str, u64)> = files.filter_map(|file| split_kept(file)).collect();
     let own: BTreeSet<u64> = kept
         .iter()
-        .filter(|it| it.0 == volume.name())
-        .map(|it| it.1)
+        .filter(|file| file.0 == volume.name())
+        .map(|file| file.1)
         .collect();
     let last = *own.last()?;
 
@@ -279,7 +279,7 @@ pub fn kept_data(
     let group = |volume: &PersistentVolume| Record::of(volume).map(|record| record.group);
 
     let mut claims = BTreeSet::new();
-    for (name, _) in kept.iter().filter(|it| it.1 == number) {
+    for (name, _) in kept.iter().filter(|file| file.1 == number) {
         // The answer names a permission that is missing.
         if let Ok(Some(other)) = cx.get::<PersistentVolume>("", name)
             && let Some(key) = claim_key(&other).filter(|key| *key.namespace == *claim.namespace())
@@ -341,7 +341,7 @@ pub fn without_claim(cx: &Context<'_>, node: &Node, storage: &NodeStorage) -> Op
                 return false;
             };
             let record = volume.as_deref().and_then(Record::of);
-            return record.is_none_or(|record| record.nodes().all(|it| it != node.name()));
+            return record.is_none_or(|record| record.nodes().all(|holder| holder != node.name()));
         }
 
         let name = file.strip_suffix(MOVING_SUFFIX).unwrap_or(*file);

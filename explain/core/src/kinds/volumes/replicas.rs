@@ -79,10 +79,15 @@ pub fn with_failover(cx: &Context<'_>, mut finding: Finding) -> Finding {
         let replicated = Replicated { volume, record };
         lost_since.extend(replicated.unnoticed_failover(cx, &lost));
         if let Some(Obstacle::Immovable(why)) = &replicated.record.obstacle {
-            let stays = replicated.state(cx).filter(|it| it.primary == lost);
-            finding.evidence.extend(
-                stays.map(|it| format!("{}/{} cannot fail over: {why}", it.namespace, it.name)),
-            );
+            let stays = replicated
+                .state(cx)
+                .filter(|replica| replica.primary == lost);
+            finding.evidence.extend(stays.map(|replica| {
+                format!(
+                    "{}/{} cannot fail over: {why}",
+                    replica.namespace, replica.name
+                )
+            }));
             continue;
         }
         let Some(request) = failover(cx, &replicated.volume, &lost) else {
@@ -98,7 +103,7 @@ pub fn with_failover(cx: &Context<'_>, mut finding: Finding) -> Finding {
         ));
         // The page identifies a fix by its summary, which therefore has no time.
         fix.changes
-            .extend(replicated.state(cx).map(|it| loss(cx, &it)));
+            .extend(replicated.state(cx).map(|replica| loss(cx, &replica)));
         automatic += usize::from(replicated.record.is_standby);
     }
 
@@ -265,7 +270,7 @@ impl Replicated {
         finding.evidence.extend(
             self.problems(cx)
                 .iter()
-                .map(|(node, it)| format!("{node}: {}", it.message)),
+                .map(|(node, problem)| format!("{node}: {}", problem.message)),
         );
         Some(finding.because(causes).fix(fix))
     }
@@ -335,10 +340,10 @@ impl Replicated {
             .record
             .last_failover
             .as_ref()
-            .filter(|it| it.from == node);
+            .filter(|failover| failover.from == node);
         let since = failover
-            .and_then(|it| it.lost_since)
-            .filter(|it| it.as_second().unsigned_abs() <= number);
+            .and_then(|failover| failover.lost_since)
+            .filter(|time| time.as_second().unsigned_abs() <= number);
         // A node keeps its replica when a restore makes it the primary. Only a later write of the record changes that role.
         let age = cx.now().as_second().unsigned_abs().saturating_sub(number);
         let may_be_restore =
@@ -364,12 +369,12 @@ impl Replicated {
     /// Returns the nodes, and how far the replica is behind.
     pub fn state(&self, cx: &Context<'_>) -> Option<Replica> {
         let progress = self.progress(cx);
-        let lag_seconds = progress.iter().find_map(|it| it.lag_seconds);
+        let lag_seconds = progress.iter().find_map(|progress| progress.lag_seconds);
         let file = self
             .record
             .target()
             .and_then(|node| self.report(cx, node))
-            .map(|it| it.file);
+            .map(|report| report.file);
         let state = match lag_seconds {
             _ if self.record.takeover.is_some() => State::TakingOver,
             _ if self.record.replica.is_none() => State::Unplaced,
@@ -379,7 +384,9 @@ impl Replicated {
             None => State::Unknown,
         };
 
-        let remaining_bytes = progress.first().map_or(0, |it| it.remaining_bytes);
+        let remaining_bytes = progress
+            .first()
+            .map_or(0, |progress| progress.remaining_bytes);
         Some(Replica {
             state,
             lag_seconds,
@@ -419,7 +426,10 @@ impl Replicated {
             return Some(finding.because([Finding { verdict, ..root }]));
         }
 
-        let stalled = self.progress(cx).first().map_or(0, |it| it.stalled_seconds);
+        let stalled = self
+            .progress(cx)
+            .first()
+            .map_or(0, |progress| progress.stalled_seconds);
         if stalled >= GRACE_SECONDS {
             let failures = problems
                 .iter()
@@ -474,7 +484,7 @@ impl Replicated {
             .record
             .last_failover
             .as_ref()
-            .filter(|it| it.from == lost)?;
+            .filter(|failover| failover.from == lost)?;
         let Ok(Some(node)) = cx.get::<Node>("", lost) else {
             return None;
         };
@@ -493,7 +503,7 @@ impl Replicated {
     /// Returns what a running node reports for the present roles.
     fn report(&self, cx: &Context<'_>, node: &str) -> Option<Report> {
         let node = running(cx, node)?;
-        Report::of(&node, self.volume.name()).filter(|it| it.epoch == self.record.epoch)
+        Report::of(&node, self.volume.name()).filter(|report| report.epoch == self.record.epoch)
     }
 
     fn problems(&self, cx: &Context<'_>) -> Vec<(&str, Problem)> {
@@ -506,7 +516,7 @@ impl Replicated {
     fn progress<'a>(&self, cx: &Context<'a>) -> Vec<&'a ReplicaProgress> {
         let asked = self
             .nodes()
-            .filter(|name| running(cx, name).is_some_and(|it| files::has_storage(&it)));
+            .filter(|name| running(cx, name).is_some_and(|node| files::has_storage(&node)));
         asked
             .filter_map(|name| cx.storage(name)?.replicas.get(self.volume.name()))
             .collect()
@@ -515,7 +525,9 @@ impl Replicated {
     /// Whether the volume was last written at least this long ago. Its record has no time of its own.
     fn is_unchanged_for(&self, cx: &Context<'_>, seconds: u64) -> bool {
         let writes = self.volume.metadata.managed_fields.iter().flatten();
-        let last = writes.filter_map(|it| Some(it.time.as_ref()?.0)).max();
+        let last = writes
+            .filter_map(|entry| Some(entry.time.as_ref()?.0))
+            .max();
         let age = cx.age(last.unwrap_or_else(|| self.volume.creation_timestamp()));
         age.as_secs().unsigned_abs() >= seconds
     }

@@ -60,12 +60,16 @@ fn with_containers<'a>(pod: &Pod, state: impl Fn(bool) -> &'a Value) -> Value {
         })
     };
     let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
-    let containers: Vec<Value> = containers.map(|it| status(it, false)).collect();
+    let containers: Vec<Value> = containers
+        .map(|container| status(container, false))
+        .collect();
     let init = pod
         .spec
         .iter()
         .flat_map(|spec| spec.init_containers.iter().flatten());
-    let init: Vec<Value> = init.map(|it| status(it, !is_sidecar(it))).collect();
+    let init: Vec<Value> = init
+        .map(|container| status(container, !is_sidecar(container)))
+        .collect();
     json!({"containerStatuses": containers, "initContainerStatuses": init})
 }
 

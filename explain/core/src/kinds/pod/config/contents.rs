@@ -57,18 +57,18 @@ pub fn files(subject: &Subject<'_>, volume: &Volume) -> Option<Files> {
         volume
             .config_map
             .iter()
-            .flat_map(|it| it.items.iter().flatten()),
+            .flat_map(|config_map| config_map.items.iter().flatten()),
     );
     items.extend(
         volume
             .secret
             .iter()
-            .flat_map(|it| it.items.iter().flatten()),
+            .flat_map(|secret| secret.items.iter().flatten()),
     );
     for source in volume
         .projected
         .iter()
-        .flat_map(|it| it.sources.iter().flatten())
+        .flat_map(|projected| projected.sources.iter().flatten())
     {
         if source.config_map.is_none() && source.secret.is_none() {
             return None;
@@ -77,13 +77,13 @@ pub fn files(subject: &Subject<'_>, volume: &Volume) -> Option<Files> {
             source
                 .config_map
                 .iter()
-                .flat_map(|it| it.items.iter().flatten()),
+                .flat_map(|config_map| config_map.items.iter().flatten()),
         );
         items.extend(
             source
                 .secret
                 .iter()
-                .flat_map(|it| it.items.iter().flatten()),
+                .flat_map(|secret| secret.items.iter().flatten()),
         );
     }
     for reference in &references {
@@ -104,8 +104,8 @@ pub fn files(subject: &Subject<'_>, volume: &Volume) -> Option<Files> {
             }
             let paths: Vec<String> = items
                 .iter()
-                .filter(|it| it.key == key)
-                .map(|it| it.path.clone())
+                .filter(|item| item.key == key)
+                .map(|item| item.path.clone())
                 .collect();
             if !paths.iter().any(|path| path == key) {
                 files.unlisted.push(key.to_owned());
@@ -121,7 +121,7 @@ pub fn imported(container: &PodContainer<'_>) -> Option<Vec<Imported>> {
     let mut variables = Vec::new();
     for reference in variable_references(container)
         .iter()
-        .filter(|it| it.keys.is_empty())
+        .filter(|reference| reference.keys.is_empty())
     {
         if !reference.is_readable(container.subject) {
             return None;
@@ -186,7 +186,7 @@ pub fn encoded_twice(container: &PodContainer<'_>, line: &str) -> Option<Finding
         ENCODED_STARTS.iter().any(|start| value.starts_with(*start))
             && value
                 .chars()
-                .all(|it| it.is_ascii_alphanumeric() || "+/=\n".contains(it))
+                .all(|character| character.is_ascii_alphanumeric() || "+/=\n".contains(character))
     };
     let mut values = secret_values(container.subject, &references).into_iter();
     let (id, key, _) =
@@ -239,7 +239,7 @@ fn secret_values(
     let mut values = Vec::new();
     for reference in references
         .iter()
-        .filter(|it| it.is_secret && it.is_readable(subject))
+        .filter(|reference| reference.is_secret && reference.is_readable(subject))
     {
         let secret = subject
             .cx

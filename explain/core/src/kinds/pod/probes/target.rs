@@ -107,11 +107,11 @@ impl Check<'_> {
             let services = self.subject.cx.list_if_allowed::<Service>(pod.namespace());
             let all = services
                 .iter()
-                .filter(|it| selects(it, pod))
-                .flat_map(|it| ports(it));
+                .filter(|service| selects(service, pod))
+                .flat_map(|service| ports(service));
             known.extend(
-                all.filter(|it| protocol(it) == "TCP")
-                    .filter_map(|it| target_port(it, pod)),
+                all.filter(|port| protocol(port) == "TCP")
+                    .filter_map(|port| target_port(port, pod)),
             );
         }
         known
@@ -135,7 +135,7 @@ pub(super) fn logged_ports(lines: &[String]) -> BTreeSet<i32> {
         let numbers = marked.split(':').skip(1).filter_map(|text| {
             let word = text
                 .trim_start()
-                .split(|it: char| !it.is_ascii_alphanumeric() && it != '.')
+                .split(|character: char| !character.is_ascii_alphanumeric() && character != '.')
                 .next()?;
             word.trim_end_matches('.').parse::<u16>().ok()
         });
