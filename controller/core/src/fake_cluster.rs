@@ -359,7 +359,7 @@ impl FakeCluster {
                 ApiWrite::Delete { .. } => ("delete", None),
                 ApiWrite::Event(_) => continue,
             };
-            if let Some(target) = WriteTarget::of(&action.write) {
+            if let Some(target) = WriteTarget::from_write(&action.write) {
                 self.check_permission(index, verb, &target.resource, subresource);
             }
             self.apply(action);

@@ -312,7 +312,7 @@ impl<'m> Attempt<'m> {
         self.events.extend(write.succeeded);
         self.write_ended(ReconcileResult::Done);
 
-        let Some(target) = WriteTarget::of(&write.write) else {
+        let Some(target) = WriteTarget::from_write(&write.write) else {
             return Vec::new();
         };
         self.manager

@@ -43,9 +43,6 @@ impl ClockSteps {
     }
 }
 
-// The App controller imports `add_seconds` under this name.
-pub use self::add_seconds as after;
-
 /// Returns `time` plus `seconds`, saturating at the maximum timestamp.
 pub fn add_seconds(time: Timestamp, seconds: i64) -> Timestamp {
     time.saturating_add(SignedDuration::from_secs(seconds))

@@ -18,7 +18,7 @@ pub struct WriteTarget {
 
 impl WriteTarget {
     /// Returns the target of `write`, or `None` if its response is not the written object.
-    pub fn of(write: &ApiWrite) -> Option<Self> {
+    pub fn from_write(write: &ApiWrite) -> Option<Self> {
         let (resource, is_deletion) = match write {
             ApiWrite::Patch {
                 subresource: Some("scale"),

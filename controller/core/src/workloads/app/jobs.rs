@@ -23,7 +23,7 @@ use super::readiness::Readiness;
 use super::view::{Stage, View};
 use crate::framework::cache::Cache;
 use crate::framework::plan::{Plan, PlannedWrite, create, patch_with_uid};
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::write::{ObjectRef, PatchType, Precondition, Propagation};
 use crate::workloads::job::finished_condition;
 
@@ -210,7 +210,7 @@ pub(super) fn is_running(pod: &Pod) -> bool {
 fn is_about_to_run(view: &View, pod: &Pod) -> bool {
     let is_failing =
         container_statuses(pod).any(|it| pod_failure::of_container(pod, it, view.now).is_some());
-    let is_recent = view.now < after(pod.creation_timestamp(), START_SECONDS);
+    let is_recent = view.now < add_seconds(pod.creation_timestamp(), START_SECONDS);
     is_active(pod)
         && node_name(pod).is_some()
         && phase(pod) == "Pending"

@@ -113,7 +113,7 @@ impl LiveObjects {
 
     /// Forgets the state of an object that a plan of an App writes.
     pub fn written(&self, app: &Key, write: &ApiWrite) {
-        let Some(WriteTarget { resource, .. }) = WriteTarget::of(write) else {
+        let Some(WriteTarget { resource, .. }) = WriteTarget::from_write(write) else {
             return;
         };
         let id = ObjectId::new(&resource.group, &resource.kind, &write.key().name);

@@ -20,7 +20,7 @@ use super::view::{Stage, View};
 use crate::framework::cache::Key;
 use crate::framework::merge_patch::to_json;
 use crate::framework::plan::{LiveRead, LiveReadResult, Plan, PlannedWrite};
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::write::{ApiWrite, ObjectRef, PatchType, Precondition, Propagation};
 
 /// Seconds after which an object that cannot be read or written yet is looked at again.
@@ -350,7 +350,7 @@ pub(super) fn removed(
                 removed.push((id.clone(), write));
             }
             Live::Unknown(_) => {
-                plan.requeue_at(after(view.now, RETRY_SECONDS));
+                plan.requeue_at(add_seconds(view.now, RETRY_SECONDS));
                 removed.push((id.clone(), None));
             }
             Live::Found(_) | Live::Absent => {}

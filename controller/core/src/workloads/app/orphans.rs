@@ -17,7 +17,7 @@ use super::objects::{RETRY_SECONDS, is_app, is_prunable};
 use super::view::View;
 use super::{history, writers};
 use crate::framework::plan::{EventInfo, LiveRead, LiveReadResult, Plan, PlannedWrite};
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::framework::write::{ApiWrite, PatchType, Precondition};
 
 /// Maximum number of objects between a claim and an owner that is found. Each takes one round of live reads.
@@ -65,7 +65,7 @@ pub(super) fn replace_deletions(
     };
     let Some(claim_owners) = claim_owners else {
         removed.iter_mut().for_each(|(_, write)| *write = None);
-        plan.requeue_at(after(view.now, RETRY_SECONDS));
+        plan.requeue_at(add_seconds(view.now, RETRY_SECONDS));
         return;
     };
 

@@ -11,7 +11,7 @@ use super::rollout::{Progress, Rollout};
 use super::view::{Stage, View};
 use super::{AppController, failed_pod, jobs, kept, objects, start_times};
 use crate::framework::plan::{Plan, PlannedWrite};
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::workloads::release_health::{
     CRASHED, GATEWAY_ERRORS, Release, RouteVerdict, are_failing, check_routes, have_recovered,
     route_name,
@@ -86,7 +86,7 @@ impl Phases<'_> {
         // The workload that has failed can still have the pods of a superseded revision.
         let is_cause = failed.workload.as_ref() == Some(&id.to_string());
         let is_useless = is_cause && !objects::may_have_ready_pod(self.view, id);
-        let deadline = after(self.time(failed.failed_at.as_ref()), MAX_OVERLAP_SECONDS);
+        let deadline = add_seconds(self.time(failed.failed_at.as_ref()), MAX_OVERLAP_SECONDS);
         !is_useless
             && route_name(&id.kind, &id.name).is_none()
             && !self.rollout.is_ready()
@@ -103,7 +103,7 @@ impl Phases<'_> {
     /// Returns whether the progress deadline has passed since a time.
     fn is_overdue(&self, since: Option<&Time>, plan: &mut Plan) -> bool {
         let seconds = self.view.spec.rollout.progress_deadline_seconds;
-        plan.is_due(after(self.time(since), seconds.into()), self.view.now)
+        plan.is_due(add_seconds(self.time(since), seconds.into()), self.view.now)
     }
 
     fn check_workload(
@@ -162,7 +162,7 @@ impl Phases<'_> {
             .into_iter()
             .chain(later.map(|time| self.time(Some(time))))
             .max()?;
-        if !plan.is_due(after(since, seconds.into()), self.view.now) {
+        if !plan.is_due(add_seconds(since, seconds.into()), self.view.now) {
             return None;
         }
 
@@ -203,7 +203,7 @@ impl Phases<'_> {
             workload,
             &self.rollout.workloads,
         )?);
-        let deadline = after(self.time(Some(&Time(since))), seconds.into());
+        let deadline = add_seconds(self.time(Some(&Time(since))), seconds.into());
 
         let usual = workload.status.start_seconds?.max(1);
         plan.is_due(deadline, self.view.now).then(|| {
@@ -276,7 +276,7 @@ impl Phases<'_> {
             routes: &routes,
             began: self.time(revision.started_at.as_ref()),
             observed_from,
-            observed_until: after(observed_from, spec.rollout.observation_seconds.into()),
+            observed_until: add_seconds(observed_from, spec.rollout.observation_seconds.into()),
             last_rollback: with_errors
                 .filter_map(|it| Some(it.failed_at.as_ref()?.0))
                 .max(),
@@ -329,7 +329,7 @@ impl Phases<'_> {
     /// revision is ready without it.
     fn has_starting_worker(&self, plan: &mut Plan) -> bool {
         self.rollout.workloads.iter().any(|it| {
-            let deadline = after(
+            let deadline = add_seconds(
                 self.time(it.status.started_at.as_ref()),
                 jobs::START_SECONDS,
             );

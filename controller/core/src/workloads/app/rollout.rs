@@ -21,7 +21,7 @@ use super::view::{Stage, View};
 use super::writers::{self, Takeover};
 use super::{jobs, start_times};
 use crate::framework::plan::{Plan, PlannedWrite};
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 
 /// State of the objects of the target revision, and the writes that they need.
 #[derive(Default)]
@@ -84,7 +84,7 @@ impl<'a> Rollout<'a> {
             match change {
                 Ok(write) => rollout.object_writes.extend(write),
                 Err(why) => {
-                    plan.requeue_at(after(view.now, RETRY_SECONDS));
+                    plan.requeue_at(add_seconds(view.now, RETRY_SECONDS));
                     rollout.blocker.get_or_insert(why);
                 }
             }
@@ -167,7 +167,7 @@ impl<'a> Rollout<'a> {
                 .workload_writes
                 .extend(write.filter(|_| self.blocker.is_none())),
             Err(why) => {
-                plan.requeue_at(after(view.now, RETRY_SECONDS));
+                plan.requeue_at(add_seconds(view.now, RETRY_SECONDS));
                 readiness.message = why;
             }
         }

@@ -14,7 +14,7 @@ use super::rollout::Progress;
 use super::view::View;
 use crate::framework::controller::ControllerState;
 use crate::framework::plan::{Plan, PlannedWrite, delete};
-use crate::framework::time::after;
+use crate::framework::time::add_seconds;
 use crate::workloads::blocker::Blocker;
 
 /// Multiple of its usual start time after which a workload with a route has failed.
@@ -60,7 +60,7 @@ impl Starts {
     fn of(&self, pod: &Pod, now: Timestamp) -> Option<Timestamp> {
         let mut all = self.0.lock();
         if phase(pod) == "Running" && !is_ready(pod) && !all.contains_key(pod.uid()) {
-            all.retain(|_, seen| now < after(*seen, KEPT_SECONDS));
+            all.retain(|_, seen| now < add_seconds(*seen, KEPT_SECONDS));
             all.insert(pod.uid().to_owned(), now);
         }
         all.get(pod.uid()).copied()
@@ -105,7 +105,7 @@ pub(super) fn unexcused_from(progress: &Progress, all: &[Progress]) -> Option<Ti
         .iter()
         .filter_map(|position| grace(all.get(*position)?))
         .max();
-    Some(after(
+    Some(add_seconds(
         progress.status.dependencies_ready_at.as_ref()?.0,
         seconds.unwrap_or(0),
     ))
@@ -237,5 +237,5 @@ pub(super) fn are_restarts_observed(
     let seconds = view.spec.rollout.observation_seconds.into();
     replacements
         .max()
-        .is_none_or(|created| plan.is_due(after(created, seconds), view.now))
+        .is_none_or(|created| plan.is_due(add_seconds(created, seconds), view.now))
 }

@@ -15,7 +15,7 @@ fn writer(name: &str, image: &str) -> Value {
 impl Shop {
     /// Reports that the node has accepted the pods of a Deployment so many seconds ago, and that they run.
     fn report_start(&mut self, name: &str, seconds: i64) {
-        let started = crate::framework::time::after(self.0.now, -seconds).to_string();
+        let started = crate::framework::time::add_seconds(self.0.now, -seconds).to_string();
         for mut pod in self
             .0
             .list("pods")
