@@ -204,10 +204,11 @@ mod tests {
         });
         cluster.put(
             "pods",
-            json!({"metadata": {
-                "name": "a",
-                "uid": "a",
-            }, "spec": {"nodeName": "n"}, "status": status}),
+            json!({
+                "metadata": {"name": "a", "uid": "a"},
+                "spec": {"nodeName": "n"},
+                "status": status,
+            }),
         );
         let owner =
             json!({"apiVersion": "v1", "kind": "Pod", "name": "a", "uid": "a", "controller": true});

@@ -33,7 +33,7 @@ use crate::framework::plan::Plan;
 use crate::framework::watches::{Change, Watches};
 
 /// Namespace of node keys. A volume key has no namespace, and holds the volume's unique name.
-const NODE_KEYS: &str = "node";
+const NODE_KEY_NAMESPACE: &str = "node";
 
 /// Controller of VolumeAttachments.
 #[derive(Default)]
@@ -105,7 +105,7 @@ impl Controller for AttachDetachController {
                     keys.extend(keys_for_pod(&change.cache, pod));
                 }
             }
-            keys.push(Key::new(NODE_KEYS, node));
+            keys.push(Key::new(NODE_KEY_NAMESPACE, node));
             keys
         })
         .when(|change| change.differs(detach::NodeVolumes::from_node));
@@ -148,7 +148,7 @@ fn keys_for_pod(cache: &Cache, pod: &Pod) -> Vec<Key> {
     volumes
         .filter_map(|volume| unique_name(volume))
         .map(Key::cluster)
-        .chain([Key::new(NODE_KEYS, node)])
+        .chain([Key::new(NODE_KEY_NAMESPACE, node)])
         .collect()
 }
 
@@ -168,7 +168,7 @@ fn keys_for_attachment(change: &Change<VolumeAttachment>) -> Vec<Key> {
     {
         keys.push(Key::cluster(unique_name));
     }
-    keys.push(Key::new(NODE_KEYS, spec.node_name.as_str()));
+    keys.push(Key::new(NODE_KEY_NAMESPACE, spec.node_name.as_str()));
     keys
 }
 

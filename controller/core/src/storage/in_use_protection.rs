@@ -5,8 +5,9 @@ use api_typed::object::TypedObject;
 
 use crate::framework::plan::{LiveRead, Plan, set_finalizer};
 
-/// Adds a missing finalizer, and removes it from a deleted object that is not in use. `is_in_use`
-/// may fail with the live reads that its answer requires.
+/// Adds a missing finalizer, and removes the finalizer from a deleted object that is not in use. If
+/// `is_in_use` cannot answer from the cache, it returns `Err` with the live reads that it needs,
+/// and the object is reconciled again with their results.
 pub fn protect<K: TypedObject>(
     object: &K,
     finalizer: &str,

@@ -212,10 +212,10 @@ fn reconcile_claim(cache: &Cache, claim: &PersistentVolumeClaim, cx: &Context) -
     let mut plan = Plan::default();
     if provision::is_waiting(claim)
         && storage::selected_node(claim).is_none()
-        && let Err(error) = provision::check(cache, claim)
+        && let Err(error) = provision::resolve_inputs(cache, claim)
     {
         plan.events
-            .push(provision::failure(claim, error.to_string()));
+            .push(provision::failure_event(claim, error.to_string()));
     }
 
     let Some(placement) = Placement::of(claim) else {

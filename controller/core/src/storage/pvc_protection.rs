@@ -69,14 +69,15 @@ fn is_needed(
         return Ok(true);
     }
 
-    // The cache may lack a pod that was just created or scheduled. A list has only metadata, so
-    // these pods are read.
+    // The cache may lack a pod that was just created or scheduled, so list the pods live. The list
+    // holds only metadata, so read each pod in full, unless the cache shows that the pod does not
+    // use the claim.
     let list = LiveRead::List(RestMapping::of::<Pod>(), claim.namespace().to_owned());
     let Some(LiveReadResult::Listed(pods)) = cx.live_reads.get(&list) else {
         return Err(vec![list]);
     };
 
-    let mut missing = Vec::new();
+    let mut pending_reads = Vec::new();
     for meta in pods {
         if cache
             .get::<Pod>(&Key::of_meta(meta))
@@ -91,14 +92,14 @@ fn is_needed(
                 return Ok(true);
             }
             Some(LiveReadResult::Document(_) | LiveReadResult::Absent) => {}
-            _ => missing.push(read),
+            _ => pending_reads.push(read),
         }
     }
 
-    if missing.is_empty() {
+    if pending_reads.is_empty() {
         Ok(false)
     } else {
-        Err(missing)
+        Err(pending_reads)
     }
 }
 

@@ -37,25 +37,25 @@ impl Controller for SharedClaimController {
     fn watches(w: &mut impl Watches<Self>) {
         w.maps::<Deployment>(|this, change| {
             change.track(&mut this.with_claims.lock(), |deployment| {
-                claims(&deployment.spec.template).next().is_some()
+                claim_names(&deployment.spec.template).next().is_some()
             });
             Vec::new()
         });
         w.maps::<Deployment>(|_, change| vec![change.key()])
             .when(|change| {
                 change.differs(|deployment| deployment.metadata.generation)
-                    && claims(&change.object.spec.template).next().is_some()
+                    && claim_names(&change.object.spec.template).next().is_some()
             })
             .maps::<DaemonSet>(|_, change| vec![change.key()])
             .when(|change| {
                 change.differs(|set| set.metadata.generation)
-                    && claims(&change.object.spec.template).next().is_some()
+                    && claim_names(&change.object.spec.template).next().is_some()
             })
             .maps::<PersistentVolumeClaim>(|this, change| {
                 let cache = &change.cache;
                 let namespace = change.object.namespace();
                 let uses_claim =
-                    |template| claims(template).any(|name| name == change.object.name());
+                    |template| claim_names(template).any(|name| name == change.object.name());
 
                 let mut keys = Vec::new();
                 for key in keys_in_namespace(&this.with_claims.lock(), namespace) {
@@ -77,13 +77,15 @@ impl Controller for SharedClaimController {
 
     fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
         let mut plan = Plan::default();
-        plan.events.extend(event::<Deployment>(cache, key));
-        plan.events.extend(event::<DaemonSet>(cache, key));
+        plan.events
+            .extend(multiple_writers_event::<Deployment>(cache, key));
+        plan.events
+            .extend(multiple_writers_event::<DaemonSet>(cache, key));
         plan
     }
 }
 
-fn claims(template: &PodTemplateSpec) -> impl Iterator<Item = &str> {
+fn claim_names(template: &PodTemplateSpec) -> impl Iterator<Item = &str> {
     let volumes = template
         .spec
         .iter()
@@ -91,7 +93,10 @@ fn claims(template: &PodTemplateSpec) -> impl Iterator<Item = &str> {
     volumes.filter_map(|volume| Some(volume.persistent_volume_claim.as_ref()?.claim_name.as_str()))
 }
 
-fn event<K: TypedObject + Serialize>(cache: &Cache, key: &Key) -> Option<EventInfo> {
+fn multiple_writers_event<K: TypedObject + Serialize>(
+    cache: &Cache,
+    key: &Key,
+) -> Option<EventInfo> {
     let workload: &K = cache.get::<K>(key)?;
     let message = warning(&to_json(workload), |claim| {
         let claim = cache.named::<PersistentVolumeClaim>(&key.namespace, claim);

@@ -180,6 +180,7 @@ impl<'a> Reconciler<'a> {
         true
     }
 
+    /// Creates, updates or removes the objects that serve the volume, depending on its clients.
     fn update_export(&mut self, cx: &mut Context) {
         let pods = self
             .cache
@@ -261,7 +262,8 @@ impl<'a> Reconciler<'a> {
         self.plan.push_sequential(write);
     }
 
-    /// Deletes a server pod without its delay.
+    /// Deletes a server pod with a grace period of one second, which cuts short its wait of
+    /// [`STOP_DELAY_SECONDS`].
     fn stop_server(&mut self, pod: &Pod) {
         if pod
             .metadata
@@ -280,11 +282,11 @@ impl<'a> Reconciler<'a> {
         for pod in servers {
             self.stop_server(pod);
         }
-        self.remove::<Service>(SERVICE_NAMESPACE);
-        self.remove::<NetworkPolicy>(self.claim.namespace());
+        self.delete_if_present::<Service>(SERVICE_NAMESPACE);
+        self.delete_if_present::<NetworkPolicy>(self.claim.namespace());
     }
 
-    fn remove<K: TypedObject>(&mut self, namespace: &str) {
+    fn delete_if_present<K: TypedObject>(&mut self, namespace: &str) {
         if let Some(object) = self
             .cache
             .named::<K>(namespace, &self.name)
@@ -348,7 +350,7 @@ impl<'a> Reconciler<'a> {
             let message = "Cannot create the pod that serves the volume to other nodes: ";
             let failure = EventInfo::warning(self.claim, "FailedCreate", message);
             self.plan.push_sequential(
-                create::<Pod>(Some(namespace), self.server_document()).on_failure(failure),
+                create::<Pod>(Some(namespace), self.server_pod_document()).on_failure(failure),
             );
             return None;
         };
@@ -366,7 +368,7 @@ impl<'a> Reconciler<'a> {
 
     /// Returns a pod that only waits. It fits each Pod Security Standard, and quotas that demand
     /// requests and limits.
-    fn server_document(&self) -> Value {
+    fn server_pod_document(&self) -> Value {
         let container = json!({
             "name": "nfs",
             "image": "orlop.dev/pause:1",
@@ -410,7 +412,7 @@ impl<'a> Reconciler<'a> {
         let mut ips = server.into_iter().flat_map(addresses);
         let ip = ips.find(|ip| ip.parse::<IpAddr>().is_ok_and(|ip| family.has(ip)));
         let Some(ip) = ip else {
-            return self.remove::<EndpointSlice>(SERVICE_NAMESPACE);
+            return self.delete_if_present::<EndpointSlice>(SERVICE_NAMESPACE);
         };
 
         let mut metadata = metadata(SERVICE_NAMESPACE, &self.name, service);

@@ -181,7 +181,7 @@ impl Controller for VolumeReplicationController {
             has_next_stage: !writes.is_empty(),
             ..Plan::default()
         };
-        if nodes.is_waiting {
+        if nodes.needs_requeue {
             plan.requeue_at(add_seconds(cx.now, 1));
         }
         plan.push_parallel(writes);

@@ -148,7 +148,7 @@ impl Controller for VolumeSnapshotController {
             } else {
                 match bind(cache, snapshot, cx.now) {
                     Ok(write) => write,
-                    Err(error) => fail(snapshot, &error.to_string(), cx.now),
+                    Err(error) => report_error(snapshot, &error.to_string(), cx.now),
                 }
             }
         } else if let Some(content) = cache
@@ -157,7 +157,7 @@ impl Controller for VolumeSnapshotController {
         {
             reconcile_content(cache, content, cx.now)
         } else if *key == Key::cluster(VolumeSnapshotClass::kind(&())) {
-            default_class(cache)
+            create_default_class(cache)
         } else {
             None
         };
@@ -331,9 +331,9 @@ fn copy_status(
     })
 }
 
-/// Returns the write that reports why a snapshot cannot be taken now. It keeps an error of
-/// Kubernetes' controller, which would write it again.
-fn fail(snapshot: &VolumeSnapshot, why: &str, now: Timestamp) -> Option<PlannedWrite> {
+/// Returns the write that reports why a snapshot cannot be taken now. An error from Kubernetes'
+/// snapshot controller is left in place, because that controller would only write it again.
+fn report_error(snapshot: &VolumeSnapshot, why: &str, now: Timestamp) -> Option<PlannedWrite> {
     let message = format!("{DRIVER}: {why}");
     let stored = snapshot.status()["error"]["message"].as_str();
     if let Some(stored) = stored
@@ -425,7 +425,7 @@ fn reconcile_content(
 }
 
 /// Returns the write that creates the default class, if the driver has no class.
-fn default_class(cache: &Cache) -> Option<PlannedWrite> {
+fn create_default_class(cache: &Cache) -> Option<PlannedWrite> {
     let is_missing = cache
         .resources()
         .serves(&RestMapping::of::<VolumeSnapshotClass>())

@@ -38,7 +38,8 @@ pub struct RevisionId {
 
 impl<O: TypedObject> History<'_, O> {
     /// Finds or creates the revision of a template, and makes it the newest. Returns `None` if
-    /// another revision has taken its name: the caller then increments the collision count.
+    /// `is_taken` reports that the name for a new revision is in use. The caller must then
+    /// increment the collision count, which leads to another name.
     pub fn sync(
         &self,
         template: &PodTemplateSpec,

@@ -39,8 +39,8 @@ const MAX_MISSED: usize = 100;
 /// Seconds by which a time may be in the future before it counts as taken from a wrong clock. After
 /// a smaller step back, the controller waits instead of repeating runs.
 const MAX_FUTURE_SECONDS: i64 = 300;
-/// Seconds after its time in which a run starts, while the time of the last run is from a wrong
-/// clock.
+/// How many seconds to look back for a due run when the time of the last run is unusable, because
+/// it was taken from a wrong clock.
 const LOOKBACK_SECONDS: i64 = 30;
 
 /// CronJob controller.
@@ -182,13 +182,14 @@ fn updated_status(
     active.retain(|reference| {
         let job_name = reference.name.as_deref().unwrap_or_default();
         let job = jobs.iter().find(|job| job.metadata.uid == reference.uid);
-        let (reason, message) = match job.map(|job| finished_condition(job)) {
-            Some(None) => return true,
-            Some(Some(end)) => (
-                "SawCompletedJob",
-                format!("Saw completed job: {job_name}, condition: {}", end.type_),
-            ),
-            None => ("MissingJob", format!("Active job went missing: {job_name}")),
+        let (reason, message) = if let Some(job) = job {
+            let Some(end) = finished_condition(job) else {
+                return true;
+            };
+            let message = format!("Saw completed job: {job_name}, condition: {}", end.type_);
+            ("SawCompletedJob", message)
+        } else {
+            ("MissingJob", format!("Active job went missing: {job_name}"))
         };
         plan.events
             .push(EventInfo::normal(cron_job, reason, message));
@@ -215,8 +216,9 @@ fn job_name(cron_job: &CronJob, time: Timestamp) -> String {
     format!("{}-{}", cron_job.name(), time.as_second() / 60)
 }
 
-/// Returns the write that creates the Job of the latest due time, and requeues the plan for the
-/// next time.
+/// Returns the write that creates the Job of the latest due time, or `None` if no run is due.
+/// Returns a blocker if the schedule is invalid or the due run cannot start. Also requeues the plan
+/// for the next time of the schedule.
 fn due_run(
     cache: &Cache,
     cron_job: &CronJob,

@@ -265,6 +265,7 @@ impl PodBackoffs {
             None => {
                 // Otherwise the entries of deleted nodes would stay as long as their DaemonSet.
                 self.backoffs.retain(|_, backoff| !backoff.is_expired(now));
+                // The first failed pod on a node is replaced at once.
                 let backoff = PodBackoff {
                     seconds: INITIAL_BACKOFF_SECONDS,
                     until: now,

@@ -93,13 +93,13 @@ impl Controller for DeploymentController {
         plan.push_parallel(claimed.patches);
 
         let mut sets = PlannedReplicaSets::new(deployment, claimed.owned);
-        let mut next = status::StatusBuilder::new(deployment, &self.clock_steps);
+        let mut next_status = status::StatusBuilder::new(deployment, &self.clock_steps);
         if deployment.is_terminating() {
-            next.count(&sets, now);
-            next.write(&mut plan);
+            next_status.update_counts(&sets, now);
+            next_status.write(&mut plan);
             return plan;
         }
-        next.pause_or_resume(now);
+        next_status.pause_or_resume(now);
 
         let paused = spec.paused.unwrap_or(false);
         if paused || proportional_scaling::is_due(&sets) {
@@ -113,25 +113,25 @@ impl Controller for DeploymentController {
         } else {
             strategy::recreate(cache, &mut sets);
         }
-        if sets.collided {
-            next.increment_collision_count();
+        if sets.has_name_collision {
+            next_status.increment_collision_count();
         }
 
         sets.sync_max_surge();
-        next.record_new_set(&sets, now);
-        next.count(&sets, now);
+        next_status.record_new_set(&sets, now);
+        next_status.update_counts(&sets, now);
         if !paused {
-            next.progress(&sets, cx.failure, now);
-            if next.is_complete(&sets) {
+            next_status.update_rollout_conditions(&sets, cx.failure, now);
+            if next_status.is_complete(&sets) {
                 sets.delete_old_sets();
             }
         }
 
         sets.write_into(&mut plan);
-        if let Some(at) = next.deadline(now) {
+        if let Some(at) = next_status.deadline(now) {
             plan.requeue_at(at);
         }
-        next.write(&mut plan);
+        next_status.write(&mut plan);
         // Must follow the status patch, which requires the unchanged resourceVersion.
         write_revision(deployment, &sets, &mut plan);
         plan
@@ -188,10 +188,10 @@ fn reject_empty_selector(deployment: &Deployment) -> Plan {
     let event = EventInfo::warning(deployment, "SelectingAll", message);
     plan.events.push(event);
 
-    let mut next = deployment.status.clone().unwrap_or_default();
-    if next.observed_generation < deployment.metadata.generation {
-        next.observed_generation = deployment.metadata.generation;
-        plan.push_status(deployment, &deployment.status, &Some(next));
+    let mut next_status = deployment.status.clone().unwrap_or_default();
+    if next_status.observed_generation < deployment.metadata.generation {
+        next_status.observed_generation = deployment.metadata.generation;
+        plan.push_status(deployment, &deployment.status, &Some(next_status));
     }
     plan
 }

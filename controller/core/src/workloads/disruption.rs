@@ -29,9 +29,9 @@ use crate::workloads::controller_ref::affects_owner;
 use crate::workloads::int_or_percent::{Round, scaled_value};
 
 /// Seconds after which an evicted pod that was not deleted counts as healthy again.
-const DELETION_TIMEOUT: i64 = 120;
+const DELETION_TIMEOUT_SECONDS: i64 = 120;
 /// Seconds after which a failed calculation is repeated.
-const RETRY_INTERVAL: i64 = 10;
+const RETRY_SECONDS: i64 = 10;
 
 /// Controller of PodDisruptionBudgets.
 pub struct DisruptionController;
@@ -118,14 +118,14 @@ impl Controller for DisruptionController {
                     "CalculateExpectedPodCountFailed",
                     message,
                 ));
-                plan.requeue_at(add_seconds(cx.now, RETRY_INTERVAL));
+                plan.requeue_at(add_seconds(cx.now, RETRY_SECONDS));
                 Err(error.as_str())
             }
             Ok((expected, desired)) => {
                 let evicted = pending_evictions(status.disrupted_pods.take(), &pods, cx.now);
                 plan.requeue_at = evicted
                     .values()
-                    .map(|time| add_seconds(time.0, DELETION_TIMEOUT))
+                    .map(|time| add_seconds(time.0, DELETION_TIMEOUT_SECONDS))
                     .min();
                 let is_healthy = |pod: &Pod| {
                     is_ready(pod) && !pod.is_terminating() && !evicted.contains_key(pod.name())
@@ -217,7 +217,7 @@ fn pending_evictions(
         .filter(|pod| !pod.is_terminating())
         .filter_map(|pod| evicted.remove_entry(pod.name()));
     pending
-        .filter(|(_, time)| add_seconds(time.0, DELETION_TIMEOUT) > now)
+        .filter(|(_, time)| add_seconds(time.0, DELETION_TIMEOUT_SECONDS) > now)
         .collect()
 }
 
@@ -395,7 +395,7 @@ mod tests {
             json!({text(&cluster.list("pods")[0]["metadata"]["name"]): cluster.now});
         cluster.put("poddisruptionbudgets", budget);
         assert_eq!(status(&mut cluster), [2, 1, 1, 0]);
-        cluster.advance(DELETION_TIMEOUT);
+        cluster.advance(DELETION_TIMEOUT_SECONDS);
         assert_eq!(status(&mut cluster), [2, 1, 2, 1]);
     }
 
@@ -427,7 +427,7 @@ mod tests {
         cluster
             .objects
             .insert(("databases".into(), Key::new("default", "d")), database);
-        cluster.advance(RETRY_INTERVAL);
+        cluster.advance(RETRY_SECONDS);
         assert_eq!(status(&mut cluster), [4, 2, 3, 1]);
     }
 

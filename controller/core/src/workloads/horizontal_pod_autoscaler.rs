@@ -145,13 +145,14 @@ impl Controller for HorizontalController {
     }
 }
 
-/// Returns the documents at these paths, or the reason for each that is missing.
+/// Returns one result for each path: the document, or why it cannot be read. A path that is already
+/// an error stays that error. Stops the evaluation if live reads must be made first.
 fn read_all<'c>(
     cx: &Context<'c>,
     paths: impl IntoIterator<Item = Result<String, MetricError>>,
 ) -> Result<Vec<Result<&'c Value, MetricError>>, Stop> {
     let mut documents = Vec::new();
-    let mut missing = Vec::new();
+    let mut pending_reads = Vec::new();
     for path in paths {
         match path.map(LiveRead::Path) {
             Err(error) => documents.push(Err(error)),
@@ -160,16 +161,16 @@ fn read_all<'c>(
                 Some(LiveReadResult::Failed(error)) => {
                     documents.push(Err(MetricError::Read(error.clone())))
                 }
-                _ if missing.contains(&read) => {}
-                _ => missing.push(read),
+                _ if pending_reads.contains(&read) => {}
+                _ => pending_reads.push(read),
             },
         }
     }
 
-    if missing.is_empty() {
+    if pending_reads.is_empty() {
         Ok(documents)
     } else {
-        Err(Stop::Read(missing))
+        Err(Stop::Read(pending_reads))
     }
 }
 

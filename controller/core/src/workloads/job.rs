@@ -110,12 +110,9 @@ impl Controller for JobController {
         let job = cache
             .get::<Job>(key)
             .filter(|job| is_managed(job) && finished_condition(job).is_none());
-        let Some(
-            job @ Job {
-                spec: Some(spec), ..
-            },
-        ) = job.map(AsRef::as_ref)
-        else {
+        let job: Option<&Job> = job.map(AsRef::as_ref);
+        let spec = job.and_then(|job| job.spec.as_ref());
+        let (Some(job), Some(spec)) = (job, spec) else {
             self.backoffs.lock().remove(key);
             self.blockers.forget(key);
             return plan;
@@ -152,14 +149,14 @@ impl JobController {
             .start_time()
             .map(|time| self.clock_steps.adjust(time, cx.now));
         let outcome = outcome::decide(progress, start, cx.now, &mut plan);
-        let mut untracked = status.count_pods(outcome.as_ref());
+        let mut to_untrack = status.count_pods(outcome.as_ref());
 
         let changes = match &outcome {
             Some(outcome) => {
                 status.set_outcome(outcome);
                 // A pod that still has to be counted is deleted by a later plan.
                 let is_counted = |pod: &&Arc<Pod>| {
-                    !is_tracked(pod) || untracked.iter().any(|counted| Arc::ptr_eq(counted, pod))
+                    !is_tracked(pod) || to_untrack.iter().any(|counted| Arc::ptr_eq(counted, pod))
                 };
                 let delete = progress.active.iter().filter(is_counted).cloned().collect();
                 PodChanges {
@@ -173,14 +170,14 @@ impl JobController {
                 let changes =
                     pods::plan_changes(progress, &self.backoff(key, progress, cx), cx, &mut plan);
                 // Surplus pods have not failed: without the finalizer, they are not counted.
-                untracked.extend(changes.delete.iter().filter(|pod| is_tracked(pod)).cloned());
+                to_untrack.extend(changes.delete.iter().filter(|pod| is_tracked(pod)).cloned());
                 changes
             }
         };
 
         let changes_pods =
-            !(untracked.is_empty() && changes.delete.is_empty() && changes.create.is_empty());
-        let is_truncated = untracked.len().max(changes.create.len()) >= MAX_PODS_PER_PLAN;
+            !to_untrack.is_empty() || !changes.delete.is_empty() || !changes.create.is_empty();
+        let is_truncated = to_untrack.len().max(changes.create.len()) >= MAX_PODS_PER_PLAN;
         let replaces_failed_pods =
             !changes.create.is_empty() && !progress.awaiting_replacement.is_empty();
         plan.has_next_stage = is_truncated || !changes.delete.is_empty() || replaces_failed_pods;
@@ -191,7 +188,7 @@ impl JobController {
             Some(write) => plan.push_finally(write),
             None => {}
         }
-        plan.push_parallel(untracked.iter().map(|pod| untrack(pod)).collect());
+        plan.push_parallel(to_untrack.iter().map(|pod| untrack(pod)).collect());
         plan.push_parallel(
             changes
                 .delete
@@ -237,6 +234,7 @@ fn is_managed(job: &Job) -> bool {
         .is_none_or(|manager| manager == MANAGER_NAME)
 }
 
+/// Returns whether a pod still has the tracking finalizer.
 fn is_tracked(pod: &Pod) -> bool {
     pod.has_finalizer(TRACKING_FINALIZER)
 }

@@ -171,7 +171,8 @@ pub fn check_routes(release: &Release, now: Timestamp, reads: &LiveReadResults) 
             .collect::<Vec<_>>()
     };
     let awaits_probes = !with_fewer_probes(PROBES_PER_ROUND).is_empty();
-    if !is_over || may_wait && (awaits_probes || summary.incomplete) {
+    let is_extended = may_wait && (awaits_probes || summary.incomplete);
+    if !is_over || is_extended {
         let routes = with_fewer_probes(MAX_PROBES);
         if routes.is_empty() || release.result(PROBES_RESOURCE, reads).is_some() {
             return keep_observing;
@@ -183,7 +184,7 @@ pub fn check_routes(release: &Release, now: Timestamp, reads: &LiveReadResults) 
     if let Some((name, counts)) = suspects.first() {
         warnings.push(unconfirmed_warning(name, counts));
     }
-    warnings.extend(gaps(release, &summary));
+    warnings.extend(coverage_warnings(release, &summary));
     if warnings.is_empty() {
         RouteVerdict::Passed(None)
     } else {
@@ -243,7 +244,7 @@ fn find_suspects(summary: &Summary) -> Result<Vec<(&String, &RouteCounts)>, Conf
         match error_rate::rise(counts) {
             Rise::None => {}
             Rise::SeveralClients(before, during) => {
-                return Err(ConfirmedRise(describe(name, before, during)));
+                return Err(ConfirmedRise(describe_rise(name, before, during)));
             }
             Rise::OneClient => suspects.push((name, counts)),
         }
@@ -252,7 +253,7 @@ fn find_suspects(summary: &Summary) -> Result<Vec<(&String, &RouteCounts)>, Conf
     // Errors can be too few on each route, and still have risen in total.
     match error_rate::rise(&sum) {
         Rise::SeveralClients(before, during) => {
-            return Err(ConfirmedRise(describe("its routes", before, during)));
+            return Err(ConfirmedRise(describe_rise("its routes", before, during)));
         }
         Rise::OneClient if suspects.is_empty() => {
             suspects.extend(
@@ -272,7 +273,7 @@ fn find_suspects(summary: &Summary) -> Result<Vec<(&String, &RouteCounts)>, Conf
         return Ok(suspects);
     };
 
-    let rise = describe(name, counts.before.total(), counts.during.total());
+    let rise = describe_rise(name, counts.before.total(), counts.during.total());
     let probes = counts.during.probes;
     Err(ConfirmedRise(format!(
         "{rise}; {} of {} requests of the cluster itself failed too",
@@ -281,7 +282,7 @@ fn find_suspects(summary: &Summary) -> Result<Vec<(&String, &RouteCounts)>, Conf
     )))
 }
 
-fn describe(subject: &str, before: Tally, during: Tally) -> String {
+fn describe_rise(subject: &str, before: Tally, during: Tally) -> String {
     let percent = |tally: Tally| error_rate::share(tally) * 100.0;
     let before = match before.requests() {
         0 => "with no requests to compare".to_owned(),
@@ -312,12 +313,12 @@ fn unconfirmed_warning(name: &str, counts: &RouteCounts) -> String {
         )
     };
 
-    let rise = describe(name, counts.before.total(), counts.during.total());
+    let rise = describe_rise(name, counts.before.total(), counts.during.total());
     format!("{rise}; not rolled back, because the rise depends on one client, and {result}")
 }
 
 /// Returns the warnings about what was not observed.
-fn gaps(release: &Release, summary: &Summary) -> Vec<String> {
+fn coverage_warnings(release: &Release, summary: &Summary) -> Vec<String> {
     let list = |names: &[String]| match names.split_at_checked(MAX_NAMES) {
         Some((first, rest)) if !rest.is_empty() => {
             format!("{} and {} more", first.join(", "), rest.len())

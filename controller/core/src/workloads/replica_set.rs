@@ -60,8 +60,8 @@ pub struct ReplicaSetInput<'a, O> {
     pub counts_terminating: bool,
     /// Its pods, and the pods without a controller in its namespace.
     pub pods: Vec<Arc<Pod>>,
-    /// Pods of all ReplicaSets with the same owner, including this one. Pods on nodes with many of
-    /// them are deleted first.
+    /// Pods of all ReplicaSets of the same Deployment, including this ReplicaSet. Pods on nodes
+    /// with many related pods are deleted first.
     pub related: Vec<Arc<Pod>>,
     /// Lost nodes of its pods.
     pub lost_nodes: LostNodes,
@@ -115,6 +115,7 @@ impl Controller for ReplicaSetController {
             owner: set.as_ref(),
             replica_set: set,
             counts_terminating: true,
+            // Unlike `cx.now`, `cx.moment` is monotonic, so the delays ignore clock steps.
             lost_nodes: self.nodes.lost_nodes(cache, &pods, cx.moment),
             pods,
             related,
@@ -124,7 +125,7 @@ impl Controller for ReplicaSetController {
     }
 }
 
-/// Returns the pods of all ReplicaSets with the same owner.
+/// Returns the pods of all ReplicaSets that have the same controller, usually a Deployment.
 fn related_pods(cache: &Cache, set: &ReplicaSet) -> Vec<Arc<Pod>> {
     let Some(owner) = set.controller() else {
         return cache.owned_by(set.uid()).cloned().collect();
@@ -147,7 +148,8 @@ pub fn reconcile<O: TypedObject>(
     let mut plan = Plan::default();
     let spec = &set.spec;
 
-    // A completed pod still counts, because the one-shot service of an App must not run twice.
+    // A completed pod still counts as a replica. An App can have a service that runs once and
+    // exits, and replacing its pod would run that service again.
     let candidates = input
         .pods
         .iter()
@@ -182,31 +184,40 @@ pub fn reconcile<O: TypedObject>(
         .filter(|pod| pod.is_terminating() && !is_terminal(pod));
     let terminating = terminating.filter(|pod| pod.is_controlled_by(set.uid()));
 
-    // Creating or deleting pods triggers another reconcile, which updates the status. Only a
-    // failure is written immediately. After a cooldown, the next reconcile may have to scale again,
-    // and no status would ever be written.
+    // While scaling, leave the status to the reconcile that the changed pods trigger, unless there
+    // is a failure to report. A large ReplicaSet cannot wait for that reconcile: it follows only
+    // after a pause (the cooldown) and may have to scale again, so the status could stay stale.
     let has_cooldown = input.pods.len() + input.related.len() >= MIN_OBJECTS_FOR_COOLDOWN;
-    let defer_status =
-        is_scaling && !has_cooldown && failure.is_none() && scaling.changes() <= BURST_REPLICAS;
-    if !defer_status {
+    let needs_more_plans = scaling.changes() > BURST_REPLICAS;
+    let is_status_due = !is_scaling || failure.is_some() || has_cooldown || needs_more_plans;
+    if is_status_due {
         let terminating = input.counts_terminating.then(|| count(terminating));
         let status = status::next(set, &active, terminating, failure, now);
         if let Some(body) = diff_field("status", &set.status, &Some(status)) {
             plan.push_finally(status_patch::<O>(owner.metadata(), body));
-            // Only with a change of the status, so that the events are not repeated at every
-            // reconcile.
-            for (pod, reason) in &scaling.exempt {
-                let pod = describe(&scaling_input, pod);
-                let message = format!("Pod {pod} is not replaced before it is evicted: {reason}");
-                plan.events
-                    .push(EventInfo::warning(owner, "ReplacementDelayed", message));
-            }
+            // Warn only when the status changes, instead of at every reconcile.
+            warn_of_delayed_replacements(owner, &scaling_input, &scaling, &mut plan);
         }
     }
 
     let min_ready = spec.min_ready_seconds.unwrap_or(0);
     requeue_until_available(&active, min_ready, now, &mut plan);
     plan
+}
+
+/// Adds an event for each pod on a lost node that is not replaced before its eviction.
+fn warn_of_delayed_replacements<O: TypedObject>(
+    owner: &O,
+    input: &ScalingInput,
+    scaling: &Scaling,
+    plan: &mut Plan,
+) {
+    for (pod, reason) in &scaling.exempt {
+        let pod = describe_pod(input, pod);
+        let message = format!("Pod {pod} is not replaced before it is evicted: {reason}");
+        plan.events
+            .push(EventInfo::warning(owner, "ReplacementDelayed", message));
+    }
 }
 
 /// Adds the writes that create and delete pods.
@@ -221,8 +232,9 @@ fn scale<O: TypedObject>(
     let replaced = scaling.replaced.iter().map(|pod| {
         let message = format!(
             "Deleted pod: {}; enough other pods are available",
-            describe(input, pod)
+            describe_pod(input, pod)
         );
+        // This event replaces the default event of `delete_pod`, which gives no reason.
         delete_pod(pod, &subject).on_success(EventInfo::normal(
             &subject,
             "SuccessfulDelete",
@@ -238,7 +250,7 @@ fn scale<O: TypedObject>(
         create_replica(
             owner,
             input,
-            scaling.to_replace.get(index).map(Arc::as_ref),
+            scaling.awaiting_replacement.get(index).map(Arc::as_ref),
             &subject,
             rng,
         )
@@ -247,7 +259,7 @@ fn scale<O: TypedObject>(
 }
 
 /// Returns the name of a pod for events, with its node if that is lost.
-fn describe(input: &ScalingInput, pod: &Pod) -> String {
+fn describe_pod(input: &ScalingInput, pod: &Pod) -> String {
     match (input.lost_node(pod), node_name(pod)) {
         (Some(state), Some(node)) => {
             format!("{} (node {node} is {})", pod.name(), state.description())
@@ -268,7 +280,7 @@ fn create_replica<O: TypedObject>(
     let mut message = format!("Created pod: {pod_name}");
     if let Some(old) = replaces {
         document["metadata"]["annotations"][REPLACES] = old.name().into();
-        message = format!("{message}, to replace {}", describe(input, old));
+        message = format!("{message}, to replace {}", describe_pod(input, old));
     }
     create_pod(document, subject, message)
 }

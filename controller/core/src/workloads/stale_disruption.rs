@@ -19,7 +19,7 @@ use crate::framework::watches::Watches;
 use crate::framework::write::PatchType;
 
 /// Seconds after which the condition is stale.
-const TIMEOUT: i64 = 120;
+const STALE_AFTER_SECONDS: i64 = 120;
 
 /// The controller. In Kubernetes, it is a part of the disruption controller.
 pub struct StaleDisruptionController;
@@ -76,7 +76,7 @@ fn stale_at(pod: &Pod) -> Option<Timestamp> {
     }
 
     let since = target.transition_time().unwrap_or(Timestamp::UNIX_EPOCH);
-    Some(add_seconds(since, TIMEOUT))
+    Some(add_seconds(since, STALE_AFTER_SECONDS))
 }
 
 #[cfg(test)]
@@ -89,9 +89,9 @@ mod tests {
     #[test]
     fn condition_is_reset_after_the_timeout() {
         for (reason, seconds, expected) in [
-            ("PreemptionByScheduler", TIMEOUT - 1, "True"),
-            ("PreemptionByScheduler", TIMEOUT, "False"),
-            ("TerminationByKubelet", TIMEOUT, "True"),
+            ("PreemptionByScheduler", STALE_AFTER_SECONDS - 1, "True"),
+            ("PreemptionByScheduler", STALE_AFTER_SECONDS, "False"),
+            ("TerminationByKubelet", STALE_AFTER_SECONDS, "True"),
         ] {
             let mut cluster = FakeCluster::new(1, &[StaleDisruptionController::NAME]);
             let conditions = [disruption_target(reason, "", None, cluster.now)];

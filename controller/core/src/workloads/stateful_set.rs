@@ -174,7 +174,7 @@ impl Controller for StatefulSetController {
             _ => None,
         };
 
-        let used: BTreeSet<&str> = pods
+        let used_revisions: BTreeSet<&str> = pods
             .iter()
             .map(|pod| revision_of(pod))
             .chain([state.current_revision, state.update_revision])
@@ -182,7 +182,7 @@ impl Controller for StatefulSetController {
         truncate(
             revisions
                 .iter()
-                .filter(|revision| !used.contains(revision.name())),
+                .filter(|revision| !used_revisions.contains(revision.name())),
             set.spec.revision_history_limit,
             &mut plan,
         );

@@ -93,9 +93,11 @@ mod tests {
             let spec = json!({"ttlSecondsAfterFinished": ttl});
             cluster.put(
                 "jobs",
-                json!({"metadata": {
-                    "name": name,
-                }, "spec": spec, "status": {"conditions": [condition]}}),
+                json!({
+                    "metadata": {"name": name},
+                    "spec": spec,
+                    "status": {"conditions": [condition]},
+                }),
             );
         }
         cluster.step_wall_clock(100_000_000);

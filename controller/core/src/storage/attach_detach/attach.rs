@@ -46,7 +46,7 @@ pub(super) fn reconcile(cache: &Cache, key: &Key, cx: &Context) -> Plan {
                 .and_then(|status| status.attach_error.as_ref()?.message.as_ref());
             if let Some(error) = error {
                 plan.events
-                    .push(failure(need, "AttachVolume.Attach failed", error));
+                    .push(failure_event(need, "AttachVolume.Attach failed", error));
             }
             continue;
         }
@@ -66,7 +66,7 @@ pub(super) fn reconcile(cache: &Cache, key: &Key, cx: &Context) -> Plan {
             let mut nodes = attached_nodes(cache, need, &existing);
             nodes.extend(creations.keys());
             if nodes.iter().any(|node| *node != need.node) {
-                plan.events.push(failure(
+                plan.events.push(failure_event(
                     need,
                     "Waiting for detach",
                     &describe_users(need, &needs, &nodes),
@@ -121,7 +121,7 @@ fn create_attachment(need: &RequiredVolume) -> PlannedWrite {
             "source": {"persistentVolumeName": need.volume.name()},
         },
     });
-    create::<VolumeAttachment>(None, object).on_failure(failure(
+    create::<VolumeAttachment>(None, object).on_failure(failure_event(
         need,
         "AttachVolume.Attach failed",
         "",
@@ -154,7 +154,7 @@ fn describe_users(
         .to_owned()
 }
 
-fn failure(need: &RequiredVolume, what: &str, why: &str) -> EventInfo {
+fn failure_event(need: &RequiredVolume, what: &str, why: &str) -> EventInfo {
     let message = format!("{what} for volume {:?}: {why}", need.volume.name());
     EventInfo::warning(need.pod, "FailedAttachVolume", message)
 }

@@ -79,7 +79,7 @@ pub(super) fn reconcile(
         .map(|need| need.attachment_on(node_name))
         .collect();
 
-    let state = |attachment: &VolumeAttachment| {
+    let detach_state = |attachment: &VolumeAttachment| {
         pending
             .get(attachment.uid())
             .copied()
@@ -95,11 +95,11 @@ pub(super) fn reconcile(
     let (usable, unneeded): (Vec<&VolumeAttachment>, Vec<_>) = attachments
         .filter(|attachment| attachment.name().starts_with("csi-") && !attachment.is_terminating())
         .partition(|attachment| {
-            needed.contains(attachment.name()) && !state(attachment).is_requested
+            needed.contains(attachment.name()) && !detach_state(attachment).is_requested
         });
     *pending = unneeded
         .iter()
-        .map(|attachment| (attachment.uid().to_owned(), state(attachment)))
+        .map(|attachment| (attachment.uid().to_owned(), detach_state(attachment)))
         .collect();
 
     // First remove the volumes that can be detached from `volumesAttached`.
@@ -132,7 +132,7 @@ pub(super) fn reconcile(
 
     // The cache may be stale, so confirm with the live Node that it cannot mount these volumes.
     let read = LiveRead::GetObject(ObjectRef::of::<Node>(Key::cluster(node_name)));
-    let live = match cx.live_reads.get(&read) {
+    let live_node = match cx.live_reads.get(&read) {
         Some(LiveReadResult::Absent) => None,
         Some(LiveReadResult::Document(node))
             if let Ok(node) = Node::from_json(&node.to_string()) =>
@@ -142,7 +142,7 @@ pub(super) fn reconcile(
         _ => return Plan::with_live_reads(vec![read]),
     };
 
-    let listed = live
+    let listed = live_node
         .as_ref()
         .map(|node| NodeVolumes::from_node(node).attached)
         .unwrap_or_default();
@@ -153,7 +153,7 @@ pub(super) fn reconcile(
         let is_listed = listed
             .iter()
             .any(|volume| is_attachment_of(attachment, volume));
-        if is_listed || !candidate.can_detach(cache, live.as_ref()) {
+        if is_listed || !candidate.can_detach(cache, live_node.as_ref()) {
             plan.requeue_at(add_seconds(cx.now, 1));
             continue;
         }

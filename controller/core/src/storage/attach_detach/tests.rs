@@ -204,7 +204,7 @@ fn attachment_is_not_used_again_after_its_deletion_has_timed_out() {
     );
     assert!(
         !cluster
-            .plan::<AttachDetachController>(&Key::new(NODE_KEYS, "a"))
+            .plan::<AttachDetachController>(&Key::new(NODE_KEY_NAMESPACE, "a"))
             .is_empty()
     );
     pod(&mut cluster, "a", "data");

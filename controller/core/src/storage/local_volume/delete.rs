@@ -12,7 +12,8 @@ use crate::framework::plan::{EventInfo, delete, set_finalizer};
 
 /// Plans the next step for a volume that no cached claim is bound to.
 pub(super) fn reclaim(volume: &PersistentVolume, work: &mut NodeWork) {
-    // Only the binder decides that a claim is gone: the cache may be stale.
+    // The cache may be stale, so a missing claim proves nothing. Rely on the phase that the binder
+    // sets after it has confirmed that the claim is gone.
     let is_unclaimed = storage::claim_ref(volume).is_none();
     let is_released = match storage::volume_phase(volume) {
         // An administrator who removes the reference, or its uid, wants to use the volume again.

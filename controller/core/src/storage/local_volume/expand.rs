@@ -37,7 +37,7 @@ const FAILED: Progress = Progress {
     reason: "VolumeResizeFailed",
     ..RESIZING
 };
-const PENDING: Progress = Progress {
+const FILE_SYSTEM_PENDING: Progress = Progress {
     status: "NodeResizePending",
     condition: "FileSystemResizePending",
     message: "Waiting for the node to grow the volume, which it does while a pod uses it",
@@ -66,16 +66,16 @@ pub(super) fn expand(
         if storage::storage_bytes(status.capacity.as_ref()).unsigned_abs() < capacity
             && !is_passed_to_node
         {
-            report(claim, status, capacity, &PENDING, work);
+            report_progress(claim, status, capacity, &FILE_SYSTEM_PENDING, work);
         }
         return;
     }
 
     match work.request(volume.name(), Request::Expand { bytes }) {
-        None => report(claim, status, bytes, &RESIZING, work),
+        None => report_progress(claim, status, bytes, &RESIZING, work),
         Some(Err(error)) => {
             let message = format!("cannot expand the volume on node {}: {error}", work.name);
-            report(
+            report_progress(
                 claim,
                 status,
                 bytes,
@@ -108,7 +108,7 @@ fn resize_status(status: &PersistentVolumeClaimStatus) -> Option<&str> {
 
 /// Updates the status of a claim that is expanded to `bytes`, unless it shows this progress
 /// already.
-fn report(
+fn report_progress(
     claim: &PersistentVolumeClaim,
     status: &PersistentVolumeClaimStatus,
     bytes: u64,
@@ -123,9 +123,13 @@ fn report(
         return;
     }
 
-    let replaced = [RESIZING.condition, FAILED.condition, PENDING.condition];
+    let resize_conditions = [
+        RESIZING.condition,
+        FAILED.condition,
+        FILE_SYSTEM_PENDING.condition,
+    ];
     let mut conditions = claim.conditions().to_vec();
-    conditions.retain(|condition| !replaced.contains(&condition.type_()));
+    conditions.retain(|condition| !resize_conditions.contains(&condition.type_()));
     let condition = PersistentVolumeClaimCondition {
         type_: progress.condition.to_owned(),
         status: "True".to_owned(),

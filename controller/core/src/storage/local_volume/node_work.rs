@@ -88,7 +88,7 @@ impl<'a> NodeWork<'a> {
         }
     }
 
-    /// Makes or keeps a request, and returns its result if the node has responded.
+    /// Makes or keeps a request. Returns its result, or `None` while the node has not responded.
     pub fn request(&mut self, volume: &str, request: Request) -> Option<Result<(), NodeFailure>> {
         let result = self.stored.result(volume, &request);
         self.wanted.insert(volume.to_owned(), request);

@@ -69,7 +69,7 @@ pub(super) fn is_waiting(claim: &PersistentVolumeClaim) -> bool {
 }
 
 /// Returns the event that explains why a claim gets no volume.
-pub(super) fn failure(claim: &PersistentVolumeClaim, why: String) -> EventInfo {
+pub(super) fn failure_event(claim: &PersistentVolumeClaim, why: String) -> EventInfo {
     EventInfo::warning(claim, "ProvisioningFailed", why)
 }
 
@@ -83,7 +83,7 @@ pub(super) fn provision(cache: &Cache, claim: &PersistentVolumeClaim, work: &mut
         return;
     }
 
-    let Inputs { class, source } = match check(cache, claim) {
+    let Inputs { class, source } = match resolve_inputs(cache, claim) {
         Ok(inputs) => inputs,
         Err(error) => return reschedule(claim, work, None, error.to_string()),
     };
@@ -98,7 +98,7 @@ pub(super) fn provision(cache: &Cache, claim: &PersistentVolumeClaim, work: &mut
 
     let source = match source {
         DataSource::Empty => None,
-        DataSource::Pending(why) => return work.plan.events.push(failure(claim, why)),
+        DataSource::Pending(why) => return work.plan.events.push(failure_event(claim, why)),
         DataSource::File { node: required, .. } if required != work.name => {
             let why =
                 format!("a copy can only be made on node {required}, which has the data source");
@@ -135,7 +135,7 @@ pub(super) fn provision(cache: &Cache, claim: &PersistentVolumeClaim, work: &mut
             let write =
                 create::<PersistentVolume>(None, volume_document(&name, claim, class, node))
                     .on_success(EventInfo::normal(claim, "ProvisioningSucceeded", message))
-                    .on_failure(failure(
+                    .on_failure(failure_event(
                         claim,
                         "cannot create the PersistentVolume".to_owned(),
                     ));
@@ -162,12 +162,13 @@ fn reschedule(
     let body =
         json!({"metadata": {"annotations": {SELECTED_NODE: null, PLACEMENT: encode(&placement)}}});
     let write = merge_patch_at_revision::<PersistentVolumeClaim>(&claim.metadata, None, body);
-    work.writes.push(write.on_success(failure(claim, why)));
+    work.writes
+        .push(write.on_success(failure_event(claim, why)));
 }
 
-/// Checks that a claim and its class ask only for what local volumes can do. The error is the
-/// message of an event.
-pub(super) fn check<'a>(
+/// Finds the class and the data source of a claim. Fails if they ask for something that local
+/// volumes cannot do.
+pub(super) fn resolve_inputs<'a>(
     cache: &Cache<'a>,
     claim: &PersistentVolumeClaim,
 ) -> Result<Inputs<'a>, ProvisionError> {
@@ -279,6 +280,7 @@ fn snapshot_source<'a>(
     })
 }
 
+/// Checks that the data source `name`, with the given volume mode and size, fits a claim.
 fn check_source(
     claim: &PersistentVolumeClaim,
     name: &str,

@@ -113,7 +113,8 @@ pub(super) fn reconcile(cache: &Cache, work: &mut NodeWork) -> BTreeSet<String> 
     sources
 }
 
-/// Returns the pod with the most claims that uses a volume, if it has more than one.
+/// Among the active pods that use a volume, returns the pod with the most claims. Returns `None` if
+/// none of them has a second claim.
 fn pod_with_other_claims<'a>(cache: &Cache<'a>, volume: &PersistentVolume) -> Option<&'a Pod> {
     let pods = cache
         .referring_to::<Pod>(&storage::claim_key(volume)?)

@@ -59,11 +59,10 @@ impl Fixture {
         });
         self.cluster.put(
             CLAIMS,
-            json!({"metadata": {
-                "name": name,
-                "uid": name,
-                "annotations": annotations,
-            }, "spec": spec}),
+            json!({
+                "metadata": {"name": name, "uid": name, "annotations": annotations},
+                "spec": spec,
+            }),
         );
     }
 

@@ -69,7 +69,8 @@ impl ClaimSync<'_> {
         let claim = self.claim;
         let classes = || cache.all::<StorageClass>().map(AsRef::as_ref);
         let class = claim_class(claim).and_then(|name| find_class(name, classes()));
-        // Volumes that an administrator has given the name of an alias are bound at once, as in
+        // An alias is a class name, such as `standard`, that stands for the default class. An
+        // existing volume with that class name is bound without waiting for a pod, as in
         // Kubernetes.
         let is_alias = class.is_some_and(|class| claim_class(claim) != Some(class.name()));
         let is_delayed = class.is_some_and(waits_for_first_consumer);
@@ -108,12 +109,15 @@ impl ClaimSync<'_> {
             (None | Some(""), _) => {
                 let message =
                     "no persistent volumes available for this claim and no storage class is set";
-                self.inform("FailedBinding", format!("{message}{}", self.mismatches()));
+                self.inform(
+                    "FailedBinding",
+                    format!("{message}{}", self.mismatch_summary()),
+                );
             }
             (Some(class), None) => {
                 let message = format!(
                     "storageclass.storage.k8s.io {class:?} not found{}",
-                    self.mismatches()
+                    self.mismatch_summary()
                 );
                 self.warn("ProvisioningFailed", message);
             }
@@ -249,7 +253,7 @@ impl ClaimSync<'_> {
         if provisioner.starts_with("kubernetes.io/") {
             let message = format!(
                 "no volume plugin matched name: {provisioner}{}",
-                self.mismatches()
+                self.mismatch_summary()
             );
             self.warn("ProvisioningFailed", message);
         } else if self.claim.annotation(STORAGE_PROVISIONER) == Some(provisioner) {
@@ -302,9 +306,9 @@ impl ClaimSync<'_> {
         self.inform(reason, message);
     }
 
-    /// Returns the end of a message: why the available volumes of the claim's class do not match.
-    /// Empty without any.
-    fn mismatches(&self) -> String {
+    /// Returns a suffix for a message that says why the available volumes of the claim's class do
+    /// not match. The suffix is empty if there are no such volumes.
+    fn mismatch_summary(&self) -> String {
         let class = claim_class(self.claim).unwrap_or_default();
         let volumes = self
             .cache

@@ -54,9 +54,10 @@ fn follow_claim(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opt
     }
     let body = match volume.annotation(BOUND_BY_CONTROLLER) {
         Some(_) => {
-            json!({"metadata": {
-                "annotations": {BOUND_BY_CONTROLLER: null},
-            }, "spec": {"claimRef": null}})
+            json!({
+                "metadata": {"annotations": {BOUND_BY_CONTROLLER: null}},
+                "spec": {"claimRef": null},
+            })
         }
         // The reservation of an administrator stays, for a later claim with this name.
         None => json!({"spec": {"claimRef": {"uid": null}}}),
@@ -68,8 +69,8 @@ fn follow_claim(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opt
     ))
 }
 
-/// Releases a volume. With the policy `Delete`, its provisioner then deletes it. It fails if
-/// nothing can reclaim it.
+/// Marks a volume as `Released`, after which its provisioner applies the policy `Delete`. If
+/// nothing can apply the reclaim policy, the next call marks the volume as `Failed`.
 fn release(volume: &PersistentVolume) -> Option<PlannedWrite> {
     if !is_released(volume) {
         return set_phase(volume, "Released", None);

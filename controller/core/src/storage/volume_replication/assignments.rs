@@ -79,9 +79,9 @@ pub(super) fn writes(
 
 /// Assigns each stored record to the nodes that it names.
 fn copy_records(volumes: &[Volume], nodes: &Nodes, patches: &mut AnnotationPatches) {
-    // A record whose epoch is about to change may be older than the assignments. Its whole group
-    // waits: a node that saw the takeover of only one volume would still copy the others, and they
-    // would no longer have the same cut.
+    // A record whose epoch is about to change may be older than the assignments, so skip its whole
+    // group. A node that saw the takeover of only one volume would keep copying the other volumes,
+    // and their replicas would no longer show the same point in time.
     let changing = volumes.iter().filter(|volume| {
         volume
             .stored
@@ -148,7 +148,7 @@ fn clean_up_nodes(
                 continue;
             }
 
-            let Some(cleanup) = cleanup(node, name) else {
+            let Some(cleanup) = cleanup_assignment(node, name) else {
                 patches.set(node, format!("{ASSIGNMENT_PREFIX}{name}"), Value::Null);
                 patches.set(node, format!("{REPORT_PREFIX}{name}"), Value::Null);
                 continue;
@@ -168,17 +168,16 @@ fn clean_up_nodes(
             } else if !is_cached && result.is_none() {
                 live_reads.insert(read);
             } else {
-                nodes.is_waiting |= !is_cached;
+                nodes.needs_requeue |= !is_cached;
             }
         }
     }
     live_reads
 }
 
-/// Returns whether the former node of a replica must not yet be told to delete it, because it may
-/// be the only copy. A node that is not ready would act on its assignment at an unknown time, at
-/// which the primary may be lost. `copying` are the groups that lack a complete replica of a
-/// volume.
+/// Returns whether a former node must keep its replica for now, because the replica may be the only
+/// copy. This includes a node that is not ready: it would delete the replica at an unknown time,
+/// when the primary may be lost. `copying` holds the groups whose new replica is incomplete.
 fn must_keep_replica(
     volume: &Volume,
     node: &Node,
@@ -247,7 +246,7 @@ fn pod_images(volume: &Volume) -> BTreeSet<String> {
 
 /// Returns the assignment that makes a node delete its replica of a volume, or `None` if there is
 /// nothing to delete. The file of a primary is left to the reclaim policy.
-fn cleanup(node: &Node, volume: &str) -> Option<Assignment> {
+fn cleanup_assignment(node: &Node, volume: &str) -> Option<Assignment> {
     let record = Assignment::of(node, volume)?.record;
     let is_former = record.former.contains(node.name());
     let is_clean = Report::of(node, volume)

@@ -17,17 +17,19 @@ pub(super) struct Group<'a> {
 
 /// Returns the groups, and writes their names into the records.
 pub(super) fn groups(volumes: Vec<Volume<'_>>) -> Vec<Group<'_>> {
-    let moving = volumes
+    let moving_groups = volumes
         .iter()
         .filter(|volume| volume.record.takeover.is_some());
-    let moving: BTreeSet<String> = moving.map(|volume| volume.record.group.clone()).collect();
+    let moving_groups: BTreeSet<String> = moving_groups
+        .map(|volume| volume.record.group.clone())
+        .collect();
 
     // Volumes that share a pod belong together, but no volume joins a group that is moving.
     let singles = volumes.into_iter().map(|volume| Group {
         volumes: vec![volume],
     });
     let linked = merge(singles.collect(), &|_, volume| {
-        if moving.contains(&volume.record.group) {
+        if moving_groups.contains(&volume.record.group) {
             return Vec::new();
         }
         let pods = volume.pods.iter();
@@ -38,7 +40,7 @@ pub(super) fn groups(volumes: Vec<Volume<'_>>) -> Vec<Group<'_>> {
     // A group outlives its pods, unless only a part of it must move.
     let mut groups = merge(linked, &|group, volume| {
         let name = &volume.record.group;
-        let destination = if moving.contains(name) {
+        let destination = if moving_groups.contains(name) {
             None
         } else {
             group.destination()
@@ -52,7 +54,7 @@ pub(super) fn groups(volumes: Vec<Volume<'_>>) -> Vec<Group<'_>> {
     for group in &mut groups {
         let mut name = group.record().group.clone();
         if group.destination().is_some() && !names.insert(name.clone()) {
-            name = group.volumes[0].unique_group();
+            name = group.volumes[0].unique_group_name();
         }
         for volume in &mut group.volumes {
             volume.record.group.clone_from(&name);
@@ -68,7 +70,7 @@ fn merge<'a>(
     links: &dyn Fn(&Group, &Volume) -> Vec<String>,
 ) -> Vec<Group<'a>> {
     let mut merged: BTreeMap<usize, (Group<'a>, Vec<String>)> = BTreeMap::new();
-    let mut owners: BTreeMap<String, usize> = BTreeMap::new();
+    let mut group_by_link: BTreeMap<String, usize> = BTreeMap::new();
     for (index, mut group) in groups.into_iter().enumerate() {
         let mut group_links: Vec<String> = group
             .volumes
@@ -77,7 +79,7 @@ fn merge<'a>(
             .collect();
         let linked_groups: Vec<_> = group_links
             .iter()
-            .filter_map(|link| merged.remove(owners.get(link)?))
+            .filter_map(|link| merged.remove(group_by_link.get(link)?))
             .collect();
         for (other, other_links) in linked_groups {
             group.volumes.extend(other.volumes);
@@ -92,7 +94,7 @@ fn merge<'a>(
                 volume.object.key(),
             )
         });
-        owners.extend(group_links.iter().map(|link| (link.clone(), index)));
+        group_by_link.extend(group_links.iter().map(|link| (link.clone(), index)));
         merged.insert(index, (group, group_links));
     }
     merged.into_values().map(|(group, _)| group).collect()

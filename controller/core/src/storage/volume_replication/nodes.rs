@@ -36,8 +36,8 @@ pub(super) struct Nodes<'a> {
     pub placed_bytes: BTreeMap<String, u64>,
     /// Number of volumes that are assigned to each node, with those that this reconcile has placed.
     assigned: BTreeMap<String, usize>,
-    /// Whether time alone can change a decision.
-    pub is_waiting: bool,
+    /// Whether a decision can change without a change of any object, so the controller must poll.
+    pub needs_requeue: bool,
     /// Time since the last heartbeat of each node.
     silence: BTreeMap<Key, Duration>,
     previous_since: BTreeMap<String, MonotonicTime>,
@@ -60,7 +60,7 @@ impl<'a> Nodes<'a> {
             timers,
             placed_bytes: BTreeMap::new(),
             assigned: BTreeMap::new(),
-            is_waiting: false,
+            needs_requeue: false,
             silence,
             previous_since,
         }
@@ -118,7 +118,7 @@ impl<'a> Nodes<'a> {
             .unwrap_or(self.now);
         self.timers.since.insert(condition, since);
 
-        self.is_waiting |= self.now < since + duration;
+        self.needs_requeue |= self.now < since + duration;
         self.now >= since + duration
     }
 }

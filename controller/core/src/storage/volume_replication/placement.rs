@@ -23,8 +23,8 @@ use crate::storage::binding::volume_of;
 const LOST_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time for which a node may fail to take a replica.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Assumed usage of a thin volume, which only its node knows. A node that it does not fit on
-/// reports that.
+/// Assumed disk usage of a thinly provisioned volume. Only the primary knows the real usage. If the
+/// replica turns out not to fit, its node reports the lack of space.
 const THIN_BYTES: u64 = 1 << 30;
 /// Prefix of the taints for the conditions of a node.
 const CONDITION_TAINTS: &str = "node.kubernetes.io/";
@@ -39,12 +39,12 @@ const MAX_EXPLAINED_NODES: usize = 3;
 /// are temporary.
 fn can_run(pod: &Pod, node: &Node) -> bool {
     let Some(spec) = &pod.spec else { return true };
-    let mut lasting = taints(node).iter().filter(|taint| {
+    let mut permanent_taints = taints(node).iter().filter(|taint| {
         [NO_SCHEDULE, NO_EXECUTE].contains(&taint.effect.as_str())
             && !taint.key.starts_with(CONDITION_TAINTS)
     });
     let tolerations = spec.tolerations.as_deref().unwrap_or_default();
-    let tolerates_taints = lasting.all(|node_taint| {
+    let tolerates_taints = permanent_taints.all(|node_taint| {
         tolerations
             .iter()
             .any(|entry| toleration(entry).tolerates(&taint(node_taint)))
@@ -173,17 +173,20 @@ impl Group<'_> {
         }
 
         // Record the most important obstacle to a takeover.
-        let repelled = self
+        let conflict = self
             .record()
             .replica
             .as_ref()
-            .and_then(|node| self.repelled_pod(nodes, node));
-        let immovable = self.immovable(nodes).or(repelled).map(Obstacle::Immovable);
+            .and_then(|node| self.anti_affinity_conflict(nodes, node));
+        let immovable = self
+            .immovable_reason(nodes)
+            .or(conflict)
+            .map(Obstacle::Immovable);
         let unreplicated = self
             .pods()
             .into_iter()
             .find_map(|pod| self.unreplicated_claim(nodes, pod));
-        let not_automatic = self.not_automatic().map(Obstacle::NotAutomatic);
+        let not_automatic = self.manual_failover_reason().map(Obstacle::NotAutomatic);
         let is_automatic = chosen.is_ok() && immovable.is_none() && not_automatic.is_none();
 
         for volume in &mut self.volumes {
@@ -230,7 +233,9 @@ impl Group<'_> {
             )
         });
         let current = best.map(|(_, node)| node.clone());
-        let failure = current.as_ref().and_then(|node| self.failure(nodes, node));
+        let failure = current
+            .as_ref()
+            .and_then(|node| self.persistent_failure(nodes, node));
 
         // A requested switchover needs the replica on its destination.
         let is_switchover = self
@@ -243,9 +248,9 @@ impl Group<'_> {
                 None
             };
             match failure
-                .or_else(|| self.unavailable(nodes))
-                .or_else(|| self.unfit(nodes, &to).map(str::to_owned))
-                .or_else(|| self.repelled_pod(nodes, &to))
+                .or_else(|| self.handover_problem(nodes))
+                .or_else(|| self.unfit_reason(nodes, &to).map(str::to_owned))
+                .or_else(|| self.anti_affinity_conflict(nodes, &to))
             {
                 Some(why) => self.refuse(&why),
                 None => return Ok(to),
@@ -269,21 +274,23 @@ impl Group<'_> {
             || failure.is_some()
             || nodes.is_cordoned(&current)
             || !self.pods().iter().all(|pod| can_run(pod, node));
-        if !should_move && self.repelled_pod(nodes, &current).is_none() {
+        if !should_move && self.anti_affinity_conflict(nodes, &current).is_none() {
             return Ok(current);
         }
 
         // A replica that the pods cannot follow still protects the data, so it moves only to a
         // better node.
         match self.best_node(nodes) {
-            Ok(best) if should_move || self.repelled_pod(nodes, &best).is_none() => Ok(best),
+            Ok(best) if should_move || self.anti_affinity_conflict(nodes, &best).is_none() => {
+                Ok(best)
+            }
             _ => Ok(current),
         }
     }
 
     /// Returns a sentence about a pod whose required anti-affinity to other pods keeps it off a
     /// node.
-    fn repelled_pod(&self, nodes: &Nodes, name: &str) -> Option<String> {
+    fn anti_affinity_conflict(&self, nodes: &Nodes, name: &str) -> Option<String> {
         let node = nodes.get(name)?;
         let pods = self.pods();
         pods.iter().find_map(|pod| {
@@ -297,7 +304,7 @@ impl Group<'_> {
     }
 
     /// Returns why a ready node has failed to take the replica for too long.
-    fn failure(&self, nodes: &mut Nodes, node: &str) -> Option<String> {
+    fn persistent_failure(&self, nodes: &mut Nodes, node: &str) -> Option<String> {
         let problem = self
             .volumes
             .iter()
@@ -312,7 +319,7 @@ impl Group<'_> {
     }
 
     /// Returns why the primary cannot hand over its volumes.
-    fn unavailable(&self, nodes: &mut Nodes) -> Option<String> {
+    fn handover_problem(&self, nodes: &mut Nodes) -> Option<String> {
         let primary = &self.record().primary;
         let cannot_send = self.volumes.iter().any(|volume| {
             let report = volume.report(nodes, primary);
@@ -364,7 +371,7 @@ impl Group<'_> {
     }
 
     /// Returns why a node cannot take the replica.
-    fn unfit(&self, nodes: &Nodes, name: &str) -> Option<&'static str> {
+    fn unfit_reason(&self, nodes: &Nodes, name: &str) -> Option<&'static str> {
         match nodes.get(name) {
             None => Some("the node does not exist"),
             Some(_) if !nodes.is_ready(name) => Some("the node is not ready"),
@@ -386,27 +393,27 @@ impl Group<'_> {
     /// follow, the node is in another zone than the primary, and the node has the most free space.
     fn best_node(&self, nodes: &Nodes) -> Result<String, Obstacle> {
         let record = self.record();
-        let others = || {
+        let other_nodes = || {
             nodes
                 .cache
                 .all::<Node>()
                 .filter(|node| node.name() != record.primary)
         };
-        let unfit = |name: &str| {
+        let unfit_reason = |name: &str| {
             let has_failed = nodes
                 .timers
                 .rejected
                 .contains_key(&(record.group.clone(), name.to_owned()));
-            self.unfit(nodes, name)
+            self.unfit_reason(nodes, name)
                 .or(has_failed.then_some("the node has failed to take it"))
         };
 
         let zone = nodes
             .get(&record.primary)
             .and_then(|node| node.label(ZONE_LABEL));
-        let fitting = others().filter(|node| unfit(node.name()).is_none());
+        let fitting = other_nodes().filter(|node| unfit_reason(node.name()).is_none());
         let best = fitting.max_by_key(|node| {
-            let can_follow = self.repelled_pod(nodes, node.name()).is_none();
+            let can_follow = self.anti_affinity_conflict(nodes, node.name()).is_none();
             (
                 can_follow,
                 node.label(ZONE_LABEL) != zone,
@@ -418,8 +425,8 @@ impl Group<'_> {
         }
 
         let mut reasons = Vec::new();
-        for node in others().take(MAX_EXPLAINED_NODES) {
-            if let Some(reason) = unfit(node.name()) {
+        for node in other_nodes().take(MAX_EXPLAINED_NODES) {
+            if let Some(reason) = unfit_reason(node.name()) {
                 reasons.push(format!("{}: {reason}", node.name()));
             }
         }
@@ -451,7 +458,7 @@ impl Group<'_> {
     }
 
     /// Returns why a pod could not follow the volumes to their replica.
-    fn immovable(&self, nodes: &Nodes) -> Option<String> {
+    fn immovable_reason(&self, nodes: &Nodes) -> Option<String> {
         let replica = nodes.get(self.record().replica.as_ref()?)?;
         self.pods().into_iter().find_map(|pod| {
             let why = if let Some(claim) = self.unreplicated_claim(nodes, pod) {
@@ -475,7 +482,7 @@ impl Group<'_> {
     }
 
     /// Returns why the group cannot fail over automatically.
-    fn not_automatic(&self) -> Option<String> {
+    fn manual_failover_reason(&self) -> Option<String> {
         if let Some(manual) = self.volumes.iter().find(|volume| !volume.wants_automatic) {
             let claim = storage::claim_key(manual.object)?;
             return Some(format!(

@@ -25,8 +25,8 @@ use super::volume::Volume;
 /// Time for which a node may fail to do its part in a takeover.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns the precedence of a takeover. A takeover only replaces a takeover of a lower rank.
-fn rank(takeover: Option<Takeover>) -> u8 {
+/// Returns the precedence of a takeover. A takeover only replaces one of lower precedence.
+fn precedence(takeover: Option<Takeover>) -> u8 {
     match takeover {
         None => 0,
         Some(Takeover::Switchover) => 1,
@@ -50,7 +50,7 @@ impl Group<'_> {
         };
         if self.volumes.iter().any(is_renamed)
             || self.finish_interrupted_step(nodes)
-            || self.abandon(nodes)
+            || self.handle_abandon_request(nodes)
         {
             return;
         }
@@ -100,7 +100,7 @@ impl Group<'_> {
         // for its epoch.
         let leading = self.volumes.iter().max_by_key(|volume| {
             (
-                rank(volume.record.takeover),
+                precedence(volume.record.takeover),
                 volume.report(nodes, &volume.record.primary).is_some(),
             )
         });
@@ -119,7 +119,9 @@ impl Group<'_> {
             let is_given_back = record.takeover == Some(Takeover::Released)
                 && record.takeover == leading.takeover
                 && record.primary != leading.primary;
-            if can_follow && (is_given_back || rank(record.takeover) < rank(leading.takeover)) {
+            if can_follow
+                && (is_given_back || precedence(record.takeover) < precedence(leading.takeover))
+            {
                 set_primary(record, &leading.primary, leading.takeover);
                 is_interrupted = true;
             }
@@ -148,7 +150,7 @@ impl Group<'_> {
     }
 
     /// Handles a request that gives up the last writes. Returns whether it has changed anything.
-    fn abandon(&mut self, nodes: &mut Nodes) -> bool {
+    fn handle_abandon_request(&mut self, nodes: &mut Nodes) -> bool {
         let Some(request) = self.request().cloned() else {
             return false;
         };
@@ -178,10 +180,10 @@ impl Group<'_> {
             ));
         } else if !self.has_files(nodes, to, &[File::Replica, File::Volume]) {
             // A report for a new epoch takes a moment.
-            let is_unknown = self.volumes.iter().any(|volume| {
+            let awaits_report = self.volumes.iter().any(|volume| {
                 volume.record.nodes().any(|node| node == to) && volume.file(nodes, to).is_none()
             });
-            if is_unknown
+            if awaits_report
                 && !nodes.has_lasted(format!("abandon/{}", record.group), TAKEOVER_TIMEOUT)
             {
                 return false;

@@ -32,10 +32,10 @@ impl Fixture {
             let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
             cluster.put(
                 "nodes",
-                json!({"metadata": {
-                    "name": name,
-                    "annotations": {SPACE: space},
-                }, "status": status}),
+                json!({
+                    "metadata": {"name": name, "annotations": {SPACE: space}},
+                    "status": status,
+                }),
             );
         }
         for name in volumes {
@@ -52,10 +52,10 @@ impl Fixture {
             });
             cluster.put(
                 VOLUMES,
-                json!({"metadata": {
-                    "name": name,
-                    "annotations": {PROVISIONED_BY: DRIVER},
-                }, "spec": spec}),
+                json!({
+                    "metadata": {"name": name, "annotations": {PROVISIONED_BY: DRIVER}},
+                    "spec": spec,
+                }),
             );
         }
         let claims = volumes

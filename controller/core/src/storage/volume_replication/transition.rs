@@ -25,7 +25,9 @@ pub(super) fn set_replica(record: &mut Record, replica: Option<&str>) {
     next_epoch(record);
 }
 
-/// Makes `node` the primary. The previous primary becomes the replica if it transfers all writes.
+/// Makes `node` the primary. The previous primary becomes the replica if it transfers all writes,
+/// and a former node otherwise. `takeover` is `None` if the record is new, or if the volume was
+/// moved by other means, such as a restore.
 pub(super) fn set_primary(record: &mut Record, node: &str, takeover: Option<Takeover>) {
     let source = record.source().to_owned();
     let previous = std::mem::replace(&mut record.primary, node.to_owned());

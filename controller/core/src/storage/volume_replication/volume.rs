@@ -28,7 +28,7 @@ pub(super) struct Volume<'a> {
     pub stored: Option<Record>,
     /// Next record.
     pub record: Record,
-    /// Request that stays on the volume.
+    /// A user's request to move the volume. Setting it to `None` removes it from the volume.
     pub request: Option<MoveRequest>,
     /// Whether the settings ask for automatic failover.
     pub wants_automatic: bool,
@@ -115,7 +115,7 @@ impl<'a> Volume<'a> {
         let node = node_of(object)?;
         if volume.record.primary != node {
             set_primary(&mut volume.record, node, None);
-            volume.record.group = volume.unique_group();
+            volume.record.group = volume.unique_group_name();
         }
 
         // Forget the former nodes that are gone or have cleaned up. Also forget a node from which
@@ -155,7 +155,7 @@ impl<'a> Volume<'a> {
     }
 
     /// Returns a name that no group has had.
-    pub fn unique_group(&self) -> String {
+    pub fn unique_group_name(&self) -> String {
         format!("{}-{}", self.object.name(), self.object.resource_version())
     }
 
@@ -219,18 +219,18 @@ impl<'a> Volume<'a> {
         self.record.obstacle = None;
         self.record.unreplicated_claim = None;
 
-        // The primary of a deleted volume must promote its replica, because it only deletes
-        // volumes.
+        // A request to delete a volume does not delete a replica file. If the primary still has
+        // only a replica, force the takeover, so that the file becomes a volume and can be deleted.
         let file = self.file(nodes, &self.record.primary);
-        let is_gone = nodes.get(&self.record.primary).is_none();
-        let is_settled = is_gone || file.is_some_and(|file| file != File::Replica);
+        let is_primary_gone = nodes.get(&self.record.primary).is_none();
+        let is_settled = is_primary_gone || file.is_some_and(|file| file != File::Replica);
         if is_settled {
             self.record.takeover = None;
         } else if self.record.takeover.is_some() {
             self.record.takeover = Some(Takeover::Forced);
         }
 
-        let is_acknowledged = (is_gone || file.is_some()) && self.record.takeover.is_none();
+        let is_acknowledged = (is_primary_gone || file.is_some()) && self.record.takeover.is_none();
         let is_unassigned = self.stored.is_none() || !self.record.is_assigned();
         self.has_ended = is_unassigned || (is_acknowledged && self.record.former.is_empty());
     }
@@ -312,7 +312,7 @@ impl<'a> Volume<'a> {
 
         // Pods on a lost node are deleted by force: the node cannot confirm a deletion, and a
         // StatefulSet would wait for that confirmation.
-        let (previous, grace_seconds) = match (stored.takeover, &stored.last_failover) {
+        let (previous_node, grace_seconds) = match (stored.takeover, &stored.last_failover) {
             (Some(Takeover::Switchover), _) => (stored.source(), None),
             // If the volume was given back, pods wait for it on the node that has failed to take
             // it.
@@ -333,11 +333,11 @@ impl<'a> Volume<'a> {
         };
 
         // A pod that was marked as failed may still wait for its grace period.
-        let is_due = |pod: &Pod| match grace_seconds {
+        let needs_deletion = |pod: &Pod| match grace_seconds {
             Some(_) => !is_terminal(pod) || (pod.is_terminating() && !is_shut_down(pod)),
             None => !is_terminal(pod) && !pod.is_terminating(),
         };
-        if node_of(self.object) == Some(previous) {
+        if node_of(self.object) == Some(previous_node) {
             return Vec::new();
         }
         let Some(claim) = claim_of(&nodes.cache, self.object) else {
@@ -347,7 +347,7 @@ impl<'a> Volume<'a> {
         nodes
             .cache
             .referring_to::<Pod>(&claim.key())
-            .filter(|pod| node_name(pod) == Some(previous) && is_due(pod))
+            .filter(|pod| node_name(pod) == Some(previous_node) && needs_deletion(pod))
             .map(|pod| PodDeletion { pod, grace_seconds })
             .collect()
     }

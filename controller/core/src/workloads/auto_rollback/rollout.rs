@@ -131,7 +131,7 @@ impl Rollout<'_> {
     }
 
     /// Returns the reason for which the rollout can be neither observed nor undone now.
-    fn suspension(&self) -> Option<&'static str> {
+    fn suspension_reason(&self) -> Option<&'static str> {
         let spec = &self.deployment.spec;
         if spec.paused == Some(true) {
             Some("Paused")
@@ -160,7 +160,7 @@ impl Rollout<'_> {
         if !matches!(record.state, State::Progressing | State::Observing(_)) {
             return;
         }
-        if self.suspension().is_some() {
+        if self.suspension_reason().is_some() {
             record.state = State::Progressing;
             return;
         }
@@ -182,7 +182,7 @@ impl Rollout<'_> {
     /// Marks the rollout as failed, and chooses the ReplicaSet to roll back to.
     fn record_failure(&self, record: &mut Record, reason: &str, message: String, now: Timestamp) {
         let target = if record.rollbacks < MAX_ROLLBACKS {
-            self.last_good()
+            self.rollback_target()
         } else {
             None
         };
@@ -307,7 +307,7 @@ impl Rollout<'_> {
     }
 
     /// Returns the ReplicaSet to roll back to: the newest ReplicaSet with the best [`TargetRank`].
-    fn last_good(&self) -> Option<&ReplicaSet> {
+    fn rollback_target(&self) -> Option<&ReplicaSet> {
         let candidates = self.earlier.iter().filter(|set| !set.is_terminating());
         candidates
             .filter_map(|set| Some((target_rank(set)?, *set)))
@@ -315,11 +315,11 @@ impl Rollout<'_> {
             .map(|(_, set)| set)
     }
 
-    /// Returns the condition for a record. `can_return`: whether the ReplicaSet that a failure
-    /// names still exists.
-    pub(super) fn report(&self, record: &Record, can_return: bool) -> Report {
+    /// Returns the condition for a record. `target_exists` says whether the ReplicaSet to roll back
+    /// to still exists.
+    pub(super) fn report(&self, record: &Record, target_exists: bool) -> Report {
         let describe = |text: &str| format!("revision {} {text}", record.revision);
-        let (status, reason, message) = match (&record.state, self.suspension()) {
+        let (status, reason, message) = match (&record.state, self.suspension_reason()) {
             (State::Progressing | State::Observing(_), Some(reason)) => {
                 ("Unknown", reason, describe("is not observed now"))
             }
@@ -341,7 +341,7 @@ impl Rollout<'_> {
                 ("True", SUCCEEDED_WITH_WARNING, warning.clone())
             }
             (State::Failed(failure) | State::Restored(failure), _) => {
-                let is_undone = can_return || matches!(record.state, State::Restored(_));
+                let is_undone = target_exists || matches!(record.state, State::Restored(_));
                 let result = match failure.return_to {
                     Some(target) if is_undone => format!("was rolled back to revision {target}"),
                     _ if record.rollbacks > MAX_ROLLBACKS => {

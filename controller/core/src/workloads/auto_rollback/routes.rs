@@ -41,7 +41,7 @@ pub(super) fn leading_to(cache: &Cache, deployment: &Deployment) -> Option<Vec<S
 
     let mut routes = Vec::new();
     for ingress in cache.in_namespace::<Ingress>(namespace) {
-        if backends(ingress).any(|name| services.contains(name)) {
+        if backend_service_names(ingress).any(|name| services.contains(name)) {
             routes.extend(route_name("Ingress", ingress.name()));
         }
     }
@@ -70,7 +70,7 @@ fn uses_any_service(spec: &RouteSpec, namespace: &str, services: &BTreeSet<&str>
 }
 
 /// Returns the names of the Services of an Ingress.
-fn backends(ingress: &Ingress) -> impl Iterator<Item = &str> {
+fn backend_service_names(ingress: &Ingress) -> impl Iterator<Item = &str> {
     let rules = ingress
         .spec
         .iter()

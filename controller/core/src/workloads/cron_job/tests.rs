@@ -13,9 +13,10 @@ fn start(spec: Value) -> FakeCluster {
     cluster.now = "2025-01-01T00:00:00Z".parse().unwrap();
     cluster.put(
         "cronjobs",
-        json!({"metadata": {
-            "name": "c",
-        }, "spec": {"schedule": "@hourly", "jobTemplate": {"spec": {}}}}),
+        json!({
+            "metadata": {"name": "c"},
+            "spec": {"schedule": "@hourly", "jobTemplate": {"spec": {}}},
+        }),
     );
     cluster.patch("cronjobs", "c", json!({"spec": spec}));
     cluster.settle();

@@ -66,7 +66,7 @@ pub(super) fn plan_pod_changes(
             [] if eligibility.should_run => changes.create.push(node.to_owned()),
             [] => {}
             _ if eligibility.should_continue_running => {
-                check_node_pods(state, node, backoffs, &mut changes, plan)
+                delete_finished_and_surplus(state, node, backoffs, &mut changes, plan)
             }
             pods => changes
                 .delete
@@ -89,7 +89,7 @@ pub(super) fn plan_pod_changes(
 }
 
 /// Deletes the finished and surplus pods of a node on which the DaemonSet may keep running.
-fn check_node_pods(
+fn delete_finished_and_surplus(
     state: &SetState,
     node: &str,
     backoffs: &ControllerState<PodBackoffs>,
@@ -131,7 +131,7 @@ fn check_node_pods(
 
     // Prefer to keep scheduled pods, and among them the oldest pod.
     running.sort_by_key(|pod| (node_name(pod).is_none(), pod.creation_timestamp()));
-    if !update::surges(state) {
+    if !update::allows_surge(state) {
         changes.delete.extend(running.into_iter().skip(1).cloned());
         return;
     }

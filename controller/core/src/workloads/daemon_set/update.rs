@@ -13,7 +13,7 @@ use super::nodes::PodChanges;
 use crate::workloads::int_or_percent::{Round, scaled_value};
 
 /// Returns `maxSurge` and `maxUnavailable` for a number of nodes.
-fn limits(state: &SetState, total: i32) -> (i32, i32) {
+fn surge_and_unavailable(state: &SetState, total: i32) -> (i32, i32) {
     let rolling = state
         .set
         .spec
@@ -31,9 +31,9 @@ fn limits(state: &SetState, total: i32) -> (i32, i32) {
 }
 
 /// Returns whether new pods may run beside old ones (`maxSurge`).
-pub(super) fn surges(state: &SetState) -> bool {
+pub(super) fn allows_surge(state: &SetState) -> bool {
     // Percentages are rounded up, so any positive number of nodes gives the same answer.
-    let (surge, _) = limits(state, 100);
+    let (surge, _) = surge_and_unavailable(state, 100);
     state.is_rolling() && surge > 0
 }
 
@@ -77,7 +77,7 @@ pub(super) fn rolling_update(state: &SetState, changes: &mut PodChanges) {
     let desired: Vec<&str> = eligible.map(|(node, _)| *node).collect();
     let total = i32::try_from(desired.len()).unwrap_or(i32::MAX);
 
-    let (surge, unavailable) = limits(state, total);
+    let (surge, unavailable) = surge_and_unavailable(state, total);
     if surge > 0 {
         update_with_surge(state, &desired, surge, changes);
     } else {
@@ -92,8 +92,11 @@ fn update_by_replacing(state: &SetState, nodes: &[&str], limit: i32, changes: &m
     let to_delete = changes.delete.clone();
     for node in nodes {
         let node_pods = find_pods(state, node, &to_delete);
+        if node_pods.has_surplus {
+            unavailable += 1;
+            continue;
+        }
         match (node_pods.new, node_pods.old) {
-            _ if node_pods.has_surplus => unavailable += 1,
             (None, None) => unavailable += 1,
             (Some(new), _) => unavailable += i32::from(!state.is_available(new)),
             (None, Some(old)) if state.is_available(old) => candidates.push(old),
@@ -118,8 +121,11 @@ fn update_with_surge(state: &SetState, nodes: &[&str], limit: i32, changes: &mut
     let to_delete = changes.delete.clone();
     for &node in nodes {
         let node_pods = find_pods(state, node, &to_delete);
+        if node_pods.has_surplus {
+            surging += 1;
+            continue;
+        }
         match (node_pods.new, node_pods.old) {
-            _ if node_pods.has_surplus => surging += 1,
             (_, None) => {}
             (None, Some(old)) if state.is_available(old) => candidates.push(node),
             (None, Some(old)) => {

@@ -46,7 +46,7 @@ fn only_active(sets: &PlannedReplicaSets) -> Option<usize> {
     }
 }
 
-/// Returns the indices of the ReplicaSets with pods.
+/// Returns the indices of the ReplicaSets with pods, oldest first.
 fn active_indices(sets: &PlannedReplicaSets) -> Vec<usize> {
     sets.iter()
         .enumerate()
@@ -74,21 +74,17 @@ fn scale_proportionally(sets: &mut PlannedReplicaSets) {
     let change = allowed - sets.total();
 
     let mut active = active_indices(sets);
-    // Sort the largest ReplicaSets first. At equal size, the younger ReplicaSet grows first and the
-    // older ReplicaSet shrinks first.
-    active.sort_by_key(|index| {
-        let age_rank = if change > 0 {
-            usize::MAX - index
-        } else {
-            *index
-        };
-        (std::cmp::Reverse(sets.at(*index).replicas), age_rank)
-    });
+    // Sort the largest ReplicaSets first. The sort is stable, so at equal size the younger
+    // ReplicaSet grows first and the older ReplicaSet shrinks first.
+    if change > 0 {
+        active.reverse();
+    }
+    active.sort_by_key(|index| std::cmp::Reverse(sets.at(*index).replicas));
 
     let mut sizes = Vec::with_capacity(active.len());
     let mut distributed = 0;
     for index in &active {
-        let share = proportion(sets, sets.at(*index), change, distributed);
+        let share = capped_replica_delta(sets, sets.at(*index), change, distributed);
         sizes.push(sets.at(*index).replicas + share);
         distributed += share;
     }
@@ -104,7 +100,7 @@ fn scale_proportionally(sets: &mut PlannedReplicaSets) {
 }
 
 /// Returns a ReplicaSet's share of `change`, limited to the part that is not `distributed` yet.
-fn proportion(
+fn capped_replica_delta(
     sets: &PlannedReplicaSets,
     set: &PlannedReplicaSet,
     change: i32,
@@ -113,32 +109,36 @@ fn proportion(
     if change == 0 || change == distributed {
         return 0;
     }
-    let fraction = fraction(sets, set);
+    let delta = replica_delta(sets, set);
     let remaining = change - distributed;
     if change > 0 {
-        fraction.min(remaining)
+        delta.min(remaining)
     } else {
-        fraction.max(remaining)
+        delta.max(remaining)
     }
 }
 
 /// Returns by how much the ReplicaSet changes if it keeps its share of the total.
-fn fraction(sets: &PlannedReplicaSets, set: &PlannedReplicaSet) -> i32 {
+fn replica_delta(sets: &PlannedReplicaSets, set: &PlannedReplicaSet) -> i32 {
     if sets.desired_replicas() == 0 {
         return -set.replicas;
     }
 
-    let max_now = i64::from(sets.max_total_replicas());
-    let old_max = set.recorded_size(MAX_REPLICAS).filter(|size| *size != 0);
-    let old_max = old_max
-        .or_else(|| sets.deployment.status.as_ref()?.replicas)
-        .filter(|count| *count > 0);
-    let Some(old_max) = old_max.map(i64::from) else {
-        return 0;
+    let new_max = i64::from(sets.max_total_replicas());
+    let old_max = match set.recorded_size(MAX_REPLICAS) {
+        // Without a recorded maximum, the current number of pods stands in for it.
+        None | Some(0) => {
+            let status = sets.deployment.status.as_ref();
+            i64::from(status.and_then(|status| status.replicas).unwrap_or(0))
+        }
+        Some(size) => i64::from(size),
     };
+    if old_max <= 0 {
+        return 0;
+    }
 
-    // Round to the nearest integer.
-    let doubled = i64::from(set.replicas) * max_now * 2;
+    // Compute `replicas * new_max / old_max`, rounded to the nearest integer.
+    let doubled = i64::from(set.replicas) * new_max * 2;
     let size = (doubled + old_max).div_euclid(2 * old_max);
     i32::try_from(size).unwrap_or(i32::MAX) - set.replicas
 }

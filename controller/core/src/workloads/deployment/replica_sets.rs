@@ -46,7 +46,7 @@ pub struct PlannedReplicaSets<'a> {
     new: Option<usize>,
     writes: Vec<PlannedWrite>,
     /// Whether the name of the new ReplicaSet is taken by another one.
-    pub collided: bool,
+    pub has_name_collision: bool,
 }
 
 // === impl PlannedReplicaSet ===
@@ -122,7 +122,7 @@ impl<'a> PlannedReplicaSets<'a> {
             all,
             new,
             writes: Vec::new(),
-            collided: false,
+            has_name_collision: false,
         }
     }
 
@@ -242,11 +242,11 @@ impl<'a> PlannedReplicaSets<'a> {
         if !self.is_rolling() {
             return self.desired_replicas();
         }
-        let available = self.max_total_replicas().saturating_sub(self.total());
-        if available <= 0 {
+        let room = self.max_total_replicas().saturating_sub(self.total());
+        if room <= 0 {
             current
         } else {
-            current + available.min(self.desired_replicas() - current)
+            current + room.min(self.desired_replicas() - current)
         }
     }
 
@@ -304,7 +304,7 @@ impl<'a> PlannedReplicaSets<'a> {
             .named::<ReplicaSet>(self.deployment.namespace(), &set_name)
             .is_some()
         {
-            self.collided = true;
+            self.has_name_collision = true;
             return;
         }
 
@@ -484,10 +484,9 @@ impl<'a> PlannedReplicaSets<'a> {
                 .as_ref()
                 .and_then(|status| status.observed_generation)
                 .unwrap_or(0);
-            if set.current_replicas() == 0
-                && set.replicas == 0
-                && object.metadata.generation.unwrap_or(0) <= observed
-            {
+            let is_empty = set.current_replicas() == 0 && set.replicas == 0;
+            let is_status_current = object.metadata.generation.unwrap_or(0) <= observed;
+            if is_empty && is_status_current {
                 deletions.push(delete::<ReplicaSet>(&object.metadata));
             }
         }

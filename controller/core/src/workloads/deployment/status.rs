@@ -38,6 +38,7 @@ impl<'a> StatusBuilder<'a> {
             deployment,
             clock_steps,
             status: deployment.status.clone().unwrap_or_default(),
+            // In Kubernetes, the maximum value means that there is no deadline.
             deadline_seconds: deadline
                 .filter(|seconds| *seconds != i32::MAX)
                 .map(i64::from),
@@ -59,7 +60,14 @@ impl<'a> StatusBuilder<'a> {
 
     /// Sets a condition. If status and reason are unchanged, the condition keeps its message and
     /// times.
-    fn set(&mut self, kind: &str, status: &str, reason: &str, message: String, now: Timestamp) {
+    fn set_if_changed(
+        &mut self,
+        kind: &str,
+        status: &str,
+        reason: &str,
+        message: String,
+        now: Timestamp,
+    ) {
         let current = self.condition(kind);
         if current.is_some_and(|current| {
             current.status.as_deref() == Some(status) && current.reason.as_deref() == Some(reason)
@@ -101,7 +109,7 @@ impl<'a> StatusBuilder<'a> {
         }
 
         if paused {
-            self.set(
+            self.set_if_changed(
                 PROGRESSING,
                 "Unknown",
                 PAUSED,
@@ -109,7 +117,7 @@ impl<'a> StatusBuilder<'a> {
                 now,
             );
         } else {
-            self.set(
+            self.set_if_changed(
                 PROGRESSING,
                 "Unknown",
                 "DeploymentResumed",
@@ -136,15 +144,15 @@ impl<'a> StatusBuilder<'a> {
 
         if sets.is_creating() {
             let message = format!("Created new replica set \"{}\"", set.name);
-            self.set(PROGRESSING, "True", "NewReplicaSetCreated", message, now);
+            self.set_if_changed(PROGRESSING, "True", "NewReplicaSetCreated", message, now);
         } else if self.condition(PROGRESSING).is_none() {
             let message = format!("Found new replica set \"{}\"", set.name);
-            self.set(PROGRESSING, "True", "FoundNewReplicaSet", message, now);
+            self.set_if_changed(PROGRESSING, "True", "FoundNewReplicaSet", message, now);
         }
     }
 
     /// Updates the replica counts and the condition `Available`.
-    pub fn count(&mut self, sets: &PlannedReplicaSets, now: Timestamp) {
+    pub fn update_counts(&mut self, sets: &PlannedReplicaSets, now: Timestamp) {
         let sum = |read: fn(&PlannedReplicaSet) -> i32| {
             sets.iter().map(read).fold(0i32, i32::saturating_add)
         };
@@ -176,10 +184,10 @@ impl<'a> StatusBuilder<'a> {
 
         if available >= sets.desired_replicas() - sets.max_unavailable() {
             let message = "Deployment has minimum availability.".into();
-            self.set(AVAILABLE, "True", "MinimumReplicasAvailable", message, now);
+            self.set_if_changed(AVAILABLE, "True", "MinimumReplicasAvailable", message, now);
         } else {
             let message = "Deployment does not have minimum availability.".into();
-            self.set(
+            self.set_if_changed(
                 AVAILABLE,
                 "False",
                 "MinimumReplicasUnavailable",
@@ -199,7 +207,7 @@ impl<'a> StatusBuilder<'a> {
     }
 
     /// Updates the conditions `Progressing` and `ReplicaFailure`.
-    pub fn progress(
+    pub fn update_rollout_conditions(
         &mut self,
         sets: &PlannedReplicaSets,
         failure: Option<&ReconcileFailure>,
@@ -210,7 +218,7 @@ impl<'a> StatusBuilder<'a> {
             Some(seconds) => self.update_progress(seconds, sets, now),
         }
         if let Some(failure) = failure.filter(|failure| failure.reason == "ReplicaSetCreateError") {
-            self.set(
+            self.set_if_changed(
                 PROGRESSING,
                 "False",
                 failure.reason,
@@ -224,7 +232,7 @@ impl<'a> StatusBuilder<'a> {
                 let reason = condition.reason.clone().unwrap_or_default();
                 let message = condition.message.clone().unwrap_or_default();
                 let status = condition.status.clone().unwrap_or_default();
-                self.set(REPLICA_FAILURE, &status, &reason, message, now);
+                self.set_if_changed(REPLICA_FAILURE, &status, &reason, message, now);
             }
             None => self.remove(REPLICA_FAILURE),
         }
@@ -246,7 +254,7 @@ impl<'a> StatusBuilder<'a> {
         };
         if self.is_complete(sets) {
             let message = format!("{subject} has successfully progressed.");
-            self.set(PROGRESSING, "True", NEW_SET_AVAILABLE, message, now);
+            self.set_if_changed(PROGRESSING, "True", NEW_SET_AVAILABLE, message, now);
         } else if self.has_progressed() {
             self.replace(
                 PROGRESSING,
@@ -260,7 +268,7 @@ impl<'a> StatusBuilder<'a> {
             .is_some_and(|current| timed_out(current, seconds, self.clock_steps, now))
         {
             let message = format!("{subject} has timed out progressing.");
-            self.set(PROGRESSING, "False", TIMED_OUT, message, now);
+            self.set_if_changed(PROGRESSING, "False", TIMED_OUT, message, now);
         }
     }
 

@@ -11,7 +11,7 @@ use crate::framework::cache::Cache;
 /// further progress of the pods.
 pub fn rolling_update(cache: &Cache, sets: &mut PlannedReplicaSets) {
     sets.ensure_new(cache);
-    if sets.collided {
+    if sets.has_name_collision {
         return;
     }
 
@@ -86,14 +86,14 @@ fn scale_down_old(sets: &mut PlannedReplicaSets) -> bool {
 pub fn recreate(cache: &Cache, sets: &mut PlannedReplicaSets) {
     sets.sync_revision();
     let old = sets.old_indices();
-    let mut stopped = false;
+    let mut has_scaled_down = false;
     for index in &old {
         if sets.at(*index).replicas > 0 {
-            stopped |= sets.scale(*index, 0);
+            has_scaled_down |= sets.scale(*index, 0);
         }
     }
 
-    let running = old.iter().any(|index| {
+    let has_old_pods = old.iter().any(|index| {
         let set = sets.at(*index);
         let mut pods = set
             .object
@@ -101,7 +101,7 @@ pub fn recreate(cache: &Cache, sets: &mut PlannedReplicaSets) {
             .flat_map(|object| cache.owned_by::<Pod>(object.uid()));
         set.current_replicas() > 0 || pods.any(|pod| !is_terminal(pod))
     });
-    if stopped || running {
+    if has_scaled_down || has_old_pods {
         return;
     }
 

@@ -197,15 +197,15 @@ impl<'a> Metric<'a> {
                 let samples = items
                     .iter()
                     .filter_map(|item| resource_sample(item, resource, container));
-                self.per_pod(&samples.collect(), calculator)?
+                self.propose_from_pod_samples(&samples.collect(), calculator)?
             }
-            Source::Pods(_) => self.per_pod(
+            Source::Pods(_) => self.propose_from_pod_samples(
                 &items.iter().filter_map(custom_sample).collect(),
                 calculator,
             )?,
             Source::Object(..) | Source::External(_) => {
                 let total = sum(items.iter().map(|item| &item["value"]));
-                self.for_workload(total.ok_or(MetricError::InvalidValue)?, calculator)?
+                self.propose_from_total(total.ok_or(MetricError::InvalidValue)?, calculator)?
             }
         };
         Ok(Proposal {
@@ -215,7 +215,7 @@ impl<'a> Metric<'a> {
         })
     }
 
-    fn per_pod(
+    fn propose_from_pod_samples(
         &self,
         samples: &BTreeMap<&str, Sample>,
         calculator: &ReplicaCalculator,
@@ -241,7 +241,7 @@ impl<'a> Metric<'a> {
         ))
     }
 
-    fn for_workload(
+    fn propose_from_total(
         &self,
         value: i64,
         calculator: &ReplicaCalculator,
@@ -363,13 +363,13 @@ fn name_and_query(metric: &MetricIdentifier, parameter: &str) -> Result<String, 
     ))
 }
 
-fn milli(quantity: &str) -> Option<i64> {
+fn parse_milli(quantity: &str) -> Option<i64> {
     Some(quantity.parse::<Quantity>().ok()?.milli_value())
 }
 
 fn target_value(target: Option<&ApiQuantity>) -> Result<i64, MetricError> {
     target
-        .and_then(|target| milli(&target.0))
+        .and_then(|target| parse_milli(&target.0))
         .filter(|value| *value > 0)
         .ok_or(MetricError::InvalidTarget)
 }
@@ -379,8 +379,8 @@ fn sum<'v>(quantities: impl Iterator<Item = &'v Value>) -> Option<i64> {
     let mut total = None;
     for quantity in quantities {
         let value = match quantity.as_str() {
-            Some(text) => milli(text)?,
-            None => milli(&quantity.to_string())?,
+            Some(text) => parse_milli(text)?,
+            None => parse_milli(&quantity.to_string())?,
         };
         total = Some(value.saturating_add(total.unwrap_or(0)));
     }

@@ -261,12 +261,12 @@ impl ReplicaCalculator<'_> {
             return true;
         };
 
-        let changed = ready.transition_time().unwrap_or(Timestamp::MIN);
+        let readiness_changed_at = ready.transition_time().unwrap_or(Timestamp::MIN);
         let is_unready = ready.status == "False";
         if self.now < add_seconds(started.0, CPU_INITIALIZATION_SECONDS) {
-            is_unready || since < changed
+            is_unready || since < readiness_changed_at
         } else {
-            is_unready && changed < add_seconds(started.0, INITIAL_READINESS_SECONDS)
+            is_unready && readiness_changed_at < add_seconds(started.0, INITIAL_READINESS_SECONDS)
         }
     }
 
@@ -289,8 +289,8 @@ impl ReplicaCalculator<'_> {
         }
     }
 
-    /// Returns the replicas at which each one's share of `value` reaches `target`, and the current
-    /// share.
+    /// Returns the number of replicas at which `value` per replica reaches `target`, and the
+    /// current value per replica.
     pub fn for_average_value(&self, value: i64, target: i64) -> (i32, i64) {
         let needed = value as f64 / target as f64;
         let existing = f64::from(self.status_replicas);

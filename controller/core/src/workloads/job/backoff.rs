@@ -19,7 +19,7 @@ pub const FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-failure-count";
 pub const IGNORED_FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 
 /// Delay in seconds after the first, second, … failure.
-const DELAYS: [i64; 7] = [10, 20, 40, 80, 160, 320, 600];
+const DELAY_SECONDS: [i64; 7] = [10, 20, 40, 80, 160, 320, 600];
 
 /// Failures of a Job since its latest success. They are remembered because failed pods can be
 /// deleted.
@@ -44,9 +44,13 @@ pub struct IndexFailures {
 impl Backoff {
     /// Adds the finished pods of the Job.
     pub fn observe(&mut self, progress: &Progress, now: Timestamp) {
-        let known: BTreeMap<String, Timestamp> = self.failures.iter().cloned().collect();
-        let mut failures: BTreeMap<String, Timestamp> =
-            self.failures.drain(..).rev().take(DELAYS.len()).collect();
+        let recorded_times: BTreeMap<String, Timestamp> = self.failures.iter().cloned().collect();
+        let mut failures: BTreeMap<String, Timestamp> = self
+            .failures
+            .drain(..)
+            .rev()
+            .take(DELAY_SECONDS.len())
+            .collect();
 
         // Surplus pods, which the controller has deleted, have neither failed nor succeeded.
         for pod in progress
@@ -60,7 +64,10 @@ impl Backoff {
                 let name = pod.name();
                 failures.insert(
                     name.to_owned(),
-                    known.get(name).copied().unwrap_or_else(|| finish_time(pod)),
+                    recorded_times
+                        .get(name)
+                        .copied()
+                        .unwrap_or_else(|| finish_time(pod)),
                 );
             }
         }
@@ -115,7 +122,7 @@ pub fn index_backoff_end(pod: &Pod) -> Timestamp {
 
 fn delay(earlier_failures: i32) -> i64 {
     let index = usize::try_from(earlier_failures).unwrap_or(0);
-    DELAYS[index.min(DELAYS.len() - 1)]
+    DELAY_SECONDS[index.min(DELAY_SECONDS.len() - 1)]
 }
 
 /// Returns when a pod has finished, or the best estimate if its containers do not tell.

@@ -58,7 +58,8 @@ impl Indexes {
 
     /// Returns the number of indexes that are in both sets.
     pub fn count_common(&self, other: &Self) -> i32 {
-        self.count() - (self.union(other).count() - other.count())
+        let only_in_self = self.union(other).count() - other.count();
+        self.count() - only_in_self
     }
 
     /// Returns whether the index is in the set.

@@ -26,8 +26,8 @@ pub struct Outcome {
     pub message: String,
 }
 
-/// Returns the outcome, or `None` if the Job continues. A stored outcome never changes, and failure
-/// comes before success.
+/// Returns the outcome, or `None` if the Job continues. A stored outcome never changes. A Job that
+/// meets the criteria of both failure and success fails.
 pub fn decide(
     progress: &Progress,
     start: Option<Timestamp>,

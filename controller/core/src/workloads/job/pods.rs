@@ -60,6 +60,7 @@ pub fn plan_changes(
     let missing = desired
         .saturating_sub(progress.active.len() + awaited.len())
         .min(MAX_PODS_PER_PLAN);
+    // One entry for each pod to create: its completion index, or `None` if the Job has no indexes.
     let indexes: Vec<Option<i32>> = if progress.is_indexed() {
         let covered = progress
             .covered_indexes()
@@ -96,9 +97,12 @@ pub fn plan_changes(
 }
 
 fn desired_active(progress: &Progress) -> usize {
+    if progress.is_suspended() {
+        return 0;
+    }
+
     let parallelism = progress.spec.parallelism.unwrap_or(1);
     let desired = match progress.spec.completions {
-        _ if progress.is_suspended() => 0,
         Some(completions) => parallelism.min(completions.saturating_sub(progress.succeeded)),
         // The first success means that the work queue is empty. The other pods finish their items.
         None if progress.succeeded > 0 => return progress.active.len(),

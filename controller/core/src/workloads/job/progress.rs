@@ -41,8 +41,9 @@ pub struct Progress<'a> {
     pub succeeded_indexes: Indexes,
     /// Indexes that have failed and are not tried again.
     pub failed_indexes: Indexes,
-    /// With `backoffLimitPerIndex`, the latest failed pod of each index that needs another one. It
-    /// holds the failure count of the index, so it keeps its finalizer until the next pod exists.
+    /// With `backoffLimitPerIndex`, the latest failed pod of each index that must be retried. That
+    /// pod holds the failure count of its index, so it keeps its finalizer until the next pod
+    /// exists.
     pub awaiting_replacement: BTreeMap<i32, &'a Pod>,
 }
 

@@ -18,13 +18,13 @@ use crate::framework::time::add_seconds;
 /// Number of crashes of one container that fail a release. The first restart is immediate and the
 /// second follows after 10 seconds, so a program that exits at once reaches it in about that time.
 const MAX_CRASHES: usize = 3;
-/// Seconds after the start of a pod from which its sandbox may be a second one, after a reboot.
+/// A sandbox that became ready within this many seconds after the start of its pod counts as the
+/// first sandbox. A later sandbox may have been created after a reboot.
 const FIRST_SANDBOX_SECONDS: i64 = 10;
 /// Seconds after which a container that is no longer checked is forgotten.
 const RETENTION_SECONDS: i64 = 900;
 
-/// Crashes that were seen, by the uid of the pod and the name of the container. A field of a
-/// controller.
+/// Crashes that a controller has seen, by the uid of the pod and the name of the container.
 #[derive(Debug, Default)]
 pub struct CrashCounter(ControllerState<BTreeMap<(String, String), CrashHistory>>);
 

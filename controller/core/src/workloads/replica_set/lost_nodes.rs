@@ -39,6 +39,13 @@ pub struct LostNode {
     pub replace_in: Option<Duration>,
 }
 
+/// Taint that marks a node as unreachable or not ready.
+#[derive(PartialEq, Eq)]
+struct HealthTaint {
+    key: &'static str,
+    is_no_execute: bool,
+}
+
 /// Lost nodes by name.
 pub type LostNodes = BTreeMap<String, LostNode>;
 
@@ -104,7 +111,10 @@ impl LostNodeTracker {
     }
 
     fn state(&self, node: &Node, now: MonotonicTime) -> Option<LostNode> {
-        let (is_no_execute, taint) = health_taint(node)?;
+        let HealthTaint {
+            key: taint,
+            is_no_execute,
+        } = health_taint(node)?;
         let replace_in = if !is_no_execute {
             None
         } else if taint == UNREACHABLE {
@@ -193,14 +203,16 @@ impl LostNode {
     }
 }
 
-/// Returns the most severe taint for a node that is not `Ready`: whether its effect is NoExecute,
-/// and its key.
-fn health_taint(node: &Node) -> Option<(bool, &'static str)> {
+/// Returns the most severe taint that marks a node as unreachable or not ready.
+fn health_taint(node: &Node) -> Option<HealthTaint> {
     let health_taints = taints(node).iter().filter_map(|taint| {
         let key = [NOT_READY, UNREACHABLE]
             .into_iter()
             .find(|key| taint.key == *key)?;
-        Some((taint.effect == NO_EXECUTE, key))
+        Some(HealthTaint {
+            key,
+            is_no_execute: taint.effect == NO_EXECUTE,
+        })
     });
-    health_taints.max_by_key(|(is_no_execute, key)| (*is_no_execute, *key == UNREACHABLE))
+    health_taints.max_by_key(|taint| (taint.is_no_execute, taint.key == UNREACHABLE))
 }

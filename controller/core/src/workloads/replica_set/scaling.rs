@@ -42,7 +42,7 @@ pub struct Scaling {
     pub missing: usize,
     /// Pods on lost nodes that need a replacement. The first of the missing pods are created for
     /// them.
-    pub to_replace: Vec<Arc<Pod>>,
+    pub awaiting_replacement: Vec<Arc<Pod>>,
     /// Pods on lost nodes that are no longer needed.
     pub replaced: Vec<Arc<Pod>>,
     /// Other pods to delete.
@@ -100,7 +100,8 @@ impl Scaling {
             )
         });
 
-        // If the node returns first, its pod stays and the replacement goes.
+        // If a lost node returns before the replacement of its pod is ready, keep the original pod
+        // and delete the replacement.
         scaling.surplus = input.select(
             &counted,
             counted.len().saturating_sub(scaling.desired),
@@ -120,7 +121,7 @@ impl Scaling {
         scaling.missing = scaling
             .desired
             .saturating_sub(counted.len() + waiting.len());
-        scaling.to_replace = due;
+        scaling.awaiting_replacement = due;
 
         let delays = waiting
             .iter()

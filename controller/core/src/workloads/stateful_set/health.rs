@@ -76,8 +76,8 @@ pub(super) fn record_working_revisions(state: &SetState, plan: &mut Plan) {
     }
 }
 
-/// Returns whether a pod of a revision has ever been ready. It may then have changed its data, so
-/// that no earlier revision may replace it.
+/// Returns whether a pod of a revision has ever been ready. Such a pod may have changed the data on
+/// its volumes, so it must not be replaced by a pod of an earlier revision.
 fn has_worked(state: &SetState, revision: &str) -> bool {
     has_ready_pod(state, revision)
         || stored_revision(state, revision)

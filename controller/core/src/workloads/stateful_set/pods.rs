@@ -19,16 +19,16 @@ use crate::workloads::replica_set::pod_from_template;
 const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 const POD_INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 
-/// Returns the write that creates the pod of an ordinal. The pod uses the current revision if
-/// `is_current` is true, and the update revision otherwise.
+/// Returns the write that creates the pod of an ordinal. The pod gets the update revision, unless
+/// `use_current_revision` is true.
 pub(super) fn create_pod(
     state: &SetState,
     ordinal: i64,
-    is_current: bool,
+    use_current_revision: bool,
 ) -> Result<PlannedWrite, Blocker> {
     let set = state.set;
     let pod_name = state.pod_name(ordinal);
-    let (revision, mut template) = if is_current {
+    let (revision, mut template) = if use_current_revision {
         let revision = state.current_revision;
         let stored = state
             .cache

@@ -93,8 +93,10 @@ impl<'a> Rollout<'a> {
         let Some((last, lower)) = surplus.split_last() else {
             return self.update();
         };
+        if last.is_terminating() {
+            return self.wait_for(last);
+        }
         match lower.iter().find(|pod| !state.is_available(pod)) {
-            _ if last.is_terminating() => self.wait_for(last),
             Some(unavailable) if !state.is_available(last) => self.wait_for(unavailable),
             _ => self.delete.push(last),
         }
@@ -191,8 +193,8 @@ impl<'a> Rollout<'a> {
             return Err(blocker);
         }
 
-        let is_current = self.is_update_stuck || state.is_below_partition(ordinal);
-        pods::create_pod(state, ordinal, is_current)
+        let use_current_revision = self.is_update_stuck || state.is_below_partition(ordinal);
+        pods::create_pod(state, ordinal, use_current_revision)
     }
 
     /// Handles an unavailable pod: deletes it if it has ended, and creates the claims that it may
@@ -200,8 +202,9 @@ impl<'a> Rollout<'a> {
     fn repair(&mut self, ordinal: i64, pod: &'a Pod) {
         let created = pod.creation_timestamp();
         let now = self.state.now;
-        // The minimum age limits the rate of writes if a node rejects every new pod. It is unknown
-        // if clocks differ.
+        // Delete an ended pod only once it is a second old, which limits the rate of writes if a
+        // node rejects every new pod. A creation time in the future gives no age, so do not wait
+        // then.
         if is_terminal(pod)
             && !pod.is_terminating()
             && (created > now || self.plan.is_due(add_seconds(created, 1), now))

@@ -263,9 +263,10 @@ fn unusable_backend_is_reported_and_affects_only_its_path() {
     );
     cluster.put(
         "services",
-        json!({"metadata": {
-            "name": "late",
-        }, "spec": {"type": "ExternalName", "ports": [{"port": 80}]}}),
+        json!({
+            "metadata": {"name": "late"},
+            "spec": {"type": "ExternalName", "ports": [{"port": 80}]},
+        }),
     );
     assert_eq!(
         served(&mut cluster),
