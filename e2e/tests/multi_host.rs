@@ -416,6 +416,7 @@ fn start_writer(kubectl: Kubectl, stop: Arc<AtomicBool>) -> std::thread::JoinHan
     })
 }
 
+#[allow(clippy::too_many_lines, reason = "the steps of one scenario")]
 fn keys() -> Result<()> {
     let hosts = TestHosts::connect(3)?;
     let _one = hosts.server(1, "s1", None)?;
@@ -529,6 +530,7 @@ fn keys() -> Result<()> {
     Ok(())
 }
 
+#[allow(clippy::too_many_lines, reason = "the steps of one scenario")]
 fn backup() -> Result<()> {
     let hosts = TestHosts::connect(2)?;
     let server = hosts.server(1, "s1", None)?;

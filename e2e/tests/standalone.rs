@@ -44,6 +44,7 @@ fn start_component(
     hosts.start(host, name, &arguments)
 }
 
+#[allow(clippy::too_many_lines, reason = "the steps of one scenario")]
 fn separate_processes() -> Result<()> {
     let hosts = TestHosts::connect(2)?;
     let server = hosts.server_with(1, "s1", &["--disable-scheduler", "--disable-controller"])?;

@@ -176,6 +176,7 @@ impl FakeRegistry {
 }
 
 impl State {
+    #[allow(clippy::too_many_lines, reason = "one arm for each endpoint")]
     fn handle(&mut self, request: &Parts, body: Bytes) -> Response<Body> {
         let method = request.method.as_str();
         let path = request.uri.path();

@@ -280,6 +280,7 @@ fn wrong_types(ctx: &TestContext) -> Result<()> {
     check_server(ctx)
 }
 
+#[allow(clippy::too_many_lines, reason = "a list of cases")]
 fn bad_values(ctx: &TestContext) -> Result<()> {
     let check = |path: &str, body: &Value, field: &str, words: &str| -> Result<()> {
         let response = ctx.api.post(path, body.to_string())?;

@@ -619,6 +619,7 @@ fn payload(register: u32, base: u32, offset: u32, length: u32) -> (&'static str,
 const NFT_CT_DST_IP: u32 = 20;
 const NFT_CT_DST_IP6: u32 = 22;
 
+#[allow(clippy::too_many_lines, reason = "one arm for each kind of expression")]
 fn encode(expression: &NftExpr, family: u8) -> (&'static str, Option<NlAttributes>) {
     let attributes = NlAttributes::default();
     let destination_key = if family == FAMILY_IPV6 {

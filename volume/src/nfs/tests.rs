@@ -48,6 +48,7 @@ fn file_handles_of_a_whole_file_system_and_of_a_subdirectory_are_registered() {
 
 #[test]
 #[ignore = "long tier: cargo xtask nightly --only vm"]
+#[allow(clippy::too_many_lines, reason = "the steps of one scenario")]
 fn export_is_for_clients_with_its_key_and_a_dead_server_hangs_nothing() {
     assert!(is_supported(Role::Server).unwrap() && is_supported(Role::Client).unwrap());
     shell(NETWORK);

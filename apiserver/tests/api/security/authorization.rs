@@ -216,6 +216,7 @@ async fn impersonation_is_limited_to_the_allowed_user() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[allow(clippy::too_many_lines, reason = "a list of cases")]
 async fn users_cannot_grant_permissions_that_they_do_not_have() {
     let cluster = Cluster::start().await;
     let everything = json!([

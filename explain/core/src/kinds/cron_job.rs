@@ -38,6 +38,7 @@ pub fn explain(cx: &Context<'_>, cron_job: &CronJob) -> ExplainResult {
                 .fix_field(Fix::guess("resume it"), false),
         ]);
     }
+
     let zone_name = spec.time_zone.as_deref().unwrap_or("UTC");
     let Some(zone) = time_zone(zone_name) else {
         let message = format!("has the unknown time zone {zone_name}");
@@ -45,15 +46,7 @@ pub fn explain(cx: &Context<'_>, cron_job: &CronJob) -> ExplainResult {
             Finding::broken("UnknownTimeZone", id, message).field("spec.timeZone"),
         ]);
     };
-    let last = cron_job
-        .status
-        .as_ref()
-        .and_then(|status| status.last_schedule_time.as_ref());
-    let last = last.map_or(cron_job.creation_timestamp(), |time| time.0);
-    let changed_at: Option<Timestamp> = cron_job
-        .annotation(SCHEDULE_CHANGED_AT)
-        .and_then(|time| time.parse().ok());
-    let last = changed_at.map_or(last, |time| time.max(last));
+    let last = start_of_wait(cron_job);
     let Some(due) = Schedule::parse(&spec.schedule)
         .ok()
         .and_then(|schedule| schedule.next(last, &zone))
@@ -63,6 +56,7 @@ pub fn explain(cx: &Context<'_>, cron_job: &CronJob) -> ExplainResult {
             Finding::broken("InvalidSchedule", id, message).field("spec.schedule"),
         ]);
     };
+
     let mut jobs = cx.controlled_by::<Job>(cron_job)?;
     jobs.sort_by_key(|job| job.creation_timestamp());
     let (finished, running): (Vec<&Arc<Job>>, Vec<&Arc<Job>>) = jobs.iter().partition(|job| {
@@ -124,6 +118,21 @@ pub fn explain(cx: &Context<'_>, cron_job: &CronJob) -> ExplainResult {
         findings.push(Finding::healthy("Scheduled", id, message));
     }
     Ok(findings)
+}
+
+/// Returns the time after which the next run is due: the last run or the creation of the CronJob,
+/// or a later change of its schedule.
+fn start_of_wait(cron_job: &CronJob) -> Timestamp {
+    let status = cron_job.status.as_ref();
+    let last_run = match status.and_then(|status| status.last_schedule_time.as_ref()) {
+        Some(time) => time.0,
+        None => cron_job.creation_timestamp(),
+    };
+
+    let changed_at: Option<Timestamp> = cron_job
+        .annotation(SCHEDULE_CHANGED_AT)
+        .and_then(|time| time.parse().ok());
+    changed_at.map_or(last_run, |time| time.max(last_run))
 }
 
 /// Returns the finding that the last Job is gone without a success, as with a `failedJobsHistoryLimit` of 0.

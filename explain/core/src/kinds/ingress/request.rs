@@ -53,18 +53,20 @@ pub fn explain(cx: &Context<'_>, ingress: &Ingress, to: &Destination) -> Explain
 
     let mut all = cx.list::<Ingress>(ingress.namespace())?;
     all.sort_by_key(|each| each.creation_timestamp());
-    let mut served: Vec<Served<'_>> = all
-        .iter()
-        .filter_map(|each| {
-            let dialect = dialect(&classes, each).ok()?;
-            Some(Served {
-                ingress: each,
+    let mut served = Vec::new();
+    for ingress in &all {
+        let Ok(dialect) = dialect(&classes, ingress) else {
+            continue;
+        };
+        let reading = reading(ingress, dialect);
+        if !reading.settings.canary.is_enabled {
+            served.push(Served {
+                ingress,
                 dialect,
-                reading: reading(each, dialect),
-            })
-        })
-        .collect();
-    served.retain(|each| !each.reading.settings.canary.is_enabled);
+                reading,
+            });
+        }
+    }
 
     let mut findings = published::problems(cx, ingress, Some(&to.host), true);
     findings.extend(gateway::port_problem(cx, &id, &[to.port]));
@@ -107,18 +109,10 @@ pub fn explain(cx: &Context<'_>, ingress: &Ingress, to: &Destination) -> Explain
     let is_redirect =
         route.backends.is_empty() && matches!(route.filters.last(), Some(Filter::RedirectTo(_)));
     if is_redirect {
-        let healthy = Finding::healthy(
-            "Redirected",
-            id,
-            format!("responds to {to} with a redirect"),
-        );
-        return Ok(or_healthy(
-            findings,
-            Finding {
-                evidence: effects::evidence(winner.ingress),
-                ..healthy
-            },
-        ));
+        let message = format!("responds to {to} with a redirect");
+        let mut healthy = Finding::healthy("Redirected", id, message);
+        healthy.evidence = effects::evidence(winner.ingress);
+        return Ok(or_healthy(findings, healthy));
     }
 
     // Follow the route to its backend.

@@ -146,18 +146,9 @@ pub fn not_ready(container: &PodContainer<'_>, since: Timestamp) -> Finding {
         startup.or(readiness)
     };
     let Some(check) = pending_check else {
-        // Only a postStart hook or awaited ports keep a container without probes from being ready.
-        let verdict = if uptime > super::START_SECONDS {
-            Verdict::Broken
-        } else {
-            Verdict::Starting
-        };
-        let message = format!(
-            "has waited {} for the start of its {container} to end",
-            duration(uptime)
-        );
-        return Finding::new(verdict, "ContainerStarting", subject.id(), message);
+        return not_ready_without_probes(container, since);
     };
+
     let failure = check.last_failure().filter(|event| event.time >= since);
     let failures = failure.map_or(0, |event| event.count);
     let failure = failure
@@ -168,6 +159,7 @@ pub fn not_ready(container: &PodContainer<'_>, since: Timestamp) -> Finding {
     if let Some((evidence, fix)) = check.wrong_action(failure) {
         return finding.evidence(evidence).fix(fix);
     }
+
     let lines = if is_startup {
         Vec::new()
     } else {
@@ -186,6 +178,7 @@ pub fn not_ready(container: &PodContainer<'_>, since: Timestamp) -> Finding {
         };
         return finding.with_evidence(log::evidence(&lines));
     }
+
     // A program that is still starting refuses connections or answers with an error. This one is too slow.
     let is_repeated = failures >= check.probe.failure_threshold.unwrap_or(3).max(2)
         || uptime >= check.allowed_seconds();
@@ -193,16 +186,7 @@ pub fn not_ready(container: &PodContainer<'_>, since: Timestamp) -> Finding {
     // 503 is how a program says that it is not ready yet.
     let is_refusing =
         !is_startup && is_repeated && status_of(failure).is_some_and(|status| status != "503");
-    let allowed = match (is_startup, failure.is_empty()) {
-        (true, _) => startup_seconds + check.period(),
-        (false, true) => startup_seconds + check.allowed_seconds().max(WARM_UP_SECONDS),
-        (false, false) => check.allowed_seconds().max(WARM_UP_SECONDS),
-    };
-    let allowed = if allowed < UNLIMITED_SECONDS {
-        allowed
-    } else {
-        super::START_SECONDS
-    };
+    let allowed = start_allowance(&check, startup_seconds, !failure.is_empty());
     let is_starting = uptime <= allowed && (is_startup || !has_lost_readiness(subject.pod));
     if dependencies::has_connection_error(&lines) {
         finding = finding.because(dependencies::problems(container, &lines));
@@ -225,6 +209,7 @@ pub fn not_ready(container: &PodContainer<'_>, since: Timestamp) -> Finding {
             finding.evidence(failure)
         };
     }
+
     if is_timeout(failure) && Verdict::of(&finding.causes) != Verdict::Broken {
         finding = check.timed_out(finding);
     }
@@ -240,6 +225,41 @@ pub fn not_ready(container: &PodContainer<'_>, since: Timestamp) -> Finding {
         finding = finding.because(log::setting(container, &lines));
     }
     finding
+}
+
+/// Explains a container without probes. Only a postStart hook or awaited ports keep such a
+/// container from being ready.
+fn not_ready_without_probes(container: &PodContainer<'_>, since: Timestamp) -> Finding {
+    let subject = container.subject;
+    let uptime = subject.age(since);
+    let verdict = if uptime > super::START_SECONDS {
+        Verdict::Broken
+    } else {
+        Verdict::Starting
+    };
+    let message = format!(
+        "has waited {} for the start of its {container} to end",
+        duration(uptime)
+    );
+    Finding::new(verdict, "ContainerStarting", subject.id(), message)
+}
+
+/// Returns for how many seconds a container counts as starting while it awaits a probe.
+/// `startup_seconds` is the time that its startup probe allows.
+fn start_allowance(check: &Check<'_>, startup_seconds: i64, has_failed: bool) -> i64 {
+    let seconds = if check.kind == "Startup" {
+        startup_seconds + check.period()
+    } else if has_failed {
+        check.allowed_seconds().max(WARM_UP_SECONDS)
+    } else {
+        startup_seconds + check.allowed_seconds().max(WARM_UP_SECONDS)
+    };
+
+    if seconds < UNLIMITED_SECONDS {
+        seconds
+    } else {
+        super::START_SECONDS
+    }
 }
 
 // === impl Check ===

@@ -31,6 +31,7 @@ fn check(instructions: &str, field: &str, expected: Value, created_by: &str) {
 }
 
 #[test]
+#[allow(clippy::too_many_lines, reason = "a list of cases")]
 fn instructions_set_their_fields() {
     check(
         "ENV PATH=/a:$PATH B=\"c d\"",
