@@ -227,9 +227,10 @@ impl Compiler {
         } else {
             "applyConfiguration"
         };
-        let expected = match is_patch {
-            true => CelType::Struct("JSONPatch".into()).list(),
-            false => CelType::Struct("Object".into()),
+        let expected = if is_patch {
+            CelType::Struct("JSONPatch".into()).list()
+        } else {
+            CelType::Struct("Object".into())
         };
         let path = format!("spec.mutations[{at}].{source}.expression");
         let expression = self.expression(&path, &mutation[source]["expression"], &[expected])?;

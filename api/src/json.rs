@@ -99,12 +99,13 @@ struct DocumentSeed<'a> {
 impl DocumentSeed<'_> {
     /// Returns the seed for the values inside of a list or an object.
     fn nested<E: serde::de::Error>(&mut self) -> Result<DocumentSeed<'_>, E> {
-        match self.depth < MAX_DEPTH {
-            true => Ok(DocumentSeed {
+        if self.depth < MAX_DEPTH {
+            Ok(DocumentSeed {
                 duplicates: self.duplicates,
                 depth: self.depth + 1,
-            }),
-            false => Err(E::custom("exceeded max depth")),
+            })
+        } else {
+            Err(E::custom("exceeded max depth"))
         }
     }
 }

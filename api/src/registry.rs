@@ -127,9 +127,10 @@ impl Resource {
 
     /// Returns the resource name for error messages, such as `deployments.apps`, or `pods` for the core group.
     pub fn qualified_plural(&self) -> Cow<'_, str> {
-        match self.group.is_empty() {
-            true => Cow::Borrowed(&self.plural),
-            false => Cow::Owned(format!("{}.{}", self.plural, self.group)),
+        if self.group.is_empty() {
+            Cow::Borrowed(&self.plural)
+        } else {
+            Cow::Owned(format!("{}.{}", self.plural, self.group))
         }
     }
 

@@ -55,9 +55,10 @@ pub fn blackhole(address: Ipv4Addr, blocked: bool) -> Result<()> {
             .destination_prefix(address, 32)
             .kind(RouteType::BlackHole)
             .build();
-        match blocked {
-            true => handle.route().add(route).execute().await,
-            false => handle.route().del(route).execute().await,
+        if blocked {
+            handle.route().add(route).execute().await
+        } else {
+            handle.route().del(route).execute().await
         }
         .context("changing a route")
     })

@@ -195,9 +195,10 @@ impl Step {
     /// # Errors
     /// If the output does not match.
     pub fn run(&self, env: &TranscriptEnv<'_>) -> Result<()> {
-        match self.eventually {
-            true => wait::eventually(&self.command, || self.run_once(env)),
-            false => self.run_once(env),
+        if self.eventually {
+            wait::eventually(&self.command, || self.run_once(env))
+        } else {
+            self.run_once(env)
         }
     }
 
@@ -257,13 +258,14 @@ pub fn run(text: &str, env: &TranscriptEnv<'_>) -> Result<usize> {
             failed.push(format!("line {}: {error:#}", step.line));
         }
     }
-    match failed.is_empty() {
-        true => Ok(count),
-        false => Err(anyhow!(
+    if failed.is_empty() {
+        Ok(count)
+    } else {
+        Err(anyhow!(
             "{} of {count} commands failed:\n{}",
             failed.len(),
             failed.join("\n\n")
-        )),
+        ))
     }
 }
 

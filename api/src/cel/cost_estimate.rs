@@ -164,9 +164,10 @@ impl Estimator<'_> {
         }
         .clone();
         let outer = self.locals.len();
-        match comprehension.two_variables {
-            true => self.locals.extend([key, item]),
-            false => self.locals.push(single.clone()),
+        if comprehension.two_variables {
+            self.locals.extend([key, item])
+        } else {
+            self.locals.push(single.clone())
         }
         let filter = comprehension
             .filter

@@ -289,12 +289,11 @@ impl Parser {
             TokenKind::Ident(_) => {
                 let name = self.name(false)?;
                 let open = self.at();
-                match self.accept("(") {
-                    true => {
-                        let arguments = self.items(")", Parser::expression)?;
-                        self.call(open, name, None, arguments)
-                    }
-                    false => self.new_expr(at, ExprKind::Ident(name)),
+                if self.accept("(") {
+                    let arguments = self.items(")", Parser::expression)?;
+                    self.call(open, name, None, arguments)
+                } else {
+                    self.new_expr(at, ExprKind::Ident(name))
                 }
             }
             // A leading dot refers to the root scope, which is the only one.

@@ -24,12 +24,11 @@ pub(super) fn check(environment: &Environment, expr: &Expr) -> Result<CheckedPro
         allows_mixed_literals: false,
     };
     let checked = checker.check(expr);
-    match checker.errors.is_empty() {
-        true => Ok((checked, checker.used_variables)),
-        false => {
-            checker.errors.sort_by_key(|issue| issue.at);
-            Err(checker.errors)
-        }
+    if checker.errors.is_empty() {
+        Ok((checked, checker.used_variables))
+    } else {
+        checker.errors.sort_by_key(|issue| issue.at);
+        Err(checker.errors)
     }
 }
 
@@ -234,9 +233,10 @@ impl Checker<'_> {
         }
         if overloads.is_empty() {
             let shown: Vec<String> = kinds.iter().map(ToString::to_string).collect();
-            let applied = match is_member_call {
-                true => format!("{}.({})", shown[0], shown[1..].join(", ")),
-                false => format!("({})", shown.join(", ")),
+            let applied = if is_member_call {
+                format!("{}.({})", shown[0], shown[1..].join(", "))
+            } else {
+                format!("({})", shown.join(", "))
             };
             self.report(
                 at,

@@ -50,9 +50,10 @@ pub fn check(pod: &PodContext<'_>, errors: &mut ErrorList) {
         check_restart_policy(container, errors);
         // Init containers run one after the other, so they can use the same ports.
         check_host_ports(container, false, &mut BTreeSet::new(), errors);
-        match crate::component::json::is_sidecar(container.value) {
-            true => probes::check(container, pod.spec.value, errors),
-            false => check_init(container, errors),
+        if crate::component::json::is_sidecar(container.value) {
+            probes::check(container, pod.spec.value, errors)
+        } else {
+            check_init(container, errors)
         }
     }
     let targets = names.clone();

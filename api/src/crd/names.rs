@@ -109,13 +109,14 @@ pub fn accept_names(definition: &mut Value, taken: &CrdNames, time: &str) {
         );
     }
     if !is_condition_true(definition, "Established") {
-        let state = match accepted_all {
-            true => (
+        let state = if accepted_all {
+            (
                 "True",
                 "InitialNamesAccepted",
                 "the initial names have been accepted",
-            ),
-            false => ("False", "NotAccepted", "not all names are accepted"),
+            )
+        } else {
+            ("False", "NotAccepted", "not all names are accepted")
         };
         set_condition(definition, "Established", state, time);
     }

@@ -142,11 +142,12 @@ pub fn apply(
     if !applied.is_empty() {
         // The time records the manager's last change. A manager that has never changed the object
         // has none.
-        let time = match live.as_ref() == Some(&object) {
-            true => previous
+        let time = if live.as_ref() == Some(&object) {
+            previous
                 .as_ref()
-                .map_or("", |previous| text_in(previous, "time")),
-            false => writer.time,
+                .map_or("", |previous| text_in(previous, "time"))
+        } else {
+            writer.time
         };
         add_fields(
             &mut entries,

@@ -70,9 +70,10 @@ impl VersionConverter for BuiltinVersions {
 impl<'a> Versions<'a> {
     /// Returns the resource in a version.
     pub fn get(self, api_version: &str) -> Option<&'a Resource> {
-        match api_version == self.requested.api_version() {
-            true => Some(self.requested),
-            false => self.converter.version(self.requested, api_version),
+        if api_version == self.requested.api_version() {
+            Some(self.requested)
+        } else {
+            self.converter.version(self.requested, api_version)
         }
     }
 
@@ -83,9 +84,10 @@ impl<'a> Versions<'a> {
         from: &Resource,
         to: &Resource,
     ) -> Result<Cow<'v, Value>, NotConverted> {
-        match (&from.group, &from.version) == (&to.group, &to.version) {
-            true => Ok(Cow::Borrowed(object)),
-            false => self.converter.convert(object, from, to).map(Cow::Owned),
+        if (&from.group, &from.version) == (&to.group, &to.version) {
+            Ok(Cow::Borrowed(object))
+        } else {
+            self.converter.convert(object, from, to).map(Cow::Owned)
         }
     }
 

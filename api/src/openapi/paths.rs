@@ -99,9 +99,10 @@ impl PathWriter<'_> {
         let resource = self.resource;
         let root = format!("/{}", super::v3_path(&resource.group, &resource.version));
         let plural = &resource.plural;
-        let collection = match resource.namespaced() {
-            true => format!("{root}/namespaces/{{namespace}}/{plural}"),
-            false => format!("{root}/{plural}"),
+        let collection = if resource.namespaced() {
+            format!("{root}/namespaces/{{namespace}}/{plural}")
+        } else {
+            format!("{root}/{plural}")
         };
         self.add_path(paths, collection.clone(), self.collection());
         if resource.namespaced() && resource.verbs.contains(&ResourceVerb::List) {

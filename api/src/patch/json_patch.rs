@@ -91,11 +91,12 @@ fn apply_operation(
         "test" => {
             let path = path()?;
             let actual = find(document, path).map_or(&Value::Null, |found| &*found);
-            match *actual == value() {
-                true => Ok(()),
-                false => Err(PatchError::TestFailed(format!(
+            if *actual == value() {
+                Ok(())
+            } else {
+                Err(PatchError::TestFailed(format!(
                     "testing value {path} failed: test failed"
-                ))),
+                )))
             }
         }
         other => Err(failed(format!("Unexpected kind: {other}"))),
@@ -115,11 +116,12 @@ fn missing(op: &str, target: &str, path: &str) -> PatchError {
 /// Rejects an operation that would nest the document too deeply. Without this limit, operations could move values
 /// into each other until the document cannot be traversed any more.
 fn check_depth(path: &str, value: &Value) -> Result<(), PatchError> {
-    match path.matches('/').count() + depth(value) > MAX_DEPTH {
-        true => Err(failed(format!(
+    if path.matches('/').count() + depth(value) > MAX_DEPTH {
+        Err(failed(format!(
             "the patch nests the document deeper than {MAX_DEPTH} levels"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 

@@ -297,15 +297,15 @@ impl ListRule<'_> {
 fn check_order(items: &[Value], order: &[Value], key: Option<&str>) -> Result<(), PatchError> {
     let mut ordered = order.iter().map(|item| list_order::identity(item, key));
     let mut remaining = items.iter().filter(|item| is_in_result(item));
-    match remaining.all(|item| ordered.any(|expected| expected == list_order::identity(item, key)))
-    {
-        true => Ok(()),
-        false => Err(malformed(format!(
+    if remaining.all(|item| ordered.any(|expected| expected == list_order::identity(item, key))) {
+        Ok(())
+    } else {
+        Err(malformed(format!(
             "The order in patch list:\n{}\n doesn't match {} list:\n{}\n",
             Value::Array(items.to_vec()),
             SET_ORDER.trim_end_matches('/'),
             Value::Array(order.to_vec())
-        ))),
+        )))
     }
 }
 

@@ -76,9 +76,10 @@ pub(crate) fn compile(
     };
     let min_serialized_size = decl_type.min_serialized_size;
     let decl_type = Arc::new(decl_type);
-    let old = match rule.optional_old {
-        true => Arc::new(with_type(&decl_type, decl_type.kind.clone().optional())),
-        false => decl_type.clone(),
+    let old = if rule.optional_old {
+        Arc::new(with_type(&decl_type, decl_type.kind.clone().optional()))
+    } else {
+        decl_type.clone()
     };
     let environment = Environment::new()
         .with("self", decl_type)
@@ -174,9 +175,12 @@ pub(super) fn check(
             _ => None,
         }
     });
-    let message = evaluated_message.unwrap_or_else(|| match rule.message.is_empty() {
-        true => format!("failed rule: {}", rule.text.trim()),
-        false => rule.message.to_string(),
+    let message = evaluated_message.unwrap_or_else(|| {
+        if rule.message.is_empty() {
+            format!("failed rule: {}", rule.text.trim())
+        } else {
+            rule.message.to_string()
+        }
     });
     Some(failure(rule, input, message))
 }

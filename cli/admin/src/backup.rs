@@ -344,9 +344,12 @@ fn inspect(arguments: SourceArgs) -> anyhow::Result<()> {
     }
     kubectl::report!("{name}: valid; {}", summary(&contents));
     // The previous backup format has no names.
-    let name = |(id, member): (u64, &Member)| match member.name.is_empty() {
-        true => id.to_string(),
-        false => member.name.clone(),
+    let name = |(id, member): (u64, &Member)| {
+        if member.name.is_empty() {
+            id.to_string()
+        } else {
+            member.name.clone()
+        }
     };
     let members: Vec<String> = contents.state.members.iter().map(name).collect();
     kubectl::report!("servers: {}", members.join(", "));

@@ -208,9 +208,10 @@ async fn create_token(
     }
     let output = options.print.printer()?;
     let response = generators::token(session, token).await?;
-    match output.is_table() {
-        true => print_line(text_at(&response, "/status/token")),
-        false => show(&output, options, response, "created"),
+    if output.is_table() {
+        print_line(text_at(&response, "/status/token"))
+    } else {
+        show(&output, options, response, "created")
     }
 }
 

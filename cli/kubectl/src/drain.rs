@@ -345,11 +345,10 @@ impl DrainArgs {
         let finished = component::json::is_terminal(pod);
         let controller = component::json::controller_of(pod).map(|owner| text_at(owner, "/kind"));
         if controller == Some("DaemonSet") && !finished {
-            return match self.ignore_daemonsets {
-                true => PodDeleteStatus::Skip(Some("ignoring DaemonSet-managed Pods")),
-                false => PodDeleteStatus::Error(
-                    "DaemonSet-managed Pods (use --ignore-daemonsets to ignore)",
-                ),
+            return if self.ignore_daemonsets {
+                PodDeleteStatus::Skip(Some("ignoring DaemonSet-managed Pods"))
+            } else {
+                PodDeleteStatus::Error("DaemonSet-managed Pods (use --ignore-daemonsets to ignore)")
             };
         }
         if finished {

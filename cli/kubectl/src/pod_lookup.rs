@@ -177,9 +177,10 @@ pub fn container(pod: &Value, requested: Option<&str>) -> Result<String> {
     let all = containers(pod);
     let pod_name = text_at(pod, "/metadata/name");
     if let Some(name) = requested.filter(|name| !name.is_empty()) {
-        return match all.iter().any(|(known, _)| *known == name) {
-            true => Ok(name.to_owned()),
-            false => message(format!("container {name} is not valid for pod {pod_name}")),
+        return if all.iter().any(|(known, _)| *known == name) {
+            Ok(name.to_owned())
+        } else {
+            message(format!("container {name} is not valid for pod {pod_name}"))
         };
     }
     let default = text_at(pod, DEFAULT_CONTAINER);

@@ -187,12 +187,13 @@ fn node_row(name: &str, usage: Usage, capacity: Option<Usage>) -> Vec<String> {
 async fn pods(session: &CliSession, arguments: &TopPodArgs) -> Result<()> {
     let common = &arguments.common;
     let all_namespaces = arguments.all_namespaces && arguments.name.is_none();
-    let resource = match all_namespaces {
-        true => "pods".to_owned(),
-        false => format!(
+    let resource = if all_namespaces {
+        "pods".to_owned()
+    } else {
+        format!(
             "namespaces/{}/pods",
             url_encoding::encode(&session.namespace)
-        ),
+        )
     };
     let fields = arguments.field_selector.as_deref().unwrap_or_default();
     let metrics = common

@@ -61,11 +61,10 @@ enum WaitCondition {
 /// Runs `wait`.
 pub async fn run(arguments: &WaitArgs) -> Result<()> {
     let condition = parse(&arguments.condition)?;
-    let timeout = match arguments.timeout.starts_with('-') {
-        true => ONE_WEEK,
-        false => {
-            parse_duration(&arguments.timeout).map_err(|error| Error::Message(error.to_string()))?
-        }
+    let timeout = if arguments.timeout.starts_with('-') {
+        ONE_WEEK
+    } else {
+        parse_duration(&arguments.timeout).map_err(|error| Error::Message(error.to_string()))?
     };
     let output = arguments.print.printer()?;
     let session = CliSession::open(&arguments.connection, "kubectl").await?;

@@ -45,9 +45,10 @@ pub fn start(dir: &ClusterDir) -> Result<(Cluster, Kubectl)> {
 fn create_pod_with_claim(kubectl: &Kubectl, name: &str, size: &str, mut spec: Value) -> Result<()> {
     let mut container =
         json!({"name": "main", "image": "orlop.dev/e2e-tool:v1", "args": ["await-sigterm"]});
-    match spec["volumeMode"] == "Block" {
-        true => container["volumeDevices"] = json!([{"name": "data", "devicePath": "/data"}]),
-        false => container["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]),
+    if spec["volumeMode"] == "Block" {
+        container["volumeDevices"] = json!([{"name": "data", "devicePath": "/data"}])
+    } else {
+        container["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}])
     }
     spec["accessModes"] = json!(["ReadWriteOnce"]);
     spec["resources"] = json!({"requests": {"storage": size}});

@@ -375,9 +375,10 @@ pub fn shell(space: &Path, commands: &str) -> Result<String, Failed> {
     let output = netns::run_in(Some(space), || {
         Command::new("sh").args(["-ec", commands]).output()
     })??;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(format!("{commands}: {}", String::from_utf8_lossy(&output.stderr)).into()),
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    } else {
+        Err(format!("{commands}: {}", String::from_utf8_lossy(&output.stderr)).into())
     }
 }
 

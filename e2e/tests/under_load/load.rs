@@ -400,8 +400,9 @@ impl Client {
 /// Sends a request whose response must have this status, and returns the head of the response.
 async fn expect(connection: &mut Connection, request: &str, status: &str) -> io::Result<String> {
     let head = exchange(connection, request).await?;
-    match head.split(' ').nth(1) == Some(status) {
-        true => Ok(head),
-        false => Err(io::Error::other(head.lines().next().unwrap_or_default())),
+    if head.split(' ').nth(1) == Some(status) {
+        Ok(head)
+    } else {
+        Err(io::Error::other(head.lines().next().unwrap_or_default()))
     }
 }

@@ -92,9 +92,10 @@ impl StopRequests {
                     () = signals.recv() => {}
                     mode = other => return mode,
                 }
-                match is_host_shutting_down().await {
-                    true => StopMode::StopContainers(NodeStopReason::HostShutdown),
-                    false => StopMode::KeepContainers,
+                if is_host_shutting_down().await {
+                    StopMode::StopContainers(NodeStopReason::HostShutdown)
+                } else {
+                    StopMode::KeepContainers
                 }
             }
             StopRequests::Parent(lines) => match lines.next_line().await {

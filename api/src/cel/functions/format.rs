@@ -94,11 +94,12 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
                 return Err(EvalError::NoOverload);
             };
             let errors = (format.check)(text(&a[1])?);
-            Ok(match errors.is_empty() {
-                true => CelValue::Optional(None),
-                false => CelValue::some(CelValue::list(
+            Ok(if errors.is_empty() {
+                CelValue::Optional(None)
+            } else {
+                CelValue::some(CelValue::list(
                     errors.into_iter().map(CelValue::text).collect(),
-                )),
+                ))
             })
         },
     ),

@@ -236,11 +236,10 @@ fn approval_update(new: &mut Value, old: &Value, time: &str) {
     }
     let mut updated = old.clone();
     if let Value::Object(map) = &mut updated {
-        match conditions.is_empty() {
-            true => drop(object_in(map, "status").remove("conditions")),
-            false => {
-                drop(object_in(map, "status").insert("conditions".to_owned(), conditions.into()))
-            }
+        if conditions.is_empty() {
+            object_in(map, "status").remove("conditions");
+        } else {
+            object_in(map, "status").insert("conditions".to_owned(), conditions.into());
         }
         if let (Some(metadata), Value::Object(map)) = (new.get("metadata"), &mut updated) {
             map.insert("metadata".to_owned(), metadata.clone());

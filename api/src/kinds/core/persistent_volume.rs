@@ -83,13 +83,12 @@ fn set_defaults(map: &mut JsonObject) {
         }
         for source in ["iscsi", "rbd"] {
             if let Some(source) = existing_child(spec, source) {
-                match source.contains_key("iqn") {
-                    true => set_default(source, "iscsiInterface", "default"),
-                    false => {
-                        set_default(source, "pool", "rbd");
-                        set_default(source, "user", "admin");
-                        set_default(source, "keyring", "/etc/ceph/keyring");
-                    }
+                if source.contains_key("iqn") {
+                    set_default(source, "iscsiInterface", "default")
+                } else {
+                    set_default(source, "pool", "rbd");
+                    set_default(source, "user", "admin");
+                    set_default(source, "keyring", "/etc/ceph/keyring");
                 }
             }
         }

@@ -26,8 +26,9 @@ pub fn class(object: &Value) -> String {
 }
 
 pub fn phase(object: &Value) -> Value {
-    match object["metadata"]["deletionTimestamp"].is_string() {
-        true => "Terminating".into(),
-        false => text(&object["status"]["phase"]).into(),
+    if object["metadata"]["deletionTimestamp"].is_string() {
+        "Terminating".into()
+    } else {
+        text(&object["status"]["phase"]).into()
     }
 }

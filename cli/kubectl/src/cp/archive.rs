@@ -169,9 +169,10 @@ fn write_file(path: &Path, contents: &mut impl Read, size: u64) -> io::Result<()
     if let Some(directory) = path.parent() {
         fs::create_dir_all(directory)?;
     }
-    match io::copy(contents, &mut File::create(path)?)? == size {
-        true => Ok(()),
-        false => Err(io::Error::other("the archive ends inside the file")),
+    if io::copy(contents, &mut File::create(path)?)? == size {
+        Ok(())
+    } else {
+        Err(io::Error::other("the archive ends inside the file"))
     }
 }
 

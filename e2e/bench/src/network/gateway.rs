@@ -110,9 +110,10 @@ async fn idle_memory(testbed: &Testbed<'_>, name: &str, protocol: Protocol) -> R
             "{name}, {IDLE_CONNECTIONS} idle connections: {}, memory (PSS)",
             proxy.name
         );
-        rows.push(match rows.is_empty() {
-            true => Row::at_most(what, memory, 400.0, "MiB"),
-            false => Row::plain(what, memory, "MiB"),
+        rows.push(if rows.is_empty() {
+            Row::at_most(what, memory, 400.0, "MiB")
+        } else {
+            Row::plain(what, memory, "MiB")
         });
     }
     Ok(rows)

@@ -423,12 +423,12 @@ impl KubectlUsers {
             return Ok(());
         };
         // A user who forces the deletion of a StatefulSet's pod accepts that it may run twice.
-        let options = match self.sim.chance(0.3)
-            && !name.starts_with(jobs_and_stateful_sets::STATEFUL_SET)
-        {
-            true => json!({"apiVersion": "v1", "kind": "DeleteOptions", "gracePeriodSeconds": 0}),
-            false => json!({}),
-        };
+        let options =
+            if self.sim.chance(0.3) && !name.starts_with(jobs_and_stateful_sets::STATEFUL_SET) {
+                json!({"apiVersion": "v1", "kind": "DeleteOptions", "gracePeriodSeconds": 0})
+            } else {
+                json!({})
+            };
         let object_path = format!("{path}/{name}");
         client
             .send(

@@ -69,12 +69,12 @@ fn write_through_overlay(dir: &Path) -> io::Result<()> {
     let written = fs::write(merged.join("file"), "container");
     umount2(&merged, MntFlags::MNT_DETACH)?;
     written?;
-    match fs::read(upper.join("file"))? == b"container" && fs::read(lower.join("file"))? == b"image"
-    {
-        true => Ok(()),
-        false => Err(io::Error::other(
+    if fs::read(upper.join("file"))? == b"container" && fs::read(lower.join("file"))? == b"image" {
+        Ok(())
+    } else {
+        Err(io::Error::other(
             "a written file is not in the upper directory",
-        )),
+        ))
     }
 }
 

@@ -53,9 +53,10 @@ impl KubectlUsers {
                 "template": template,
             },
         });
-        let change = match self.sim.chance(0.5) {
-            true => json!({"replicas": self.sim.between(0, 4)}),
-            false => json!({"template": template}),
+        let change = if self.sim.chance(0.5) {
+            json!({"replicas": self.sim.between(0, 4)})
+        } else {
+            json!({"template": template})
         };
         self.create_change_or_delete(client, &sets, &document, change, 0.15)
             .await
