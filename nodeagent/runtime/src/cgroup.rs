@@ -1,6 +1,11 @@
-//! Cgroups of one node, for cgroup v1 (several hierarchies) and v2: creation, limits, device filter, usage and removal.
+//! Cgroups of one node, for cgroup v1 (several hierarchies) and v2: creation, limits, device
+//! filter, usage and removal.
 //!
-//! A limit that cannot be put in force is an error, so that no container runs without a limit that it asks for.
+//! A cgroup is named by its *path* below the mount point, such as `/orlop/node-1/kubepods`. On v2,
+//! a path is one directory; on v1, it is one directory in each hierarchy.
+//!
+//! A limit that cannot be enforced is an error, so that no container runs without a limit that it
+//! asks for.
 
 mod devices;
 mod limits;
@@ -25,8 +30,8 @@ pub(crate) use tree::kill as kill_processes;
 /// Where every distribution mounts the cgroups that are in use.
 const MOUNT_POINT: &str = "/sys/fs/cgroup";
 
-/// Lowest memory limit of a container or pod, the same as Docker's. With less, the kernel kills the process that prepares
-/// the container.
+/// Lowest memory limit of a container or pod, the same as Docker's. With less, the kernel kills the
+/// process that prepares the container.
 const MIN_MEMORY: i64 = 6 << 20;
 
 /// Creates, limits and removes cgroups.
@@ -49,6 +54,12 @@ struct Hierarchy {
     mount_point: PathBuf,
 }
 
+impl Hierarchy {
+    fn has_controller(&self, controller: &str) -> bool {
+        self.controllers.iter().any(|name| name == controller)
+    }
+}
+
 /// Error of creating or changing a cgroup.
 #[derive(Debug, thiserror::Error)]
 pub enum CgroupError {
@@ -60,7 +71,8 @@ pub enum CgroupError {
         /// Cause.
         source: io::Error,
     },
-    /// The memory limit is below [`MIN_MEMORY`], or that of the parent leaves no room for another cgroup.
+    /// The memory limit is below [`MIN_MEMORY`], or the parent's limit leaves no room for another
+    /// cgroup.
     #[error("the memory limit is too low to start a container: at least {} MiB are needed", MIN_MEMORY >> 20)]
     MemoryLimitTooLow,
     /// The host has no controller for a limit.
@@ -109,8 +121,9 @@ impl From<CgroupError> for RuntimeError {
 impl CgroupManager {
     /// Determines which cgroup version is in use, and the mount points.
     ///
-    /// The file system on `/sys/fs/cgroup` decides, as in runc and libcontainer: with cgroup2 there, a v1 hierarchy
-    /// mounted elsewhere (some VPN clients mount `net_cls`) does not matter. Hybrid hosts use v1.
+    /// The file system on `/sys/fs/cgroup` decides, as in runc and libcontainer: with cgroup2
+    /// there, a v1 hierarchy mounted elsewhere (some VPN clients mount `net_cls`) does not matter.
+    /// Hybrid hosts use v1.
     ///
     /// # Errors
     /// If no cgroup file system is mounted there.
@@ -146,7 +159,7 @@ impl CgroupManager {
         match &self.version {
             CgroupVersion::V1(hierarchies) => hierarchies
                 .iter()
-                .map(|it| below(&it.mount_point, path))
+                .map(|hierarchy| below(&hierarchy.mount_point, path))
                 .collect(),
             CgroupVersion::V2(mount_point) => vec![below(mount_point, path)],
         }
@@ -155,8 +168,10 @@ impl CgroupManager {
     fn dir_of(&self, controller: &str, path: &str) -> Option<PathBuf> {
         let mount_point = match &self.version {
             CgroupVersion::V1(hierarchies) => {
-                let has = |it: &&Hierarchy| it.controllers.iter().any(|name| name == controller);
-                &hierarchies.iter().find(has)?.mount_point
+                let hierarchy = hierarchies
+                    .iter()
+                    .find(|hierarchy| hierarchy.has_controller(controller))?;
+                &hierarchy.mount_point
             }
             CgroupVersion::V2(mount_point) => mount_point,
         };
@@ -179,7 +194,7 @@ impl CgroupManager {
         match &self.version {
             CgroupVersion::V1(hierarchies) => {
                 for hierarchy in hierarchies {
-                    let cpuset = hierarchy.controllers.iter().any(|name| name == "cpuset");
+                    let cpuset = hierarchy.has_controller("cpuset");
                     tree::create_v1(&hierarchy.mount_point, path, cpuset)?;
                 }
                 Ok(())
@@ -199,11 +214,13 @@ impl CgroupManager {
         {
             return Err(CgroupError::MemoryLimitTooLow);
         }
+
         self.create_dirs(path)?;
         self.set_limits(path, resources)
     }
 
-    /// Creates the cgroup of a container. It may use the default devices and `devices`; all if that is `None`.
+    /// Creates the cgroup of a container. It may use the default devices and `devices`, or all
+    /// devices if `devices` is `None`.
     ///
     /// # Errors
     /// If a limit or the device filter cannot be put in force.
@@ -215,16 +232,24 @@ impl CgroupManager {
     ) -> Result<(), CgroupError> {
         self.create(path, resources)?;
         self.kill_together(path);
-        devices.map_or(Ok(()), |devices| self.restrict_devices(path, devices))
+        if let Some(devices) = devices {
+            self.restrict_devices(path, devices)?;
+        }
+        Ok(())
     }
 
     /// Kills every process in a cgroup.
     pub fn kill(&self, path: &str) {
-        self.dirs(path).iter().for_each(|dir| tree::kill(dir));
+        for dir in self.dirs(path) {
+            tree::kill(&dir);
+        }
     }
 
-    /// Kills all processes in a cgroup and its children, and removes the cgroups. Blocks until the processes have
-    /// exited, at most one second per cgroup.
+    /// Kills all processes in a cgroup and its children, and removes the cgroups. Blocks until the
+    /// processes have exited, at most one second per cgroup.
+    ///
+    /// # Errors
+    /// If a directory cannot be removed. The other hierarchies are still cleaned up.
     pub fn remove(&self, path: &str) -> io::Result<()> {
         let mut outcome = Ok(());
         for dir in self.dirs(path) {
@@ -235,7 +260,7 @@ impl CgroupManager {
         outcome
     }
 
-    /// Returns the content of a file of a cgroup; nothing if it is missing.
+    /// Returns the content of a file of a cgroup, or an empty string if the file is missing.
     fn read_file(&self, controller: &str, path: &str, file: &str) -> String {
         self.dir_of(controller, path)
             .and_then(|dir| fs::read_to_string(dir.join(file)).ok())
@@ -250,7 +275,8 @@ impl CgroupManager {
         tree::write(&dir.join(file), value)
     }
 
-    /// Returns the resource usage of the container with the cgroup `path`; zero for missing controllers.
+    /// Returns the resource usage of the container with the cgroup `path`; zero for missing
+    /// controllers.
     pub fn usage(&self, id: ContainerId, path: &str) -> ContainerStats {
         let stat = self.read_file("cpu", path, "cpu.stat");
         let cpu_throttled = match self.version {
@@ -310,6 +336,7 @@ impl CgroupManager {
                 (total, "inactive_file", "anon")
             }
         };
+
         let working_set = total.saturating_sub(field(&stat, inactive_file));
         MemoryUsage {
             total,
@@ -345,8 +372,8 @@ fn below(mount_point: &Path, path: &str) -> PathBuf {
     mount_point.join(path.trim_start_matches('/'))
 }
 
-/// Returns the v1 hierarchies with controllers in a mount table. One that is mounted twice counts once, at its usual
-/// place.
+/// Returns the v1 hierarchies with controllers in a mount table. A hierarchy that is mounted twice
+/// counts once, at its usual place.
 fn hierarchies(mountinfo: &str) -> Vec<Hierarchy> {
     const CONTROLLERS: [&str; 13] = [
         "cpu",
@@ -363,30 +390,46 @@ fn hierarchies(mountinfo: &str) -> Vec<Hierarchy> {
         "perf_event",
         "rdma",
     ];
-    let parse = |line: &str| {
-        let (before, after) = line.split_once(" - ")?;
-        let mut fields = after.split(' ');
-        let mount_point = PathBuf::from(before.split(' ').nth(4)?);
-        let options = (fields.next()? == "cgroup").then(|| fields.nth(1))??;
+
+    let mut mounted = Vec::new();
+    for (mount_point, options) in mountinfo.lines().filter_map(parse_v1_mount) {
         let controllers = options
             .split(',')
-            .filter(|it| CONTROLLERS.contains(it))
-            .map(str::to_owned);
-        Some(Hierarchy {
-            controllers: controllers.collect(),
+            .filter(|option| CONTROLLERS.contains(option))
+            .map(str::to_owned)
+            .collect();
+        mounted.push(Hierarchy {
+            controllers,
             mount_point,
-        })
-    };
-    let mut mounted: Vec<Hierarchy> = mountinfo.lines().filter_map(parse).collect();
-    mounted.sort_by_key(|it| !it.mount_point.starts_with(MOUNT_POINT));
+        });
+    }
+
+    // Put the usual mount points first, because the first mount of each hierarchy is used.
+    mounted.sort_by_key(|hierarchy| !hierarchy.mount_point.starts_with(MOUNT_POINT));
     let mut hierarchies: Vec<Hierarchy> = Vec::new();
     for hierarchy in mounted {
-        let is_known = |it: &Hierarchy| it.controllers == hierarchy.controllers;
-        if !hierarchy.controllers.is_empty() && !hierarchies.iter().any(is_known) {
+        let is_duplicate = hierarchies
+            .iter()
+            .any(|earlier| earlier.controllers == hierarchy.controllers);
+        if !hierarchy.controllers.is_empty() && !is_duplicate {
             hierarchies.push(hierarchy);
         }
     }
     hierarchies
+}
+
+/// Returns the mount point and the superblock options in a line of `/proc/self/mountinfo`, or
+/// `None` if the file system is not cgroup v1.
+fn parse_v1_mount(line: &str) -> Option<(PathBuf, &str)> {
+    let (mount, file_system) = line.split_once(" - ")?;
+    let mount_point = PathBuf::from(mount.split(' ').nth(4)?);
+
+    // The fields are the type, the source and the options.
+    let mut fields = file_system.split(' ');
+    if fields.next()? != "cgroup" {
+        return None;
+    }
+    Some((mount_point, fields.nth(1)?))
 }
 
 #[cfg(test)]

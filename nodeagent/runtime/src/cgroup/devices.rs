@@ -35,6 +35,10 @@ const WRITE: i32 = 4;
 const ALL: i32 = MKNOD | READ | WRITE;
 const LETTERS: [(i32, &str); 3] = [(READ, "r"), (WRITE, "w"), (MKNOD, "m")];
 
+/// Device types of the kernel's `struct bpf_cgroup_dev_ctx`.
+const BPF_DEVCG_DEV_BLOCK: i32 = 1;
+const BPF_DEVCG_DEV_CHAR: i32 = 2;
+
 const fn char_device(major: i32, minor: i32) -> DeviceRule {
     DeviceRule {
         kind: DeviceType::Char,
@@ -44,8 +48,8 @@ const fn char_device(major: i32, minor: i32) -> DeviceRule {
     }
 }
 
-/// Rules of unprivileged containers, the same as in runc: they may create any device node, but use only the default
-/// devices.
+/// Rules of unprivileged containers, the same as in runc: they may create any device node, but use
+/// only the default devices.
 const RULES: [DeviceRule; 11] = [
     DeviceRule {
         kind: DeviceType::Char,
@@ -87,6 +91,7 @@ impl DeviceRule {
             kind if kind.is_char_device() => DeviceType::Char,
             _ => return Err(io::Error::other(format!("{path} is not a device"))),
         };
+
         let allowed = LETTERS
             .into_iter()
             .filter(|(_, letter)| device.permissions.contains(letter));
@@ -113,13 +118,12 @@ impl CgroupManager {
                 limit: "device filter",
                 controller: "devices",
             })?;
-        let rules = RULES
-            .into_iter()
-            .map(Ok)
-            .chain(devices.iter().map(DeviceRule::of));
-        let rules: Vec<_> = rules
-            .collect::<io::Result<_>>()
-            .map_err(CgroupError::Devices)?;
+
+        let mut rules = RULES.to_vec();
+        for device in devices {
+            rules.push(DeviceRule::of(device).map_err(CgroupError::Devices)?);
+        }
+
         let outcome = match self.version {
             CgroupVersion::V1(_) => write_rules(&dir, &rules),
             CgroupVersion::V2(_) => attach(&dir, &compile(&rules)),
@@ -132,9 +136,10 @@ impl CgroupManager {
 
 fn write_rules(dir: &Path, rules: &[DeviceRule]) -> io::Result<()> {
     tree::write(&dir.join("devices.deny"), "a")?;
-    rules
-        .iter()
-        .try_for_each(|rule| tree::write(&dir.join("devices.allow"), &rule.to_string()))
+    for rule in rules {
+        tree::write(&dir.join("devices.allow"), &rule.to_string())?;
+    }
+    Ok(())
 }
 
 impl std::fmt::Display for DeviceRule {
@@ -148,8 +153,11 @@ impl std::fmt::Display for DeviceRule {
         let number =
             |number: Option<i32>| number.map_or("*".to_owned(), |number| number.to_string());
         write!(f, "{kind} {}:{} ", number(self.major), number(self.minor))?;
+
         for (bit, letter) in LETTERS {
-            f.write_str(if self.access & bit == 0 { "" } else { letter })?;
+            if self.access & bit != 0 {
+                f.write_str(letter)?;
+            }
         }
         Ok(())
     }
@@ -162,13 +170,15 @@ impl std::fmt::Display for DeviceRule {
 #[repr(C)]
 struct Instruction {
     code: u8,
-    /// Destination register in the low four bits, source register in the high ones (on little-endian processors).
+    /// Destination register in the low four bits, source register in the high ones (on
+    /// little-endian processors).
     registers: u8,
     offset: i16,
     immediate: i32,
 }
 
-/// Codes of the instructions that the filter needs: 32-bit arithmetic, 64-bit comparisons with an immediate.
+/// Codes of the instructions that the filter needs: 32-bit arithmetic, 64-bit comparisons with an
+/// immediate.
 mod code {
     pub const LOAD_WORD: u8 = 0x61;
     pub const AND: u8 = 0x54;
@@ -198,8 +208,8 @@ fn instruction(code: u8, register: u8, immediate: i32) -> Instruction {
 
 /// Translates rules to a program that returns 1 if a rule allows the whole access, otherwise 0.
 ///
-/// Its context is `struct bpf_cgroup_dev_ctx`: the type in the low 16 bits and the access in the high 16 bits of the
-/// first word, then major and minor number.
+/// Its context is `struct bpf_cgroup_dev_ctx`: the type in the low 16 bits and the access in the
+/// high 16 bits of the first word, then major and minor number.
 fn compile(rules: &[DeviceRule]) -> Vec<Instruction> {
     let load = |to: u8, offset| Instruction {
         offset,
@@ -213,8 +223,12 @@ fn compile(rules: &[DeviceRule]) -> Vec<Instruction> {
         load(MAJOR, 4),
         load(MINOR, 8),
     ];
+
     for rule in rules {
-        let kind = if rule.kind == DeviceType::Char { 2 } else { 1 };
+        let kind = match rule.kind {
+            DeviceType::Block => BPF_DEVCG_DEV_BLOCK,
+            DeviceType::Char => BPF_DEVCG_DEV_CHAR,
+        };
         let mut conditions = vec![instruction(code::JUMP_IF_NOT_EQUAL, TYPE, kind)];
         if rule.access != ALL {
             conditions.push(instruction(
@@ -224,11 +238,13 @@ fn compile(rules: &[DeviceRule]) -> Vec<Instruction> {
             ));
         }
         for (register, number) in [(MAJOR, rule.major), (MINOR, rule.minor)] {
-            conditions.extend(
-                number.map(|number| instruction(code::JUMP_IF_NOT_EQUAL, register, number)),
-            );
+            if let Some(number) = number {
+                conditions.push(instruction(code::JUMP_IF_NOT_EQUAL, register, number));
+            }
         }
-        // Each condition that is not met skips the others and the two instructions that allow the access.
+
+        // Each condition that is not met skips the others and the two instructions that allow the
+        // access.
         for (remaining, mut condition) in (0i16..conditions.len() as i16).rev().zip(conditions) {
             condition.offset = remaining + 2;
             program.push(condition);
@@ -238,6 +254,8 @@ fn compile(rules: &[DeviceRule]) -> Vec<Instruction> {
             instruction(code::EXIT, 0, 0),
         ]);
     }
+
+    // No rule matched, so deny the access.
     program.extend([
         instruction(code::MOVE, RESULT, 0),
         instruction(code::EXIT, 0, 0),
@@ -286,6 +304,8 @@ fn bpf<T>(command: libc::c_int, attributes: &T) -> io::Result<libc::c_int> {
 fn load(program: &[Instruction]) -> io::Result<OwnedFd> {
     const BPF_PROG_LOAD: libc::c_int = 5;
     const BPF_PROG_TYPE_CGROUP_DEVICE: u32 = 15;
+    const MAX_RETRIES: usize = 30;
+
     let attributes = LoadAttributes {
         program_type: BPF_PROG_TYPE_CGROUP_DEVICE,
         instruction_count: program.len() as u32,
@@ -295,15 +315,17 @@ fn load(program: &[Instruction]) -> io::Result<OwnedFd> {
         kernel_version: 0,
         flags: 0,
     };
+
     let mut outcome = bpf(BPF_PROG_LOAD, &attributes);
-    for _ in 0..30 {
+    for _ in 0..MAX_RETRIES {
         match &outcome {
             // A signal interrupted the verifier.
             Err(error) if error.raw_os_error() == Some(libc::EAGAIN) => {}
             // Before Linux 5.11, programs count as locked memory.
             Err(error) if error.raw_os_error() == Some(libc::EPERM) => {
                 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
-                if getrlimit(Resource::RLIMIT_MEMLOCK)?.0 == RLIM_INFINITY {
+                let (soft_limit, _) = getrlimit(Resource::RLIMIT_MEMLOCK)?;
+                if soft_limit == RLIM_INFINITY {
                     break;
                 }
                 setrlimit(Resource::RLIMIT_MEMLOCK, RLIM_INFINITY, RLIM_INFINITY)?;
@@ -312,15 +334,18 @@ fn load(program: &[Instruction]) -> io::Result<OwnedFd> {
         }
         outcome = bpf(BPF_PROG_LOAD, &attributes);
     }
+
     // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
     outcome.map(|fd| unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-/// Attaches a program to a cgroup. It also applies to the children, and stays until the cgroup is removed.
+/// Attaches a program to a cgroup. It also applies to the children, and stays until the cgroup is
+/// removed.
 fn attach(dir: &Path, program: &[Instruction]) -> io::Result<()> {
     const BPF_PROG_ATTACH: libc::c_int = 8;
     const BPF_CGROUP_DEVICE: u32 = 6;
     const BPF_F_ALLOW_MULTI: u32 = 2;
+
     let program = load(program)?;
     let dir = File::open(dir)?;
     let attributes = AttachAttributes {

@@ -14,6 +14,8 @@ const CPU_LIMIT: &str = "CPU limit";
 const MEMORY_LIMIT: &str = "memory limit";
 const PROCESS_LIMIT: &str = "process limit";
 
+/// Largest value of `cpu.shares` that the kernel accepts.
+const MAX_CPU_SHARES: u64 = 262_144;
 const DEFAULT_PERIOD_US: u64 = 100_000;
 
 /// File of a cgroup and its new value.
@@ -29,23 +31,24 @@ struct Setting {
 }
 
 impl CgroupManager {
-    /// Sets the limits of a cgroup, and removes those that `resources` does not have.
+    /// Sets the limits of a cgroup. A limit that `resources` leaves unset is removed.
     ///
     /// # Errors
-    /// If the host lacks the controller for a limit, the kernel rejects it, or a new memory limit is below the current
-    /// usage.
+    /// If the host lacks the controller for a limit, the kernel rejects it, or a new memory limit
+    /// is below the current usage.
     pub fn set_limits(&self, path: &str, resources: &CgroupResources) -> Result<(), CgroupError> {
         for setting in settings(matches!(self.version, CgroupVersion::V2(_)), resources) {
             self.apply(path, &setting)?;
         }
+
         let bytes = resources.memory_limit_bytes.filter(|bytes| *bytes >= 0);
         let dir = self.dir_of("memory", path);
-        let has_file = |file: &str| dir.as_ref().filter(|dir| dir.join(file).exists());
+        let dir_with_file = |file: &str| dir.as_ref().filter(|dir| dir.join(file).exists());
         match (&self.version, bytes) {
-            (CgroupVersion::V1(_), _) if let Some(dir) = has_file("memory.limit_in_bytes") => {
+            (CgroupVersion::V1(_), _) if let Some(dir) = dir_with_file("memory.limit_in_bytes") => {
                 set_memory_v1(dir, bytes)
             }
-            (CgroupVersion::V2(_), _) if let Some(dir) = has_file("memory.max") => {
+            (CgroupVersion::V2(_), _) if let Some(dir) = dir_with_file("memory.max") => {
                 set_memory_v2(dir, bytes)
             }
             (_, None) => Ok(()),
@@ -56,8 +59,11 @@ impl CgroupManager {
         }
     }
 
-    /// Sets only the relative CPU weight of a cgroup, in CPU shares. Does nothing without a CPU controller, because
-    /// the weight limits nothing.
+    /// Sets only the relative CPU weight of a cgroup, in CPU shares. Does nothing without a CPU
+    /// controller, because the weight limits nothing.
+    ///
+    /// # Errors
+    /// If the kernel rejects the weight.
     pub fn set_cpu_shares(&self, path: &str, shares: u64) -> Result<(), CgroupError> {
         let is_v2 = matches!(self.version, CgroupVersion::V2(_));
         self.apply(
@@ -69,19 +75,26 @@ impl CgroupManager {
         )
     }
 
-    /// Removes the CPU limit of a cgroup without processes. Cgroup v1 rejects a limit below that of any child.
+    /// Removes the CPU limit of a cgroup without processes. Cgroup v1 rejects a limit below the
+    /// limit of any child.
+    ///
+    /// # Errors
+    /// If the kernel rejects the change.
     pub fn remove_cpu_limit(&self, path: &str) -> Result<(), CgroupError> {
         let unlimited = settings(
             matches!(self.version, CgroupVersion::V2(_)),
             &CgroupResources::default(),
         );
-        unlimited
-            .iter()
-            .filter(|it| it.limit == CPU_LIMIT)
-            .try_for_each(|it| self.apply(path, it))
+        for setting in &unlimited {
+            if setting.limit == CPU_LIMIT {
+                self.apply(path, setting)?;
+            }
+        }
+        Ok(())
     }
 
-    /// Makes the OOM killer kill all processes of a container together, like the kubelet. Only cgroup v2 can do that.
+    /// Makes the OOM killer kill all processes of a container together, like the kubelet. Only
+    /// cgroup v2 can do that.
     pub(super) fn kill_together(&self, path: &str) {
         if let (CgroupVersion::V2(_), Some(dir)) = (&self.version, self.dir_of("memory", path)) {
             // Fails only without a memory controller.
@@ -115,13 +128,13 @@ fn rejected(limit: &'static str, value: &str, source: io::Error) -> CgroupError 
     }
 }
 
-/// Returns the CPU and process limits. The memory limit needs several steps (see [`CgroupManager::set_limits`]).
+/// Returns the CPU and process limits. The memory limit needs several steps (see
+/// [`CgroupManager::set_limits`]).
 fn settings(is_v2: bool, resources: &CgroupResources) -> Vec<Setting> {
-    let mut settings: Vec<Setting> = resources
-        .cpu_shares
-        .map(|shares| cpu_shares(is_v2, shares))
-        .into_iter()
-        .collect();
+    let mut settings = Vec::new();
+    if let Some(shares) = resources.cpu_shares {
+        settings.push(cpu_shares(is_v2, shares));
+    }
     let mut set = |limit, controller, file, value: String, is_default| {
         settings.push(Setting {
             limit,
@@ -131,6 +144,7 @@ fn settings(is_v2: bool, resources: &CgroupResources) -> Vec<Setting> {
             is_default,
         });
     };
+
     let quota = resources.cpu_quota_us.filter(|quota| *quota > 0);
     let period = resources.cpu_period_us.unwrap_or(DEFAULT_PERIOD_US);
     let or_max = |value: Option<i64>| value.map_or("max".to_owned(), |value| value.to_string());
@@ -158,6 +172,7 @@ fn settings(is_v2: bool, resources: &CgroupResources) -> Vec<Setting> {
             quota.is_none(),
         );
     }
+
     let processes = resources.pids_limit.filter(|limit| *limit > 0);
     set(
         PROCESS_LIMIT,
@@ -170,7 +185,7 @@ fn settings(is_v2: bool, resources: &CgroupResources) -> Vec<Setting> {
 }
 
 fn cpu_shares(is_v2: bool, shares: u64) -> Setting {
-    let shares = shares.clamp(2, 262_144);
+    let shares = shares.clamp(2, MAX_CPU_SHARES);
     let (file, value) = if is_v2 {
         ("cpu.weight", shares_to_weight(shares))
     } else {
@@ -185,12 +200,12 @@ fn cpu_shares(is_v2: bool, shares: u64) -> Setting {
     }
 }
 
-/// Converts `cpu.shares` of v1 (2..=262144) to `cpu.weight` of v2 (1..=10000). Like in runc, the curve leads through the
-/// minimum, the default (1024 shares, weight 100) and the maximum.
+/// Converts `cpu.shares` of v1 (2..=262144) to `cpu.weight` of v2 (1..=10000). Like in runc, the
+/// curve leads through the minimum, the default (1024 shares, weight 100) and the maximum.
 fn shares_to_weight(shares: u64) -> u64 {
     match shares {
         0..=2 => 1,
-        3..262_144 => {
+        3..MAX_CPU_SHARES => {
             let log = (shares as f64).log2();
             let exponent = (log * log + 125.0 * log) / 612.0 - 7.0 / 34.0;
             10f64.powf(exponent).ceil() as u64
@@ -199,6 +214,7 @@ fn shares_to_weight(shares: u64) -> u64 {
     }
 }
 
+/// Returns the number in a file, or `u64::MAX` if the file is unreadable or contains no number.
 fn read_number(file: &Path) -> u64 {
     fs::read_to_string(file)
         .ok()
@@ -206,19 +222,22 @@ fn read_number(file: &Path) -> u64 {
         .unwrap_or(u64::MAX)
 }
 
-/// Sets memory.limit_in_bytes, and the same limit for memory and swap together, so that the cgroup cannot swap.
+/// Sets memory.limit_in_bytes, and the same limit for memory and swap together, so that the cgroup
+/// cannot swap.
 fn set_memory_v1(dir: &Path, bytes: Option<i64>) -> Result<(), CgroupError> {
     let value = bytes.unwrap_or(-1).to_string();
     let memory = "memory.limit_in_bytes";
     let with_swap = "memory.memsw.limit_in_bytes";
     let current = read_number(&dir.join(memory));
     let shrinks = bytes.is_some_and(|bytes| bytes.unsigned_abs() < current);
-    // The first limit must never exceed the second.
-    for file in if shrinks {
+
+    // The memory limit must never exceed the combined limit, not even between the two writes.
+    let files = if shrinks {
         [memory, with_swap]
     } else {
         [with_swap, memory]
-    } {
+    };
+    for file in files {
         match tree::write(&dir.join(file), &value) {
             // Without swap accounting, the kernel has no limit for swap.
             Err(error) if file == with_swap && error.kind() == io::ErrorKind::NotFound => {}
@@ -242,12 +261,15 @@ fn set_memory_v2(dir: &Path, bytes: Option<i64>) -> Result<(), CgroupError> {
     let set = |file: &str, value: &str| {
         tree::write(&dir.join(file), value).map_err(|error| rejected(MEMORY_LIMIT, value, error))
     };
+
     let usage = || read_number(&dir.join("memory.current"));
     let Some(limit) = bytes.filter(|bytes| bytes.unsigned_abs() < usage()) else {
-        return set("memory.max", &value).and_then(|()| set_swap(dir, bytes));
+        set("memory.max", &value)?;
+        return set_swap(dir, bytes);
     };
-    // The kernel would kill processes until the usage is below the new `memory.max`. `memory.high` only makes it
-    // reclaim memory, and slows the processes down meanwhile.
+
+    // The kernel would kill processes until the usage is below the new `memory.max`. `memory.high`
+    // only makes it reclaim memory, and slows the processes down meanwhile.
     set("memory.high", &value)?;
     let usage = usage();
     let outcome = if usage > limit.unsigned_abs() {

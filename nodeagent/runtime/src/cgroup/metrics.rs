@@ -13,13 +13,14 @@ const UNLIMITED: u64 = 1 << 62;
 impl CgroupManager {
     /// Returns the metrics of a cgroup; zero for missing controllers.
     pub fn metrics(&self, path: &str) -> CgroupMetrics {
-        // The name of each file starts with that of its controller.
+        // The name of each file starts with the name of its controller.
         let read =
             |file: &str| self.read_file(file.split('.').next().unwrap_or_default(), path, file);
         let metrics = match self.version {
             CgroupVersion::V1(_) => read_v1(read),
             CgroupVersion::V2(_) => read_v2(read),
         };
+
         CgroupMetrics {
             cgroup: path.to_owned(),
             cpu_usage: self.cpu_time(path),
@@ -38,6 +39,7 @@ impl CgroupManager {
 fn read_v1(read: impl Fn(&str) -> String) -> CgroupMetrics {
     let cpu = read("cpu.stat");
     let memory = read("memory.stat");
+
     let bytes = read("blkio.throttle.io_service_bytes_recursive");
     let operations = read("blkio.throttle.io_serviced_recursive");
     let disk = |line: &str| {
@@ -50,6 +52,8 @@ fn read_v1(read: impl Fn(&str) -> String) -> CgroupMetrics {
         };
         Some((device.to_owned(), disk))
     };
+
+    let memory_limit = number(&read("memory.limit_in_bytes"));
     let throttled = Duration::from_nanos(field(&cpu, "throttled_time"));
     CgroupMetrics {
         cpu_limit: cpu_limit(
@@ -62,9 +66,11 @@ fn read_v1(read: impl Fn(&str) -> String) -> CgroupMetrics {
         memory_rss: field(&memory, "total_rss"),
         memory_cache: field(&memory, "total_cache"),
         memory_swap: field(&memory, "total_swap"),
-        memory_limit: Some(number(&read("memory.limit_in_bytes")))
-            .filter(|it| *it < UNLIMITED)
-            .unwrap_or(0),
+        memory_limit: if memory_limit < UNLIMITED {
+            memory_limit
+        } else {
+            0
+        },
         oom_kills: field(&read("memory.oom_control"), "oom_kill"),
         disks: bytes.lines().filter_map(disk).collect(),
         ..CgroupMetrics::default()
@@ -76,26 +82,9 @@ fn read_v2(read: impl Fn(&str) -> String) -> CgroupMetrics {
     let memory = read("memory.stat");
     let cpu_max = read("cpu.max");
     let (quota, period) = cpu_max.split_once(' ').unwrap_or_default();
-    let disk = |line: &str| {
-        let (device, rest) = line.split_once(' ')?;
-        let values: BTreeMap<_, _> = rest
-            .split(' ')
-            .filter_map(|pair| pair.split_once('='))
-            .collect();
-        let [reads, read_bytes, writes, written_bytes] = ["rios", "rbytes", "wios", "wbytes"]
-            .map(|name| values.get(name).copied().map_or(0, number));
-        Some((
-            device.to_owned(),
-            DiskMetrics {
-                reads,
-                read_bytes,
-                writes,
-                written_bytes,
-            },
-        ))
-    };
     let memory_rss = field(&memory, "anon");
     let memory_cache = field(&memory, "file");
+
     CgroupMetrics {
         cpu_limit: cpu_limit(
             quota,
@@ -113,12 +102,30 @@ fn read_v2(read: impl Fn(&str) -> String) -> CgroupMetrics {
         memory_swap: number(&read("memory.swap.current")),
         memory_limit: number(&read("memory.max")),
         oom_kills: field(&read("memory.events"), "oom_kill"),
-        disks: read("io.stat").lines().filter_map(disk).collect(),
+        disks: read("io.stat").lines().filter_map(parse_io_stat).collect(),
         ..CgroupMetrics::default()
     }
 }
 
-/// Returns `None` if the quota is `-1` or `max`.
+/// Parses a line of `io.stat`, such as `8:0 rbytes=4096 wbytes=0 rios=1 wios=0`.
+fn parse_io_stat(line: &str) -> Option<(String, DiskMetrics)> {
+    let (device, pairs) = line.split_once(' ')?;
+    let values: BTreeMap<_, _> = pairs
+        .split(' ')
+        .filter_map(|pair| pair.split_once('='))
+        .collect();
+    let counter = |name: &str| values.get(name).copied().map_or(0, number);
+
+    let disk = DiskMetrics {
+        reads: counter("rios"),
+        read_bytes: counter("rbytes"),
+        writes: counter("wios"),
+        written_bytes: counter("wbytes"),
+    };
+    Some((device.to_owned(), disk))
+}
+
+/// Returns the CPU limit and its throttling counters, or `None` if the quota is `-1` or `max`.
 fn cpu_limit(
     quota: &str,
     period: &str,
@@ -137,9 +144,10 @@ fn cpu_limit(
 /// Converts `MAJOR:MINOR` to the path of the block device, if the kernel has it.
 fn device_path(numbers: String) -> String {
     let device = std::fs::read_link(format!("/sys/dev/block/{numbers}")).unwrap_or_default();
-    device
-        .file_name()
-        .map_or(numbers, |name| format!("/dev/{}", name.to_string_lossy()))
+    match device.file_name() {
+        Some(name) => format!("/dev/{}", name.to_string_lossy()),
+        None => numbers,
+    }
 }
 
 #[cfg(test)]

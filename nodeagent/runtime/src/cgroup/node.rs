@@ -1,7 +1,8 @@
-//! The part of the host that is a node: its limits, and its usage including processes outside of pods (ADR 032).
+//! The part of the host that is a node: its limits, and its usage including processes outside of
+//! pods (ADR 032).
 //!
-//! A node is the whole host, unless the cgroup of the agent or that of the node has a limit, or the agent may use only
-//! some CPUs.
+//! A node is the whole host, unless the agent's cgroup or the node's cgroup has a limit, or the
+//! agent may use only some CPUs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -26,7 +27,7 @@ pub struct NodeResources {
     cpu: CpuSource,
     /// Memory limit in bytes, and the cgroups that share it.
     memory_limit: Option<(u64, Vec<String>)>,
-    /// Cgroups whose memory is that of the node.
+    /// Cgroups whose memory adds up to the node's usage.
     memory: Vec<String>,
 }
 
@@ -35,8 +36,8 @@ enum CpuSource {
     Cgroups(Vec<String>),
     /// All work on these CPUs.
     Cpus(BTreeSet<usize>),
-    /// The processes in `limited`, and the cgroup `root`. On cgroup v1, a cgroup with a quota has no CPU time of its own
-    /// if the controller `cpuacct` is in another hierarchy.
+    /// The processes in `limited`, and the cgroup `root`. On cgroup v1, a cgroup with a quota has
+    /// no CPU time of its own if the controller `cpuacct` is in another hierarchy.
     Processes {
         limited: String,
         root: String,
@@ -63,16 +64,20 @@ struct HostFacts {
 // === impl NodeResources ===
 
 impl NodeResources {
-    /// Finds the limits of the node whose cgroup is `root`. A node that shares its host with others (`orlop up`) counts
-    /// only the usage of that cgroup.
+    /// Finds the limits of the node whose cgroup is `root`. A node that shares its host with others
+    /// (`orlop up`) counts only the usage of that cgroup.
     pub fn detect(cgroups: &CgroupManager, root: &str, shares_host: bool) -> NodeResources {
         let online = busy_ticks(&fs::read_to_string("/proc/stat").unwrap_or_default());
         let allowed_cpus = match sched_getaffinity(Pid::from_raw(0)) {
             Ok(set) => (0..CpuSet::count())
                 .filter(|cpu| set.is_set(*cpu).unwrap_or(false))
                 .collect(),
-            Err(_) => online.keys().copied().collect(),
+            Err(error) => {
+                tracing::warn!(%error, "cannot read the CPU affinity; counting all online CPUs");
+                online.keys().copied().collect()
+            }
         };
+
         let host = HostFacts {
             own_cgroups: fs::read_to_string("/proc/self/cgroup").unwrap_or_default(),
             allowed_cpus,
@@ -88,22 +93,25 @@ impl NodeResources {
         root: &str,
         shares_host: bool,
     ) -> NodeResources {
-        let own = |controller: &str| cgroups.own_path(&host.own_cgroups, controller);
+        let agent_cgroup = |controller: &str| cgroups.own_path(&host.own_cgroups, controller);
         let with_root = |path: &str| {
-            let outside = Some(root).filter(|root| !Path::new(root).starts_with(path));
-            [path]
-                .into_iter()
-                .chain(outside)
-                .map(str::to_owned)
-                .collect::<Vec<_>>()
+            let mut paths = vec![path.to_owned()];
+            if !Path::new(root).starts_with(path) {
+                paths.push(root.to_owned());
+            }
+            paths
         };
-        let of_cpus = 1000 * host.allowed_cpus.len().max(1) as u64;
-        let quota = lowest_limit([own("cpu"), root], |path| cgroups.cpu_quota_millis(path));
-        let quota = quota.filter(|(millis, _)| *millis <= of_cpus);
+
+        // A CPU quota counts only if the allowed CPUs can use it up.
+        let affinity_millis = 1000 * host.allowed_cpus.len().max(1) as u64;
+        let quota = lowest_limit([agent_cgroup("cpu"), root], |path| {
+            cgroups.cpu_quota_millis(path)
+        });
+        let quota = quota.filter(|(millis, _)| *millis <= affinity_millis);
         let is_accounted = |path: &str| {
-            [own("cpuacct"), root]
+            [agent_cgroup("cpuacct"), root]
                 .iter()
-                .any(|it| Path::new(it).starts_with(path))
+                .any(|cgroup| Path::new(cgroup).starts_with(path))
         };
         let cpu = match quota {
             _ if shares_host => CpuSource::Cgroups(vec![root.to_owned()]),
@@ -121,18 +129,24 @@ impl NodeResources {
             }
             None => CpuSource::Cgroups(with_root("/")),
         };
-        let limit = lowest_limit([own("memory"), root], |path| cgroups.memory_limit(path));
+
+        // Likewise, a memory limit counts only if it is below the host's memory.
+        let limit = lowest_limit([agent_cgroup("memory"), root], |path| {
+            cgroups.memory_limit(path)
+        });
         let limit = limit.filter(|(bytes, _)| *bytes < host.memory_bytes);
+        let memory_cgroup = if shares_host {
+            root
+        } else {
+            limit.map_or("/", |(_, path)| path)
+        };
+
         NodeResources {
             cgroups: cgroups.clone(),
-            cpu_millis: quota.map_or(of_cpus, |(millis, _)| millis),
+            cpu_millis: quota.map_or(affinity_millis, |(millis, _)| millis),
             cpu,
             memory_limit: limit.map(|(bytes, path)| (bytes, with_root(path))),
-            memory: with_root(if shares_host {
-                root
-            } else {
-                limit.map_or("/", |(_, path)| path)
-            }),
+            memory: with_root(memory_cgroup),
         }
     }
 
@@ -141,7 +155,8 @@ impl NodeResources {
         self.cpu_millis
     }
 
-    /// Returns the memory that the node may use, in bytes. `None`: all memory of the host.
+    /// Returns the memory that the node may use, in bytes, or `None` if it may use all memory of
+    /// the host.
     pub fn memory_limit(&self) -> Option<u64> {
         self.memory_limit.as_ref().map(|(bytes, _)| *bytes)
     }
@@ -155,12 +170,13 @@ impl NodeResources {
 
     /// Returns the usage of the node.
     pub fn usage(&self) -> NodeStats {
-        let of_ticks = |ticks: u64| Duration::from_millis(ticks.saturating_mul(TICK_MILLIS));
+        let ticks_to_duration =
+            |ticks: u64| Duration::from_millis(ticks.saturating_mul(TICK_MILLIS));
         let cpu_usage = match &self.cpu {
             CpuSource::Cgroups(paths) => paths.iter().map(|path| self.cgroups.cpu_time(path)).sum(),
             CpuSource::Cpus(cpus) => {
                 let busy = busy_ticks(&fs::read_to_string("/proc/stat").unwrap_or_default());
-                of_ticks(cpus.iter().filter_map(|cpu| busy.get(cpu)).sum())
+                ticks_to_duration(cpus.iter().filter_map(|cpu| busy.get(cpu)).sum())
             }
             CpuSource::Processes {
                 limited,
@@ -172,18 +188,16 @@ impl NodeResources {
                 if let Some(dir) = self.cgroups.dir_of("cpu", limited) {
                     read_process_ticks(&dir, &mut current);
                 }
-                of_ticks(times.update(current)) + self.cgroups.cpu_time(root)
+                ticks_to_duration(times.update(current)) + self.cgroups.cpu_time(root)
             }
         };
+
         let mut stats = NodeStats {
             cpu_usage,
             ..NodeStats::default()
         };
-        for memory in self
-            .memory
-            .iter()
-            .map(|path| self.cgroups.memory_usage(path))
-        {
+        for path in &self.memory {
+            let memory = self.cgroups.memory_usage(path);
             stats.memory_working_set_bytes += memory.working_set;
             stats.memory_usage_bytes += memory.total;
             stats.memory_rss_bytes += memory.rss;
@@ -199,7 +213,8 @@ impl NodeResources {
     }
 }
 
-/// Returns the lowest limit of some cgroups and their ancestors, with the outermost cgroup that has it.
+/// Returns the lowest limit of some cgroups and their ancestors, with the outermost cgroup that has
+/// it.
 fn lowest_limit(paths: [&str; 2], limit: impl Fn(&str) -> Option<u64>) -> Option<(u64, &str)> {
     let ancestors = paths
         .into_iter()
@@ -223,12 +238,11 @@ fn busy_ticks(stat: &str) -> BTreeMap<usize, u64> {
 
 /// Adds the CPU time of each process in a cgroup and its children.
 fn read_process_ticks(dir: &Path, ticks: &mut BTreeMap<String, u64>) {
-    for pid in fs::read_to_string(dir.join("cgroup.procs"))
-        .unwrap_or_default()
-        .lines()
-    {
+    let pids = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
+    for pid in pids.lines() {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        // `utime` and `stime` are the 12th and 13th field after the name, which may contain any character.
+        // `utime` and `stime` are the 12th and 13th field after the name, which may contain any
+        // character.
         if let Some((_, fields)) = stat.rsplit_once(')') {
             ticks.insert(
                 pid.to_owned(),
@@ -236,6 +250,7 @@ fn read_process_ticks(dir: &Path, ticks: &mut BTreeMap<String, u64>) {
             );
         }
     }
+
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             read_process_ticks(&entry.path(), ticks);
@@ -248,10 +263,11 @@ fn read_process_ticks(dir: &Path, ticks: &mut BTreeMap<String, u64>) {
 impl ProcessTimes {
     /// Adds the time that processes have used since the previous call, and returns the total.
     fn update(&mut self, current: BTreeMap<String, u64>) -> u64 {
-        let used = current
-            .iter()
-            .filter_map(|(pid, ticks)| ticks.checked_sub(*self.by_pid.get(pid)?));
-        self.total += used.sum::<u64>();
+        for (pid, ticks) in &current {
+            if let Some(previous_ticks) = self.by_pid.get(pid) {
+                self.total += ticks.saturating_sub(*previous_ticks);
+            }
+        }
         self.by_pid = current;
         self.total
     }
@@ -267,15 +283,18 @@ impl CgroupManager {
         } else {
             controller
         };
-        let path = table.lines().find_map(|line| {
-            let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-            controllers
-                .split(',')
-                .any(|name| name == wanted)
-                .then_some(path)
-        });
-        // A cgroup outside of the cgroup namespace has a path that begins with `/..`.
-        path.filter(|path| !path.starts_with("/..")).unwrap_or("/")
+
+        // Each line has the form `ID:CONTROLLERS:PATH`.
+        for line in table.lines() {
+            if let Some((_id, fields)) = line.split_once(':')
+                && let Some((controllers, path)) = fields.split_once(':')
+                && controllers.split(',').any(|name| name == wanted)
+            {
+                // A cgroup outside of the cgroup namespace has a path that begins with `/..`.
+                return if path.starts_with("/..") { "/" } else { path };
+            }
+        }
+        "/"
     }
 
     /// Returns the CPU quota of a cgroup in millicores, if it has one.
@@ -285,15 +304,16 @@ impl CgroupManager {
             CgroupVersion::V1(_) => read("cpu.cfs_quota_us") + &read("cpu.cfs_period_us"),
             CgroupVersion::V2(_) => read("cpu.max"),
         };
-        let mut numbers = text.split_whitespace().map(|it| it.parse::<u64>().ok());
-        numbers
-            .next()??
-            .saturating_mul(1000)
-            .checked_div(numbers.next()??)
+
+        // Without a limit, the quota is `-1` or `max`, and does not parse.
+        let mut fields = text.split_whitespace();
+        let quota_us: u64 = fields.next()?.parse().ok()?;
+        let period_us: u64 = fields.next()?.parse().ok()?;
+        quota_us.saturating_mul(1000).checked_div(period_us)
     }
 
-    /// Returns the memory limit of a cgroup in bytes. On cgroup v1, it includes those of ancestors that are not visible,
-    /// and is huge if there is none.
+    /// Returns the memory limit of a cgroup in bytes. On cgroup v1, it includes the limits of
+    /// ancestors that are not visible, and is huge if there is none.
     fn memory_limit(&self, path: &str) -> Option<u64> {
         let read = |file: &str| self.read_file("memory", path, file);
         let bytes = match self.version {
@@ -309,8 +329,9 @@ mod tests {
     use super::super::Hierarchy;
     use super::*;
 
-    /// Checks the node `/orlop/n` on a host with 4 CPUs and 1000 bytes of memory. `files` are its cgroup files; with a
-    /// line for the controller `cpu` in `own_cgroups`, each controller has a hierarchy of its own.
+    /// Checks the node `/orlop/n` on a host with 4 CPUs and 1000 bytes of memory. `files` are its
+    /// cgroup files; with a line for the controller `cpu` in `own_cgroups`, each controller has a
+    /// hierarchy of its own.
     #[track_caller]
     fn check(
         own_cgroups: &str,

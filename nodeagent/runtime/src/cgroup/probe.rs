@@ -1,4 +1,4 @@
-//! Finds out what this host can limit, by doing it.
+//! Finds out which limits this host can enforce, by setting each limit on a temporary cgroup.
 
 use cri::CgroupResources;
 
@@ -14,8 +14,8 @@ pub struct CgroupProbe {
 }
 
 impl CgroupManager {
-    /// Returns the path of a temporary cgroup: `prefix` and a random number. A process ID would not be unique, because
-    /// several PID namespaces can share one hierarchy.
+    /// Returns the path of a temporary cgroup: `prefix` and a random number. A process ID would not
+    /// be unique, because several PID namespaces can share one hierarchy.
     pub fn temporary_path(prefix: &str) -> String {
         format!("{prefix}-{:016x}", rand::random::<u64>())
     }
@@ -26,35 +26,40 @@ impl CgroupManager {
     /// If no container can run: the cgroup or the device filter cannot be created.
     pub fn probe(&self) -> Result<CgroupProbe, CgroupError> {
         let path = Self::temporary_path("/orlop-probe");
-        let outcome = self.create_dirs(&path).and_then(|()| {
-            let none = CgroupResources::default;
-            let limits = [
-                CgroupResources {
-                    cpu_quota_us: Some(100_000),
-                    cpu_shares: Some(1024),
-                    ..none()
-                },
-                CgroupResources {
-                    memory_limit_bytes: Some(64 << 20),
-                    ..none()
-                },
-                CgroupResources {
-                    pids_limit: Some(100),
-                    ..none()
-                },
-            ];
-            let missing = limits
-                .iter()
-                .filter_map(|limit| self.set_limits(&path, limit).err())
-                .collect();
-            self.restrict_devices(&path, &[]).map(|()| CgroupProbe {
-                version: self.version(),
-                missing,
-            })
-        });
+        let outcome = self.try_limits(&path);
         if let Err(error) = self.remove(&path) {
             tracing::debug!(path, %error, "cannot remove the temporary cgroup");
         }
         outcome
+    }
+
+    fn try_limits(&self, path: &str) -> Result<CgroupProbe, CgroupError> {
+        self.create_dirs(path)?;
+
+        let limits = [
+            CgroupResources {
+                cpu_quota_us: Some(100_000),
+                cpu_shares: Some(1024),
+                ..CgroupResources::default()
+            },
+            CgroupResources {
+                memory_limit_bytes: Some(64 << 20),
+                ..CgroupResources::default()
+            },
+            CgroupResources {
+                pids_limit: Some(100),
+                ..CgroupResources::default()
+            },
+        ];
+        let missing = limits
+            .iter()
+            .filter_map(|limit| self.set_limits(path, limit).err())
+            .collect();
+
+        self.restrict_devices(path, &[])?;
+        Ok(CgroupProbe {
+            version: self.version(),
+            missing,
+        })
     }
 }

@@ -10,8 +10,16 @@ use nix::unistd::Pid;
 
 use super::CgroupError;
 
-/// Cgroup for the processes that were in the root of the visible tree. k3s and kind use the same name.
+/// Cgroup for the processes that were in the root of the visible tree. k3s and kind use the same
+/// name.
 const LEAF: &str = "init";
+
+/// Maximum number of attempts to enable the controllers of a cgroup in one write.
+const ENABLE_ATTEMPTS: usize = 20;
+/// Maximum number of times that the processes of a busy cgroup are killed before its removal fails.
+const KILL_ROUNDS: usize = 200;
+/// Time that killed processes are given to exit in each round.
+const KILL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Changes an existing file of a cgroup.
 pub(super) fn write(file: &Path, value: &str) -> io::Result<()> {
@@ -45,19 +53,24 @@ pub(super) fn create_v1(mount_point: &Path, path: &str, cpuset: bool) -> Result<
         let parent = dir.clone();
         dir.push(part);
         create_dir(&dir)?;
-        // A new cpuset is empty; processes cannot join it until both files are set. Another process may have created it,
-        // and not set them yet.
-        for file in ["cpuset.cpus", "cpuset.mems"]
-            .into_iter()
-            .filter(|_| cpuset)
-        {
-            if fs::read_to_string(dir.join(file)).is_ok_and(|value| value.trim().is_empty()) {
-                let inherited = fs::read_to_string(parent.join(file)).unwrap_or_default();
-                let _ = fs::write(dir.join(file), inherited.trim());
-            }
+        if cpuset {
+            inherit_cpuset(&parent, &dir);
         }
     }
     Ok(())
+}
+
+/// Copies the parent's CPUs and memory nodes to an empty cpuset, which no process could join. An
+/// existing cpuset can be empty too, if another process has just created it.
+fn inherit_cpuset(parent: &Path, dir: &Path) {
+    for file in ["cpuset.cpus", "cpuset.mems"] {
+        if fs::read_to_string(dir.join(file)).is_ok_and(|value| value.trim().is_empty()) {
+            let inherited = fs::read_to_string(parent.join(file)).unwrap_or_default();
+            if let Err(error) = fs::write(dir.join(file), inherited.trim()) {
+                tracing::debug!(?dir, file, %error, "cannot initialize a cpuset; leaving it empty");
+            }
+        }
+    }
 }
 
 /// Creates a cgroup and its parents in cgroup v2, with all controllers that the host has.
@@ -71,27 +84,32 @@ pub(super) fn create_v2(mount_point: &Path, path: &str) -> Result<(), CgroupErro
     Ok(())
 }
 
-/// Enables all available controllers for the children of a cgroup. A limit that needs one that could not be enabled
-/// fails when it is set.
+/// Enables all available controllers for the children of a cgroup. A limit whose controller could
+/// not be enabled fails when it is set.
 fn enable_controllers(dir: &Path, is_root: bool) {
     let read = |file: &str| fs::read_to_string(dir.join(file)).unwrap_or_default();
     let available = read("cgroup.controllers");
     let enabled = read("cgroup.subtree_control");
     let missing: Vec<String> = available
         .split_whitespace()
-        .filter(|name| !enabled.split_whitespace().any(|it| it == *name))
+        .filter(|name| {
+            !enabled
+                .split_whitespace()
+                .any(|controller| controller == *name)
+        })
         .map(|name| format!("+{name}"))
         .collect();
     if missing.is_empty() {
         return;
     }
+
     let control = dir.join("cgroup.subtree_control");
     // New processes may start in the root while others are being moved out of it.
-    for _ in 0..20 {
+    for _ in 0..ENABLE_ATTEMPTS {
         match write(&control, &missing.join(" ")) {
             Ok(()) => return,
-            // Inside a container, the root of the visible tree is an ordinary cgroup, which cannot have processes as
-            // well as children with controllers.
+            // Inside a container, the root of the visible tree is an ordinary cgroup, which cannot
+            // have processes as well as children with controllers.
             Err(error)
                 if is_root
                     && matches!(error.raw_os_error(), Some(libc::EBUSY | libc::EOPNOTSUPP)) =>
@@ -101,6 +119,7 @@ fn enable_controllers(dir: &Path, is_root: bool) {
             Err(_) => break,
         }
     }
+
     // The kernel rejects the whole write if it rejects one controller.
     for controller in &missing {
         if let Err(error) = write(&control, controller) {
@@ -111,11 +130,12 @@ fn enable_controllers(dir: &Path, is_root: bool) {
 
 fn move_processes_to_leaf(dir: &Path) {
     let leaf = dir.join(LEAF);
-    let _ = fs::create_dir(&leaf);
-    for pid in fs::read_to_string(dir.join("cgroup.procs"))
-        .unwrap_or_default()
-        .lines()
-    {
+    if let Err(error) = create_dir(&leaf) {
+        tracing::debug!(%error, "cannot create the leaf cgroup; processes stay in the root");
+    }
+
+    let pids = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
+    for pid in pids.lines() {
         // 0 is a process outside of our PID namespace; writing it would move this process.
         if pid != "0" {
             // Fails if the process has exited.
@@ -130,12 +150,12 @@ pub(crate) fn kill(dir: &Path) {
     if write(&dir.join("cgroup.kill"), "1").is_ok() {
         return;
     }
-    for pid in fs::read_to_string(dir.join("cgroup.procs"))
-        .unwrap_or_default()
-        .lines()
-    {
+
+    let pids = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
+    for pid in pids.lines() {
         // 0 is a process outside of our PID namespace; as a target, it is our own process group.
         if let Ok(pid @ 1..) = pid.parse() {
+            // Fails if the process has exited.
             let _ = send_signal(Pid::from_raw(pid), Signal::SIGKILL);
         }
     }
@@ -151,13 +171,15 @@ pub(super) fn remove(dir: &Path) -> io::Result<()> {
             remove(&entry.path())?;
         }
     }
-    for _ in 0..200 {
+
+    // The kernel answers EBUSY until the last process has exited.
+    for _ in 0..KILL_ROUNDS {
         match atomic_file::ignore_not_found(fs::remove_dir(dir)) {
             Err(error) if error.raw_os_error() == Some(libc::EBUSY) => {}
             outcome => return outcome,
         }
         kill(dir);
-        std::thread::sleep(Duration::from_millis(5));
+        std::thread::sleep(KILL_INTERVAL);
     }
     fs::remove_dir(dir)
 }
