@@ -1,4 +1,8 @@
 //! Files in a container's directory through which the agent and the shim exchange data.
+//!
+//! The agent writes a [`ShimConfig`] when it creates the container. The shim writes a
+//! [`StartRecord`] when the program runs, and an [`ExitRecord`] when it has ended. The records let
+//! a restarted agent find out what happened in its absence.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -19,12 +23,12 @@ pub const EXITED_FILE: &str = "exited.json";
 /// File name of the shim's socket.
 pub const SOCKET_FILE: &str = "shim.sock";
 
-/// Mount option for volumes of a container in a user namespace: maps the owners of the files into it. The shim does
-/// this itself, because libcontainer does not support the option.
+/// Mount option for volumes of a container in a user namespace: maps the owners of the files into
+/// it. The shim does this itself, because libcontainer does not support the option.
 pub const MAP_OWNERS: &str = "ridmap";
 
-/// Mount point of a volume with the host's `/dev`, until the init process moves it to `/dev`. libcontainer would try to
-/// create its devices and links in it.
+/// Mount point of a volume with the host's `/dev`, until the init process moves it to `/dev`.
+/// libcontainer would try to create its devices and links in it.
 pub const HOST_DEV: &str = "/dev/.host";
 
 /// Access to the host's `/dev` as the container's own.
@@ -78,7 +82,7 @@ pub struct ShimConfig {
     pub read_only_cgroups: bool,
     /// Whether device nodes in the image can be used.
     pub image_devices: bool,
-    /// User namespace of the container. `None`: that of the host.
+    /// User namespace of the container, or `None` if it uses the host's namespace.
     pub user_namespace: Option<UserNamespace>,
     /// Boot id of the host.
     pub boot_id: String,
@@ -95,10 +99,10 @@ pub enum Purpose {
     Workload,
     /// It has no program, and only waits for SIGTERM.
     Pause,
-    /// It runs a command of a build. The connection that starts it receives all its output, and the container is killed
-    /// when that closes. Its layers are absolute paths.
+    /// It runs a command of a build. The connection that starts it receives all its output, and the
+    /// container is killed when that closes. Its layers are absolute paths.
     BuildStep {
-        /// Whether it has a new network namespace, instead of that of the pod.
+        /// Whether it has a new network namespace, instead of the pod's namespace.
         without_network: bool,
     },
 }
@@ -121,25 +125,26 @@ pub struct ImageVolume {
     pub layers: Vec<String>,
     /// File or directory in the image. Empty for all of it.
     pub sub_path: PathBuf,
-    /// Path in the container's directory at which the shim provides it: the source of a bind mount in the OCI spec.
+    /// Path in the container's directory at which the shim provides it: the source of a bind mount
+    /// in the OCI spec.
     pub source: PathBuf,
 }
 
 /// PID namespace of a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PidNamespace {
-    /// A new one. When its init process exits, the kernel kills all processes in it.
+    /// A new namespace. When its init process exits, the kernel kills all processes in it.
     New,
-    /// The host's.
+    /// The host's namespace.
     Host,
-    /// The pod's, pinned at this path. Its procfs is next to it, see [`PROCFS_DIR`].
+    /// The pod's namespace, pinned at this path. Its procfs is next to it, see [`PROCFS_DIR`].
     Pod(PathBuf),
-    /// That of another container, which has this directory (`kubectl debug --target`).
+    /// The namespace of another container, which has this directory (`kubectl debug --target`).
     Container(PathBuf),
 }
 
-/// Name of the directory at which the shim mounts the procfs of a PID namespace that containers join: next to the pod's
-/// pinned namespaces, or in the directory of the joining container.
+/// Name of the directory at which the shim mounts the procfs of a PID namespace that containers
+/// join: next to the pod's pinned namespaces, or in the directory of the joining container.
 pub const PROCFS_DIR: &str = "proc";
 
 /// Command, user and privileges of a process in a container.
@@ -167,7 +172,7 @@ pub struct ProcessSpec {
     /// Further supplementary groups, as names or numbers.
     #[serde(default)]
     pub group_names: Vec<String>,
-    /// Whether the process gets only these groups, not those of the container's group file.
+    /// Whether the process gets only these groups, and none from the container's group file.
     #[serde(default)]
     pub strict_groups: bool,
     /// Resource limits by name.
@@ -176,7 +181,8 @@ pub struct ProcessSpec {
     /// Whether the container's first process only supervises the program.
     #[serde(default)]
     pub init: bool,
-    /// Capabilities as a bit mask: the bounding set, and for uid 0 also the effective and permitted sets.
+    /// Capabilities as a bit mask: the bounding set, and for uid 0 also the effective and permitted
+    /// sets.
     pub capabilities: u64,
     /// Whether to set `no_new_privs`.
     pub no_new_privileges: bool,

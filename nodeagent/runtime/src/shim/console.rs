@@ -11,8 +11,11 @@ use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use super::mounts;
 use super::syscalls::check;
 
-/// Opens a new PTY, makes it the standard streams, and sends its master to the shim. With `mount_console`, it also
-/// becomes `/dev/console`. `size` is columns and rows.
+/// Opens a new PTY, makes it the standard streams, and sends its master to the shim. With
+/// `mount_console`, it also becomes `/dev/console`. `size` is columns and rows.
+///
+/// # Errors
+/// If the container's `/dev/pts/ptmx` is not the PTY multiplexer, or a system call fails.
 pub fn open(socket: RawFd, mount_console: bool, size: Option<(u16, u16)>) -> io::Result<()> {
     // The container controls what is at this path. Opened without waiting, and checked below.
     let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -33,6 +36,8 @@ pub fn open(socket: RawFd, mount_console: bool, size: Option<(u16, u16)>) -> io:
             "/dev/pts/ptmx of the container does not create PTYs",
         ));
     }
+
+    // Unlock the slave, and open it through the master instead of by a path.
     let unlock: libc::c_int = 0;
     // SAFETY: TIOCSPTLCK reads one int.
     check(unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &unlock) })?;
@@ -41,6 +46,7 @@ pub fn open(socket: RawFd, mount_console: bool, size: Option<(u16, u16)>) -> io:
     let slave = check(unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER, flags) })?;
     // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
     let slave = unsafe { OwnedFd::from_raw_fd(slave) };
+
     if let Some((ws_col, ws_row)) = size {
         rustix::termios::tcsetwinsize(
             &master,
@@ -56,6 +62,7 @@ pub fn open(socket: RawFd, mount_console: bool, size: Option<(u16, u16)>) -> io:
         // Optional: ignore errors, for example on a read-only root file system.
         let _ = attach_console(&slave);
     }
+
     // SAFETY: the socket was opened by the shim and stays open until exec.
     descriptors::send(
         unsafe { BorrowedFd::borrow_raw(socket) },
@@ -69,8 +76,8 @@ pub fn open(socket: RawFd, mount_console: bool, size: Option<(u16, u16)>) -> io:
     Ok(())
 }
 
-/// Mounts the PTY at `/dev/console`. Uses descriptors and follows no link there, because paths can lead elsewhere
-/// (CVE-2025-52565).
+/// Mounts the PTY at `/dev/console`. Uses descriptors and follows no link there, because paths can
+/// lead elsewhere (CVE-2025-52565).
 fn attach_console(slave: &OwnedFd) -> io::Result<()> {
     let flags =
         OFlags::CREATE | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;

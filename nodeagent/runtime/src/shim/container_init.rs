@@ -1,10 +1,11 @@
-//! Last steps before a process in a container runs, like `runc init`: TTY, user, groups, capabilities, seccomp and
-//! exec.
+//! Last steps before a process in a container runs, like `runc init`: TTY, user, groups,
+//! capabilities, seccomp and exec.
 //!
-//! The container's init process and exec'd processes share this code, so that they get the same privileges. Their order
-//! protects the host from processes that run in the container already:
+//! The container's init process and exec'd processes share this code, so that they get the same
+//! privileges. Their order protects the host from processes that run in the container already:
 //!
-//! 1. Close all descriptors of the host, before any path of the container is used: `/proc/self/fd` leads to them.
+//! 1. Close all descriptors of the host, before any path of the container is used: `/proc/self/fd`
+//!    leads to them.
 //! 2. Read and create files, open the TTY, change the directory.
 //! 3. Set user, groups, capabilities and seccomp filters.
 //! 4. Only then fork into a PID namespace that other containers see, and exec at once.
@@ -41,12 +42,13 @@ pub struct ContainerInit {
     pub console_socket: Option<RawFd>,
     /// Initial columns and rows of the TTY.
     pub terminal_size: Option<(u16, u16)>,
-    /// Directory to change to from that of the container, with only the privileges of the process.
+    /// Directory to change to from the container's working directory, with only the privileges of
+    /// the process.
     pub workdir: Option<String>,
     /// Pipe for the error message if the program cannot be started. Closed by exec.
     pub error_pipe: RawFd,
-    /// If set, the program runs in a new child of this process's parent, and this pipe gets its pid. Needed to enter a
-    /// PID namespace.
+    /// If set, the program runs in a new child of this process's parent, and this pipe gets its
+    /// pid. Needed to enter a PID namespace.
     pub pid_pipe: Option<RawFd>,
     /// Pipe for the resolved user, as JSON of a [`cri::ContainerUser`].
     pub user_pipe: Option<RawFd>,
@@ -78,20 +80,23 @@ impl ContainerInit {
             .prepare(filters_after_fork)
             .and_then(|env| self.start_program(&env, filters_after_fork));
         syscalls::report(self.error_pipe, &error.to_string());
-        fork::exit(128)
+        fork::exit(fork::START_FAILED)
     }
 
+    /// Runs steps 1 to 3 of the module's description. Returns the environment of the program.
     fn prepare(&self, filters_after_fork: bool) -> Result<Vec<OsString>, InitError> {
-        let kept = [
+        let needed_fds = [
             Some(self.error_pipe),
             self.pid_pipe,
             self.user_pipe,
             self.console_socket,
         ];
-        let kept: Vec<RawFd> = kept.into_iter().flatten().collect();
-        syscalls::close_all_except(&kept).map_err(InitError::step("close inherited files"))?;
+        let needed_fds: Vec<RawFd> = needed_fds.into_iter().flatten().collect();
+        syscalls::close_all_except(&needed_fds)
+            .map_err(InitError::step("close inherited files"))?;
         // SAFETY: umask cannot fail and touches no memory.
         unsafe { libc::umask(0o022) };
+
         let passwd = read_table("/etc/passwd")?;
         let group = read_table("/etc/group")?;
         let user = user::resolve(&self.process, &passwd, &group)?;
@@ -105,6 +110,7 @@ impl ContainerInit {
             // SAFETY: nothing uses the descriptor after this.
             unsafe { libc::close(pipe) };
         }
+
         if let Some(socket) = self.console_socket {
             console::open(socket, self.root.is_some(), self.terminal_size)
                 .map_err(InitError::step("open a TTY"))?;
@@ -112,13 +118,15 @@ impl ContainerInit {
             unsafe { libc::close(socket) };
         }
         chown_stdio(user.uid);
+
         let cwd = if self.process.cwd.is_empty() {
             "/"
         } else {
             &self.process.cwd
         };
         if let Some(root) = &self.root {
-            // Create a missing working directory, as runc does. If this fails, chdir reports the error.
+            // Create a missing working directory, as runc does. If this fails, chdir reports the
+            // error.
             let _ = create_directory(cwd);
             root.apply()?;
             if root.purpose
@@ -130,6 +138,7 @@ impl ContainerInit {
                     .map_err(InitError::step("enable the loopback interface"))?;
             }
         }
+
         // If root cannot enter the directory, chdir is tried again below as the container's user.
         let chdir_failed = |cause| InitError::WorkingDirectory {
             cwd: cwd.to_owned(),
@@ -140,12 +149,14 @@ impl ContainerInit {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => false,
             Err(error) => return Err(chdir_failed(error)),
         };
+
         reset_signals();
         if self.pid_pipe.is_none() {
             self.start_session()?;
         }
         rlimits::lower(&self.process.rlimits).map_err(InitError::step("set the ulimits"))?;
         self.restrict(&user, filters_after_fork)?;
+
         if !is_entered {
             enter_directory(cwd).map_err(chdir_failed)?;
         }
@@ -155,6 +166,7 @@ impl ContainerInit {
                 cause,
             })?;
         }
+
         let mut env = self.process.env.clone();
         if !env.iter().any(|pair| pair.as_bytes().starts_with(b"HOME=")) {
             env.push(format!("HOME={}", user.home).into());
@@ -164,18 +176,20 @@ impl ContainerInit {
 
     /// Sets user, groups, capabilities and seccomp filters.
     fn restrict(&self, user: &ExecUser, filters_after_fork: bool) -> Result<(), InitError> {
-        // Without no_new_privs, only CAP_SYS_ADMIN may install a filter. No process gets into the PID namespace with
-        // it: so if the filter forbids the fork, the program gets no_new_privs.
+        // Without no_new_privs, only CAP_SYS_ADMIN may install a filter. No process gets into the
+        // PID namespace with it: so if the filter forbids the fork, the program gets no_new_privs.
         let no_new_privileges = self.process.no_new_privileges || filters_after_fork;
         if !no_new_privileges {
             self.install_filters()?;
         }
+
         let ids = [user.uid, user.gid]
             .into_iter()
             .chain(user.groups.iter().copied());
         credentials::set(user.uid, user.gid, &user.groups, self.process.capabilities)
             .and_then(|()| credentials::make_undumpable())
             .map_err(|cause| InitError::credentials(cause, ids))?;
+
         if no_new_privileges {
             credentials::set_no_new_privileges().map_err(InitError::step("set no_new_privs"))?;
             if !filters_after_fork {
@@ -186,10 +200,10 @@ impl ContainerInit {
     }
 
     fn install_filters(&self) -> Result<(), InitError> {
-        let mut filters = self.filters.iter();
-        filters
-            .try_for_each(|filter| seccomp::install(filter))
-            .map_err(InitError::step("install the seccomp filter"))
+        for filter in &self.filters {
+            seccomp::install(filter).map_err(InitError::step("install the seccomp filter"))?;
+        }
+        Ok(())
     }
 
     /// Whether the seccomp filters forbid what this process still has to do before exec.
@@ -215,8 +229,10 @@ impl ContainerInit {
         if let Some(pid_pipe) = self.pid_pipe {
             // SAFETY: this process has one thread.
             match unsafe { fork::fork(true) } {
-                // SAFETY: the child does not use this pipe.
-                Ok(Fork::Child) => drop(unsafe { libc::close(pid_pipe) }),
+                Ok(Fork::Child) => {
+                    // SAFETY: the child does not use this pipe.
+                    unsafe { libc::close(pid_pipe) };
+                }
                 Ok(Fork::Parent(pid)) => {
                     syscalls::report(pid_pipe, &pid.to_string());
                     fork::exit(0);
@@ -232,6 +248,7 @@ impl ContainerInit {
                 self.install_filters()?;
             }
         }
+
         if self.root.is_some_and(|root| root.purpose == Purpose::Pause) {
             pause::until_terminated();
         }
@@ -255,6 +272,7 @@ impl ContainerInit {
         Ok(())
     }
 
+    /// Executes the program. Returns only if that fails.
     fn exec(&self, env: &[OsString]) -> InitError {
         let Some(program) = self.process.args.first() else {
             return InitError::NoCommand;
@@ -265,6 +283,7 @@ impl ContainerInit {
         };
         let argv = to_pointers(&args);
         let envp = to_pointers(&env_c);
+
         let failed = |cause| InitError::Exec {
             program: program.clone(),
             cause,
@@ -278,25 +297,26 @@ impl ContainerInit {
                 _ => failed(error),
             };
         }
+
+        // Search `PATH`. A file that cannot be executed is reported only if no later directory has
+        // a usable one.
         let path = env
             .iter()
             .rev()
-            .find_map(|pair| pair.as_bytes().strip_prefix(b"PATH="));
-        let mut unusable = None;
-        for dir in path
-            .unwrap_or(DEFAULT_PATH.as_bytes())
-            .split(|byte| *byte == b':')
-        {
+            .find_map(|pair| pair.as_bytes().strip_prefix(b"PATH="))
+            .unwrap_or(DEFAULT_PATH.as_bytes());
+        let mut last_error = None;
+        for dir in path.split(|byte| *byte == b':') {
             let file = Path::new(OsStr::from_bytes(dir)).join(program);
             let error = execve(file.as_os_str(), &argv, &envp);
             match error.raw_os_error() {
-                Some(libc::ENOENT) if file.exists() => unusable = Some(error),
+                Some(libc::ENOENT) if file.exists() => last_error = Some(error),
                 Some(libc::ENOENT | libc::ENOTDIR) => {}
-                Some(libc::EACCES) => unusable = Some(error),
+                Some(libc::EACCES) => last_error = Some(error),
                 _ => return failed(error),
             }
         }
-        match unusable {
+        match last_error {
             Some(error) => failed(error),
             None => InitError::NotInPath {
                 program: program.clone(),
@@ -327,20 +347,24 @@ fn execve(path: &OsStr, argv: &[*const c_char], envp: &[*const c_char]) -> io::E
     let Ok(path) = CString::new(path.as_bytes()) else {
         return io::ErrorKind::InvalidInput.into();
     };
-    // SAFETY: all three are valid, the arrays end with a null pointer, and their strings outlive the call.
+    // SAFETY: all three are valid, the arrays end with a null pointer, and their strings outlive
+    // the call.
     unsafe { libc::execve(path.as_ptr(), argv.as_ptr(), envp.as_ptr()) };
     io::Error::last_os_error()
 }
 
-/// Reads a file of the container. Returns an empty text if it does not exist or is not a regular file.
+/// Reads a file of the container. Returns an empty text if it does not exist or is not a regular
+/// file.
 fn read_table(path: &str) -> Result<String, InitError> {
-    // The container may have replaced it, for example by a FIFO, whose open would wait for a writer.
+    // The container may have replaced it, for example by a FIFO, whose open would wait for a
+    // writer.
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     let Ok(file) =
         openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS).map(File::from)
     else {
         return Ok(String::new());
     };
+
     let mut bytes = Vec::new();
     if file.metadata().is_ok_and(|meta| meta.is_file()) {
         file.take(MAX_TABLE + 1)
@@ -358,8 +382,8 @@ fn read_table(path: &str) -> Result<String, InitError> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Opens a directory of the container, given relative to `dir`. Does not follow links in procfs to the files of a
-/// process: they can lead to the host.
+/// Opens a directory of the container, given relative to `dir`. Does not follow links in procfs to
+/// the files of a process: they can lead to the host.
 fn open_directory(dir: impl AsFd, path: &Path) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     Ok(openat2(
@@ -387,11 +411,14 @@ fn create_directory(path: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Changes the working directory, and checks that it is inside the container's root directory (CVE-2024-21626).
+/// Changes the working directory, and checks that it is inside the container's root directory
+/// (CVE-2024-21626).
 fn enter_directory(path: &str) -> io::Result<()> {
     rustix::process::fchdir(open_directory(CWD, Path::new(path))?)?;
+
     let mut buffer = [0u8; libc::PATH_MAX as usize];
-    // glibc's getcwd does not tell that a directory is outside, but the kernel does: the path has no leading slash.
+    // glibc's getcwd does not tell that a directory is outside, but the kernel does: the path has
+    // no leading slash.
     // SAFETY: the buffer is valid for its length.
     let length = unsafe { libc::syscall(libc::SYS_getcwd, buffer.as_mut_ptr(), buffer.len()) };
     check(length as libc::c_int)?;
@@ -421,7 +448,8 @@ impl RootSettings {
     }
 }
 
-/// Makes `uid` the owner of stdin, stdout and stderr, so that a non-root process can open `/dev/stdout`.
+/// Makes `uid` the owner of stdin, stdout and stderr, so that a non-root process can open
+/// `/dev/stdout`.
 fn chown_stdio(uid: u32) {
     let null = libc::makedev(1, 3);
     for fd in 0..3 {

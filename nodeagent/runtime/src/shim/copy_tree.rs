@@ -20,17 +20,22 @@ pub struct CopyOptions {
     pub without_devices: bool,
 }
 
-/// Copies a directory with owners, modes, times, hard links and extended attributes. Follows no symlinks in it. If it
-/// does not exist, the copy is empty. No process may change the source meanwhile; one that changes the target can
-/// redirect the copy to any path.
+/// Copies a directory with owners, modes, times, hard links and extended attributes. Follows no
+/// symlinks in it. If it does not exist, the copy is empty. No process may change the source
+/// meanwhile; a process that changes the target can redirect the copy to any path.
+///
+/// # Errors
+/// If a file cannot be read or created. The partial copy stays.
 pub fn copy_tree(source: &Path, target: &Path, options: CopyOptions) -> io::Result<()> {
     if !source.try_exists()? {
         fs::create_dir(target)?;
         return fs::set_permissions(target, fs::Permissions::from_mode(0o755));
     }
+
     let mut pending = vec![(source.to_owned(), target.to_owned())];
     let mut directories = Vec::new();
-    let mut linked: BTreeMap<(u64, u64), PathBuf> = BTreeMap::new();
+    // First copy of each file with several hard links, by device and inode.
+    let mut link_targets: BTreeMap<(u64, u64), PathBuf> = BTreeMap::new();
     while let Some((from, to)) = pending.pop() {
         let meta = from.symlink_metadata()?;
         if meta.is_dir() {
@@ -42,10 +47,11 @@ pub fn copy_tree(source: &Path, target: &Path, options: CopyOptions) -> io::Resu
             directories.push((from, to, meta));
             continue;
         }
-        if let Some(first) = linked.get(&(meta.dev(), meta.ino())) {
+        if let Some(first) = link_targets.get(&(meta.dev(), meta.ino())) {
             fs::hard_link(first, &to)?;
             continue;
         }
+
         match FileType::from_raw_mode(meta.mode()) {
             FileType::RegularFile => {
                 let mut copy = File::options()
@@ -63,34 +69,43 @@ pub fn copy_tree(source: &Path, target: &Path, options: CopyOptions) -> io::Resu
         }
         copy_metadata(&from, &to, &meta, options)?;
         if meta.nlink() > 1 {
-            linked.insert((meta.dev(), meta.ino()), to);
+            link_targets.insert((meta.dev(), meta.ino()), to);
         }
     }
-    // Last, because new entries change the times of a directory.
-    directories
-        .iter()
-        .try_for_each(|(from, to, meta)| copy_metadata(from, to, meta, options))
+
+    // Directories get their metadata last, because new entries change their times.
+    for (from, to, meta) in &directories {
+        copy_metadata(from, to, meta, options)?;
+    }
+    Ok(())
 }
 
-/// Copies the owner, mode, times and extended attributes of a file. `meta` is that of `from`.
+/// Copies the owner, mode, times and extended attributes of a file. `meta` is the metadata of
+/// `from`.
+///
+/// # Errors
+/// If an attribute cannot be read or set. A target without support for extended attributes is no
+/// error.
 pub fn copy_metadata(
     from: &Path,
     to: &Path,
     meta: &Metadata,
     options: CopyOptions,
 ) -> io::Result<()> {
-    // First, because it clears setuid bits and file capabilities.
+    // Change the owner first, because that clears setuid bits and file capabilities.
     lchown(
         to,
         Some(meta.uid()),
         Some(options.fs_group.unwrap_or(meta.gid())),
     )?;
     if !meta.is_symlink() {
-        let of_group = options
-            .fs_group
-            .map_or(0, |_| cri::fs_group_mode(meta.is_dir()));
-        fs::set_permissions(to, fs::Permissions::from_mode(meta.mode() | of_group))?;
+        let mut mode = meta.mode();
+        if options.fs_group.is_some() {
+            mode |= cri::fs_group_mode(meta.is_dir());
+        }
+        fs::set_permissions(to, fs::Permissions::from_mode(mode))?;
     }
+
     let mut names = vec![0u8; MAX_ATTRIBUTE];
     let length = rustix::fs::llistxattr(from, &mut names[..]).unwrap_or(0);
     for name in names[..length]
@@ -100,11 +115,12 @@ pub fn copy_metadata(
         let mut value = vec![0u8; MAX_ATTRIBUTE];
         let length = rustix::fs::lgetxattr(from, name, &mut value[..])?;
         match rustix::fs::lsetxattr(to, name, &value[..length], XattrFlags::empty()) {
-            // Many network file systems have none.
+            // Many network file systems have no extended attributes.
             Err(rustix::io::Errno::NOTSUP) => {}
             outcome => outcome?,
         }
     }
+
     let time = Timespec {
         tv_sec: meta.mtime(),
         tv_nsec: meta.mtime_nsec(),

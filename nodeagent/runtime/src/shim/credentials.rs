@@ -7,6 +7,9 @@ use rustix::thread::{CapabilitySet, CapabilitySets};
 use super::syscalls::check;
 
 /// Sets the groups, the user and the capabilities. Only uid 0 keeps effective capabilities.
+///
+/// # Errors
+/// If the process lacks the privileges, or its user namespace does not map an id.
 pub fn set(uid: u32, gid: u32, groups: &[u32], capabilities: u64) -> io::Result<()> {
     let permitted = rustix::thread::capabilities(None)?.permitted;
 
@@ -29,27 +32,37 @@ pub fn set(uid: u32, gid: u32, groups: &[u32], capabilities: u64) -> io::Result<
             0,
             0,
         );
+
         check(libc::setgroups(groups.len(), groups.as_ptr()))?;
         check(libc::setresgid(gid, gid, gid))?;
         check(libc::setresuid(uid, uid, uid))?;
     }
-    let kept = permitted & CapabilitySet::from_bits_retain(if uid == 0 { capabilities } else { 0 });
+
+    let granted =
+        permitted & CapabilitySet::from_bits_retain(if uid == 0 { capabilities } else { 0 });
     let sets = CapabilitySets {
-        effective: kept,
-        permitted: kept,
+        effective: granted,
+        permitted: granted,
         inheritable: CapabilitySet::empty(),
     };
     Ok(rustix::thread::set_capabilities(None, sets)?)
 }
 
-/// Hides this process's memory, descriptors and root directory from processes without CAP_SYS_PTRACE, and prevents that
-/// they trace it. Ends with the next exec. Call it again after the user has changed.
+/// Hides this process's memory, descriptors and root directory from processes without
+/// CAP_SYS_PTRACE, and keeps them from tracing it. Ends with the next exec. Call it again after the
+/// user has changed.
+///
+/// # Errors
+/// If prctl(2) fails.
 pub fn make_undumpable() -> io::Result<()> {
     // SAFETY: prctl with integer arguments.
     check(unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0) }).map(drop)
 }
 
-/// Prevents that programs gain privileges through exec.
+/// Prevents programs from gaining privileges through exec.
+///
+/// # Errors
+/// If prctl(2) fails.
 pub fn set_no_new_privileges() -> io::Result<()> {
     // SAFETY: prctl with integer arguments.
     check(unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) }).map(drop)

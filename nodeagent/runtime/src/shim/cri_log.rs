@@ -4,7 +4,8 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::path::PathBuf;
 
-/// Maximum length of a log line. Longer lines are split; all parts except the last have the tag `P` (partial).
+/// Maximum length of a log line. Longer lines are split; all parts except the last have the tag `P`
+/// (partial).
 const MAX_LINE: usize = 16 * 1024;
 
 /// Output stream of a process.
@@ -21,12 +22,17 @@ pub enum Stream {
 pub struct CriLogWriter {
     path: PathBuf,
     file: File,
+    /// Unfinished last line of each stream, indexed by [`Stream`].
     partial: [Vec<u8>; 2],
+    /// Formatted entries that the next flush writes.
     out: Vec<u8>,
 }
 
 impl CriLogWriter {
     /// Opens the file for appending.
+    ///
+    /// # Errors
+    /// If the file cannot be opened or created.
     pub fn open(path: PathBuf) -> io::Result<CriLogWriter> {
         let file = open(&path)?;
         Ok(CriLogWriter {
@@ -38,6 +44,9 @@ impl CriLogWriter {
     }
 
     /// Opens a new file at the same path, after log rotation has renamed the old one.
+    ///
+    /// # Errors
+    /// If the new file cannot be opened. The writer then keeps the old file.
     pub fn reopen(&mut self) -> io::Result<()> {
         self.file = open(&self.path)?;
         Ok(())
@@ -48,6 +57,8 @@ impl CriLogWriter {
         let time = timestamp(now);
         let partial = &mut self.partial[stream as usize];
         let mut rest = bytes;
+
+        // Log each complete line, in several entries if it is too long.
         while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
             let mut line = &rest[..end];
             rest = &rest[end + 1..];
@@ -60,6 +71,8 @@ impl CriLogWriter {
             append_entry(&mut self.out, &time, stream, b'F', partial, line);
             partial.clear();
         }
+
+        // Hold back the unfinished line, except for parts that already fill an entry.
         while partial.len() + rest.len() >= MAX_LINE {
             let (part, tail) = rest.split_at(MAX_LINE - partial.len());
             append_entry(&mut self.out, &time, stream, b'P', partial, part);
@@ -70,7 +83,8 @@ impl CriLogWriter {
         self.flush();
     }
 
-    /// Writes an unfinished line at the end of a stream. It is partial, so that readers add no newline.
+    /// Writes an unfinished line at the end of a stream. It is partial, so that readers add no
+    /// newline.
     pub fn finish(&mut self, stream: Stream, now: i64) {
         let partial = std::mem::take(&mut self.partial[stream as usize]);
         if !partial.is_empty() {

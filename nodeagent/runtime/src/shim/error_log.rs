@@ -1,7 +1,7 @@
 //! Collects the errors that libcontainer logs.
 //!
-//! Its child processes report only the outermost error, such as "failed to prepare rootfs". Path and cause are only
-//! in their log.
+//! Its child processes report only the outermost error, such as "failed to prepare rootfs". Path
+//! and cause are only in their log.
 
 use std::fmt::Debug;
 use std::fs::File;
@@ -23,6 +23,9 @@ pub struct ErrorLog(Arc<File>);
 
 impl ErrorLog {
     /// Creates an empty log.
+    ///
+    /// # Errors
+    /// If the memory file cannot be created.
     pub fn new() -> io::Result<ErrorLog> {
         Ok(ErrorLog(Arc::new(
             rustix::fs::memfd_create("errors", rustix::fs::MemfdFlags::CLOEXEC)?.into(),
@@ -42,18 +45,28 @@ impl ErrorLog {
     }
 }
 
-/// Returns path and cause of a failed mount, which the log has in the `Debug` format. Otherwise returns the first
-/// errors, which are closest to the cause.
+/// Returns path and cause of a failed mount, which the log has in the `Debug` format. Otherwise
+/// returns the first errors, which are closest to the cause.
 fn summarize(log: &str) -> Option<String> {
-    let field = |name: &str| Some(log.split_once(&format!("{name}: \""))?.1.split_once('"')?.0);
-    let first = log.lines().next()?;
-    Some(match (field("destination"), field("message")) {
-        (Some(path), Some(cause)) => format!("cannot mount at {path} in the container: {cause}"),
-        _ => log
-            .lines()
-            .nth(1)
-            .map_or(first.to_owned(), |second| format!("{first}; {second}")),
-    })
+    if let Some(path) = quoted_field(log, "destination")
+        && let Some(cause) = quoted_field(log, "message")
+    {
+        return Some(format!("cannot mount at {path} in the container: {cause}"));
+    }
+
+    let mut lines = log.lines();
+    let first = lines.next()?;
+    match lines.next() {
+        Some(second) => Some(format!("{first}; {second}")),
+        None => Some(first.to_owned()),
+    }
+}
+
+/// Returns the value in the first occurrence of `name: "value"`.
+fn quoted_field<'a>(log: &'a str, name: &str) -> Option<&'a str> {
+    let (_, rest) = log.split_once(&format!("{name}: \""))?;
+    let (value, _) = rest.split_once('"')?;
+    Some(value)
 }
 
 impl Subscriber for ErrorLog {

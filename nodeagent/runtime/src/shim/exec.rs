@@ -1,7 +1,8 @@
 //! Runs an additional process in a running container (`kubectl exec`, exec probes).
 //!
-//! A helper process joins the container's namespaces, but is not in its PID namespace: no process of the container sees
-//! it. It sets everything that [`ContainerInit`] sets, and only then forks into the PID namespace.
+//! A helper process joins the container's namespaces, but is not in its PID namespace: no process
+//! of the container sees it. It sets everything that [`ContainerInit`] sets, and only then forks
+//! into the PID namespace.
 
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
@@ -30,8 +31,12 @@ const NAMESPACES: libc::c_int = libc::CLONE_NEWNS
 /// Maximum time until the process has started.
 const EXEC_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Starts the process. Returns its pid and the shim's ends of its streams. Gives up when `client`, the connection of
-/// the request, is closed.
+/// Starts the process. Returns its pid and the shim's ends of its streams. Gives up when `client`,
+/// the connection of the request, is closed.
+///
+/// # Errors
+/// If the options are invalid, the container cannot be entered, or the program does not start in
+/// time.
 pub fn exec(
     shim_config: &ShimConfig,
     init: i32,
@@ -56,11 +61,13 @@ pub fn exec(
     {
         process.env.push("TERM=xterm".into());
     }
+
     let filters = load_filters(&process)?;
     let (streams, process_io) =
         ContainerIo::open(exec.stdin, exec.tty).map_err(StartError::Exec)?;
     let (pid_read, pid_write) = syscalls::pipe().map_err(StartError::Exec)?;
     let (error_read, error_write) = syscalls::pipe().map_err(StartError::Exec)?;
+
     // SAFETY: a shim has one thread.
     let helper = match unsafe { fork::fork(false) }.map_err(StartError::Exec)? {
         Fork::Child => {
@@ -80,19 +87,21 @@ pub fn exec(
                     error_write.as_raw_fd(),
                     &format!("cannot enter the container: {error}"),
                 );
-                fork::exit(128);
+                fork::exit(fork::START_FAILED);
             }
             container_init.run()
         }
         Fork::Parent(helper) => helper,
     };
+
+    // Close the child's ends, or the pipes would never report their end.
     drop((process_io, pid_write, error_write));
     let deadline = Instant::now() + EXEC_TIMEOUT;
     let pid = wait_for_program(helper, &pid_read, &error_read, deadline, Some(client))?;
     Ok((pid, streams.with_pty_master()?))
 }
 
-/// Sets the user and the variables. The privileges stay those of the container.
+/// Sets the user and the variables. The process keeps the container's privileges.
 fn apply_options(process: &mut ProcessSpec, options: &ExecOptions) {
     if let Some(user) = &options.user {
         process.image_user.clone_from(user);
@@ -115,6 +124,7 @@ fn enter(shim_config: &ShimConfig, init: i32, process_io: &ProcessIo) -> io::Res
     for dir in &shim_config.cgroups {
         join_cgroup(dir, &shim_config.cgroup_path, init)?;
     }
+
     let init = syscalls::open_pidfd(init)?;
     match &shim_config.user_namespace {
         None => set_namespaces(init.as_raw_fd(), NAMESPACES)?,
@@ -127,25 +137,30 @@ fn enter(shim_config: &ShimConfig, init: i32, process_io: &ProcessIo) -> io::Res
     process_io.install()
 }
 
-/// Joins the container's cgroup, or the one of its init process: a container that manages cgroups itself, such as one
-/// with systemd, has processes only in the cgroups below its own.
+/// Joins the container's cgroup, or the cgroup of its init process: a container that manages
+/// cgroups itself, such as one with systemd, has processes only in the cgroups below its own.
 fn join_cgroup(dir: &Path, cgroup_path: &str, init: i32) -> io::Result<()> {
-    syscalls::join_cgroup(dir).or_else(|error| {
-        let cgroups = std::fs::read_to_string(format!("/proc/{init}/cgroup"))?;
-        let below = child_cgroup(dir, cgroup_path, &cgroups).ok_or(error)?;
-        syscalls::join_cgroup(&below)
-    })
+    let Err(error) = syscalls::join_cgroup(dir) else {
+        return Ok(());
+    };
+
+    let cgroups = std::fs::read_to_string(format!("/proc/{init}/cgroup"))?;
+    let init_cgroup = child_cgroup(dir, cgroup_path, &cgroups).ok_or(error)?;
+    syscalls::join_cgroup(&init_cgroup)
 }
 
-/// Returns the cgroup v2 directory of a process from its `/proc/PID/cgroup`, if it is below the container's.
+/// Returns the cgroup v2 directory of a process from its `/proc/PID/cgroup`, if it is below the
+/// container's.
 fn child_cgroup(dir: &Path, cgroup_path: &str, cgroups: &str) -> Option<PathBuf> {
     let path = cgroups.lines().find_map(|line| line.strip_prefix("0::"))?;
-    let below = Path::new(path).strip_prefix(cgroup_path).ok()?;
-    (!below.as_os_str().is_empty()
-        && below
-            .components()
-            .all(|part| matches!(part, std::path::Component::Normal(_))))
-    .then(|| dir.join(below))
+    let relative = Path::new(path).strip_prefix(cgroup_path).ok()?;
+    let stays_inside = relative
+        .components()
+        .all(|part| matches!(part, std::path::Component::Normal(_)));
+    if relative.as_os_str().is_empty() || !stays_inside {
+        return None;
+    }
+    Some(dir.join(relative))
 }
 
 #[cfg(test)]

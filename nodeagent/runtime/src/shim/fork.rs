@@ -10,13 +10,20 @@ pub enum Fork {
     Parent(i32),
 }
 
+/// Exit code of a process whose program could not be started.
+pub const START_FAILED: i32 = 128;
+
 /// Flags of clone for a process that becomes a sibling.
 pub const SIBLING_FLAGS: libc::c_int = libc::CLONE_PARENT | libc::SIGCHLD;
 
 /// Forks this process. With `sibling`, the new process becomes a child of this process's parent.
 ///
 /// # Safety
-/// The process must be single-threaded: a lock held by another thread would stay locked forever in the child.
+/// The process must be single-threaded: a lock held by another thread would stay locked forever in
+/// the child.
+///
+/// # Errors
+/// If the kernel refuses the new process, for example because of a process limit.
 pub unsafe fn fork(sibling: bool) -> io::Result<Fork> {
     let pid = if sibling {
         // SAFETY: without a new stack and without shared memory, clone is fork.

@@ -1,4 +1,5 @@
-//! ID-mapped mounts: a user namespace sees the files of a host directory with the owners that they have on disk.
+//! ID-mapped mounts: a user namespace sees the files of a host directory with the owners that they
+//! have on disk.
 //!
 //! Based on open_tree(2), mount_setattr(2) and move_mount(2).
 
@@ -19,7 +20,11 @@ pub struct DetachedMount(OwnedFd);
 // === impl DetachedMount ===
 
 impl DetachedMount {
-    /// Copies the file or directory `source`. With `recursive`, the copy includes the mounts below it.
+    /// Copies the file or directory `source`. With `recursive`, the copy includes the mounts below
+    /// it.
+    ///
+    /// # Errors
+    /// If `source` does not exist or its mount cannot be cloned.
     pub fn copy_of(source: &Path, recursive: bool) -> io::Result<DetachedMount> {
         let mut flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
         flags.set(OpenTreeFlags::AT_RECURSIVE, recursive);
@@ -28,7 +33,7 @@ impl DetachedMount {
 
     /// Maps the owners of the files into a user namespace: id N on disk is id N in the namespace.
     ///
-    /// Mounts below the copied one are mapped too if all their file systems support it.
+    /// Mounts below the copied mount are mapped too if all their file systems support it.
     ///
     /// # Errors
     /// EINVAL if the kernel cannot map the owners of this file system.
@@ -47,12 +52,19 @@ impl DetachedMount {
         mounts::mount_setattr(self.0.as_raw_fd(), c"", flags, &attributes)
     }
 
-    /// Makes the copy read-only, without the mounts below it. A user namespace that gets the copy cannot revert that.
+    /// Makes the copy read-only, without the mounts below it. A user namespace that gets the copy
+    /// cannot revert that.
+    ///
+    /// # Errors
+    /// If mount_setattr(2) fails.
     pub fn make_read_only(&self) -> io::Result<()> {
         mounts::make_read_only(self.0.as_raw_fd(), c"")
     }
 
     /// Mounts the copy at `target`, in the mount namespace of the calling thread.
+    ///
+    /// # Errors
+    /// If `target` cannot be opened or move_mount(2) fails.
     pub fn attach(self, target: &Path) -> io::Result<()> {
         let target = File::options()
             .read(true)

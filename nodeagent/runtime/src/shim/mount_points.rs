@@ -1,8 +1,8 @@
-//! Completes the mounts in a container's OCI spec with what depends on the files of its image: symlinks in mount
-//! points, and the directories that the image declares with `VOLUME`.
+//! Completes the mounts in a container's OCI spec with what depends on the files of its image:
+//! symlinks in mount points, and the directories that the image declares with `VOLUME`.
 //!
-//! It runs before the container's first process, so nothing changes these files meanwhile. It reads nothing inside
-//! volumes, because other containers can change those.
+//! It runs before the container's first process, so nothing changes these files meanwhile. It reads
+//! nothing inside volumes, because other containers can change those.
 
 use std::ffi::OsString;
 use std::fs;
@@ -56,6 +56,10 @@ pub enum ProcMountError {
 }
 
 /// Rewrites `config.json` of the container in `dir`, whose root file system is mounted.
+///
+/// # Errors
+/// If the spec cannot be rewritten, a mount point is invalid, or a declared volume cannot be
+/// copied.
 pub fn prepare(dir: &Path, config: &ShimConfig) -> Result<(), MountPointError> {
     let file = dir.join("config.json");
     let root = dir.join("rootfs");
@@ -64,11 +68,13 @@ pub fn prepare(dir: &Path, config: &ShimConfig) -> Result<(), MountPointError> {
         cause,
     };
     let mut spec: Value = fs::read(&file)
-        .and_then(|it| Ok(serde_json::from_slice(&it)?))
+        .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
         .map_err(failed)?;
     let Some(mounts) = spec["mounts"].as_array_mut() else {
         return Ok(());
     };
+
+    // Resolve the symlinks in the destination of each bind mount.
     let mut mounted = Vec::new();
     for mount in mounts.iter_mut() {
         let path = |key: &str| PathBuf::from(mount[key].as_str().unwrap_or_default());
@@ -86,6 +92,8 @@ pub fn prepare(dir: &Path, config: &ShimConfig) -> Result<(), MountPointError> {
         }
         mounted.push(target);
     }
+
+    // Give each `VOLUME` of the image a directory with a copy of its content.
     let mut declared: Vec<PathBuf> = config
         .declared_volumes
         .iter()
@@ -101,6 +109,7 @@ pub fn prepare(dir: &Path, config: &ShimConfig) -> Result<(), MountPointError> {
         {
             continue;
         }
+
         let source = dir.join(format!("volume-{index}"));
         copy_tree(&content, &source, CopyOptions::default()).map_err(|cause| {
             MountPointError::DeclaredVolume {
@@ -108,22 +117,29 @@ pub fn prepare(dir: &Path, config: &ShimConfig) -> Result<(), MountPointError> {
                 cause,
             }
         })?;
+
         let mut options = vec!["rbind", "rprivate"];
-        options.extend((!config.image_devices).then_some("rnodev"));
-        options.extend(config.user_namespace.as_ref().map(|_| MAP_OWNERS));
+        if !config.image_devices {
+            options.push("rnodev");
+        }
+        if config.user_namespace.is_some() {
+            options.push(MAP_OWNERS);
+        }
         let from = source.to_string_lossy();
         let to = target.to_string_lossy();
-        // First, because volumes of the pod may be inside it.
+        // It is mounted first, because volumes of the pod may be inside it.
         mounts.insert(
             0,
             json!({"destination": to, "type": "bind", "source": from, "options": options}),
         );
         mounted.push(target);
     }
+
     fs::write(&file, spec.to_string()).map_err(failed)
 }
 
-/// Returns where a bind mount ends up. libcontainer creates missing mount points, but not behind symlinks.
+/// Returns where a bind mount ends up. libcontainer creates missing mount points, but not behind
+/// symlinks.
 fn bind_target(
     root: &Path,
     source: &Path,
@@ -136,26 +152,30 @@ fn bind_target(
     if is_covered(&target, mounted) {
         return Ok(target);
     }
-    match below(root, &target)
-        .symlink_metadata()
-        .map(|meta| (is_dir, meta.is_dir()))
-    {
-        Ok((true, false)) => Err(io::Error::other(
-            "the volume is a directory, but the image has a file there; set subPath to an existing file of the volume",
+
+    match below(root, &target).symlink_metadata() {
+        Ok(existing) if is_dir && !existing.is_dir() => Err(io::Error::other(
+            "the volume is a directory, but the image has a file there; \
+             set subPath to an existing file of the volume",
         )),
-        Ok((false, true)) => Err(io::Error::other(
-            "the volume is a file, but the image has a directory there; add the file name to mountPath",
+        Ok(existing) if !is_dir && existing.is_dir() => Err(io::Error::other(
+            "the volume is a file, but the image has a directory there; \
+             add the file name to mountPath",
         )),
         _ => Ok(target),
     }
 }
 
-/// Rejects volumes in `/proc`, as runc does: they could replace what security settings rely on (CVE-2019-16884).
-/// `target` is absolute and normalized.
+/// Rejects volumes in `/proc`, as runc does: they could replace what security settings rely on
+/// (CVE-2019-16884). `target` is absolute and normalized.
+///
+/// # Errors
+/// If `target` is `/` or a protected path in `/proc`.
 pub fn check_proc_mount(source: &Path, target: &Path) -> Result<(), ProcMountError> {
     if target == Path::new("/") {
         return Err(ProcMountError::Root);
     }
+
     let allowed = match target.strip_prefix("/proc") {
         Err(_) => true,
         Ok(below) if below.as_os_str().is_empty() => nix::sys::statfs::statfs(source)
@@ -171,8 +191,12 @@ pub fn check_proc_mount(source: &Path, target: &Path) -> Result<(), ProcMountErr
     }
 }
 
-/// Follows the symlinks in `path` as if `root` were the root directory. The result is absolute, and need not exist.
-/// Symlinks at and below the paths in `mounted` are hidden, so they are not followed.
+/// Follows the symlinks in `path` as if `root` were the root directory. The result is absolute, and
+/// need not exist. Symlinks at and below the paths in `mounted` are hidden, so they are not
+/// followed.
+///
+/// # Errors
+/// If a component cannot be read, there are too many symlinks, or the result is not UTF-8.
 pub fn resolve(root: &Path, path: &Path, mounted: &[PathBuf]) -> io::Result<PathBuf> {
     let mut pending: Vec<OsString> = path.iter().rev().map(OsString::from).collect();
     let mut resolved = PathBuf::from("/");
@@ -180,12 +204,15 @@ pub fn resolve(root: &Path, path: &Path, mounted: &[PathBuf]) -> io::Result<Path
     while let Some(part) = pending.pop() {
         match part.to_str() {
             Some(".") => {}
-            Some("..") => drop(resolved.pop()),
+            Some("..") => {
+                resolved.pop();
+            }
             _ => resolved.push(part),
         }
         if is_covered(&resolved, mounted) {
             continue;
         }
+
         match fs::read_link(below(root, &resolved)) {
             Ok(_) if links == MAX_SYMLINKS => {
                 return Err(io::Error::from_raw_os_error(libc::ELOOP));
@@ -199,6 +226,7 @@ pub fn resolve(root: &Path, path: &Path, mounted: &[PathBuf]) -> io::Result<Path
             Err(error) => return Err(error),
         }
     }
+
     // The OCI spec is JSON, and a path that is changed for it could lead elsewhere.
     resolved
         .to_str()

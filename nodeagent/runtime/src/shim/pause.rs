@@ -1,7 +1,9 @@
-//! Pause process of a pod with `shareProcessNamespace`: keeps the pod's PID namespace alive and reaps its orphans.
+//! Pause process of a pod with `shareProcessNamespace`: keeps the pod's PID namespace alive and
+//! reaps its orphans.
 //!
-//! It is process 1 of the pod's containers, and with CAP_SYS_PTRACE they control it. So it has nothing that could be of
-//! use to them: an empty root directory, no capabilities, no descriptors, and no namespaces or cgroup of the host.
+//! It is process 1 of the pod's containers, and with CAP_SYS_PTRACE they control it. So it has
+//! nothing that could be of use to them: an empty root directory, no capabilities, no descriptors,
+//! and no namespaces or cgroup of the host.
 
 use std::fs::{self, File};
 use std::io;
@@ -17,22 +19,28 @@ use super::{bundle, credentials, syscalls, user_namespace};
 
 /// User and group of the pause process, as in the pause image of Kubernetes.
 const USER: u32 = 65535;
-/// `oom_score_adj` of the pause process, as in Kubernetes: above that of Orlop, and below those of containers.
+/// `oom_score_adj` of the pause process, as in Kubernetes: the kernel kills it after containers,
+/// but before Orlop.
 const OOM_SCORE_ADJ: i32 = -998;
 
-/// Creates a PID namespace with a pause process, in the given cgroup. Pins the namespace at `pin`, and mounts its
-/// procfs next to it. Returns the pid of the pause process.
+/// Creates a PID namespace with a pause process, in the given cgroup. Pins the namespace at `pin`,
+/// and mounts its procfs next to it. Returns the pid of the pause process.
+///
+/// # Errors
+/// If the process cannot be created or isolated, or a mount fails.
 pub fn start(pin: &Path, cgroups: &[PathBuf]) -> io::Result<i32> {
     let pins = pin.parent().ok_or(io::ErrorKind::InvalidInput)?;
     let namespaces = PodNamespaces::open(pins)?;
     let (pid_pipe, pid_write) = syscalls::pipe()?;
     let (ready, ready_write) = syscalls::pipe()?;
-    // This process keeps the host's privileges for the mounts below, so another one enters the user namespace.
+
+    // This process keeps the host's privileges for the mounts below, so another one enters the user
+    // namespace.
     // SAFETY: this process has one thread.
     if let Fork::Child = unsafe { fork::fork(false) }? {
         syscalls::set_oom_score_adj(OOM_SCORE_ADJ);
-        // Only this process joins the pod's cgroup: if the kernel kills it there for lack of memory, the agent still gets
-        // an answer.
+        // Only this process joins the pod's cgroup: if the kernel kills it there for lack of
+        // memory, the agent still gets an answer.
         let joined = cgroups
             .iter()
             .try_for_each(|dir| syscalls::join_cgroup(dir));
@@ -49,10 +57,12 @@ pub fn start(pin: &Path, cgroups: &[PathBuf]) -> io::Result<i32> {
         }
         fork::exit(0);
     }
+
     drop((pid_write, ready_write));
     let pid = io::read_to_string(File::from(pid_pipe))?;
     wait_until_done(ready)?;
     let pid = pid.parse::<i32>().map_err(io::Error::other)?;
+
     let pinned = File::create(pin)
         .and_then(|_| hostfs::mounts::bind_mount(Path::new(&format!("/proc/{pid}/ns/pid")), pin))
         .and_then(|()| mount_procfs(pin, &pins.join(bundle::PROCFS_DIR)));
@@ -63,13 +73,14 @@ pub fn start(pin: &Path, cgroups: &[PathBuf]) -> io::Result<i32> {
     pinned.map(|()| pid)
 }
 
-/// Mounts the procfs of a PID namespace. Containers cannot mount it themselves: it shows the PID namespace of the process
-/// that mounts it.
+/// Mounts the procfs of a PID namespace. Containers cannot mount it themselves: it shows the PID
+/// namespace of the process that mounts it.
 fn mount_procfs(namespace: &Path, target: &Path) -> io::Result<()> {
     fs::create_dir_all(target)?;
     let namespace = File::open(namespace)?;
     let (done, done_write) = syscalls::pipe()?;
     set_namespaces(namespace.as_raw_fd(), libc::CLONE_NEWPID)?;
+
     // SAFETY: this process has one thread.
     if let Fork::Child = unsafe { fork::fork(false) }? {
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
@@ -81,12 +92,13 @@ fn mount_procfs(namespace: &Path, target: &Path) -> io::Result<()> {
         }
         fork::exit(0);
     }
+
     drop(done_write);
     wait_until_done(done)
 }
 
-/// Waits until the process at the other end of the pipe has exited or closed all its descriptors. The pod has no
-/// containers yet that could delay it.
+/// Waits until the process at the other end of the pipe has exited or closed all its descriptors.
+/// The pod has no containers yet that could delay it.
 fn wait_until_done(ready: OwnedFd) -> io::Result<()> {
     let error = io::read_to_string(File::from(ready))?;
     if error.is_empty() {
@@ -96,10 +108,12 @@ fn wait_until_done(ready: OwnedFd) -> io::Result<()> {
     }
 }
 
-/// Namespaces of a pod. Opened before the pause process enters the user namespace, whose users cannot reach the paths.
+/// Namespaces of a pod. Opened before the pause process enters the user namespace, whose users
+/// cannot reach the paths.
 struct PodNamespaces {
-    /// `None` if the pod uses the host's.
+    /// `None` if the pod uses the host's user namespace.
     user: Option<File>,
+    /// Network, IPC and UTS namespace. Each is `None` if the pod uses the host's namespace.
     others: [(CloneFlags, Option<File>); 3],
 }
 
@@ -131,16 +145,18 @@ impl PodNamespaces {
     }
 }
 
+/// Moves the calling process out of the host's namespaces, and drops all its privileges.
 fn isolate(namespaces: PodNamespaces) -> io::Result<()> {
-    let mut new = CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWCGROUP;
+    let mut new_namespaces = CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWCGROUP;
     for (flag, namespace) in namespaces.others {
         match namespace {
             Some(namespace) => nix::sched::setns(namespace, flag)?,
-            // The pod uses the host's.
-            None => new |= flag,
+            // The pod uses the host's namespace, so this process needs a new one.
+            None => new_namespaces |= flag,
         }
     }
-    nix::sched::unshare(new)?;
+    nix::sched::unshare(new_namespaces)?;
+
     enter_empty_root()?;
     nix::unistd::setsid()?;
     credentials::set(USER, USER, &[], 0)?;
@@ -166,13 +182,15 @@ fn enter_empty_root() -> io::Result<()> {
         flags,
         Some("size=4k,mode=555"),
     )?;
+
     std::env::set_current_dir("/proc")?;
     nix::unistd::pivot_root(".", ".")?;
     umount2(".", MntFlags::MNT_DETACH)?;
     std::env::set_current_dir("/")
 }
 
-/// Waits for SIGTERM, as the only process of a container. Process 1 receives only the signals that it handles.
+/// Waits for SIGTERM, as the only process of a container. Process 1 receives only the signals that
+/// it handles.
 pub fn until_terminated() -> ! {
     extern "C" fn exit(_: libc::c_int) {
         fork::exit(0)
@@ -183,8 +201,8 @@ pub fn until_terminated() -> ! {
 }
 
 fn pause() -> ! {
-    // SAFETY: plain system calls. This process never drops the owners of the closed descriptors. SIGCHLD is ignored, so
-    // the kernel reaps the children.
+    // SAFETY: plain system calls. This process never drops the owners of the closed descriptors.
+    // SIGCHLD is ignored, so the kernel reaps the children.
     unsafe {
         libc::prctl(libc::PR_SET_NAME, c"orlop-pause".as_ptr());
         libc::syscall(libc::SYS_close_range, 0, u32::MAX, 0);

@@ -1,10 +1,12 @@
-//! Protocol between agent and shim over a Unix stream socket. A frame is the payload length (`u32`, little-endian),
-//! one byte of frame type, and the payload.
+//! Protocol between agent and shim over a Unix stream socket. A frame is the payload length (`u32`,
+//! little-endian), one byte of frame type, and the payload.
 //!
-//! The first frame of a connection is a request: its payload starts with the protocol version. `Exec` and `Attach` turn
-//! the connection into a stream of input and output frames that ends with `Exit`.
+//! The first frame of a connection is a request: its payload starts with the protocol version.
+//! `Exec` and `Attach` turn the connection into a stream of input and output frames that ends with
+//! `Exit`.
 
-/// Protocol version. Increase it for incompatible changes: shims keep running when the agent is upgraded.
+/// Protocol version. Increase it for incompatible changes: shims keep running when the agent is
+/// upgraded.
 pub const VERSION: u8 = 1;
 
 /// Maximum payload length in bytes.
@@ -17,7 +19,8 @@ pub const HEADER_BYTES: usize = 5;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::FromRepr)]
 #[repr(u8)]
 pub enum FrameType {
-    /// Request: start the container. The response is `Ok` (payload: pid as decimal text) or `Error`.
+    /// Request: start the container. The response is `Ok` (payload: pid as decimal text) or
+    /// `Error`.
     Start = 1,
     /// Request: send the signal in the payload (one byte) to the init process.
     Signal = 2,
@@ -79,6 +82,7 @@ pub fn parse(buffer: &[u8]) -> ParseResult<'_> {
     let Some((header, rest)) = buffer.split_at_checked(HEADER_BYTES) else {
         return ParseResult::Incomplete;
     };
+
     let length = u32::from_le_bytes([header[0], header[1], header[2], header[3]]) as usize;
     let Some(kind) = FrameType::from_repr(header[4]) else {
         return ParseResult::Malformed;
@@ -86,6 +90,7 @@ pub fn parse(buffer: &[u8]) -> ParseResult<'_> {
     if length > MAX_PAYLOAD {
         return ParseResult::Malformed;
     }
+
     match rest.get(..length) {
         Some(payload) => ParseResult::Frame(kind, payload, HEADER_BYTES + length),
         None => ParseResult::Incomplete,

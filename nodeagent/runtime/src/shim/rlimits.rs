@@ -29,14 +29,22 @@ fn resource(name: &str) -> io::Result<Resource> {
 }
 
 /// Returns a hard limit of the calling process.
+///
+/// # Errors
+/// If `name` is not a known resource.
 pub fn hard_limit(name: &str) -> io::Result<u64> {
-    Ok(getrlimit(resource(name)?)?.1)
+    let (_soft, hard) = getrlimit(resource(name)?)?;
+    Ok(hard)
 }
 
 /// Sets limits of the calling process, but none above its current hard limit.
+///
+/// # Errors
+/// If a name is unknown or the kernel rejects a limit.
 pub fn lower(limits: &BTreeMap<String, Rlimit>) -> io::Result<()> {
-    limits.iter().try_for_each(|(name, limit)| {
+    for (name, limit) in limits {
         let hard = limit.hard.min(hard_limit(name)?);
-        Ok(setrlimit(resource(name)?, limit.soft.min(hard), hard)?)
-    })
+        setrlimit(resource(name)?, limit.soft.min(hard), hard)?;
+    }
+    Ok(())
 }

@@ -10,6 +10,18 @@ pub(crate) const ARCHITECTURE: u32 = 0xc000_00b7;
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
 pub(crate) const ARCHITECTURE: u32 = 0xc000_00f3;
 
+/// Opcodes of classic BPF. The operand of each instruction is its constant `k`.
+pub(crate) mod opcode {
+    pub const LOAD_WORD: u16 = 0x20;
+    pub const AND: u16 = 0x54;
+    pub const JUMP: u16 = 0x05;
+    pub const JUMP_IF_EQUAL: u16 = 0x15;
+    pub const JUMP_IF_GREATER: u16 = 0x25;
+    pub const JUMP_IF_GREATER_OR_EQUAL: u16 = 0x35;
+    pub const JUMP_IF_ANY_BIT: u16 = 0x45;
+    pub const RETURN: u16 = 0x06;
+}
+
 /// System call as filters see it (`struct seccomp_data`).
 #[derive(Clone, Copy, Debug)]
 pub struct Call {
@@ -38,7 +50,7 @@ impl Call {
         match offset {
             0 => Some(self.number),
             4 => Some(self.architecture),
-            // The instruction pointer is not known.
+            // Offset 8 is the instruction pointer, which is not known. The arguments follow it.
             16..64 if offset.is_multiple_of(4) => {
                 let argument = self.arguments.get(((offset - 16) / 8) as usize)?;
                 Some((argument >> (8 * (offset % 8))) as u32)
@@ -49,7 +61,7 @@ impl Call {
 }
 
 /// Length of a compiled instruction in bytes.
-const INSTRUCTION: usize = 8;
+const INSTRUCTION_BYTES: usize = 8;
 
 fn instruction(bytes: &[u8]) -> libc::sock_filter {
     libc::sock_filter {
@@ -61,12 +73,19 @@ fn instruction(bytes: &[u8]) -> libc::sock_filter {
 }
 
 /// Installs a compiled filter. Requires CAP_SYS_ADMIN or `no_new_privs`.
+///
+/// # Errors
+/// If the filter is invalid or too long, or the process may not install it.
 pub fn install(filter: &[u8]) -> io::Result<()> {
-    let instructions: Vec<_> = filter.chunks_exact(INSTRUCTION).map(instruction).collect();
+    let instructions: Vec<_> = filter
+        .chunks_exact(INSTRUCTION_BYTES)
+        .map(instruction)
+        .collect();
     let program = libc::sock_fprog {
         len: u16::try_from(instructions.len()).map_err(|_| io::ErrorKind::InvalidInput)?,
         filter: instructions.as_ptr().cast_mut(),
     };
+
     // SAFETY: the program points to `len` instructions which the kernel copies.
     let result = unsafe {
         libc::syscall(
@@ -91,8 +110,8 @@ pub fn allow(filters: &[Vec<u8>], call: &Call) -> bool {
     )
 }
 
-/// Returns the action (`SECCOMP_RET_…`, with its data) that the kernel takes for a system call: the strictest one, and
-/// of equal ones that of the last filter.
+/// Returns the action (`SECCOMP_RET_…`, with its data) that the kernel takes for a system call. The
+/// strictest action wins. Among equally strict actions, the last filter decides.
 pub fn action_of(filters: &[Vec<u8>], call: &Call) -> u32 {
     let strictness = |action: &u32| (action & libc::SECCOMP_RET_ACTION_FULL) as i32;
     let actions = filters.iter().rev().map(|filter| run(filter, call));
@@ -101,33 +120,35 @@ pub fn action_of(filters: &[Vec<u8>], call: &Call) -> u32 {
         .unwrap_or(libc::SECCOMP_RET_ALLOW)
 }
 
-/// Interprets a filter. Supports the instructions that the agent's compiler uses; others count as a refusal.
+/// Interprets a filter. Supports the instructions that the agent's compiler uses; others count as a
+/// refusal.
 fn run(filter: &[u8], call: &Call) -> u32 {
-    let mut value = 0;
+    let mut accumulator = 0;
     let mut position = 0;
-    while let Some(bytes) = filter.chunks_exact(INSTRUCTION).nth(position) {
+    while let Some(bytes) = filter.chunks_exact(INSTRUCTION_BYTES).nth(position) {
         let instruction = instruction(bytes);
         position += 1;
+
         let k = instruction.k;
         let holds = match instruction.code {
-            0x06 => return k,
-            0x05 => {
+            opcode::RETURN => return k,
+            opcode::JUMP => {
                 position += k as usize;
                 continue;
             }
-            0x20 => {
+            opcode::LOAD_WORD => {
                 let Some(loaded) = call.load(k) else { break };
-                value = loaded;
+                accumulator = loaded;
                 continue;
             }
-            0x54 => {
-                value &= k;
+            opcode::AND => {
+                accumulator &= k;
                 continue;
             }
-            0x15 => value == k,
-            0x25 => value > k,
-            0x35 => value >= k,
-            0x45 => value & k != 0,
+            opcode::JUMP_IF_EQUAL => accumulator == k,
+            opcode::JUMP_IF_GREATER => accumulator > k,
+            opcode::JUMP_IF_GREATER_OR_EQUAL => accumulator >= k,
+            opcode::JUMP_IF_ANY_BIT => accumulator & k != 0,
             _ => break,
         };
         position += usize::from(if holds {

@@ -1,10 +1,12 @@
-//! Fills an empty volume with a directory of an image, as Docker does. It runs in a thread of the agent.
+//! Fills an empty volume with a directory of an image, as Docker does. It runs in a thread of the
+//! agent.
 //!
-//! The copy is made in [`PARTIAL`], synced, and renamed to [`COMPLETE`]; then its entries are moved up. After a crash,
-//! the next container discards the former or finishes the latter. [`LOCK`] exists for as long as either may.
+//! The copy is made in [`PARTIAL`], synced, and renamed to [`COMPLETE`]; then its entries are moved
+//! up. After a crash, the next container discards a partial copy or finishes a complete copy.
+//! [`LOCK`] exists for as long as either directory may exist.
 //!
-//! Running containers can change the volume at any time. So the thread has the volume as its root directory, in a mount
-//! without devices, and reaches the image only through its working directory.
+//! Running containers can change the volume at any time. So the thread has the volume as its root
+//! directory, in a mount without devices, and reaches the image only through its working directory.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -38,21 +40,30 @@ const LOCK_INTERVAL: Duration = Duration::from_millis(10);
 pub struct SeedImage<'a> {
     /// Directories of its layers, topmost first.
     pub layers: Vec<PathBuf>,
-    /// Returns whether the node still has it. Garbage collection may have removed it during the copy.
+    /// Returns whether the node still has it. Garbage collection may have removed it during the
+    /// copy.
     pub exists: &'a (dyn Fn() -> bool + Sync),
-    /// Empty directory at which it can be mounted, and which is only covered in a new mount namespace.
+    /// Empty directory at which it can be mounted, and which is only covered in a new mount
+    /// namespace.
     pub mount_point: &'a Path,
 }
 
-/// Fills a volume unless it has data or was filled before. Returns whether it has got files. Blocks.
+/// Fills a volume unless it has data or was filled before. Returns whether files were copied.
+/// Blocks.
+///
+/// # Errors
+/// If the image lacks a required directory, the copy fails, or another container holds the lock for
+/// too long.
 pub fn fill(seed: &VolumeSeed, image: &SeedImage<'_>) -> io::Result<bool> {
     if is_settled(&seed.target)? {
         return Ok(false);
     }
+
     let source = hostnet::netns::run_on_new_thread(|| open_source(seed, image))?;
     let (requests, pending) = mpsc::channel::<mpsc::Sender<bool>>();
     std::thread::scope(|scope| {
-        // The confined thread would read the image store's paths in the volume, so this one answers for it.
+        // The confined thread would read the image store's paths in the volume, so another thread
+        // answers for it.
         let respond = move || {
             pending
                 .iter()
@@ -69,7 +80,7 @@ pub fn fill(seed: &VolumeSeed, image: &SeedImage<'_>) -> io::Result<bool> {
     })
 }
 
-/// Confines the calling thread to the volume, and fills that with the directory `source`.
+/// Confines the calling thread to the volume, and fills the volume with the directory `source`.
 fn fill_confined(
     seed: &VolumeSeed,
     source: Option<&File>,
@@ -83,6 +94,7 @@ fn fill_confined(
     if let Some(source) = source {
         rustix::process::fchdir(source)?;
     }
+
     if is_present(Path::new(LOCK)) || source.is_some() && fs::read_dir(".")?.next().is_some() {
         let lock = lock()?;
         let outcome = copy_once(source.is_some(), options, image_exists);
@@ -92,6 +104,7 @@ fn fill_confined(
         drop(lock);
         return outcome;
     }
+
     // Without files, there is no lock file either: it would disturb an `initdb` of another pod.
     if make_empty()? && source.is_some() {
         let from = fs::metadata(".")?;
@@ -106,7 +119,8 @@ fn fill_confined(
 
 /// Whether nothing has to be done for the volume at `root`.
 fn is_settled(root: &Path) -> io::Result<bool> {
-    // In this order: data without a lock is not that of a copy in progress.
+    // Check the data first: if there is no lock afterwards, the data is not from a copy in
+    // progress.
     Ok(has_data(root)? && !is_present(&mount_points::below(root, Path::new(LOCK))))
 }
 
@@ -114,7 +128,8 @@ fn is_present(path: &Path) -> bool {
     path.symlink_metadata().is_ok()
 }
 
-/// Whether the volume at `root` was filled before, or has anything but the files of this module and `lost+found`.
+/// Whether the volume at `root` was filled before, or has anything but the files of this module and
+/// `lost+found`.
 fn has_data(root: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(root)? {
         let path = Path::new("/").join(entry?.file_name());
@@ -128,7 +143,8 @@ fn has_data(root: &Path) -> io::Result<bool> {
     Ok(rustix::fs::getxattr(root, FILLED, &mut [0u8; 1][..]).is_ok())
 }
 
-/// Removes an empty `lost+found` from a volume without data. Returns whether the volume is empty then.
+/// Removes an empty `lost+found` from a volume without data. Returns whether the volume is empty
+/// then.
 fn make_empty() -> io::Result<bool> {
     if has_data(Path::new("/"))? {
         return Ok(false);
@@ -136,8 +152,8 @@ fn make_empty() -> io::Result<bool> {
     Ok(!is_present(Path::new(LOST_AND_FOUND)) || fs::remove_dir(LOST_AND_FOUND).is_ok())
 }
 
-/// Opens the directory of the image; `None` if it has none. Changes the mount namespace of the calling thread. The
-/// image's mount ends with the thread and the result.
+/// Opens the directory of the image; `None` if it has none. Changes the mount namespace of the
+/// calling thread. The image's mount ends with the thread and the result.
 fn open_source(seed: &VolumeSeed, image: &SeedImage<'_>) -> io::Result<Option<File>> {
     mounts::enter_mount_namespace()?;
     mounts::mount_layers(&image.layers, image.mount_point)?;
@@ -149,7 +165,8 @@ fn open_source(seed: &VolumeSeed, image: &SeedImage<'_>) -> io::Result<Option<Fi
     }
 }
 
-/// Makes a volume the root and the working directory of the calling thread, for as long as the result exists.
+/// Makes a volume the root and the working directory of the calling thread, for as long as the
+/// result exists.
 fn confine(volume: &Path) -> io::Result<OwnedFd> {
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_FS)?;
     let mount = mounts::clone_mount(
@@ -176,6 +193,7 @@ fn lock() -> io::Result<File> {
             .custom_flags(flags)
             .open(LOCK)?;
         let inode = file.metadata()?.ino();
+
         match file.try_lock() {
             // The previous holder may have removed this file meanwhile.
             Ok(()) if fs::symlink_metadata(LOCK).is_ok_and(|current| current.ino() == inode) => {
@@ -188,7 +206,8 @@ fn lock() -> io::Result<File> {
     Err(io::Error::other("another container is still filling it"))
 }
 
-/// Finishes an interrupted copy, or else copies the working directory into an empty volume. Needs the lock.
+/// Finishes an interrupted copy, or else copies the working directory into an empty volume. Needs
+/// the lock.
 fn copy_once(
     has_source: bool,
     options: CopyOptions,
@@ -199,6 +218,7 @@ fn copy_once(
         if !make_empty()? || !has_source {
             return Ok(false);
         }
+
         let copied = copy_tree(Path::new("."), Path::new(PARTIAL), options).and_then(|()| {
             if !image_exists() {
                 return Err(io::Error::other("the image was removed meanwhile"));
@@ -223,7 +243,8 @@ fn discard_partial() -> io::Result<()> {
     }
 }
 
-/// Moves the entries of [`COMPLETE`] into the volume, and gives that its owner and mode. Returns whether it had any.
+/// Moves the entries of [`COMPLETE`] into the volume, and copies its owner and mode to the volume.
+/// Returns whether there were any entries.
 fn move_up() -> io::Result<bool> {
     let complete = Path::new(COMPLETE);
     let root = Path::new("/");
@@ -238,6 +259,7 @@ fn move_up() -> io::Result<bool> {
         // Without extended attributes, the volume is filled again when it has become empty.
         let _ = rustix::fs::setxattr(root, FILLED, b"1", XattrFlags::empty());
     }
+
     for entry in &entries {
         let from = entry.path();
         let to = root.join(entry.file_name());
@@ -252,7 +274,9 @@ fn move_up() -> io::Result<bool> {
     if meta.is_dir() {
         copy_metadata(complete, root, &meta, CopyOptions::default())?;
     }
+
     fs::rename(complete, PARTIAL)?;
     File::open(root)?.sync_all()?;
-    discard_partial().map(|()| !entries.is_empty())
+    discard_partial()?;
+    Ok(!entries.is_empty())
 }

@@ -1,4 +1,8 @@
 //! Poll loop of a shim: one container, its streams, and the agent's connections.
+//!
+//! A *client* is one connection of the agent; its first frame is a request (see [`protocol`]). Each
+//! process has a *number*: [`INIT_PROCESS`] for the container's program, and a higher number for
+//! each exec. Output is buffered for each client, so a slow client does not block the loop.
 
 mod requests;
 mod streams;
@@ -20,17 +24,24 @@ use super::protocol::{self, FrameType, ParseResult};
 use super::start::ContainerIo;
 use super::syscalls;
 
-/// Maximum unsent output of a client, in bytes. A client that exceeds it reads too slowly and is disconnected.
+/// Number of the container's init process.
+const INIT_PROCESS: u32 = 0;
+
+/// Maximum unsent output of a client, in bytes. A client that exceeds it reads too slowly and is
+/// disconnected.
 const MAX_CLIENT_BACKLOG: usize = 3 * MAX_REMAINING_OUTPUT;
-/// The shim stops reading the output of an exec'd or a foreground process while its client has this many unsent bytes.
+/// The shim stops reading the output of an exec'd or a foreground process while its client has this
+/// many unsent bytes.
 const EXEC_BACKLOG: usize = 256 * 1024;
 /// The shim stops reading a client's stdin while this many bytes wait for the process to read them.
 const STDIN_BACKLOG: usize = 64 * 1024;
-/// Time to wait for further output after a process has exited, because its child processes may hold its streams open.
-/// Also the time for which an exited container's shim keeps accepting `Wait` requests.
+/// Time to wait for further output after a process has exited, because its child processes may hold
+/// its streams open. Also the time for which an exited container's shim keeps accepting `Wait`
+/// requests.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of bytes to read from each stream after that time. It is the largest size that a process can give its
-/// pipe, so that none of its output is lost; limited, because its child processes may write forever.
+/// Maximum number of bytes to read from each stream after that time. It is the largest size that a
+/// process can give its pipe, so that none of its output is lost; limited, because its child
+/// processes may write forever.
 const MAX_REMAINING_OUTPUT: usize = 1 << 20;
 /// The shim exits if it gets no start request within this time.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -38,6 +49,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Serves the container in `dir` until it has exited and all waiting clients have its exit code.
+///
+/// # Errors
+/// If the shim cannot set itself up, read its configuration, open the log or poll.
 pub fn run(dir: &Path, listener: UnixListener) -> io::Result<()> {
     listener.set_nonblocking(true)?;
     let signals = open_sigchld_fd()?;
@@ -95,9 +109,12 @@ enum ConnectionState {
 
 struct ShimClientConnection {
     fd: OwnedFd,
+    /// Received bytes that do not form a complete frame yet.
     inbox: Vec<u8>,
+    /// Encoded frames that have not been sent yet.
     outbox: Vec<u8>,
     state: ConnectionState,
+    /// Whether the client's exec'd process is killed when the connection closes.
     kill_on_close: bool,
 }
 
@@ -107,8 +124,10 @@ struct ShimProcess {
     streams: ContainerIo,
     tty: bool,
     pending_stdin: Vec<u8>,
+    /// Whether stdin is closed once `pending_stdin` has been written.
     close_stdin: bool,
     exit_code: Option<i32>,
+    /// Deadline for further output after the process has exited.
     drain_until: Option<Instant>,
     termination: Option<Termination>,
 }
@@ -119,7 +138,7 @@ struct ShimServer {
     log: CriLogWriter,
     listener: UnixListener,
     signals: OwnedFd,
-    /// Running processes. The init process has number 0.
+    /// Running processes. The init process has the number [`INIT_PROCESS`].
     processes: Vec<ShimProcess>,
     clients: Vec<ShimClientConnection>,
     /// Number of the next exec'd process; 0 until the container is started.
@@ -129,9 +148,10 @@ struct ShimServer {
     exit_code: Option<i32>,
     /// Time when the container's exit was recorded.
     exit_recorded_at: Option<Instant>,
-    /// Whether the output and the exit of the init process wait until a client attaches, or the container is stopped.
+    /// Whether the output and the exit of the init process wait until a client attaches, or the
+    /// container is stopped.
     awaits_attach: bool,
-    /// Whether no client has attached in time. A later one would get incomplete output.
+    /// Whether no client has attached in time. A later client would get incomplete output.
     has_missed_attach: bool,
 }
 
@@ -165,6 +185,7 @@ impl ShimServer {
                 match *token {
                     PollToken::Listener => self.accept(),
                     PollToken::Signals => {
+                        // The read only clears the notification; `reap` finds the children.
                         let _ = syscalls::read_some(&self.signals, &mut buffer);
                         self.reap();
                     }
@@ -250,37 +271,43 @@ impl ShimServer {
         (fds, tokens)
     }
 
+    /// Returns the milliseconds until the next deadline, or -1 if poll(2) may wait forever.
     fn timeout(&self) -> i32 {
         let now = Instant::now();
-        let draining = self
-            .processes
-            .iter()
-            .filter(|process| !self.is_held(process.number));
-        let drains = draining.filter_map(|process| process.drain_until);
-        let unstarted = (self.next_number == 0).then(|| self.created_at + START_TIMEOUT);
-        let exit_at = self
-            .exit_recorded_at
-            .filter(|_| !self.has_unsent_output())
-            .map(|at| at + DRAIN_TIMEOUT);
-        let unattached = self.awaits_attach.then(|| self.created_at + ATTACH_TIMEOUT);
-        let kills = self
-            .processes
-            .iter()
-            .filter_map(|process| Some(process.termination.as_ref()?.due));
-        let next = drains
-            .chain(kills)
-            .chain(unstarted)
-            .chain(unattached)
-            .chain(exit_at)
-            .min();
-        next.map_or(-1, |at| {
-            at.saturating_duration_since(now).as_millis() as i32 + 1
-        })
+        let mut deadlines = Vec::new();
+        for process in &self.processes {
+            if let Some(drain_until) = process.drain_until
+                && !self.is_held(process.number)
+            {
+                deadlines.push(drain_until);
+            }
+            if let Some(termination) = &process.termination {
+                deadlines.push(termination.due);
+            }
+        }
+
+        if self.next_number == 0 {
+            deadlines.push(self.created_at + START_TIMEOUT);
+        }
+        if self.awaits_attach {
+            deadlines.push(self.created_at + ATTACH_TIMEOUT);
+        }
+        if let Some(recorded_at) = self.exit_recorded_at
+            && !self.has_unsent_output()
+        {
+            deadlines.push(recorded_at + DRAIN_TIMEOUT);
+        }
+
+        match deadlines.into_iter().min() {
+            // Round up, so that the deadline has passed when poll returns.
+            Some(deadline) => deadline.saturating_duration_since(now).as_millis() as i32 + 1,
+            None => -1,
+        }
     }
 
     fn process_number(&self, state: ConnectionState) -> Option<u32> {
         match state {
-            ConnectionState::Attached => Some(0),
+            ConnectionState::Attached => Some(INIT_PROCESS),
             ConnectionState::Exec(number) => Some(number),
             _ => None,
         }
@@ -306,17 +333,18 @@ impl ShimServer {
         }
     }
 
+    /// Whether the output and the exit of a process are held back until a client attaches.
     fn is_held(&self, number: u32) -> bool {
-        number == 0 && self.awaits_attach
+        number == INIT_PROCESS && self.awaits_attach
     }
 
     fn may_read_output(&self, number: u32) -> bool {
         let reader = match number {
-            0 if self.awaits_attach => return false,
-            0 if self.config.purpose.is_build_step() || self.config.foreground => {
+            INIT_PROCESS if self.awaits_attach => return false,
+            INIT_PROCESS if self.config.purpose.is_build_step() || self.config.foreground => {
                 ConnectionState::Attached
             }
-            0 => return true,
+            INIT_PROCESS => return true,
             _ => ConnectionState::Exec(number),
         };
         self.clients
@@ -415,8 +443,9 @@ impl ShimServer {
                 termination::kill_group(pid);
             }
 
-            // Process 0 is the main one. Only in its own PID namespace does the kernel kill the others with it.
-            if process.number == 0 {
+            // The kernel kills the remaining processes only if the container has its own PID
+            // namespace.
+            if process.number == INIT_PROCESS {
                 self.exit_code = Some(code);
                 if self.config.pid_namespace != PidNamespace::New {
                     self.kill_cgroup();
@@ -425,26 +454,27 @@ impl ShimServer {
         }
     }
 
-    /// Removes exited processes whose output is complete or whose drain timeout has passed, and reports their exit
-    /// codes.
+    /// Removes exited processes whose output is complete or whose drain timeout has passed, and
+    /// reports their exit codes.
     fn finish_exited(&mut self, buffer: &mut [u8]) {
         let now = Instant::now();
         let mut index = 0;
         while let Some(process) = self.processes.get(index) {
             let drained = process.streams.stdout.is_none() && process.streams.stderr.is_none();
-            let exited = process
-                .exit_code
-                .filter(|_| drained || process.drain_until.is_some_and(|at| at <= now));
-            let Some(code) = exited.filter(|_| !self.is_held(process.number)) else {
-                index += 1;
-                continue;
+            let timed_out = process.drain_until.is_some_and(|deadline| deadline <= now);
+            let code = match process.exit_code {
+                Some(code) if (drained || timed_out) && !self.is_held(process.number) => code,
+                _ => {
+                    index += 1;
+                    continue;
+                }
             };
 
             let number = process.number;
             self.read_remaining_output(number, buffer);
             self.processes.remove(index);
 
-            if number == 0 {
+            if number == INIT_PROCESS {
                 self.log.finish(Stream::Stdout, syscalls::now_ns());
                 self.log.finish(Stream::Stderr, syscalls::now_ns());
                 let exited = ExitRecord {
@@ -491,6 +521,7 @@ impl ShimServer {
             return (is_recorded && self.processes.is_empty() && self.clients.is_empty())
                 || (at.elapsed() >= DRAIN_TIMEOUT && !self.has_unsent_output());
         }
+
         self.next_number == 0
             && self.clients.is_empty()
             && self.created_at.elapsed() >= START_TIMEOUT
@@ -500,7 +531,9 @@ impl ShimServer {
 fn flush(client: &mut ShimClientConnection) -> io::Result<()> {
     while !client.outbox.is_empty() {
         match syscalls::write_some(&client.fd, &client.outbox)? {
-            Some(n) => drop(client.outbox.drain(..n)),
+            Some(written) => {
+                client.outbox.drain(..written);
+            }
             None => break,
         }
     }
@@ -511,9 +544,10 @@ fn flush(client: &mut ShimClientConnection) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether the kernel has killed a process of the container because it was out of memory (`OOMKilled`).
+/// Whether the kernel has killed a process of the container because it was out of memory
+/// (`OOMKilled`).
 fn oom_killed(config: &ShimConfig) -> bool {
-    let counted = |text: &str| {
+    let reports_kill = |text: &str| {
         text.lines()
             .filter_map(|line| line.strip_prefix("oom_kill "))
             .any(|count| count.trim() != "0")
@@ -523,6 +557,6 @@ fn oom_killed(config: &ShimConfig) -> bool {
         ["memory.events", "memory.oom_control"]
             .iter()
             .filter_map(|file| std::fs::read_to_string(dir.join(file)).ok())
-            .any(|text| counted(&text))
+            .any(|text| reports_kill(&text))
     })
 }

@@ -1,8 +1,8 @@
 //! Creates and starts a container with libcontainer, in a short-lived child process of the shim.
 //!
-//! libcontainer changes the state of its process (working directory, dumpable flag, mount namespace, heap); the child
-//! process protects the shim from that. When the child exits, the container's init process becomes a child of the
-//! shim, because the shim is a subreaper.
+//! libcontainer changes the state of its process (working directory, dumpable flag, mount
+//! namespace, heap); the child process protects the shim from that. When the child exits, the
+//! container's init process becomes a child of the shim, because the shim is a subreaper.
 
 mod error;
 
@@ -56,30 +56,38 @@ pub struct ProcessIo {
 
 impl ContainerIo {
     /// Creates both ends: pipes, or with a TTY a socket pair that transfers the PTY master.
+    ///
+    /// # Errors
+    /// If a pipe or socket cannot be created.
     pub fn open(stdin: bool, tty: bool) -> io::Result<(ContainerIo, ProcessIo)> {
         let mut shim_io = ContainerIo::default();
         let mut process_io = ProcessIo::default();
         if tty {
             use nix::sys::socket::{AddressFamily, SockFlag, SockType, socketpair};
-            let (a, b) = socketpair(
+            let (shim_end, process_end) = socketpair(
                 AddressFamily::Unix,
                 SockType::Stream,
                 None,
                 SockFlag::SOCK_CLOEXEC,
             )?;
-            syscalls::set_nonblocking(&a)?;
-            shim_io.console_socket = Some(a);
-            process_io.console_socket = Some(b);
+            syscalls::set_nonblocking(&shim_end)?;
+            shim_io.console_socket = Some(shim_end);
+            process_io.console_socket = Some(process_end);
             return Ok((shim_io, process_io));
         }
+
         if stdin {
             let (read, write) = syscalls::pipe()?;
-            (process_io.stdin, shim_io.stdin) = (Some(read), Some(write));
+            process_io.stdin = Some(read);
+            shim_io.stdin = Some(write);
         }
         let (read, write) = syscalls::pipe()?;
-        (shim_io.stdout, process_io.stdout) = (Some(read), Some(write));
+        shim_io.stdout = Some(read);
+        process_io.stdout = Some(write);
         let (read, write) = syscalls::pipe()?;
-        (shim_io.stderr, process_io.stderr) = (Some(read), Some(write));
+        shim_io.stderr = Some(read);
+        process_io.stderr = Some(write);
+
         for fd in [&shim_io.stdin, &shim_io.stdout, &shim_io.stderr]
             .into_iter()
             .flatten()
@@ -90,6 +98,9 @@ impl ContainerIo {
     }
 
     /// With a TTY, receives the PTY master. A process sends it before its program runs.
+    ///
+    /// # Errors
+    /// If the process sent no PTY master, or the descriptor cannot be duplicated.
     pub fn with_pty_master(mut self) -> Result<ContainerIo, StartError> {
         let Some(socket) = self.console_socket.take() else {
             return Ok(self);
@@ -97,10 +108,10 @@ impl ContainerIo {
         let (_, mut received) =
             descriptors::receive(&socket, &mut [0]).map_err(StartError::Streams)?;
         let master = received.pop().ok_or(StartError::NoPtyMaster)?;
-        let clone = master
-            .try_clone()
-            .and_then(|clone| syscalls::set_nonblocking(&clone).map(|()| clone));
-        self.stdin = Some(clone.map_err(StartError::Streams)?);
+
+        let stdin = master.try_clone().map_err(StartError::Streams)?;
+        syscalls::set_nonblocking(&stdin).map_err(StartError::Streams)?;
+        self.stdin = Some(stdin);
         self.stdout = Some(master);
         Ok(self)
     }
@@ -108,6 +119,9 @@ impl ContainerIo {
 
 impl ProcessIo {
     /// Makes these the standard streams of the calling process.
+    ///
+    /// # Errors
+    /// If a descriptor cannot be created or duplicated.
     pub fn install(&self) -> io::Result<()> {
         let null = open_null()?;
         for (target, end) in [(0, &self.stdin), (1, &self.stdout), (2, &self.stderr)] {
@@ -119,6 +133,9 @@ impl ProcessIo {
     }
 
     /// Gives the streams to a user, who can then open them again as `/dev/stdout`.
+    ///
+    /// # Errors
+    /// If the owner of a pipe cannot be changed.
     pub fn chown(&self, uid: u32) -> io::Result<()> {
         let mut pipes = [&self.stdin, &self.stdout, &self.stderr]
             .into_iter()
@@ -127,8 +144,8 @@ impl ProcessIo {
     }
 }
 
-/// Opens `/dev/null`, or a closed pipe if a container has something else there. Not the host's: a process could change
-/// its mode through the descriptor.
+/// Opens `/dev/null`, or a closed pipe if a container has something else there. The host's
+/// `/dev/null` is not used, because a process could change its mode through the descriptor.
 fn open_null() -> io::Result<OwnedFd> {
     // Opening a FIFO for reading and writing does not wait.
     let flags = libc::O_NOCTTY | libc::O_CLOEXEC;
@@ -147,6 +164,9 @@ fn open_null() -> io::Result<OwnedFd> {
 }
 
 /// Reads the compiled seccomp filters of a process.
+///
+/// # Errors
+/// If a filter file cannot be read.
 pub fn load_filters(process: &ProcessSpec) -> Result<Vec<Vec<u8>>, StartError> {
     let load = |path: &std::path::PathBuf| {
         std::fs::read(path).map_err(|cause| StartError::SeccompFilter {
@@ -160,8 +180,11 @@ pub fn load_filters(process: &ProcessSpec) -> Result<Vec<Vec<u8>>, StartError> {
 /// Maximum time until a container has started.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Creates and starts the container in `dir`. Returns the pid of its init process, its streams and its user. After a
-/// failure, processes may be left in the container's cgroup.
+/// Creates and starts the container in `dir`. Returns the pid of its init process, its streams and
+/// its user. After a failure, processes may be left in the container's cgroup.
+///
+/// # Errors
+/// If the container cannot be prepared, or its program fails to start or does not start in time.
 pub fn start(
     dir: &Path,
     config: &ShimConfig,
@@ -173,6 +196,7 @@ pub fn start(
     let (pid_read, pid_write) = syscalls::pipe().map_err(io_error)?;
     let (error_read, error_write) = syscalls::pipe().map_err(io_error)?;
     let (user_read, user_write) = syscalls::pipe().map_err(io_error)?;
+
     // SAFETY: a shim has one thread.
     let helper = match unsafe { fork::fork(false) }.map_err(io_error)? {
         Fork::Child => {
@@ -202,21 +226,25 @@ pub fn start(
         }
         Fork::Parent(helper) => helper,
     };
+
+    // Close the child's ends, or the pipes would never report their end.
     drop((process_io, pid_write, error_write, user_write));
     let deadline = Instant::now() + START_TIMEOUT;
     let pid = wait_for_program(helper, &pid_read, &error_read, deadline, None)?;
+
     // The report is incomplete if there are hundreds of groups. The status then has no user.
     let user = syscalls::read_report(&user_read, deadline, None).ok();
     // Error ignored: the user is then unknown.
-    Ok((
-        pid,
-        streams.with_pty_master()?,
-        user.and_then(|text| serde_json::from_str(&text).ok()),
-    ))
+    let user = user.and_then(|text| serde_json::from_str(&text).ok());
+    Ok((pid, streams.with_pty_master()?, user))
 }
 
-/// Waits until a program runs, and returns its pid. `helper` is the process that starts it. Does not wait longer than
-/// the deadline or than `client` is connected, because the container can delay each step. Processes are reaped later.
+/// Waits until a program runs, and returns its pid. `helper` is the process that starts it. Does
+/// not wait longer than the deadline or than `client` is connected, because the container can delay
+/// each step. Processes are reaped later.
+///
+/// # Errors
+/// If the wait is given up, or the helper reports an error or is killed.
 pub fn wait_for_program(
     helper: i32,
     pid_pipe: &OwnedFd,
@@ -228,20 +256,25 @@ pub fn wait_for_program(
         // SAFETY: kill takes integers; our children are not reaped before this function returns.
         unsafe { libc::kill(pid, libc::SIGKILL) };
     };
+
     let pid = syscalls::read_report(pid_pipe, deadline, client).map_err(|error| {
         kill(helper);
         StartError::Delayed(error)
     })?;
     let pid = pid.parse::<i32>().ok();
+
     let error = syscalls::read_report(error_pipe, deadline, client).map_err(|error| {
-        pid.into_iter().chain([helper]).for_each(kill);
+        if let Some(pid) = pid {
+            kill(pid);
+        }
+        kill(helper);
         StartError::Delayed(error)
     })?;
-    match pid {
-        _ if !error.is_empty() => Err(StartError::Reported(error)),
-        Some(pid) => Ok(pid),
-        None => Err(StartError::HelperKilled),
+
+    if !error.is_empty() {
+        return Err(StartError::Reported(error));
     }
+    pid.ok_or(StartError::HelperKilled)
 }
 
 /// Sets `oom_score_adj` of the calling process, which its child processes inherit.
@@ -250,8 +283,8 @@ pub fn set_oom_score_adj(config: &ShimConfig) {
     syscalls::set_oom_score_adj(config.oom_score_adj.unwrap_or(0));
 }
 
-/// Creates the container in the helper process: root file system, namespaces, init process. Returns the pid, unless the
-/// init process reports it.
+/// Creates the container in the helper process: root file system, namespaces, init process. Returns
+/// the pid, unless the init process reports it.
 fn create(
     dir: &Path,
     config: &ShimConfig,
@@ -261,11 +294,13 @@ fn create(
 ) -> Result<Option<i32>, StartError> {
     set_oom_score_adj(config);
     mounts::mount_root(dir, config).map_err(StartError::step("mount the root file system"))?;
+
     let open_failed = StartError::step("open the PID namespace");
-    let joined = pid_namespace::open(&config.pid_namespace).map_err(open_failed)?;
-    if let (PidNamespace::Container(_), Some(init)) = (&config.pid_namespace, &joined) {
+    let joined_namespace = pid_namespace::open(&config.pid_namespace).map_err(open_failed)?;
+    if let (PidNamespace::Container(_), Some(init)) = (&config.pid_namespace, &joined_namespace) {
         pid_namespace::attach_procfs(init, &dir.join(bundle::PROCFS_DIR)).map_err(open_failed)?;
     }
+
     for volume in &config.image_volumes {
         mounts::mount_image_volume(volume, &config.layers_dir).map_err(|cause| {
             StartError::ImageVolume {
@@ -275,6 +310,7 @@ fn create(
         })?;
     }
     mount_points::prepare(dir, config)?;
+
     let mut bundle = dir.to_owned();
     if let Some(namespace) = &config.user_namespace {
         bundle = namespace
@@ -283,12 +319,13 @@ fn create(
             .map_err(StartError::step("prepare the user namespace"))?;
     }
     process_io.install().map_err(StartError::Streams)?;
+
     let executor = InitExecutor {
         container_init: ContainerInit {
-            pid_pipe: joined.as_ref().map(|_| pid_pipe.as_raw_fd()),
+            pid_pipe: joined_namespace.as_ref().map(|_| pid_pipe.as_raw_fd()),
             ..container_init
         },
-        pid_namespace: joined.as_ref().map(AsRawFd::as_raw_fd),
+        pid_namespace: joined_namespace.as_ref().map(AsRawFd::as_raw_fd),
     };
     let id = dir
         .file_name()
@@ -301,25 +338,30 @@ fn create(
         .as_init(&bundle)
         .with_systemd(false)
         .with_detach(true);
+
+    // Prefer the cause in libcontainer's log, which is more precise than the error it returns.
     let log = ErrorLog::new().map_err(StartError::step("prepare the container"))?;
     let mut container = log
         .collect(|| builder.build().map_err(StartError::from))
         .map_err(|error| log.cause().map_or(error, StartError::Reported))?;
     container.start()?;
+
+    if joined_namespace.is_some() {
+        return Ok(None);
+    }
     match container.pid() {
-        _ if joined.is_some() => Ok(None),
         Some(pid) => Ok(Some(pid.as_raw())),
         None => Err(StartError::NoProcess),
     }
 }
 
-/// Starts the container's program instead of libcontainer's default executor, which supports neither our compiled
-/// seccomp filters nor the error pipe.
+/// Starts the container's program instead of libcontainer's default executor, which supports
+/// neither our compiled seccomp filters nor the error pipe.
 #[derive(Clone)]
 struct InitExecutor {
     container_init: ContainerInit,
-    /// PID namespace that the program joins. libcontainer would join it before the process has the container's root
-    /// directory.
+    /// PID namespace that the program joins. libcontainer would join it before the process has the
+    /// container's root directory.
     pid_namespace: Option<RawFd>,
 }
 
@@ -330,7 +372,7 @@ impl Executor for InitExecutor {
         {
             let text = format!("cannot join the PID namespace: {error}");
             syscalls::report(self.container_init.error_pipe, &text);
-            fork::exit(128);
+            fork::exit(fork::START_FAILED);
         }
         self.container_init.run()
     }

@@ -1,9 +1,10 @@
-//! Containers in a user namespace: everything that needs the host's privileges, before the container's first process
-//! enters the namespace.
+//! Containers in a user namespace: everything that needs the host's privileges, before the
+//! container's first process enters the namespace.
 //!
-//! libcontainer resolves all paths inside the namespace, where the host's root user has no counterpart. So this module
-//! puts the container's bundle, with its mounts and namespaces, into a directory that every user can reach. It exists
-//! only in the mount namespace of the process that starts the container.
+//! libcontainer resolves all paths inside the namespace, where the host's root user has no
+//! counterpart. So this module puts the container's bundle, with its mounts and namespaces, into a
+//! directory that every user can reach. It exists only in the mount namespace of the process that
+//! starts the container.
 
 use std::fs::{self, File};
 use std::io;
@@ -31,11 +32,24 @@ pub struct UserNamespace {
     pub ids: IdMapping,
 }
 
+/// Copy of a mount that is still to be attached in [`BUNDLE_DIR`].
+struct BundleMount {
+    copy: DetachedMount,
+    /// Mount point, relative to the bundle.
+    name: PathBuf,
+    is_dir: bool,
+}
+
 // === impl UserNamespace ===
 
 impl UserNamespace {
-    /// Makes the layers of an image appear with the owners that they have on disk, and gives the container's writable
-    /// layer in `dir` to its root user. The calling process needs its own mount namespace.
+    /// Makes the layers of an image appear with the owners that they have on disk, and gives the
+    /// container's writable layer in `dir` to its root user. The calling process needs its own
+    /// mount namespace.
+    ///
+    /// # Errors
+    /// If a layer cannot be mounted with mapped owners, or the writable layer cannot change its
+    /// owner.
     pub fn map_layers<'a>(
         &self,
         layers: impl IntoIterator<Item = &'a Path>,
@@ -51,16 +65,20 @@ impl UserNamespace {
         )
     }
 
-    /// Copies the bundle in `dir`, whose root file system is mounted, to a place that the container's root user can
-    /// reach. Returns the new path.
+    /// Copies the bundle in `dir`, whose root file system is mounted, to a place that the
+    /// container's root user can reach. Returns the new path.
+    ///
+    /// # Errors
+    /// If the spec cannot be rewritten, or a mount cannot be copied, mapped or attached.
     pub fn prepare_bundle(&self, dir: &Path) -> io::Result<PathBuf> {
         let mut spec: Value = serde_json::from_slice(&fs::read(dir.join("config.json"))?)?;
+
         // Copy all mounts first, because the new directory may hide one.
-        let mut copies = vec![(
-            DetachedMount::copy_of(&dir.join("rootfs"), false)?,
-            PathBuf::from("rootfs"),
-            true,
-        )];
+        let mut copies = vec![BundleMount {
+            copy: DetachedMount::copy_of(&dir.join("rootfs"), false)?,
+            name: PathBuf::from("rootfs"),
+            is_dir: true,
+        }];
         for (index, mount) in array(&mut spec["mounts"]).iter_mut().enumerate() {
             if mount["type"] != "bind" {
                 continue;
@@ -68,24 +86,36 @@ impl UserNamespace {
             let source = PathBuf::from(mount["source"].as_str().unwrap_or_default());
             let name = Path::new("mounts").join(index.to_string());
             mount["source"] = json!(Path::new(BUNDLE_DIR).join(&name));
-            let copy = match take_option(&mut mount["options"], MAP_OWNERS) {
-                true => self.copy_mapped(&source, true),
-                false => DetachedMount::copy_of(&source, true),
-            }?;
-            // A flag that libcontainer sets inside the user namespace can be removed by a container with CAP_SYS_ADMIN.
+            let copy = if take_option(&mut mount["options"], MAP_OWNERS) {
+                self.copy_mapped(&source, true)?
+            } else {
+                DetachedMount::copy_of(&source, true)?
+            };
+            // A flag that libcontainer sets inside the user namespace can be removed by a container
+            // with CAP_SYS_ADMIN.
             if has_option(&mount["options"], "ro") {
                 copy.make_read_only()?;
             }
-            copies.push((copy, name, source.is_dir()));
+            copies.push(BundleMount {
+                copy,
+                name,
+                is_dir: source.is_dir(),
+            });
         }
+
         for namespace in array(&mut spec["linux"]["namespaces"]) {
             let Some(path) = namespace["path"].as_str().map(PathBuf::from) else {
                 continue;
             };
             let name = Path::new("namespaces").join(namespace["type"].as_str().unwrap_or_default());
             namespace["path"] = json!(Path::new(BUNDLE_DIR).join(&name));
-            copies.push((DetachedMount::copy_of(&path, false)?, name, false));
+            copies.push(BundleMount {
+                copy: DetachedMount::copy_of(&path, false)?,
+                name,
+                is_dir: false,
+            });
         }
+
         let bundle = Path::new(BUNDLE_DIR);
         fs::create_dir_all(bundle)?;
         mount(
@@ -98,7 +128,9 @@ impl UserNamespace {
         for dir in ["mounts", "namespaces"] {
             fs::create_dir(bundle.join(dir))?;
         }
-        // Linux lets a user namespace mount these only if it inherits a mount of them in which no file is covered.
+
+        // Linux lets a user namespace mount these only if it inherits a mount of them in which no
+        // file is covered.
         for kind in ["proc", "sysfs"] {
             let target = bundle.join(kind);
             fs::create_dir(&target)?;
@@ -106,12 +138,13 @@ impl UserNamespace {
             // It can fail if the node is a container. The node's own mount may then be sufficient.
             let _ = mount(Some(kind), &target, Some(kind), flags, None::<&str>);
         }
-        for (copy, name, is_dir) in copies {
+
+        for BundleMount { copy, name, is_dir } in copies {
             let target = bundle.join(name);
             if is_dir {
-                fs::create_dir(&target)?
+                fs::create_dir(&target)?;
             } else {
-                File::create(&target).map(|_| ())?
+                File::create(&target)?;
             }
             copy.attach(&target)?;
         }
@@ -119,25 +152,24 @@ impl UserNamespace {
         Ok(bundle.to_owned())
     }
 
-    /// Copies a mount. Maps its owners, unless the files belong to the pod already: the node has written them for it,
-    /// because Linux before 6.3 cannot map the owners of a tmpfs.
+    /// Copies a mount. Maps its owners, unless the files belong to the pod already: the node has
+    /// written them for it, because Linux before 6.3 cannot map the owners of a tmpfs.
     fn copy_mapped(&self, source: &Path, recursive: bool) -> io::Result<DetachedMount> {
         let context = |error: io::Error| {
             io::Error::new(error.kind(), format!("{}: {error}", source.display()))
         };
         let copy = DetachedMount::copy_of(source, recursive).map_err(context)?;
-        if self
-            .ids
-            .contains_host(fs::metadata(source).map_err(context)?.uid())
-        {
+        let owner = fs::metadata(source).map_err(context)?.uid();
+        if self.ids.contains_host(owner) {
             return Ok(copy);
         }
+
         copy.map_owners(&File::open(&self.path)?).map_err(|error| {
             io::Error::new(
                 error.kind(),
                 format!(
-                    "{} cannot be used with hostUsers: false, because its file system does not support ID-mapped \
-                     mounts: {error}",
+                    "{} cannot be used with hostUsers: false, because its file system does not \
+                     support ID-mapped mounts: {error}",
                     source.display()
                 ),
             )
@@ -147,6 +179,9 @@ impl UserNamespace {
 }
 
 /// Makes the calling process the root user of the user namespace that it has joined.
+///
+/// # Errors
+/// If the namespace does not map id 0, or forbids setgroups(2).
 pub fn become_root() -> io::Result<()> {
     // SAFETY: integer arguments, and an empty list.
     unsafe {

@@ -5,8 +5,8 @@ use std::io;
 
 use super::MAX_TABLE;
 
-/// Error of the last steps before exec. It leaves the process as text, so each message includes its cause. Messages
-/// that users search for are those of runc.
+/// Error of the last steps before exec. It leaves the process as text, so each message includes its
+/// cause. Messages that users search for use runc's wording.
 #[derive(Debug, thiserror::Error)]
 pub enum InitError {
     /// A system call failed. `what` is the step, beginning with a verb.
@@ -49,13 +49,14 @@ pub enum InitError {
 }
 
 impl InitError {
-    /// Returns a function that wraps the error of a system call. `what` is the step, beginning with a verb.
+    /// Returns a function that wraps the error of a system call. `what` is the step, beginning with
+    /// a verb.
     pub fn step(what: &'static str) -> impl Fn(io::Error) -> InitError {
         move |cause| InitError::Step { what, cause }
     }
 
-    /// Wraps the error of a change to these users and groups. Linux answers `EINVAL` for one that the user namespace
-    /// does not have.
+    /// Wraps the error of a change to these users and groups. Linux answers `EINVAL` for an id that
+    /// the user namespace does not have.
     pub fn credentials(cause: io::Error, ids: impl IntoIterator<Item = u32>) -> InitError {
         match ids.into_iter().find(|id| *id >= cri::IdMapping::LENGTH) {
             Some(id) if cause.raw_os_error() == Some(libc::EINVAL) => InitError::UnmappedId { id },

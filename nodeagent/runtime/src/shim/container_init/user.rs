@@ -15,20 +15,35 @@ pub struct ExecUser {
 /// Fields of a line of the passwd or the group file.
 type Entry<'a> = Vec<&'a str>;
 
+/// Index of the user id in a passwd entry, and of the group id in a group entry.
+const ID_FIELD: usize = 2;
+/// Index of the primary group in a passwd entry.
+const PRIMARY_GROUP_FIELD: usize = 3;
+/// Index of the home directory in a passwd entry.
+const HOME_FIELD: usize = 5;
+/// Index of the comma-separated members in a group entry.
+const MEMBERS_FIELD: usize = 3;
+
 /// Resolves the user and groups of the pod or the image.
+///
+/// # Errors
+/// If a name is unknown, an id is invalid, or the user is root despite `runAsNonRoot`.
 pub fn resolve(process: &ProcessSpec, passwd: &str, group: &str) -> Result<ExecUser, InitError> {
     let (name, group_name) = process
         .image_user
         .split_once(':')
         .unwrap_or((&process.image_user, ""));
-    let (uid, account) = match process
-        .uid
-        .or(name.is_empty().then_some(0))
-        .or(name.parse().ok())
-    {
+
+    // A numeric user needs no entry in the passwd file, but a named user does.
+    let numeric_uid = match process.uid {
+        Some(uid) => Some(uid),
+        None if name.is_empty() => Some(0),
+        None => name.parse().ok(),
+    };
+    let (uid, account) = match numeric_uid {
         Some(uid) => (
             uid,
-            entries(passwd).find(|entry| number(entry, 2) == Some(uid)),
+            entries(passwd).find(|entry| number(entry, ID_FIELD) == Some(uid)),
         ),
         None => {
             let (uid, account) =
@@ -39,48 +54,44 @@ pub fn resolve(process: &ProcessSpec, passwd: &str, group: &str) -> Result<ExecU
     if uid == 0 && process.non_root {
         return Err(InitError::Root(name.to_owned()));
     }
-    let group_id = |name: &str| {
-        let id = name.parse().ok().or_else(|| Some(by_name(group, name)?.0));
-        id.ok_or_else(|| InitError::UnknownGroup(name.to_owned()))
-    };
+
     let gid = match process.gid {
         Some(gid) => gid,
-        None if process.uid.is_none() && !group_name.is_empty() => group_id(group_name)?,
+        None if process.uid.is_none() && !group_name.is_empty() => group_id(group, group_name)?,
         None => account
             .as_ref()
-            .and_then(|account| number(account, 3))
+            .and_then(|account| number(account, PRIMARY_GROUP_FIELD))
             .unwrap_or(0),
     };
     // To setresuid(2), -1 means to stay root.
     if uid == u32::MAX || gid == u32::MAX {
         return Err(InitError::InvalidId);
     }
+
     let mut groups = process
         .group_names
         .iter()
-        .map(|name| group_id(name))
+        .map(|name| group_id(group, name))
         .collect::<Result<Vec<_>, _>>()?;
     groups.extend(process.groups.iter().chain([&gid]));
-    if let Some(login) = account
-        .as_ref()
-        .and_then(|account| account.first())
-        .filter(|_| !process.strict_groups)
+    if !process.strict_groups
+        && let Some(account) = &account
+        && let Some(login) = account.first()
     {
-        let is_member = |entry: &Entry<'_>| {
-            entry
-                .get(3)
-                .is_some_and(|all| all.split(',').any(|it| it == *login))
-        };
-        groups.extend(
-            entries(group)
-                .filter(is_member)
-                .filter_map(|entry| number(&entry, 2)),
-        );
+        for entry in entries(group) {
+            if let Some(members) = entry.get(MEMBERS_FIELD)
+                && members.split(',').any(|member| member == *login)
+                && let Some(id) = number(&entry, ID_FIELD)
+            {
+                groups.push(id);
+            }
+        }
     }
     groups.sort_unstable();
     groups.dedup();
+
     let home = account
-        .and_then(|account| account.get(5).copied())
+        .and_then(|account| account.get(HOME_FIELD).copied())
         .filter(|home| !home.is_empty());
     Ok(ExecUser {
         uid,
@@ -88,6 +99,17 @@ pub fn resolve(process: &ProcessSpec, passwd: &str, group: &str) -> Result<ExecU
         groups,
         home: home.unwrap_or("/").to_owned(),
     })
+}
+
+/// Returns the id of a group that is given by number or by name.
+fn group_id(table: &str, name: &str) -> Result<u32, InitError> {
+    if let Ok(id) = name.parse() {
+        return Ok(id);
+    }
+    match by_name(table, name) {
+        Some((id, _)) => Ok(id),
+        None => Err(InitError::UnknownGroup(name.to_owned())),
+    }
 }
 
 fn entries(table: &str) -> impl Iterator<Item = Entry<'_>> {
@@ -101,7 +123,7 @@ fn number(entry: &[&str], field: usize) -> Option<u32> {
 /// Returns the id and the entry of a user or a group.
 fn by_name<'a>(table: &'a str, name: &str) -> Option<(u32, Entry<'a>)> {
     let entry = entries(table).find(|entry| entry.first() == Some(&name))?;
-    Some((number(&entry, 2)?, entry))
+    Some((number(&entry, ID_FIELD)?, entry))
 }
 
 #[cfg(test)]

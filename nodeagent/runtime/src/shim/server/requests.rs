@@ -5,14 +5,16 @@ use std::os::fd::AsRawFd;
 use super::super::bundle::{self, ExecSpec, ExitRecord, PidNamespace, StartRecord};
 use super::super::protocol::{self, FrameType};
 use super::super::start::{ContainerIo, StartError};
-use super::super::{exec, start, syscalls};
-use super::{ConnectionState, ShimProcess, ShimServer, flush};
+use super::super::{exec, fork, start, syscalls};
+use super::{ConnectionState, INIT_PROCESS, ShimProcess, ShimServer, flush};
 
 impl ShimServer {
+    /// Handles the first frame of the client at `index`.
     pub(super) fn handle_request(&mut self, index: usize, kind: FrameType, payload: &[u8]) {
         let Some((&protocol::VERSION, body)) = payload.split_first() else {
             return self.refuse(index, "unknown protocol version");
         };
+
         match kind {
             FrameType::Start => match self.start() {
                 Ok(pid) => {
@@ -51,6 +53,7 @@ impl ShimServer {
         }
     }
 
+    /// Sends a frame to a client, and moves its connection to `state`.
     pub(super) fn respond(
         &mut self,
         index: usize,
@@ -81,7 +84,7 @@ impl ShimServer {
     pub(super) fn init_process(&self) -> Option<&ShimProcess> {
         self.processes
             .iter()
-            .find(|process| process.number == 0 && process.exit_code.is_none())
+            .find(|process| process.number == INIT_PROCESS && process.exit_code.is_none())
     }
 
     pub(super) fn signal(&self, signal: i32) {
@@ -94,14 +97,16 @@ impl ShimServer {
         }
     }
 
-    /// Kills all processes of the container. Needed if it shares a PID namespace; otherwise the kernel does it.
+    /// Kills all processes of the container. Needed if it shares a PID namespace; otherwise the
+    /// kernel does it.
     pub(super) fn kill_cgroup(&self) {
-        self.config
-            .cgroups
-            .iter()
-            .for_each(|dir| crate::cgroup::kill_processes(dir));
+        for dir in &self.config.cgroups {
+            crate::cgroup::kill_processes(dir);
+        }
     }
 
+    /// Starts the container, and returns the pid of its init process. A repeated request returns
+    /// the same pid.
     pub(super) fn start(&mut self) -> Result<i32, StartError> {
         if self.next_number != 0 {
             return self
@@ -109,6 +114,7 @@ impl ShimServer {
                 .map(|init| init.pid)
                 .ok_or(StartError::Exited);
         }
+
         self.next_number = 1;
         let (pid, streams, user) = match start::start(&self.dir, &self.config) {
             Ok(started) => started,
@@ -122,12 +128,13 @@ impl ShimServer {
                 self.kill_cgroup();
                 let exited = ExitRecord {
                     start_error: Some(error.to_string()),
-                    ..ExitRecord::now(128)
+                    ..ExitRecord::now(fork::START_FAILED)
                 };
                 self.record_exit(&exited);
                 return Err(error);
             }
         };
+
         let shim = std::process::id() as i32;
         let started = StartRecord {
             pid,
@@ -138,9 +145,10 @@ impl ShimServer {
             at: syscalls::now_ns(),
             boot_id: self.config.boot_id.clone(),
         };
-        // If this fails, a restarted agent sends the start request again and gets the same response.
+        // If this fails, a restarted agent sends the start request again and gets the same
+        // response.
         let _ = bundle::write(&self.dir.join(bundle::STARTED_FILE), &started);
-        self.add_process(0, pid, streams, self.config.process.tty);
+        self.add_process(INIT_PROCESS, pid, streams, self.config.process.tty);
         Ok(pid)
     }
 
@@ -171,6 +179,7 @@ impl ShimServer {
         let Some(client) = self.clients.get(index).map(|client| client.fd.as_raw_fd()) else {
             return;
         };
+
         let tty = request.tty;
         let kill_on_close = request.kill_on_close;
         match exec::exec(&self.config, init, request, client) {

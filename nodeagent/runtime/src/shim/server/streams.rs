@@ -6,10 +6,13 @@ use super::super::cri_log::Stream;
 use super::super::protocol::{self, FrameType};
 use super::super::start::ContainerIo;
 use super::super::syscalls;
-use super::{ConnectionState, MAX_CLIENT_BACKLOG, MAX_REMAINING_OUTPUT, ShimServer, flush};
+use super::{
+    ConnectionState, INIT_PROCESS, MAX_CLIENT_BACKLOG, MAX_REMAINING_OUTPUT, ShimServer, flush,
+};
 
 impl ShimServer {
-    /// Whether the end of a client's input ends its attach session instead of the container's input, as in containerd.
+    /// Whether the end of a client's input ends its attach session instead of the container's
+    /// input, as in containerd.
     pub(super) fn keeps_stdin_open(&self) -> bool {
         self.config.stdin && !self.config.stdin_once && !self.config.process.tty
     }
@@ -30,6 +33,7 @@ impl ShimServer {
         else {
             return;
         };
+
         match kind {
             FrameType::Stdin if process.streams.stdin.is_some() => {
                 process.pending_stdin.extend_from_slice(payload);
@@ -55,6 +59,8 @@ impl ShimServer {
         }
     }
 
+    /// Writes as much pending input as the process accepts, then closes stdin if that was
+    /// requested.
     pub(super) fn write_stdin(&mut self, number: u32) {
         let Some(process) = self
             .processes
@@ -63,10 +69,13 @@ impl ShimServer {
         else {
             return;
         };
+
         if let Some(stdin) = &process.streams.stdin {
             while !process.pending_stdin.is_empty() {
                 match syscalls::write_some(stdin, &process.pending_stdin) {
-                    Ok(Some(n)) => drop(process.pending_stdin.drain(..n)),
+                    Ok(Some(written)) => {
+                        process.pending_stdin.drain(..written);
+                    }
                     Ok(None) => return,
                     Err(_) => {
                         process.close_stdin = true;
@@ -75,27 +84,29 @@ impl ShimServer {
                 }
             }
         }
+
         if process.close_stdin {
             process.streams.stdin = None;
             process.pending_stdin = Vec::new();
         }
     }
 
-    /// Reads the remaining output of an exited process. There can be some, because the shim does not read while the
-    /// client is slow.
+    /// Reads the remaining output of an exited process. There can be some, because the shim does
+    /// not read while the client is slow.
     pub(super) fn read_remaining_output(&mut self, number: u32, buffer: &mut [u8]) {
         for stream in [Stream::Stdout, Stream::Stderr] {
-            let mut taken = 0;
-            while taken < MAX_REMAINING_OUTPUT {
+            let mut total_bytes = 0;
+            while total_bytes < MAX_REMAINING_OUTPUT {
                 match self.read_output(number, stream, buffer) {
                     0 => break,
-                    more => taken += more,
+                    length => total_bytes += length,
                 }
             }
         }
     }
 
-    /// Reads available output of a stream once, and sends it to the log and the clients. Returns the number of bytes.
+    /// Reads available output of a stream once, and sends it to the log and the clients. Returns
+    /// the number of bytes.
     pub(super) fn read_output(&mut self, number: u32, stream: Stream, buffer: &mut [u8]) -> usize {
         let Some(process) = self
             .processes
@@ -109,29 +120,34 @@ impl ShimServer {
             Stream::Stderr => &mut process.streams.stderr,
         };
         let Some(fd) = slot else { return 0 };
-        let n = match syscalls::read_some(fd, buffer) {
+
+        let length = match syscalls::read_some(fd, buffer) {
             Ok(None) => return 0,
-            Ok(Some(n)) => n,
+            Ok(Some(length)) => length,
             Err(_) => 0,
         };
-        if n == 0 {
+        if length == 0 {
             *slot = None;
-            if number == 0 {
+            if number == INIT_PROCESS {
                 self.log.finish(stream, syscalls::now_ns());
             }
             return 0;
         }
-        // It may be a dump, which neither fits into a log nor is meant for those who may read logs.
+
+        // The stdout of a foreground container may be a dump, which neither fits into a log nor is
+        // meant for those who may read logs.
         let is_data = self.config.foreground && stream == Stream::Stdout && !process.tty;
-        if number == 0 && !is_data {
-            self.log.write(stream, &buffer[..n], syscalls::now_ns());
+        if number == INIT_PROCESS && !is_data {
+            self.log
+                .write(stream, &buffer[..length], syscalls::now_ns());
         }
+
         let kind = if stream == Stream::Stdout {
             FrameType::Stdout
         } else {
             FrameType::Stderr
         };
-        let state = if number == 0 {
+        let state = if number == INIT_PROCESS {
             ConnectionState::Attached
         } else {
             ConnectionState::Exec(number)
@@ -141,13 +157,13 @@ impl ShimServer {
             .iter_mut()
             .filter(|client| client.state == state)
         {
-            protocol::put(&mut client.outbox, kind, &buffer[..n]);
+            protocol::put(&mut client.outbox, kind, &buffer[..length]);
             if flush(client).is_err() || client.outbox.len() > MAX_CLIENT_BACKLOG {
                 client.outbox = Vec::new();
                 client.state = ConnectionState::Done;
             }
         }
-        n
+        length
     }
 
     /// Handles a connection that the client has closed.
@@ -158,13 +174,14 @@ impl ShimServer {
         let state = std::mem::replace(&mut client.state, ConnectionState::Done);
         let kill = client.kill_on_close;
         client.outbox = Vec::new();
+
         match state {
             ConnectionState::Exec(number) => {
-                let found = self
+                let process = self
                     .processes
                     .iter_mut()
                     .find(|process| process.number == number);
-                let Some(process) = found else { return };
+                let Some(process) = process else { return };
                 process.close_stdin = true;
                 if kill && process.exit_code.is_none() {
                     process.termination = Some(super::Termination::new());
@@ -181,11 +198,11 @@ impl ShimServer {
                 if let Some(process) = self
                     .processes
                     .iter_mut()
-                    .find(|process| process.number == 0)
+                    .find(|process| process.number == INIT_PROCESS)
                 {
                     process.close_stdin = true;
                 }
-                self.write_stdin(0);
+                self.write_stdin(INIT_PROCESS);
             }
             _ => {}
         }
@@ -246,8 +263,8 @@ mod tests {
         }
     }
 
-    /// Adds an exited process whose drain timeout has passed. Returns the number of unread bytes of its output, and
-    /// the write end of the pipe, which a child process would hold open.
+    /// Adds an exited process whose drain timeout has passed. Returns the number of unread bytes of
+    /// its output, and the write end of the pipe, which a child process would hold open.
     fn add_exited_process(server: &mut ShimServer, number: u32) -> (usize, OwnedFd) {
         let (pipe, write_end) = syscalls::pipe().unwrap();
         syscalls::set_nonblocking(&pipe).unwrap();

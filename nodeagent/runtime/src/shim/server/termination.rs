@@ -1,7 +1,8 @@
 //! Kills an exec probe or a hook that has timed out, or whose agent is gone.
 //!
-//! Children are killed before their parents, which then reap them. Killed together, they would become children of the
-//! container's PID 1. PostgreSQL takes such a child for a crashed backend and restarts, and other programs never reap it.
+//! Children are killed before their parents, which then reap them. Killed together, they would
+//! become children of the container's PID 1. PostgreSQL takes such a child for a crashed backend
+//! and restarts, and other programs never reap it.
 
 use std::time::{Duration, Instant};
 
@@ -39,25 +40,29 @@ impl Termination {
         if pending.is_empty() || self.rounds > MAX_ROUNDS {
             return kill_group(leader);
         }
+
+        // Kill only the leaves of the process tree in this round.
         for _ in 0..MAX_PROCESSES {
             let Some(pid) = pending.pop() else { break };
-            let below = children(pid);
-            if below.is_empty() {
+            let child_pids = children(pid);
+            if child_pids.is_empty() {
                 // SAFETY: kill with integer arguments.
                 unsafe { libc::kill(pid, libc::SIGKILL) };
             }
-            pending.extend(below);
+            pending.extend(child_pids);
         }
     }
 }
 
 /// Kills what is left of the process group that an exec'd process leads.
 pub(super) fn kill_group(leader: i32) {
-    // SAFETY: kill with integer arguments. The kernel does not reuse the ID of a group that has a member.
+    // SAFETY: kill with integer arguments. The kernel does not reuse the ID of a group that has a
+    // member.
     unsafe { libc::kill(-leader, libc::SIGKILL) };
 }
 
-/// Returns the children of a process; none if it is gone, or the kernel lacks `CONFIG_PROC_CHILDREN`.
+/// Returns the children of a process; none if it is gone, or the kernel lacks
+/// `CONFIG_PROC_CHILDREN`.
 fn children(pid: i32) -> Vec<i32> {
     // Error ignored: without the list, the whole group is killed at once.
     let list =

@@ -8,8 +8,8 @@ use libcontainer::error::LibcontainerError;
 
 use crate::shim::mount_points::MountPointError;
 
-/// Error of starting a container, or a further process in it. It reaches the agent as text, so each message includes
-/// its cause.
+/// Error of starting a container, or a further process in it. It reaches the agent as text, so each
+/// message includes its cause.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// A system call failed. `what` is the step, beginning with a verb.
@@ -34,7 +34,8 @@ pub enum StartError {
     MountPoint(#[from] MountPointError),
     #[error("{}", error_chain(.0.as_ref()))]
     Libcontainer(Box<LibcontainerError>),
-    /// A child process failed, and has written this message to its error pipe or to libcontainer's log.
+    /// A child process failed, and has written this message to its error pipe or to libcontainer's
+    /// log.
     #[error("{0}")]
     Reported(String),
     #[error("the container has delayed the start of the process: {0}")]
@@ -51,7 +52,8 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Returns a function that wraps the error of a system call. `what` is the step, beginning with a verb.
+    /// Returns a function that wraps the error of a system call. `what` is the step, beginning with
+    /// a verb.
     pub fn step(what: &'static str) -> impl Fn(io::Error) -> StartError + Copy {
         move |cause| StartError::Step { what, cause }
     }
