@@ -1,7 +1,12 @@
-//! Embedded container runtime: runs the sandboxes and containers of one node without containerd or runc.
+//! Embedded container runtime: runs the sandboxes and containers of one node without containerd or
+//! runc.
 //!
-//! The state on disk is authoritative; memory holds a copy. Each container belongs to its shim, so it keeps running
-//! while the agent restarts. See `docs/adr/002-embedded-runtime.md`.
+//! A *sandbox* is what the containers of a pod share: namespaces, a cgroup and a network. A *shim*
+//! is the parent process of one container; see [`crate::shim`]. A *record* is the JSON file that
+//! describes a sandbox or a container.
+//!
+//! The state on disk is authoritative; memory holds a copy. Each container belongs to its shim, so
+//! it keeps running while the agent restarts. See `docs/adr/002-embedded-runtime.md`.
 
 mod allocatable;
 mod build_step;
@@ -91,6 +96,12 @@ struct ContainerEntry {
     phase: ContainerPhase,
 }
 
+impl ContainerEntry {
+    fn is_running(&self) -> bool {
+        matches!(self.phase, ContainerPhase::Running { .. })
+    }
+}
+
 #[derive(Default)]
 struct RuntimeState {
     sandboxes: BTreeMap<String, SandboxRecord>,
@@ -114,7 +125,8 @@ pub struct EmbeddedRuntime {
     network_hook: OnceLock<Box<dyn NetworkHook>>,
     state: Mutex<RuntimeState>,
     events: broadcast::Sender<RuntimeEvent>,
-    /// Whether containers that cannot react to their stop signal are killed without waiting for the grace period.
+    /// Whether containers that cannot react to their stop signal are killed without waiting for the
+    /// grace period.
     kills_unresponsive: AtomicBool,
     /// Number of container and sandbox changes so far. Wakes tasks that wait for an exit.
     changes: watch::Sender<u64>,
@@ -130,11 +142,12 @@ fn network_error(error: NetworkError) -> RuntimeError {
     RuntimeError::Internal(error.to_string())
 }
 
-/// Runs blocking work on a thread of tokio's blocking pool.
+/// Runs blocking work on a thread of tokio's blocking pool, in the caller's span.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, RuntimeError> + Send + 'static,
 ) -> Result<T, RuntimeError> {
-    tokio::task::spawn_blocking(work)
+    let span = tracing::Span::current();
+    tokio::task::spawn_blocking(move || span.in_scope(work))
         .await
         .map_err(|error| RuntimeError::Internal(error.to_string()))?
 }
@@ -142,8 +155,11 @@ async fn blocking<T: Send + 'static>(
 // === impl EmbeddedRuntime ===
 
 impl EmbeddedRuntime {
-    /// Opens the node's state. Takes over running containers, marks containers without a shim as exited, and deletes
-    /// incomplete records.
+    /// Opens the node's state. Takes over running containers, marks containers without a shim as
+    /// exited, and deletes incomplete records.
+    ///
+    /// # Errors
+    /// If the state directory, the cgroups or the node's network namespace are unusable.
     pub fn open(
         config: EmbeddedRuntimeConfig,
     ) -> BoxFuture<'static, Result<Arc<EmbeddedRuntime>, OpenError>> {
@@ -162,16 +178,17 @@ impl EmbeddedRuntime {
 
         for dir in [paths.containers(), paths.sandboxes()] {
             std::fs::create_dir_all(&dir)?;
-            // Container files include setuid programs and secrets: keep other users of the host out.
+            // Container files include setuid programs and secrets: keep other users of the host
+            // out.
             std::fs::set_permissions(&dir, std::os::unix::fs::PermissionsExt::from_mode(0o700))?;
         }
 
-        // Load the records, and delete the directories that have no valid one.
-        let (sandboxes, broken) = paths.load_sandboxes()?;
+        // Load the records, and delete the directories that have no valid record.
+        let (sandboxes, broken_sandboxes) = paths.load_sandboxes()?;
         let (containers, broken_containers) = paths.load_containers()?;
-        for dir in broken.iter().chain(&broken_containers) {
+        for dir in broken_sandboxes.iter().chain(&broken_containers) {
             hostfs::mounts::unmount_below(dir)?;
-            // The deletion of a container may have been interrupted after that of its record.
+            // The deletion of a container may have been interrupted after its record was deleted.
             hostfs::remove_tree(dir)?;
         }
 
@@ -267,20 +284,21 @@ impl EmbeddedRuntime {
         &self.config.images
     }
 
-    /// Returns the default for [`CgroupResources::pids_limit`] of a pod: 15% of the processes and threads that this host
-    /// can have. `None` if the host has no cgroup controller for them.
+    /// Returns the default for [`CgroupResources::pids_limit`] of a pod: 15% of the processes and
+    /// threads that this host can have. `None` if the host has no cgroup controller for them.
     pub fn default_pids_limit(&self) -> Option<i64> {
         self.default_pids_limit
     }
 
-    /// From now on, kills containers that cannot react to their stop signal, instead of waiting for their grace period. For
-    /// a local cluster that stops: no other pod or client needs them any more.
+    /// From now on, kills containers that cannot react to their stop signal, instead of waiting for
+    /// their grace period. For a local cluster that stops: no other pod or client needs them any
+    /// more.
     pub fn kill_unresponsive_containers(&self) {
         self.kills_unresponsive.store(true, Ordering::Relaxed);
     }
 
-    /// Shuts the runtime down. Unless `keep_containers` is set, kills all containers and removes their mounts, network
-    /// devices and cgroups; only the records stay on disk.
+    /// Shuts the runtime down. Unless `keep_containers` is set, kills all containers and removes
+    /// their mounts, network devices and cgroups; only the records stay on disk.
     pub fn shutdown(&self, keep_containers: bool) -> BoxFuture<'_, ()> {
         Box::pin(self.release_sandboxes(keep_containers))
     }
@@ -322,7 +340,7 @@ impl EmbeddedRuntime {
         self.lock()
             .containers
             .get(id)
-            .is_some_and(|it| matches!(it.phase, ContainerPhase::Running { .. }))
+            .is_some_and(ContainerEntry::is_running)
     }
 
     /// Returns the ids of the containers whose records match.
@@ -330,8 +348,8 @@ impl EmbeddedRuntime {
         self.lock()
             .containers
             .values()
-            .filter(|it| matches(&it.record))
-            .map(|it| it.record.id.clone())
+            .filter(|container| matches(&container.record))
+            .map(|container| container.record.id.clone())
             .collect()
     }
 
@@ -341,9 +359,14 @@ impl EmbeddedRuntime {
         let running = state
             .containers
             .values()
-            .filter(|it| matches!(it.phase, ContainerPhase::Running { .. }));
+            .filter(|container| container.is_running());
         running
-            .map(|it| (it.record.id.clone(), it.record.cgroup_path.clone()))
+            .map(|container| {
+                (
+                    container.record.id.clone(),
+                    container.record.cgroup_path.clone(),
+                )
+            })
             .collect()
     }
 
@@ -364,13 +387,14 @@ impl ContainerRuntime for EmbeddedRuntime {
 
     fn network_not_ready(&self) -> BoxFuture<'_, Option<String>> {
         async {
-            let missing = !self.network.is_ready().await;
-            missing.then(|| {
-                format!(
-                    "container runtime network not ready: NetworkReady=false reason:NetworkPluginNotReady message:{}",
-                    NetworkError::NoPodCidr
-                )
-            })
+            if self.network.is_ready().await {
+                return None;
+            }
+            Some(format!(
+                "container runtime network not ready: NetworkReady=false \
+                 reason:NetworkPluginNotReady message:{}",
+                NetworkError::NoPodCidr
+            ))
         }
         .boxed()
     }
@@ -398,14 +422,14 @@ impl ContainerRuntime for EmbeddedRuntime {
     }
 
     fn network_namespace<'a>(&'a self, id: &'a SandboxId) -> RuntimeFuture<'a, Option<PathBuf>> {
-        let found = match self.lock().sandboxes.get(&id.0) {
+        let netns = match self.lock().sandboxes.get(&id.0) {
             Some(sandbox) if sandbox.host_network => Ok(sandbox.netns.clone()),
             Some(sandbox) => Ok(Some(self.paths.sandbox(&sandbox.id).join("ns/net"))),
             None => Err(RuntimeError::NotFound {
                 what: format!("sandbox {}", id.0),
             }),
         };
-        futures::future::ready(found).boxed()
+        futures::future::ready(netns).boxed()
     }
 
     fn parent_interfaces(&self) -> RuntimeFuture<'_, Vec<String>> {
@@ -466,7 +490,7 @@ impl ContainerRuntime for EmbeddedRuntime {
         let containers = state
             .containers
             .values()
-            .filter(|it| !it.record.is_build_step);
+            .filter(|container| !container.record.is_build_step);
         let list = containers.map(container::status).collect();
         futures::future::ready(Ok(list)).boxed()
     }
@@ -527,8 +551,10 @@ impl ContainerRuntime for EmbeddedRuntime {
         let cgroup = {
             let state = self.lock();
             let container = state.containers.get(&id.0)?;
-            matches!(container.phase, ContainerPhase::Running { .. })
-                .then(|| container.record.cgroup_path.clone())?
+            if !container.is_running() {
+                return None;
+            }
+            container.record.cgroup_path.clone()
         };
         Some(cri::metrics::CgroupMetrics {
             id: id.0.clone(),
@@ -545,10 +571,10 @@ impl ContainerRuntime for EmbeddedRuntime {
     }
 
     fn container_dir(&self, id: &ContainerId) -> Option<PathBuf> {
-        self.lock()
-            .containers
-            .contains_key(&id.0)
-            .then(|| self.paths.container(&id.0))
+        if !self.lock().containers.contains_key(&id.0) {
+            return None;
+        }
+        Some(self.paths.container(&id.0))
     }
 
     fn node_stats(&self) -> RuntimeFuture<'_, NodeStats> {
@@ -584,7 +610,9 @@ impl ContainerRuntime for EmbeddedRuntime {
             loop {
                 match receiver.recv().await {
                     Ok(event) => return Some((event, receiver)),
-                    Err(broadcast::error::RecvError::Lagged(_)) => continue,
+                    Err(broadcast::error::RecvError::Lagged(count)) => {
+                        tracing::debug!(count, "a subscriber is too slow; skipping runtime events");
+                    }
                     Err(broadcast::error::RecvError::Closed) => return None,
                 }
             }
@@ -597,8 +625,8 @@ impl ContainerRuntime for EmbeddedRuntime {
             if reference == PAUSE_IMAGE {
                 return Ok(Some(root_fs::pause_image()));
             }
-            let found = self.config.images.find_or_pack(reference).await;
-            let record = found.map_err(|error| error.into_runtime(reference))?;
+            let lookup = self.config.images.find_or_pack(reference).await;
+            let record = lookup.map_err(|error| error.into_runtime(reference))?;
             Ok(record.map(|record| record.status(reference)))
         }
         .boxed()
@@ -633,12 +661,12 @@ impl ContainerRuntime for EmbeddedRuntime {
 
     fn remove_image<'a>(&'a self, id: &'a str) -> RuntimeFuture<'a, ()> {
         async move {
-            let found = self
+            let lookup = self
                 .config
                 .images
                 .find(id)
                 .map_err(|error| error.into_runtime(id))?;
-            let Some(record) = found else { return Ok(()) };
+            let Some(record) = lookup else { return Ok(()) };
 
             if let Some(container) = self.container_with_image(&record.id) {
                 return Err(RuntimeError::Internal(format!(

@@ -16,6 +16,7 @@ use futures::channel::mpsc;
 use image_store::{EMPTY_LAYER, ImageConfig};
 use nix::mount::{MsFlags, mount};
 use tokio::sync::oneshot;
+use tracing::Instrument;
 
 use super::metadata::{ContainerPhase, new_id};
 use super::root_fs::RootFs;
@@ -41,22 +42,24 @@ impl EmbeddedRuntime {
         let this = self.shared()?;
         let sandbox = sandbox.to_owned();
         let (mut sender, outcome) = oneshot::channel();
+
         // A task of its own removes the container even if the caller stops waiting.
-        tokio::spawn(hostfs::blocking::may_block(async move {
+        let task = async move {
             let id = new_id();
             let changes = step.changes.clone();
-            let ran = async {
+            let run = async {
                 let connection = this.start_step(&id, &sandbox, step, files).await?;
                 tokio::select! {
                     exit = this.finish_step(&id, connection, output, &changes) => exit,
                     () = sender.closed() => Err(RuntimeError::Internal("the build was cancelled".to_owned())),
                 }
             };
-            let ran = ran.await;
+            let result = run.await;
             this.remove_step(&id).await;
             // Fails if the caller has stopped waiting.
-            let _ = sender.send(ran);
-        }));
+            let _ = sender.send(result);
+        };
+        tokio::spawn(hostfs::blocking::may_block(task.in_current_span()));
         outcome.await.map_err(internal("cannot run the command"))?
     }
 
@@ -78,6 +81,7 @@ impl EmbeddedRuntime {
                 hostfs::mounts::unmount_below(&dir).and_then(|()| hostfs::remove_tree(&dir));
             removed.map_err(internal("cannot remove the container directory"))
         };
+
         let removed = async {
             self.remove_container_inner(id).await?;
             blocking(remove_dir).await
@@ -98,6 +102,7 @@ impl EmbeddedRuntime {
         let sandbox = self.ready_sandbox(sandbox)?;
         let dir = self.paths.container(id);
         let empty = self.config.images.layers_dir().join(EMPTY_LAYER);
+
         let mut root = RootFs {
             container_id: id.to_owned(),
             layers: topmost_first(&step.layers, &empty),
@@ -127,6 +132,8 @@ impl EmbeddedRuntime {
             },
             ..ContainerConfig::default()
         };
+
+        // Prepare the source of each mount in the container's directory.
         let ids = sandbox.user_namespace;
         let (config, root) = blocking(move || {
             for (index, StepMount { source, target }) in step.mounts.into_iter().enumerate() {
@@ -140,14 +147,15 @@ impl EmbeddedRuntime {
                         source: path.clone(),
                     });
                 }
-                let failed = format!("cannot prepare the mount at {}", target.display());
+                let context = format!("cannot prepare the mount at {}", target.display());
                 config
                     .mounts
-                    .push(prepare_mount(source, target, path, ids).map_err(internal(&failed))?);
+                    .push(prepare_mount(source, target, path, ids).map_err(internal(&context))?);
             }
             Ok((config, root))
         })
         .await?;
+
         self.create_with_root(sandbox, config, root).await?;
         let started = self.request_start(id).await;
         self.update_phase(id, None);
@@ -157,7 +165,8 @@ impl EmbeddedRuntime {
         started
     }
 
-    /// Forwards the output until the command has exited. If it has succeeded, moves its upper directory to `changes`.
+    /// Forwards the output until the command has exited. If it has succeeded, moves its upper
+    /// directory to `changes`.
     async fn finish_step(
         &self,
         id: &str,
@@ -172,12 +181,13 @@ impl EmbeddedRuntime {
             {
                 // Fails if the caller needs no more output.
                 Some((FrameType::Stdout | FrameType::Stderr, bytes)) => {
-                    drop(output.send(bytes.into()).await)
+                    let _ = output.send(bytes.into()).await;
                 }
                 Some((FrameType::Exit, _)) | None => break,
                 Some(_) => {}
             }
         }
+
         self.wait_for_exit(id, EXIT_TIMEOUT).await;
         let exit = match self.container(id)?.phase {
             ContainerPhase::Exited { exited, .. } if !exited.lost => StepExit {
@@ -190,6 +200,7 @@ impl EmbeddedRuntime {
                 ));
             }
         };
+
         if exit.code == 0 {
             let upper = self.paths.container(id).join("upper");
             fs::rename(upper, changes).map_err(internal(
@@ -202,13 +213,12 @@ impl EmbeddedRuntime {
 
 /// Returns the layers as overlayfs needs them: topmost first, at least one, and none twice.
 fn topmost_first(layers: &[PathBuf], empty: &Path) -> Vec<String> {
+    if layers.is_empty() {
+        return vec![empty.to_string_lossy().into_owned()];
+    }
+
     let mut ordered = Vec::new();
-    for layer in layers
-        .iter()
-        .rev()
-        .map(PathBuf::as_path)
-        .chain(layers.is_empty().then_some(empty))
-    {
+    for layer in layers.iter().rev() {
         let layer = layer.to_string_lossy().into_owned();
         if !ordered.contains(&layer) {
             ordered.push(layer);
@@ -227,7 +237,8 @@ fn prepare_mount(
     let mut mount = Mount::bind(path.clone(), target, true);
     match source {
         StepMountSource::Path { path, read_only } => {
-            (mount.host_path, mount.read_only) = (path, read_only)
+            mount.host_path = path;
+            mount.read_only = read_only;
         }
         StepMountSource::Layers { sub_path, .. } => {
             mount.image = Some(ImageMount {
@@ -261,12 +272,13 @@ fn prepare_mount(
     Ok(mount)
 }
 
-/// Returns where to write the task file of the container in `dir`. That of a step stays in memory, behind a symlink,
-/// because its environment can have secrets.
+/// Returns where to write the task file of the container in `dir`. The task file of a build step
+/// stays in memory, behind a symlink, because its environment can have secrets.
 pub(super) fn prepare_task_file(dir: &Path, purpose: Purpose) -> io::Result<PathBuf> {
     if !purpose.is_build_step() {
         return Ok(dir.join(TASK_FILE));
     }
+
     let memory = Path::new("task");
     mount_tmpfs(&dir.join(memory), "mode=0700")?;
     symlink(memory.join(TASK_FILE), dir.join(TASK_FILE))?;
@@ -284,8 +296,12 @@ fn mount_tmpfs(path: &Path, options: &str) -> io::Result<()> {
     )?)
 }
 
+/// Converts a user or group id of the build to the id on the host.
 fn to_host(id: u32, ids: Option<IdMapping>) -> io::Result<u32> {
-    ids.map_or(Some(id), |ids| ids.to_host(id)).ok_or_else(|| {
+    let Some(ids) = ids else {
+        return Ok(id);
+    };
+    ids.to_host(id).ok_or_else(|| {
         io::Error::other(format!(
             "a build has only the users and groups 0 to {}, not {id}",
             IdMapping::LENGTH - 1

@@ -1,4 +1,5 @@
-//! Container Device Interface (CDI): finds the devices of a container in the specs that drivers have written.
+//! Container Device Interface (CDI): finds the devices of a container in the specs that drivers
+//! have written.
 //! <https://github.com/cncf-tags/container-device-interface/blob/main/SPEC.md>
 //!
 //! The specs are read for each container that has CDI devices, so nothing is cached or watched.
@@ -67,7 +68,7 @@ impl From<CdiError> for RuntimeError {
 
 struct SpecFile {
     path: PathBuf,
-    /// Index of its directory. A higher one takes precedence.
+    /// Index of its directory. A higher index takes precedence.
     priority: usize,
     content: Value,
 }
@@ -75,9 +76,11 @@ struct SpecFile {
 impl SpecFile {
     /// Returns the entry of a device, given its fully qualified name.
     fn device(&self, qualified_name: &str) -> Option<&Value> {
-        let (_, name) = qualified_name
-            .split_once('=')
-            .filter(|(kind, _)| self.content["kind"] == *kind)?;
+        let (kind, name) = qualified_name.split_once('=')?;
+        if self.content["kind"] != kind {
+            return None;
+        }
+
         self.content["devices"]
             .as_array()?
             .iter()
@@ -106,8 +109,13 @@ pub(super) fn resolve(devices: &CdiDevices) -> Result<ContainerEdits, CdiError> 
     if devices.names.is_empty() {
         return Ok(ContainerEdits::default());
     }
-    let own = cri::host_path(&devices.node_dirs, Path::new(DYNAMIC_DIR));
-    let mut dirs = vec![PathBuf::from(STATIC_DIR), PathBuf::from(DYNAMIC_DIR), own];
+
+    let node_dir = cri::host_path(&devices.node_dirs, Path::new(DYNAMIC_DIR));
+    let mut dirs = vec![
+        PathBuf::from(STATIC_DIR),
+        PathBuf::from(DYNAMIC_DIR),
+        node_dir,
+    ];
     dirs.dedup();
     resolve_in(&dirs, &devices.names)
 }
@@ -115,14 +123,15 @@ pub(super) fn resolve(devices: &CdiDevices) -> Result<ContainerEdits, CdiError> 
 fn resolve_in(dirs: &[PathBuf], names: &[String]) -> Result<ContainerEdits, CdiError> {
     let (specs, unreadable) = read_specs(dirs);
     let mut edits = ContainerEdits::default();
-    let mut used = BTreeSet::new();
+    let mut applied_specs = BTreeSet::new();
     for name in names {
+        // Find the spec with the highest priority that defines the device.
         let is_nvidia = name.starts_with(NVIDIA_GPU_PREFIX);
-        let mut found = specs
+        let mut candidates = specs
             .iter()
             .rev()
             .filter_map(|spec| Some((spec, spec.device(name)?)));
-        let Some((spec, device)) = found.next() else {
+        let Some((spec, device)) = candidates.next() else {
             let advice = if is_nvidia {
                 format!("; {GENERATE}{STATIC_DIR}/nvidia.yaml")
             } else {
@@ -133,11 +142,10 @@ fn resolve_in(dirs: &[PathBuf], names: &[String]) -> Result<ContainerEdits, CdiE
                 details: unreadable + advice.as_str(),
             });
         };
-        if let Some((other, _)) = found
-            .next()
-            .filter(|(other, _)| other.priority == spec.priority)
+        if let Some((duplicate, _)) = candidates.next()
+            && duplicate.priority == spec.priority
         {
-            let first = other.path.clone();
+            let first = duplicate.path.clone();
             let second = spec.path.clone();
             return Err(CdiError::Conflict {
                 name: name.clone(),
@@ -145,7 +153,9 @@ fn resolve_in(dirs: &[PathBuf], names: &[String]) -> Result<ContainerEdits, CdiE
                 second,
             });
         }
-        if used.insert(&spec.path) {
+
+        // The top-level edits of a spec apply once, however many of its devices are used.
+        if applied_specs.insert(&spec.path) {
             let common = spec.edits(&spec.content)?;
             // The names of NVIDIA's libraries contain the version of the driver.
             if is_nvidia && let Some(file) = common.missing_source() {
@@ -161,8 +171,8 @@ fn resolve_in(dirs: &[PathBuf], names: &[String]) -> Result<ContainerEdits, CdiE
     Ok(edits)
 }
 
-/// Returns the specs by ascending priority, and a text about those that cannot be read. The damaged spec of one driver
-/// does not affect the devices of others.
+/// Returns the specs by ascending priority, and a message about the first spec that cannot be read.
+/// The damaged spec of one driver does not affect the devices of others.
 fn read_specs(dirs: &[PathBuf]) -> (Vec<SpecFile>, String) {
     let mut specs = Vec::new();
     let mut unreadable = String::new();
@@ -172,11 +182,12 @@ fn read_specs(dirs: &[PathBuf]) -> (Vec<SpecFile>, String) {
         for path in entries.map(|entry| entry.path()).collect::<BTreeSet<_>>() {
             if !path
                 .extension()
-                .is_some_and(|it| it == "json" || it == "yaml")
+                .is_some_and(|extension| extension == "json" || extension == "yaml")
                 || !path.is_file()
             {
                 continue;
             }
+
             match read_spec(&path) {
                 Ok(content) => specs.push(SpecFile {
                     path,
@@ -204,7 +215,11 @@ fn read_spec(path: &Path) -> io::Result<Value> {
             MAX_SPEC_SIZE >> 20
         )));
     }
-    if path.extension().is_some_and(|it| it == "json") {
+
+    if path
+        .extension()
+        .is_some_and(|extension| extension == "json")
+    {
         return Ok(serde_json::from_str(&text)?);
     }
     formats::yaml::parse(&text, formats::yaml::Options::default())

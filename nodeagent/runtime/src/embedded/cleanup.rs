@@ -12,7 +12,8 @@ use volume_store::loop_volume::{self, replication::Source};
 
 /// Directory of the pods' volumes, below the state directory. Some volumes are mounts.
 const PODS_DIR: &str = "pods";
-/// `/var/lib/kubelet` of a node that shares its host, below the state directory. Persistent volumes are mounted there.
+/// `/var/lib/kubelet` of a node that shares its host, below the state directory. Persistent volumes
+/// are mounted there.
 const KUBELET_DIR: &str = "kubelet";
 
 /// Error of a cleanup.
@@ -36,8 +37,12 @@ pub fn has_state(state_dir: &Path) -> bool {
     state_dir.join(STATE_FILE).exists()
 }
 
-/// Removes the leftovers of a node's runtime: processes, mounts, loop and network devices, cgroups, sandboxes and
-/// containers, but not images. Works after a crash. Blocks, so it must not be called in an async task.
+/// Removes the leftovers of a node's runtime: processes, mounts, loop and network devices, cgroups,
+/// sandboxes and containers, but not images. Works after a crash. Blocks, so it must not be called
+/// in an async task.
+///
+/// # Errors
+/// If a mount, device, cgroup or file cannot be removed.
 pub fn purge(state_dir: &Path) -> Result<(), PurgeError> {
     let failed = |source| PurgeError::Io {
         path: state_dir.to_owned(),
@@ -47,6 +52,8 @@ pub fn purge(state_dir: &Path) -> Result<(), PurgeError> {
     let Some(state_file) = read::<RuntimeStateFile>(&state_dir.join(STATE_FILE)) else {
         return release_volumes(state_dir).map_err(failed);
     };
+
+    // Kill the processes first, because they keep the mounts busy.
     let paths = RuntimePaths::new(state_dir);
     kill_shims(&paths).map_err(failed)?;
     remove_cgroups(
@@ -54,10 +61,12 @@ pub fn purge(state_dir: &Path) -> Result<(), PurgeError> {
         &state_file.cgroup_root,
     )
     .map_err(failed)?;
+
     hostfs::mounts::unmount_below(&paths.sandboxes()).map_err(failed)?;
     hostfs::mounts::unmount_below(&paths.containers()).map_err(failed)?;
     hostfs::mounts::unmount_below(&state_dir.join(PODS_DIR)).map_err(failed)?;
     release_volumes(state_dir).map_err(failed)?;
+
     if state_file
         .netns
         .as_ref()
@@ -69,13 +78,16 @@ pub fn purge(state_dir: &Path) -> Result<(), PurgeError> {
             .map_err(failed)?;
         runtime.block_on(pod_network::remove_leftovers(state_file.netns.as_deref()))?;
     }
+
+    // Delete the state file last, so that a failed purge can be repeated.
     for dir in [paths.sandboxes(), paths.containers()] {
         hostfs::remove_tree(&dir).map_err(failed)?;
     }
     std::fs::remove_file(state_dir.join(STATE_FILE)).map_err(failed)
 }
 
-/// Unmounts the volumes of a node that shares its host, and detaches the loop devices of local volumes.
+/// Unmounts the volumes of a node that shares its host, and detaches the loop devices of local
+/// volumes.
 fn release_volumes(state_dir: &Path) -> io::Result<()> {
     // This comes first: after the unmount, a device could not get its settings back.
     let is_replicating = loop_volume::directory(state_dir)
@@ -84,26 +96,34 @@ fn release_volumes(state_dir: &Path) -> io::Result<()> {
     let volumes = loop_volume::list(state_dir)?;
     for volume in &volumes {
         if is_replicating && volume.is_attached()? {
-            // A source takes over the trace instance of an agent, and removes it when it is dropped. After a failure,
-            // the next agent does that.
-            let _ = Source::open(state_dir, volume.id())
-                .and_then(|it| it.around_release(&mut || Ok(())));
+            // A source takes over the trace instance of an agent, and removes it when it is
+            // dropped. After a failure, the next agent does that.
+            let released = Source::open(state_dir, volume.id())
+                .and_then(|source| source.around_release(&mut || Ok(())));
+            if let Err(error) = released {
+                tracing::debug!(volume = ?volume.id(), %error, "cannot stop tracing; continuing");
+            }
         }
         volume.release(None)?;
     }
+
     match state_dir.join(KUBELET_DIR).canonicalize() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         dir => hostfs::mounts::unmount_below(&dir?)?,
     }
 
-    if !volumes.is_empty() {
-        // An agent that is killed during a snapshot leaves its trace instance. Without tracefs, there is none.
-        let _ = loop_volume::changes::remove_detached_trackers();
+    // An agent that is killed during a snapshot leaves its trace instance. Without tracefs,
+    // there is none.
+    if !volumes.is_empty()
+        && let Err(error) = loop_volume::changes::remove_detached_trackers()
+    {
+        tracing::debug!(%error, "cannot remove unused trace instances; leaving them");
     }
     Ok(())
 }
 
-/// Whether a namespace is mounted at `path`. Without the mount, for example after a reboot, it is a regular file.
+/// Whether a namespace is mounted at `path`. Without the mount, for example after a reboot, it is a
+/// regular file.
 fn is_namespace(path: &Path) -> bool {
     const NSFS_MAGIC: i128 = 0x6e73_6673;
     nix::sys::statfs::statfs(path)
@@ -115,6 +135,7 @@ fn kill_shims(paths: &RuntimePaths) -> io::Result<()> {
     for (pid, start) in sandboxes.iter().filter_map(|sandbox| sandbox.pause) {
         kill_if_running(pid, start);
     }
+
     let (containers, _) = paths.load_containers()?;
     for container in containers {
         let started: Option<bundle::StartRecord> =

@@ -90,7 +90,8 @@ fn state(phase: &ContainerPhase) -> ContainerState {
     }
 }
 
-/// Parses a signal such as `SIGTERM`, `TERM`, `15` or `RTMIN+3`. Returns SIGTERM if the name is invalid.
+/// Parses a signal such as `SIGTERM`, `TERM`, `15` or `RTMIN+3`. Returns SIGTERM if the name is
+/// invalid.
 fn signal_number(name: &str) -> i32 {
     let name = name.trim().to_ascii_uppercase();
     if let Ok(number) = name.parse::<i32>() {
@@ -100,6 +101,7 @@ fn signal_number(name: &str) -> i32 {
             libc::SIGTERM
         };
     }
+
     let full = if name.starts_with("SIG") {
         name
     } else {
@@ -140,6 +142,7 @@ impl EmbeddedRuntime {
     ) -> Result<ContainerId, RuntimeError> {
         let this = self.shared()?;
         let record = blocking(move || this.create_container_files(&sandbox, config, root)).await?;
+
         let id = record.id.clone();
         let pod_uid = record.pod_uid.clone();
         self.lock().containers.insert(
@@ -161,17 +164,18 @@ impl EmbeddedRuntime {
     }
 
     pub(super) fn find_image(&self, reference: &str) -> Result<Arc<ImageRecord>, RuntimeError> {
-        let found = self
+        let image = self
             .config
             .images
             .find(reference)
             .map_err(|error| error.into_runtime(reference))?;
-        found.ok_or_else(|| RuntimeError::NotFound {
+        image.ok_or_else(|| RuntimeError::NotFound {
             what: format!("image {reference:?}"),
         })
     }
 
-    /// Finds the images among the mounts, and sets the paths in `dir` at which the shim provides them.
+    /// Finds the images among the mounts, and sets the paths in `dir` at which the shim provides
+    /// them.
     fn image_volumes(
         &self,
         dir: &Path,
@@ -209,6 +213,8 @@ impl EmbeddedRuntime {
     ) -> Result<ContainerRecord, RuntimeError> {
         let id = image.container_id.clone();
         let cgroup_path = format!("{}/{id}", sandbox.cgroup_path);
+
+        // Complete and validate the configuration before anything is written.
         let edits = cdi::resolve(&config.cdi_devices)?;
         edits.configure(&mut config)?;
         oci_spec::check_mounts(&config)?;
@@ -216,6 +222,7 @@ impl EmbeddedRuntime {
         if sandbox.user_namespace.is_some() {
             user_namespace::check(&config, &process)?;
         }
+
         let dir = self.paths.container(&id);
         let volumes = if image.purpose.is_build_step() {
             std::mem::take(&mut image.volumes)
@@ -223,6 +230,7 @@ impl EmbeddedRuntime {
             self.image_volumes(&dir, &mut config.mounts)?
         };
         process.seccomp = self.seccomp_filters(&config, &process, &id)?;
+
         let record = ContainerRecord {
             sandbox: sandbox.id.clone(),
             pod_uid: sandbox.pod_uid.clone(),
@@ -243,6 +251,7 @@ impl EmbeddedRuntime {
             created_at: Timestamp::now(),
             id,
         };
+
         let outcome = edits
             .add_device_nodes(&mut config, &dir, &process, sandbox.user_namespace)
             .map_err(RuntimeError::from)
@@ -257,14 +266,21 @@ impl EmbeddedRuntime {
                 )
             });
         if let Err(error) = outcome {
-            let _ = hostfs::mounts::unmount_below(&dir).and_then(|()| remove_tree(&dir));
-            let _ = self.cgroups.remove(&cgroup_path);
+            if let Err(error) = hostfs::mounts::unmount_below(&dir).and_then(|()| remove_tree(&dir))
+            {
+                tracing::debug!(?dir, %error, "cannot remove an incomplete container; leaving it");
+            }
+            if let Err(error) = self.cgroups.remove(&cgroup_path) {
+                tracing::warn!(cgroup_path, %error, "cannot remove an unused cgroup; leaving it");
+            }
             return Err(error);
         }
+
         self.config.images.mark_used(&image.id, Timestamp::now());
         Ok(record)
     }
 
+    /// Creates the container's cgroup, and writes the files from which its shim starts it.
     fn write_bundle(
         &self,
         sandbox: &SandboxRecord,
@@ -279,14 +295,22 @@ impl EmbeddedRuntime {
         for part in ["rootfs", "upper", "work"] {
             fs::create_dir_all(dir.join(part)).map_err(failed())?;
         }
-        // Root in a user namespace owns the device nodes of its image, so it must not be able to use them.
+
+        // Root in a user namespace owns the device nodes of its image, so it must not be able to
+        // use them.
         let all_devices = config.security.privileged && sandbox.user_namespace.is_none();
-        let devices = (!all_devices).then_some(config.devices.as_slice());
+        let devices = if all_devices {
+            None
+        } else {
+            Some(config.devices.as_slice())
+        };
         self.cgroups
             .create_container(&record.cgroup_path, &config.resources, devices)?;
         if let Some(parent) = config.log_path.parent() {
             fs::create_dir_all(parent).map_err(internal("cannot create the log directory"))?;
         }
+
+        // Write the OCI spec for libcontainer.
         let sandbox_dir = self.paths.sandbox(&sandbox.id);
         let pid_namespace = self.pid_namespace(sandbox, config.target_container.as_deref())?;
         let procfs = match &pid_namespace {
@@ -313,6 +337,7 @@ impl EmbeddedRuntime {
         }
         cdi::hooks::save_poststop(&dir, edits.hooks()).map_err(failed())?;
         write(&dir.join("config.json"), &runtime_spec).map_err(failed())?;
+
         let shim_config = ShimConfig {
             layers: image.layers.clone(),
             layers_dir: self.config.images.layers_dir(),
@@ -342,18 +367,19 @@ impl EmbeddedRuntime {
             boot_id: self.boot_id.clone(),
             purpose: image.purpose,
         };
-        write(
-            &prepare_task_file(&dir, image.purpose).map_err(failed())?,
-            &shim_config,
-        )
-        .map_err(failed())?;
+        let task_file = prepare_task_file(&dir, image.purpose).map_err(failed())?;
+        write(&task_file, &shim_config).map_err(failed())?;
+
+        // Save the record last: a restarted agent deletes directories without a record.
         self.paths.save_container(record).map_err(failed())
     }
 
-    /// Changes the limits of a pod, and those of its container unless that has exited.
+    /// Changes the limits of a pod, and the limits of its container unless the container has
+    /// exited.
     ///
     /// # Errors
-    /// If the container uses more memory than its new limit, among others. The caller tries again later.
+    /// If the container uses more memory than its new limit, among others. The caller tries again
+    /// later.
     pub(super) async fn resize_container_inner(
         &self,
         id: &str,
@@ -365,21 +391,29 @@ impl EmbeddedRuntime {
         let path = record.cgroup_path;
         let pod_shares = pod.cpu_shares;
         let exited = self.exited_cgroups(&record.pod_uid);
+
         blocking(move || {
             let pod_path = path.rsplit_once('/').map_or("", |(parent, _)| parent);
-            exited
-                .iter()
-                .try_for_each(|path| cgroups.remove_cpu_limit(path))?;
+            for exited_path in &exited {
+                cgroups.remove_cpu_limit(exited_path)?;
+            }
             if exited.contains(&path) {
                 return Ok(cgroups.set_limits(pod_path, &pod)?);
             }
-            // A container's limit must not exceed the pod's. So try the pod's limit first (right when growing); if
-            // that fails, set it again after the container's (right when shrinking).
+
+            // A container's limit must not exceed the pod's. So try the pod's limit first (right
+            // when growing); if that fails, set it again after the container's (right when
+            // shrinking).
             let first_attempt = cgroups.set_limits(pod_path, &pod);
             cgroups.set_limits(&path, &container)?;
-            Ok(first_attempt.or_else(|_| cgroups.set_limits(pod_path, &pod))?)
+            if first_attempt.is_err() {
+                cgroups.set_limits(pod_path, &pod)?;
+            }
+            Ok(())
         })
         .await?;
+
+        // Record the pod's new CPU shares, which count towards the weight of its QoS class.
         let resized = self
             .lock()
             .sandboxes
@@ -388,25 +422,32 @@ impl EmbeddedRuntime {
                 sandbox.cpu_shares = pod_shares.unwrap_or(0);
                 sandbox.clone()
             });
-        if let Some(Err(error)) = resized.map(|sandbox| self.paths.save_sandbox(&sandbox)) {
+        if let Some(sandbox) = resized
+            && let Err(error) = self.paths.save_sandbox(&sandbox)
+        {
             tracing::warn!(container = id, %error, "cannot save the CPU shares of a pod");
         }
         self.update_class_weights().await;
         Ok(())
     }
 
-    /// Returns the cgroups of a pod's exited containers, which stay until the containers are removed.
+    /// Returns the cgroups of a pod's exited containers, which stay until the containers are
+    /// removed.
     fn exited_cgroups(&self, pod_uid: &str) -> Vec<String> {
         let state = self.lock();
-        let of_pod = state
+        let containers = state
             .containers
             .values()
-            .filter(|it| it.record.pod_uid == pod_uid);
-        let exited = of_pod.filter(|it| matches!(it.phase, ContainerPhase::Exited { .. }));
-        exited.map(|it| it.record.cgroup_path.clone()).collect()
+            .filter(|container| container.record.pod_uid == pod_uid);
+        let exited =
+            containers.filter(|container| matches!(container.phase, ContainerPhase::Exited { .. }));
+        exited
+            .map(|container| container.record.cgroup_path.clone())
+            .collect()
     }
 
-    /// Returns the PID namespace of a new container. `target` is the name of the container whose namespace it joins.
+    /// Returns the PID namespace of a new container. `target` is the name of the container whose
+    /// namespace it joins.
     fn pid_namespace(
         &self,
         sandbox: &SandboxRecord,
@@ -423,14 +464,15 @@ impl EmbeddedRuntime {
         let Some(target) = target else {
             return Ok(PidNamespace::New);
         };
+
         let state = self.lock();
-        let running = state.containers.values().find(|it| {
-            it.record.sandbox == sandbox.id
-                && it.record.name == target
-                && matches!(it.phase, ContainerPhase::Running { .. })
+        let running = state.containers.values().find(|container| {
+            container.record.sandbox == sandbox.id
+                && container.record.name == target
+                && container.is_running()
         });
         running
-            .map(|it| PidNamespace::Container(self.paths.container(&it.record.id)))
+            .map(|container| PidNamespace::Container(self.paths.container(&container.record.id)))
             .ok_or_else(|| {
                 RuntimeError::InvalidConfig(format!("target container {target:?} is not running"))
             })
@@ -445,6 +487,7 @@ impl EmbeddedRuntime {
         if config.security.privileged {
             return Ok(Vec::new());
         }
+
         let filters = match &config.security.seccomp {
             SeccompMode::Unconfined => return Ok(Vec::new()),
             SeccompMode::RuntimeDefault => {
@@ -468,6 +511,7 @@ impl EmbeddedRuntime {
                 )));
             }
         }
+
         let outcome = self.request_start(id).await.map(drop);
         self.update_phase(id, None);
         match self.container(id)?.phase {
@@ -476,14 +520,15 @@ impl EmbeddedRuntime {
                 self.watch_exit(id.to_owned());
                 Ok(())
             }
-            ContainerPhase::Exited { exited, .. } => exited
-                .start_error
-                .map_or(Ok(()), |it| Err(RuntimeError::Start(it))),
+            ContainerPhase::Exited { exited, .. } => match exited.start_error {
+                Some(message) => Err(RuntimeError::Start(message)),
+                None => Ok(()),
+            },
         }
     }
 
-    /// Asks the container's shim to start it, and launches the shim if there is none. A previous agent may have
-    /// launched it already: a second shim would disturb the running container.
+    /// Asks the container's shim to start it, and launches the shim if there is none. A previous
+    /// agent may have launched it already: a second shim would disturb the running container.
     pub(super) async fn request_start(&self, id: &str) -> Result<ShimConnection, RuntimeError> {
         let dir = self.paths.container(id);
         let mut response = shim_client::request(&dir, FrameType::Start, b"").await;
@@ -499,6 +544,7 @@ impl EmbeddedRuntime {
             .await?;
             response = shim_client::request(&dir, FrameType::Start, b"").await;
         }
+
         match response {
             Ok(connection) => Ok(connection),
             Err(ShimError::Refused(text)) => Err(RuntimeError::Start(text)),
@@ -506,8 +552,8 @@ impl EmbeddedRuntime {
         }
     }
 
-    /// Updates the container's phase from its files and reports a change. `exit_code` comes from the shim's connection,
-    /// because on a full disk the shim cannot write the exit record.
+    /// Updates the container's phase from its files and reports a change. `exit_code` comes from
+    /// the shim's connection, because on a full disk the shim cannot write the exit record.
     pub(super) fn update_phase(&self, id: &str, exit_code: Option<i32>) {
         let Ok(container) = self.container(id) else {
             return;
@@ -525,29 +571,33 @@ impl EmbeddedRuntime {
         if phase == container.phase {
             return;
         }
+
         self.remove_task_file(&container.record.id, &phase);
-        if let Some(known) = self.lock().containers.get_mut(&container.record.id) {
-            known.phase = phase;
+        if let Some(entry) = self.lock().containers.get_mut(&container.record.id) {
+            entry.phase = phase;
         }
         self.notify_changed(&container.record.pod_uid);
     }
 
-    /// Removes the configuration of a container's shim once that has read it, because its environment can have Secrets.
+    /// Removes the configuration of a container's shim once the shim has read it, because its
+    /// environment can have Secrets.
     pub(super) fn remove_task_file(&self, id: &str, phase: &ContainerPhase) {
         if *phase != ContainerPhase::Created {
-            // Usually it was removed before. Otherwise, the next agent tries again.
-            let _ = fs::remove_file(self.paths.container(id).join(bundle::TASK_FILE));
+            let path = self.paths.container(id).join(bundle::TASK_FILE);
+            if let Err(error) = atomic_file::ignore_not_found(fs::remove_file(&path)) {
+                tracing::warn!(?path, %error, "cannot remove a task file; the next agent retries");
+            }
         }
     }
 
     /// Kills the remaining processes of a container whose shim is lost, and records it as exited.
     pub(super) fn handle_lost_shim(&self, record: &ContainerRecord) -> ContainerPhase {
         self.cgroups.kill(&record.cgroup_path);
-        self.record_exit(record, 137, true)
+        self.record_exit(record, 128 + libc::SIGKILL, true)
     }
 
-    /// Writes the exit record that the shim did not write, and returns the new phase. On a full disk, only this agent
-    /// knows the exit code.
+    /// Writes the exit record that the shim did not write, and returns the new phase. On a full
+    /// disk, only this agent knows the exit code.
     pub(super) fn record_exit(
         &self,
         record: &ContainerRecord,
@@ -564,6 +614,7 @@ impl EmbeddedRuntime {
         if let Err(error) = write(&dir.join(bundle::EXITED_FILE), &exited) {
             tracing::warn!(container = record.id, %error, "cannot write the exit record of a container");
         }
+
         ContainerPhase::Exited {
             started_at: started.map(|started| started.at),
             exited,
@@ -584,7 +635,8 @@ impl EmbeddedRuntime {
                     break;
                 }
                 drop(this);
-                // A killed shim closes its socket shortly before its process disappears: check again.
+                // A killed shim closes its socket shortly before its process disappears: check
+                // again.
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
             cdi::hooks::run_poststop(&dir, &id).await;
@@ -607,8 +659,8 @@ impl EmbeddedRuntime {
     }
 
     pub(super) fn container(&self, id: &str) -> Result<ContainerEntry, RuntimeError> {
-        let found = self.lock().containers.get(id).cloned();
-        found.ok_or_else(|| RuntimeError::NotFound {
+        let entry = self.lock().containers.get(id).cloned();
+        entry.ok_or_else(|| RuntimeError::NotFound {
             what: format!("container {id}"),
         })
     }

@@ -11,10 +11,12 @@ use super::metadata::{self, ContainerRecord};
 use super::{EmbeddedRuntime, blocking};
 
 impl EmbeddedRuntime {
-    /// Returns the files of the latest container of this name in a pod, whether it runs or has exited.
+    /// Returns the files of the latest container of this name in a pod, whether it runs or has
+    /// exited.
     ///
     /// # Errors
-    /// [`RuntimeError::NotFound`] if there is none, also from the moment at which its removal begins.
+    /// [`RuntimeError::NotFound`] if there is none, also from the moment at which its removal
+    /// begins.
     pub fn container_files<'a>(
         &'a self,
         namespace: &'a str,
@@ -24,10 +26,11 @@ impl EmbeddedRuntime {
         Box::pin(self.find_container_files(namespace, pod, name))
     }
 
-    /// Returns the id of a container that has the image with this id as its own or as a volume.
+    /// Returns the id of a container that uses the image `id` as its root file system or as a
+    /// volume.
     pub fn container_with_image(&self, id: &str) -> Option<String> {
-        let has_image = |it: &ContainerRecord| {
-            it.image_id == id || it.volume_images.iter().any(|image| image == id)
+        let has_image = |record: &ContainerRecord| {
+            record.image_id == id || record.volume_images.iter().any(|image| image == id)
         };
         self.container_ids(has_image).into_iter().next()
     }
@@ -38,24 +41,26 @@ impl EmbeddedRuntime {
         pod: &str,
         name: &str,
     ) -> Result<ContainerFiles, RuntimeError> {
-        let missing = RuntimeError::NotFound {
+        let not_found = RuntimeError::NotFound {
             what: format!("container {name} of pod {pod}"),
         };
         let Some(record) = self.latest_container(namespace, pod, name) else {
-            return Err(missing);
+            return Err(not_found);
         };
         let id_mapping = self
             .lock()
             .sandboxes
             .get(&record.sandbox)
-            .and_then(|it| it.user_namespace);
+            .and_then(|sandbox| sandbox.user_namespace);
+
         let this = self.shared()?;
         blocking(move || {
             let dir = this.paths.container(&record.id);
             let images = &this.config.images;
-            let spec: Value = metadata::read(&dir.join("config.json")).ok_or(missing)?;
+            let spec: Value = metadata::read(&dir.join("config.json")).ok_or(not_found)?;
             let mounts = spec["mounts"].as_array().into_iter().flatten();
             let image = this.find_image(&record.image_id)?;
+
             Ok(ContainerFiles {
                 layers: image
                     .layers
@@ -79,15 +84,17 @@ impl EmbeddedRuntime {
 
     fn latest_container(&self, namespace: &str, pod: &str, name: &str) -> Option<ContainerRecord> {
         let state = self.lock();
-        let is_of_pod = |record: &ContainerRecord| {
+        let belongs_to_pod = |record: &ContainerRecord| {
             let sandbox = state.sandboxes.get(&record.sandbox);
             sandbox.is_some_and(|sandbox| {
                 sandbox.pod_namespace == namespace && sandbox.pod_name == pod
             })
         };
+
         let records = state.containers.values().map(|container| &container.record);
-        let named = records
-            .filter(|record| record.name == name && !record.is_build_step && is_of_pod(record));
-        named.max_by_key(|record| record.created_at).cloned()
+        let attempts = records.filter(|record| {
+            record.name == name && !record.is_build_step && belongs_to_pod(record)
+        });
+        attempts.max_by_key(|record| record.created_at).cloned()
     }
 }

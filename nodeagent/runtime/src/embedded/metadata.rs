@@ -37,7 +37,7 @@ pub struct SandboxRecord {
     pub host_ipc: bool,
     /// `shareProcessNamespace` of the pod.
     pub share_pid: bool,
-    /// User namespace of the pod. `None`: that of the host.
+    /// User namespace of the pod, or `None` if the pod uses the host's namespace.
     pub user_namespace: Option<IdMapping>,
     /// Labels set by the agent.
     pub labels: BTreeMap<String, String>,
@@ -169,7 +169,8 @@ impl SandboxRecord {
         !self.host_network || !self.hostname.is_empty()
     }
 
-    /// Returns the host name that the kernel reports in the pod: its own, or that of the host.
+    /// Returns the host name that the kernel reports in the pod: the pod's own name, or the host's
+    /// name.
     pub fn kernel_hostname(&self) -> String {
         if self.has_uts_namespace() {
             return self.hostname.clone();
@@ -192,6 +193,9 @@ pub fn parent_cgroup(cgroup_root: &str, parent: CgroupParent) -> String {
 }
 
 /// Returns the kernel's boot id, which changes with each reboot.
+///
+/// # Errors
+/// If procfs cannot be read.
 pub fn boot_id() -> io::Result<String> {
     Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?
         .trim()
@@ -279,7 +283,8 @@ impl RuntimePaths {
         self.sandbox(sandbox).join("ns")
     }
 
-    /// Whether a sandbox's namespaces still exist. `ready` alone is not enough: on a full disk it could not be updated.
+    /// Whether a sandbox's namespaces still exist. `ready` alone is not enough: on a full disk it
+    /// could not be updated.
     pub fn is_alive(&self, sandbox: &SandboxRecord, boot_id: &str) -> bool {
         sandbox.ready
             && sandbox.boot_id == boot_id
@@ -295,26 +300,39 @@ impl RuntimePaths {
     }
 
     /// Saves a sandbox record.
+    ///
+    /// # Errors
+    /// If the file cannot be written, for example on a full disk.
     pub fn save_sandbox(&self, record: &SandboxRecord) -> io::Result<()> {
         write(&self.sandbox(&record.id).join(SANDBOX_FILE), record)
     }
 
     /// Saves a container record.
+    ///
+    /// # Errors
+    /// If the file cannot be written, for example on a full disk.
     pub fn save_container(&self, record: &ContainerRecord) -> io::Result<()> {
         write(&self.container(&record.id).join(CONTAINER_FILE), record)
     }
 
-    /// Returns all valid sandbox records, and the directories without one.
+    /// Returns all valid sandbox records, and the directories without a valid record.
+    ///
+    /// # Errors
+    /// If the directory cannot be created or listed.
     pub fn load_sandboxes(&self) -> io::Result<(Vec<SandboxRecord>, Vec<PathBuf>)> {
         load(&self.sandboxes(), SANDBOX_FILE)
     }
 
-    /// Returns all valid container records, and the directories without one.
+    /// Returns all valid container records, and the directories without a valid record.
+    ///
+    /// # Errors
+    /// If the directory cannot be created or listed.
     pub fn load_containers(&self) -> io::Result<(Vec<ContainerRecord>, Vec<PathBuf>)> {
         load(&self.containers(), CONTAINER_FILE)
     }
 
-    /// Determines the phase of a container. `None` if it was started, but its shim has exited without an exit record.
+    /// Determines the phase of a container. `None` if it was started, but its shim has exited
+    /// without an exit record.
     pub fn phase(&self, id: &str, boot_id: &str) -> Option<ContainerPhase> {
         phase(&self.container(id), |started| {
             started.boot_id == boot_id && sys_start_time(started.shim) == Some(started.shim_start)
@@ -329,21 +347,26 @@ fn phase(
 ) -> Option<ContainerPhase> {
     let started: Option<bundle::StartRecord> = read(&dir.join(bundle::STARTED_FILE));
     let started_at = started.as_ref().map(|started| started.at);
-    let exited = || {
+    let read_exit = || {
         Some(ContainerPhase::Exited {
             started_at,
             exited: read(&dir.join(bundle::EXITED_FILE))?,
         })
     };
-    exited().or_else(|| match &started {
+
+    if let Some(phase) = read_exit() {
+        return Some(phase);
+    }
+    match &started {
         None => Some(ContainerPhase::Created),
         Some(started) if is_alive(started) => Some(ContainerPhase::Running {
             pid: started.pid,
             started_at: started.at,
         }),
-        // The shim may have written the exit record between the first read and its own exit: read it again.
-        Some(_) => exited(),
-    })
+        // The shim may have written the exit record between the first read and its own exit: read
+        // it again.
+        Some(_) => read_exit(),
+    }
 }
 
 fn load<T: DeserializeOwned>(dir: &Path, file: &str) -> io::Result<(Vec<T>, Vec<PathBuf>)> {
@@ -365,6 +388,9 @@ fn load<T: DeserializeOwned>(dir: &Path, file: &str) -> io::Result<(Vec<T>, Vec<
 }
 
 /// Writes a record unless the file has it already. In that case, it also succeeds on a full disk.
+///
+/// # Errors
+/// If the record has changed and cannot be written.
 pub fn write_if_changed<T: Serialize>(path: &Path, record: &T) -> io::Result<()> {
     // Error ignored: a file that cannot be read is replaced.
     let stored = fs::read(path)

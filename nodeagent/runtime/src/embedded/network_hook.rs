@@ -1,4 +1,5 @@
-//! Lets a packet filter take part in the creation and removal of sandboxes, like a chained CNI plugin.
+//! Lets a packet filter take part in the creation and removal of sandboxes, like a chained CNI
+//! plugin.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -11,15 +12,16 @@ use hostnet::error_chain;
 use super::metadata::SandboxRecord;
 use super::{EmbeddedRuntime, network_error};
 
-/// Error of a [`NetworkHook`], with the type that its implementation has for it.
+/// Error of a [`NetworkHook`]. It wraps the implementation's own error type.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub struct NetworkHookError(Box<dyn Error + Send + Sync>);
 
-/// Packet filter for the sandboxes that have a pod IP. An error prevents the creation of the sandbox; it says what
-/// failed and why.
+/// Packet filter for the sandboxes that have a pod IP. An error prevents the creation of the
+/// sandbox; it says what failed and why.
 pub trait NetworkHook: Send + Sync {
-    /// Called instead of the other methods for a sandbox in the network of the node, whose packets are not filtered.
+    /// Called instead of the other methods for a sandbox in the network of the node, whose packets
+    /// are not filtered.
     fn admit_host_network(&self) -> Result<(), NetworkHookError>;
 
     /// Called before the sandbox gets its pod IPs. Returns the addresses that it must not get.
@@ -32,7 +34,8 @@ pub trait NetworkHook: Send + Sync {
     fn add<'a>(&'a self, sandbox: &'a SandboxStatus)
     -> BoxFuture<'a, Result<(), NetworkHookError>>;
 
-    /// Called when the sandbox has no network device any more. Also for sandboxes that were never added.
+    /// Called when the sandbox has no network device any more. Also for sandboxes that were never
+    /// added.
     fn remove(&self, sandbox: &SandboxStatus);
 }
 
@@ -55,7 +58,7 @@ impl EmbeddedRuntime {
         self.network_hook.get_or_init(|| hook);
     }
 
-    /// Allocates the pod IPs of a new sandbox: the `previous` ones of its pod, if possible.
+    /// Allocates the pod IPs of a new sandbox. Reuses the pod's `previous` addresses if possible.
     pub(super) async fn allocate_ips(
         &self,
         record: &SandboxRecord,
@@ -65,6 +68,7 @@ impl EmbeddedRuntime {
             Some(hook) => hook.prepare(&record.into()).await?,
             None => BTreeSet::new(),
         };
+
         if self
             .network
             .claim_ips(&record.id, previous, &reserved)

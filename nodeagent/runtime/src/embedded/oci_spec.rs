@@ -1,4 +1,5 @@
-//! Builds the OCI runtime spec and the process spec from the container's and the image's configuration.
+//! Builds the OCI runtime spec and the process spec from the container's and the image's
+//! configuration.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -105,49 +106,65 @@ pub fn capability(name: &str) -> Option<usize> {
     CAPABILITIES.iter().position(|known| *known == name)
 }
 
+/// Bit mask of all [`CAPABILITIES`].
+const ALL_CAPABILITIES: u64 = (1 << CAPABILITIES.len()) - 1;
+
 /// Returns the capabilities of a container as a bit mask.
+///
+/// # Errors
+/// If the container adds or drops an unknown capability.
 pub fn capabilities(config: &ContainerConfig) -> Result<u64, RuntimeError> {
-    let all = (1u64 << CAPABILITIES.len()) - 1;
-    if config.security.privileged {
-        return Ok(all);
+    let security = &config.security;
+    if security.privileged {
+        return Ok(ALL_CAPABILITIES);
     }
-    let mask = |names: &[String]| {
-        names.iter().try_fold(0u64, |mask, name| {
-            match name.to_ascii_uppercase().as_str() {
-                "ALL" => Ok(all),
-                name => capability(name).map(|bit| mask | 1 << bit).ok_or_else(|| {
-                    RuntimeError::InvalidConfig(format!("unknown capability {name:?}"))
-                }),
-            }
-        })
-    };
-    let drop = mask(&config.security.capabilities_drop)?;
-    let add = mask(&config.security.capabilities_add)?;
-    let default = DEFAULT_CAPABILITIES
-        .iter()
-        .filter_map(|name| capability(name))
-        .fold(0, |m, bit| m | 1u64 << bit);
-    // Capabilities added by name override `drop: [ALL]`; capabilities dropped by name override `add: [ALL]`.
-    let kept = (default & !drop) | add;
-    let named = config
-        .security
-        .capabilities_drop
-        .iter()
-        .filter(|name| !name.eq_ignore_ascii_case("ALL"));
-    let named: Vec<String> = named.cloned().collect();
-    Ok(if add == all {
-        kept & !mask(&named)?
-    } else {
-        kept
-    })
+
+    let dropped = capability_mask(&security.capabilities_drop)?;
+    let added = capability_mask(&security.capabilities_add)?;
+
+    // Capabilities dropped by name override `add: [ALL]`.
+    if added == ALL_CAPABILITIES {
+        let dropped_by_name = security
+            .capabilities_drop
+            .iter()
+            .filter(|name| !name.eq_ignore_ascii_case("ALL"));
+        return Ok(ALL_CAPABILITIES & !capability_mask(dropped_by_name)?);
+    }
+
+    // Capabilities added by name override `drop: [ALL]`.
+    let defaults = capability_mask(DEFAULT_CAPABILITIES)?;
+    Ok((defaults & !dropped) | added)
+}
+
+/// Converts names such as `NET_ADMIN` or `ALL` to a bit mask.
+fn capability_mask(names: impl IntoIterator<Item = impl AsRef<str>>) -> Result<u64, RuntimeError> {
+    let mut mask = 0;
+    for name in names {
+        let name = name.as_ref().to_ascii_uppercase();
+        if name == "ALL" {
+            mask = ALL_CAPABILITIES;
+        } else if let Some(bit) = capability(&name) {
+            mask |= 1u64 << bit;
+        } else {
+            return Err(RuntimeError::InvalidConfig(format!(
+                "unknown capability {name:?}"
+            )));
+        }
+    }
+    Ok(mask)
 }
 
 /// Builds the process spec of a container.
+///
+/// # Errors
+/// If there is no command, the user violates `runAsNonRoot`, or an id, a capability or an
+/// environment variable is invalid.
 pub fn process_spec(
     config: &ContainerConfig,
     image: &ImageConfig,
     hostname: &str,
 ) -> Result<ProcessSpec, RuntimeError> {
+    // The pod's `command` replaces both the entrypoint and the arguments of the image.
     let mut args = if config.command.is_empty() {
         image.entrypoint.iter().map(OsString::from).collect()
     } else {
@@ -163,6 +180,7 @@ pub fn process_spec(
             "no command specified".to_owned(),
         ));
     }
+
     let id = |what: &str, id: Option<i64>| match id.map(u32::try_from) {
         None => Ok(None),
         Some(Ok(id)) => Ok(Some(id)),
@@ -171,11 +189,16 @@ pub fn process_spec(
         ))),
     };
     let uid = id("runAsUser", config.security.run_as_user)?;
-    let user = config.process.user.as_ref().filter(|_| uid.is_none());
+    let user = if uid.is_none() {
+        config.process.user.as_ref()
+    } else {
+        None
+    };
     // The shim checks the user of the options, when it has resolved it.
     if user.is_none() {
         check_non_root(config, image, uid)?;
     }
+
     let groups = config
         .security
         .supplemental_groups
@@ -211,7 +234,8 @@ pub fn process_spec(
     })
 }
 
-/// Returns the environment as `NAME=value`: defaults, then the variables of the image, then those of the pod.
+/// Returns the environment as `NAME=value`: defaults, then the variables of the image, then the
+/// variables of the pod.
 fn environment(
     config: &ContainerConfig,
     image: &ImageConfig,
@@ -221,23 +245,29 @@ fn environment(
         "PATH",
         "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
     )];
-    inherited.extend((!hostname.is_empty()).then_some(("HOSTNAME", hostname)));
-    inherited.extend(config.tty.then_some(("TERM", "xterm")));
+    if !hostname.is_empty() {
+        inherited.push(("HOSTNAME", hostname));
+    }
+    if config.tty {
+        inherited.push(("TERM", "xterm"));
+    }
     inherited.extend(
         image
             .env
             .iter()
             .map(|pair| pair.split_once('=').unwrap_or((pair, ""))),
     );
-    let own = config
+    let pod_variables = config
         .env
         .iter()
         .map(|(name, value)| (name.as_str(), value.as_os_str()));
+
+    // A variable that is set twice keeps its first position and takes its last value.
     let mut env: BTreeMap<&str, (usize, OsString)> = BTreeMap::new();
     for (name, value) in inherited
         .into_iter()
         .map(|(name, value)| (name, OsStr::new(value)))
-        .chain(own)
+        .chain(pod_variables)
     {
         let position = env.get(name).map_or(env.len(), |(position, _)| *position);
         env.insert(
@@ -245,6 +275,7 @@ fn environment(
             (position, [OsStr::new(name), value].join(OsStr::new("="))),
         );
     }
+
     if let Some((name, _)) = env
         .iter()
         .find(|(_, (_, pair))| pair.as_encoded_bytes().contains(&0))
@@ -253,6 +284,7 @@ fn environment(
             "the environment variable {name:?} contains a zero byte; mount binary data as a volume"
         )));
     }
+
     let mut ordered: Vec<_> = env.into_values().collect();
     ordered.sort();
     Ok(ordered.into_iter().map(|(_, pair)| pair).collect())
@@ -266,6 +298,7 @@ fn check_non_root(
     if !config.security.run_as_non_root {
         return Ok(());
     }
+
     let refuse = |why: String| {
         Err(RuntimeError::InvalidConfig(format!(
             "container has runAsNonRoot and {why}"
@@ -283,7 +316,11 @@ fn check_non_root(
     }
 }
 
-/// Rejects volumes in `/proc`. The shim checks again after it has followed the symlinks of the image.
+/// Rejects volumes in `/proc`. The shim checks again after it has followed the symlinks of the
+/// image.
+///
+/// # Errors
+/// If a volume would replace procfs or a protected file in it.
 pub fn check_mounts(config: &ContainerConfig) -> Result<(), RuntimeError> {
     for mount in &config.mounts {
         crate::shim::check_proc_mount(&mount.host_path, &normalize(&mount.container_path))
@@ -297,8 +334,8 @@ fn normalize(path: &Path) -> PathBuf {
     Path::new("/").join(image_store::unpack::clean(path))
 }
 
-/// Whether the container's cgroup file systems must be read-only: always, unless it is privileged or a volume replaces
-/// them.
+/// Whether the container's cgroup file systems must be read-only: always, unless it is privileged
+/// or a volume replaces them.
 pub fn protects_cgroups(config: &ContainerConfig) -> bool {
     let replaced = |path: &Path| Path::new("/sys/fs/cgroup").starts_with(normalize(path));
     !config.security.privileged
@@ -308,7 +345,8 @@ pub fn protects_cgroups(config: &ContainerConfig) -> bool {
             .any(|mount| replaced(&mount.container_path))
 }
 
-/// Returns whether a volume replaces the container's `/dev` with that of the host, as storage drivers do.
+/// Returns whether a volume replaces the container's `/dev` with the host's `/dev`, as storage
+/// drivers do.
 pub fn host_dev(config: &ContainerConfig) -> Option<HostDev> {
     let is_dev = |path: &Path| normalize(path) == Path::new("/dev");
     let mut volumes = config.mounts.iter().filter(|mount| mount.image.is_none());
@@ -320,8 +358,8 @@ pub fn host_dev(config: &ContainerConfig) -> Option<HostDev> {
     })
 }
 
-/// Whether a volume needs working device nodes: if it is one, or if it is a directory with the host's `/dev`. The
-/// container's device rules still apply to them.
+/// Whether a volume needs working device nodes: if it is one, or if it is a directory with the
+/// host's `/dev`. The container's device rules still apply to them.
 fn needs_devices(source: &Path) -> bool {
     let source = source.canonicalize().unwrap_or_else(|_| source.to_owned());
     let is_device = |meta: fs::Metadata| {
@@ -332,9 +370,9 @@ fn needs_devices(source: &Path) -> bool {
         || fs::metadata(&source).is_ok_and(is_device)
 }
 
-/// Builds the OCI runtime spec of a container. `procfs` is that of the PID namespace that the container joins. The shim
-/// enters this namespace, creates the working directory and makes the root file system read-only, see
-/// `shim::container_init`.
+/// Builds the OCI runtime spec of a container. `procfs` is the procfs of the PID namespace that the
+/// container joins. The shim enters this namespace, creates the working directory and makes the
+/// root file system read-only, see `shim::container_init`.
 pub fn runtime_spec(
     config: &ContainerConfig,
     sandbox: &SandboxRecord,
@@ -358,6 +396,7 @@ pub fn runtime_spec(
     {
         linux["rootfsPropagation"] = json!("shared");
     }
+
     // In a user namespace, the owners of devices have no counterpart: no process could open them.
     if privileged && sandbox.user_namespace.is_none() {
         let mut devices = host_devices();
@@ -365,15 +404,17 @@ pub fn runtime_spec(
             config
                 .devices
                 .iter()
-                .all(|own| device["path"] != json!(own.container_path))
+                .all(|requested| device["path"] != json!(requested.container_path))
         });
         linux["devices"] = json!(devices);
     }
+
     json!({
         "ociVersion": "1.0.2",
         "root": {"path": "rootfs", "readonly": false},
-        // Placeholder: `shim::container_init` sets the real user, arguments and environment. Without HOME, libcontainer
-        // would look up the user in the container, with libraries that the container chooses.
+        // Placeholder: `shim::container_init` sets the real user, arguments and environment.
+        // Without HOME, libcontainer would look up the user in the container, with libraries that
+        // the container chooses.
         "process": {
             "user": {"uid": 0, "gid": 0}, "args": ["-"], "env": ["HOME=/"], "cwd": "/", "terminal": false,
         },
@@ -405,7 +446,7 @@ fn namespaces(sandbox: &SandboxRecord, sandbox_dir: &Path, own_pid_namespace: bo
     list
 }
 
-/// Gives a container a new network namespace, instead of that of its pod.
+/// Gives a container a new network namespace, instead of its pod's namespace.
 pub fn unshare_network(spec: &mut Value) {
     if let Some(namespaces) = spec["linux"]["namespaces"].as_array_mut() {
         namespaces.retain(|namespace| namespace["type"] != "network");
@@ -413,30 +454,34 @@ pub fn unshare_network(spec: &mut Value) {
     }
 }
 
-fn mounts(
+fn mount_entry(destination: &str, kind: &str, source: &str, options: &[&str]) -> Value {
+    json!({"destination": destination, "type": kind, "source": source, "options": options})
+}
+
+/// Returns the mounts that every container has: `/proc`, `/dev`, `/sys` and the mounts below them.
+fn default_mounts(
     config: &ContainerConfig,
     sandbox: &SandboxRecord,
     sandbox_dir: &Path,
     procfs: Option<&Path>,
 ) -> Vec<Value> {
     let privileged = config.security.privileged;
-    let entry = |to: &str, kind: &str, from: &str, options: &[&str]| json!({"destination": to, "type": kind, "source": from, "options": options});
     let sysfs_mode = if privileged { "rw" } else { "ro" };
     let proc_options = ["nosuid", "noexec", "nodev"];
     let mut list = vec![
         match procfs {
-            None => entry("/proc", "proc", "proc", &proc_options),
+            None => mount_entry("/proc", "proc", "proc", &proc_options),
             Some(path) => {
                 json!({"destination": "/proc", "type": "bind", "source": path, "options": proc_options})
             }
         },
-        entry(
+        mount_entry(
             "/dev",
             "tmpfs",
             "tmpfs",
             &["nosuid", "strictatime", "mode=755", "size=65536k"],
         ),
-        entry(
+        mount_entry(
             "/dev/pts",
             "devpts",
             "devpts",
@@ -449,25 +494,26 @@ fn mounts(
                 "gid=5",
             ],
         ),
-        entry(
+        mount_entry(
             "/dev/mqueue",
             "mqueue",
             "mqueue",
             &["nosuid", "noexec", "nodev"],
         ),
-        entry(
+        mount_entry(
             "/sys",
             "sysfs",
             "sysfs",
             &["nosuid", "noexec", "nodev", sysfs_mode],
         ),
-        entry(
+        mount_entry(
             "/sys/fs/cgroup",
             "cgroup",
             "cgroup",
             &["nosuid", "noexec", "nodev", "relatime", sysfs_mode],
         ),
     ];
+
     let shm = if sandbox.host_ipc {
         PathBuf::from("/dev/shm")
     } else {
@@ -476,19 +522,34 @@ fn mounts(
     list.push(json!({
         "destination": "/dev/shm", "type": "bind", "source": shm, "options": ["rbind", "nosuid", "noexec", "nodev"],
     }));
+    list
+}
+
+/// Returns all mounts of a container in order: default mounts, volumes, then devices.
+fn mounts(
+    config: &ContainerConfig,
+    sandbox: &SandboxRecord,
+    sandbox_dir: &Path,
+    procfs: Option<&Path>,
+) -> Vec<Value> {
+    let privileged = config.security.privileged;
+    let mut list = default_mounts(config, sandbox, sandbox_dir, procfs);
+
     let mut volumes: Vec<_> = config.mounts.iter().collect();
     // Mount parent directories before volumes inside them.
     volumes.sort_by_key(|mount| normalize(&mount.container_path).components().count());
     for volume in volumes {
-        // Use the path that `protects_cgroups` checks. After a symlink in the image, `..` would resolve differently.
+        // Use the path that `protects_cgroups` checks. After a symlink in the image, `..` would
+        // resolve differently.
         let path = normalize(&volume.container_path);
         let destination = match path.strip_prefix("/dev") {
             Ok(rest) if host_dev(config).is_some() => Path::new(bundle::HOST_DEV).join(rest),
             _ => path.clone(),
         };
-        // The mount points of other volumes are created in it first.
+        // The host's `/dev` stays writable until the mount points of other volumes exist in it.
         let read_only = volume.read_only && destination != Path::new(bundle::HOST_DEV);
         list.retain(|earlier| earlier["destination"] != json!(destination));
+
         let propagation = match volume.propagation {
             MountPropagation::None => "rprivate",
             MountPropagation::HostToContainer => "rslave",
@@ -503,6 +564,7 @@ fn mounts(
         if sandbox.user_namespace.is_some() && volume.image.is_none() {
             options.push(bundle::MAP_OWNERS);
         }
+
         list.push(json!({
             "destination": destination,
             "type": "bind",
@@ -510,12 +572,13 @@ fn mounts(
             "options": options,
         }));
     }
-    // libcontainer creates device nodes only in `/dev`. A read-only mount protects the owner and mode of the host's
-    // node, and does not restrict access to the device.
+
+    // libcontainer creates device nodes only in `/dev`. A read-only mount protects the owner and
+    // mode of the host's node, and does not restrict access to the device.
     list.extend(config.devices.iter().map(|device| {
         let from = device.host_path.to_string_lossy();
         let to = device.container_path.to_string_lossy();
-        entry(
+        mount_entry(
             &to,
             "bind",
             &from,
@@ -548,6 +611,7 @@ fn host_devices() -> Vec<Value> {
             {
                 continue;
             }
+
             devices.push(json!({
                 "path": path,
                 "type": if kind.is_char_device() { "c" } else { "b" },

@@ -1,4 +1,5 @@
-//! Files and defaults of a new container: those of an image, of the built-in pause image, or of a step of a build.
+//! Files and defaults of a new container. They come from an image, the built-in pause image, or a
+//! build step.
 
 use cri::build::PAUSE_IMAGE;
 use image_store::{EMPTY_LAYER, ImageConfig, ImageRecord};

@@ -1,4 +1,8 @@
-//! Pod sandboxes: namespaces (pinned, without a pause container), shared memory, cgroup and network.
+//! Pod sandboxes: namespaces (pinned, without a pause container), shared memory, cgroup and
+//! network.
+//!
+//! A namespace is *pinned* by a bind mount in the sandbox's `ns` directory, which keeps it alive
+//! without a process. Only a shared PID namespace needs a pause process.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -61,6 +65,7 @@ impl EmbeddedRuntime {
         if !config.host_network && !self.network.is_ready().await {
             return Err(network_error(NetworkError::NoPodCidr));
         }
+
         let root = &self.config.cgroup_root;
         let mut record = SandboxRecord::new(
             new_id(),
@@ -77,6 +82,7 @@ impl EmbeddedRuntime {
         } else {
             record.ips = self.allocate_ips(&record, &config.previous_ips).await?;
         }
+
         match self.create_sandbox(record.clone(), config).await {
             Ok(record) => {
                 let status = SandboxStatus::from(&record);
@@ -85,6 +91,7 @@ impl EmbeddedRuntime {
                 Ok(status)
             }
             Err(error) => {
+                // Register the incomplete sandbox, so that the usual removal cleans it up.
                 self.lock()
                     .sandboxes
                     .insert(record.id.clone(), record.clone());
@@ -107,6 +114,7 @@ impl EmbeddedRuntime {
         let (socket, pause) =
             blocking(move || this.create_namespaces(&prepared, &config, &runtime)).await?;
         record.pause = pause;
+
         if let Some(socket) = socket {
             if let Some(hook) = self.network_hook.get() {
                 hook.add(&(&record).into()).await?;
@@ -118,6 +126,7 @@ impl EmbeddedRuntime {
             added.await.map_err(network_error)?;
             self.attach_to_lan(&record).await?;
         }
+
         record.ready = true;
         self.paths
             .save_sandbox(&record)
@@ -125,7 +134,7 @@ impl EmbeddedRuntime {
         Ok(record)
     }
 
-    /// Creates the further interfaces of a new sandbox, or takes over those of a ready one.
+    /// Creates the LAN interfaces of a new sandbox, or adopts the interfaces of a ready sandbox.
     pub(super) async fn attach_to_lan(&self, record: &SandboxRecord) -> Result<(), RuntimeError> {
         let pin = self.paths.sandbox(&record.id).join("ns/net");
         for attachment in &record.attachments {
@@ -146,16 +155,16 @@ impl EmbeddedRuntime {
         let record = state
             .sandboxes
             .values()
-            .find(|it| it.ready && it.pod_uid == pod_uid)?;
-        let [name, interface] = ["orlop", "eth0"].map(str::to_owned);
-        let own = NetworkStatus {
-            name,
-            interface,
+            .find(|sandbox| sandbox.ready && sandbox.pod_uid == pod_uid)?;
+
+        let primary = NetworkStatus {
+            name: "orlop".to_owned(),
+            interface: "eth0".to_owned(),
             ips: record.ips.clone(),
             default: true,
             ..Default::default()
         };
-        Some([vec![own], self.network.lan.status(&record.id)].concat())
+        Some([vec![primary], self.network.lan.status(&record.id)].concat())
     }
 
     fn create_namespaces(
@@ -171,6 +180,7 @@ impl EmbeddedRuntime {
         self.paths
             .save_sandbox(record)
             .map_err(internal("cannot save the sandbox"))?;
+
         if let Some(netns) = &config.foreign_netns {
             let socket = pin_foreign_netns(netns, &dir.join("ns/net"), runtime);
             return Ok((
@@ -185,67 +195,32 @@ impl EmbeddedRuntime {
             let owner = record.user_namespace.map_or(0, |ids| ids.host_id);
             mount_shm(&dir.join("shm"), owner).map_err(internal("cannot mount shared memory"))?;
         }
-        let pins = [
-            (
-                CloneFlags::CLONE_NEWNET,
-                dir.join("ns/net"),
-                !record.host_network,
-            ),
-            (
-                CloneFlags::CLONE_NEWIPC,
-                dir.join("ns/ipc"),
-                !record.host_ipc,
-            ),
-            (
-                CloneFlags::CLONE_NEWUTS,
-                dir.join("ns/uts"),
-                record.has_uts_namespace(),
-            ),
-        ];
-        let pins: Vec<(CloneFlags, &Path)> = pins
-            .iter()
-            .filter(|pin| pin.2)
-            .map(|pin| (pin.0, pin.1.as_path()))
-            .collect();
+
+        let net_pin = dir.join("ns/net");
+        let ipc_pin = dir.join("ns/ipc");
+        let uts_pin = dir.join("ns/uts");
+        let mut pins = Vec::new();
+        if !record.host_network {
+            pins.push((CloneFlags::CLONE_NEWNET, net_pin.as_path()));
+        }
+        if !record.host_ipc {
+            pins.push((CloneFlags::CLONE_NEWIPC, ipc_pin.as_path()));
+        }
+        if record.has_uts_namespace() {
+            pins.push((CloneFlags::CLONE_NEWUTS, uts_pin.as_path()));
+        }
+
         let socket = if pins.is_empty() {
             None
         } else {
-            let set_up = || {
-                if record.has_uts_namespace() {
-                    nix::unistd::sethostname(&record.hostname)?;
-                }
-                for (path, value) in default_sysctls(record) {
-                    // Fails if the node itself is in a user namespace with fewer groups. Most pods work anyway.
-                    if let Err(error) = write_sysctl(Path::new(path), &value, record.user_namespace)
-                    {
-                        tracing::debug!(path, %error, "cannot set a default sysctl of a pod");
-                    }
-                }
-                for (name, value) in &config.sysctls {
-                    let path =
-                        sysctls::safe_sysctl_path(name, record.host_network).ok_or_else(|| {
-                            std::io::Error::other(format!("sysctl {name} may not be set by a pod"))
-                        })?;
-                    write_sysctl(Path::new(&path), value, record.user_namespace).map_err(
-                        |error| {
-                            std::io::Error::new(error.kind(), format!("sysctl {name}: {error}"))
-                        },
-                    )?;
-                }
-                let dns_server = config.docker_dns.filter(|_| !record.host_network);
-                dns_server
-                    .map_or(Ok(()), docker_dns::redirect)
-                    .map_err(std::io::Error::other)?;
-                (!record.host_network)
-                    .then(|| Netlink::in_current_namespace(runtime))
-                    .transpose()
-            };
+            let set_up = || configure_namespaces(record, config, runtime);
             let created = match record.user_namespace {
                 Some(ids) => user_namespace::create(ids, &dir.join("ns/user"), &pins, set_up),
                 None => netns::create(&pins, set_up),
             };
             created.map_err(internal("cannot create the pod's namespaces"))?
         };
+
         let pause = if record.share_pid && !record.host_pid {
             let cgroup = format!("{}/pause", record.cgroup_path);
             self.cgroups
@@ -267,13 +242,15 @@ impl EmbeddedRuntime {
         let Some(record) = self.lock().sandboxes.get(id).cloned() else {
             return Ok(());
         };
-        let containers = self.container_ids(|it| it.sandbox == id);
+
+        let containers = self.container_ids(|container| container.sandbox == id);
         let stops = containers
             .iter()
             .map(|id| self.stop_container_inner(id, std::time::Duration::ZERO));
         for outcome in futures::future::join_all(stops).await {
             outcome?;
         }
+
         if !record.host_network {
             let pin = self.paths.sandbox(id).join("ns/net");
             let detached = self.network.lan.detach(id, &pin, &record.attachments);
@@ -285,6 +262,7 @@ impl EmbeddedRuntime {
                 hook.remove(&(&record).into());
             }
         }
+
         let dir = self.paths.sandbox(id);
         let pins = self.paths.namespaces_dir(id);
         let pause = record.pause;
@@ -300,13 +278,18 @@ impl EmbeddedRuntime {
             let procfs = pins.join(bundle::PROCFS_DIR);
             hostfs::mounts::unmount(&procfs)
                 .map_err(internal("cannot unmount the pod's procfs"))?;
+            // The directory exists only if the pod shares a PID namespace.
             let _ = fs::remove_dir(procfs);
-            // Marks the sandbox as stopped, even if its record cannot be updated (see `RuntimePaths::is_alive`).
-            let _ = fs::remove_dir(&pins);
+            // Marks the sandbox as stopped, even if its record cannot be updated (see
+            // `RuntimePaths::is_alive`).
+            if let Err(error) = atomic_file::ignore_not_found(fs::remove_dir(&pins)) {
+                tracing::debug!(?pins, %error, "cannot remove the namespace directory; leaving it");
+            }
             hostfs::mounts::unmount(&dir.join("shm"))
                 .map_err(internal("cannot unmount shared memory"))
         })
         .await?;
+
         if record.ready {
             let stopped = SandboxRecord {
                 ready: false,
@@ -327,20 +310,21 @@ impl EmbeddedRuntime {
     /// Stops and removes a sandbox and its containers.
     pub(super) async fn remove_sandbox_inner(&self, id: &str) -> Result<(), RuntimeError> {
         self.stop_sandbox_inner(id).await?;
-        for container in self.container_ids(|it| it.sandbox == id) {
+        for container in self.container_ids(|container| container.sandbox == id) {
             self.remove_container_inner(&container).await?;
         }
         let Some(record) = self.lock().sandboxes.get(id).cloned() else {
             return Ok(());
         };
+
         // A newer sandbox of the same pod uses the same cgroup.
-        let shared = self.lock().sandboxes.values().any(|other| {
-            other.id != record.id && other.cgroup_path == record.cgroup_path && other.ready
+        let is_cgroup_shared = self.lock().sandboxes.values().any(|sandbox| {
+            sandbox.id != record.id && sandbox.cgroup_path == record.cgroup_path && sandbox.ready
         });
         let dir = self.paths.sandbox(id);
         let cgroups = self.cgroups.clone();
         blocking(move || {
-            if !shared {
+            if !is_cgroup_shared {
                 cgroups
                     .remove(&record.cgroup_path)
                     .map_err(internal("cannot remove the pod's cgroup"))?;
@@ -349,13 +333,14 @@ impl EmbeddedRuntime {
                 .map_err(internal("cannot remove the sandbox directory"))
         })
         .await?;
+
         self.lock().sandboxes.remove(id);
         self.update_class_weights().await;
         Ok(())
     }
 
-    /// Sets the CPU weights of the QoS classes like the kubelet: burstable pods together get what they request, and
-    /// best-effort pods the minimum.
+    /// Sets the CPU weights of the QoS classes like the kubelet: burstable pods together get what
+    /// they request, and best-effort pods the minimum.
     pub(super) async fn update_class_weights(&self) {
         let Some(this) = self.weak_self.upgrade() else {
             return;
@@ -364,7 +349,7 @@ impl EmbeddedRuntime {
         let burstable = parent_cgroup(root, CgroupParent::Burstable);
         let best_effort = parent_cgroup(root, CgroupParent::BestEffort);
         let updated = blocking(move || {
-            // The lock prevents that a concurrent call writes an older sum later.
+            // The lock prevents a concurrent call from writing an older sum later.
             let state = this.lock();
             let shares: BTreeMap<&str, u64> = state
                 .sandboxes
@@ -397,12 +382,49 @@ impl EmbeddedRuntime {
     }
 }
 
-/// Returns the kernel parameters that let all users listen on low ports and send pings, as in containerd 2
-/// (`enable_unprivileged_ports`, `enable_unprivileged_icmp`). The pod's own are set after them.
+/// Sets the host name, sysctls and DNS redirection of a pod. The calling thread must be in the
+/// pod's new namespaces. Returns a netlink socket if the pod has its own network.
+fn configure_namespaces(
+    record: &SandboxRecord,
+    config: &SandboxConfig,
+    runtime: &tokio::runtime::Handle,
+) -> std::io::Result<Option<Netlink>> {
+    if record.has_uts_namespace() {
+        nix::unistd::sethostname(&record.hostname)?;
+    }
+
+    for (path, value) in default_sysctls(record) {
+        // Fails if the node itself is in a user namespace with fewer groups. Most pods work anyway.
+        if let Err(error) = write_sysctl(Path::new(path), &value, record.user_namespace) {
+            tracing::debug!(path, %error, "cannot set a default sysctl of a pod");
+        }
+    }
+    for (name, value) in &config.sysctls {
+        let path = sysctls::safe_sysctl_path(name, record.host_network).ok_or_else(|| {
+            std::io::Error::other(format!("sysctl {name} may not be set by a pod"))
+        })?;
+        write_sysctl(Path::new(&path), value, record.user_namespace).map_err(|error| {
+            std::io::Error::new(error.kind(), format!("sysctl {name}: {error}"))
+        })?;
+    }
+
+    if record.host_network {
+        return Ok(None);
+    }
+    if let Some(server) = config.docker_dns {
+        docker_dns::redirect(server).map_err(std::io::Error::other)?;
+    }
+    Netlink::in_current_namespace(runtime).map(Some)
+}
+
+/// Returns the kernel parameters that let all users listen on low ports and send pings, as in
+/// containerd 2 (`enable_unprivileged_ports`, `enable_unprivileged_icmp`). The pod's own sysctls
+/// are set after them.
 fn default_sysctls(record: &SandboxRecord) -> BTreeMap<&'static str, String> {
     if record.host_network {
         return BTreeMap::new();
     }
+
     // The kernel reads the groups as ids of the writer, which is in the host's user namespace.
     let groups = match record.user_namespace {
         Some(ids) => format!(

@@ -14,8 +14,8 @@ use sha2::{Digest, Sha256};
 
 use compiler::{Architectures, CompileError, Rule, RuleSet, unknown_syscalls_filter};
 
-/// System calls that the default profile allows, on all architectures that have them. Lines `cap NAME: …` apply only
-/// with that capability.
+/// System calls that the default profile allows, on all architectures that have them. Lines `cap
+/// NAME: …` apply only with that capability.
 const DEFAULT_PROFILE: &str = include_str!("seccomp_default.txt");
 
 /// Error of creating a filter.
@@ -57,15 +57,20 @@ pub enum ProfileError {
     Action(String),
 }
 
-/// Compiles the default profile for these capabilities into `dir`. Returns the filter files; they are reused.
+/// Compiles the default profile for these capabilities into `dir`. Returns the filter files; they
+/// are reused.
+///
+/// # Errors
+/// If a filter cannot be compiled or saved.
 pub fn runtime_default(dir: &Path, capabilities: u64) -> Result<Vec<PathBuf>, SeccompError> {
     // The hash in the file name invalidates cached filters when the profile changes.
     let version = hex::encode(&Sha256::digest(DEFAULT_PROFILE)[..4]);
     let name = |part: &str| dir.join(format!("default-{version}-{capabilities:x}-{part}.bpf"));
-    // Written last, so that the others exist if it does.
+    // The native filter is written last, so all filters exist if it does.
     let native = name("native");
     let compat = name("32-bit");
     let unknown = dir.join(format!("unknown-{version}.bpf"));
+
     if !native.exists() {
         fs::create_dir_all(dir)?;
         let rules = RuleSet {
@@ -87,11 +92,14 @@ pub fn runtime_default(dir: &Path, capabilities: u64) -> Result<Vec<PathBuf>, Se
             atomic_file::write(path, filter, Access::Umask, Durability::Synced)?;
         }
     }
+
     let mut files = vec![native];
     // Some architectures have no 32-bit programs.
-    files.extend(Some(compat).filter(|path| path.exists()));
-    // seccomp cannot inspect the flags of clone3, because they are behind a pointer. So only processes that may create
-    // namespaces anyway (CAP_SYS_ADMIN) may call it.
+    if compat.exists() {
+        files.push(compat);
+    }
+    // seccomp cannot inspect the flags of clone3, because they are behind a pointer. So only
+    // processes that may create namespaces anyway (CAP_SYS_ADMIN) may call it.
     if capabilities & SYS_ADMIN == 0 {
         files.push(unknown);
     }
@@ -99,6 +107,9 @@ pub fn runtime_default(dir: &Path, capabilities: u64) -> Result<Vec<PathBuf>, Se
 }
 
 /// Compiles a `localhostProfile` in the OCI JSON format. Returns the filter files.
+///
+/// # Errors
+/// If the profile is unreadable or invalid, or a filter cannot be compiled or saved.
 pub fn from_profile(dir: &Path, profile: &Path, id: &str) -> Result<Vec<PathBuf>, SeccompError> {
     let invalid = |cause| SeccompError::Profile {
         path: profile.to_owned(),
@@ -110,6 +121,7 @@ pub fn from_profile(dir: &Path, profile: &Path, id: &str) -> Result<Vec<PathBuf>
     let parsed: Profile = serde_json::from_slice(&text)
         .map_err(ProfileError::Syntax)
         .map_err(invalid)?;
+
     fs::create_dir_all(dir)?;
     let architectures = Architectures::from_names(&parsed.architectures);
     let mut files = Vec::new();
@@ -129,6 +141,7 @@ const NAMESPACE_FLAGS: u64 = 0x7e02_0000;
 /// CAP_SYS_ADMIN in a capability mask.
 const SYS_ADMIN: u64 = 1 << 21;
 
+/// Returns the system calls that the default profile allows with these capabilities.
 fn rules(capabilities: u64) -> Result<Vec<Rule>, SeccompError> {
     let mut rules = Vec::new();
     for line in DEFAULT_PROFILE
@@ -153,6 +166,8 @@ fn rules(capabilities: u64) -> Result<Vec<Rule>, SeccompError> {
             }));
         }
     }
+
+    // The remaining calls are allowed only with certain values of their first argument.
     let mut allow_if = |call: &str, conditions: &[(SeccompCmpOp, u64)]| {
         let conditions = conditions
             .iter()
@@ -169,11 +184,15 @@ fn rules(capabilities: u64) -> Result<Vec<Rule>, SeccompError> {
     if capabilities & SYS_ADMIN == 0 {
         allow_if("clone", &[(SeccompCmpOp::MaskedEq(NAMESPACE_FLAGS), 0)])?;
     }
+    // These are PER_LINUX and PER_LINUX32, both also with UNAME26, and the query for the current
+    // personality.
     for personality in [0, 0x8, 0x20000, 0x20008, 0xffff_ffff_u64] {
         allow_if("personality", &[(SeccompCmpOp::Eq, personality)])?;
     }
-    // All socket families except AF_VSOCK, which reaches the hypervisor, and AF_ALG, a frequent source of kernel bugs.
-    // 32-bit x86 programs may also use socketcall, whose arguments seccomp cannot inspect.
+
+    // All socket families except AF_VSOCK, which reaches the hypervisor, and AF_ALG, a frequent
+    // source of kernel bugs. 32-bit x86 programs may also use socketcall, whose arguments seccomp
+    // cannot inspect.
     let vsock = libc::AF_VSOCK as u64;
     let alg = libc::AF_ALG as u64;
     allow_if(
@@ -224,8 +243,8 @@ struct ProfileArg {
 // === impl Profile ===
 
 impl Profile {
-    /// Converts the profile to rules for the default action, with the allowed system calls, and rules for each other
-    /// action. The kernel applies the strictest result.
+    /// Converts the profile to rules for the default action, with the allowed system calls, and
+    /// rules for each other action. The kernel applies the strictest result.
     fn rule_sets(&self) -> Result<Vec<RuleSet>, ProfileError> {
         let default = action(&self.default_action, self.default_errno_ret)?;
         let mut by_action: BTreeMap<u32, (SeccompAction, Vec<Rule>)> = BTreeMap::new();
@@ -236,14 +255,15 @@ impl Profile {
                 .iter()
                 .map(ProfileArg::condition)
                 .collect::<Result<Vec<_>, _>>()?;
-            let slot = by_action
+            let (_, rules) = by_action
                 .entry(action.clone().into())
                 .or_insert_with(|| (action, Vec::new()));
-            slot.1.extend(rule.names.iter().map(|name| Rule {
+            rules.extend(rule.names.iter().map(|name| Rule {
                 syscall: name.clone(),
                 conditions: conditions.clone(),
             }));
         }
+
         let allowed = by_action
             .remove(&SeccompAction::Allow.into())
             .map(|(_, rules)| rules)
@@ -316,7 +336,8 @@ mod tests {
         files.iter().map(|file| fs::read(file).unwrap()).collect()
     }
 
-    /// Checks the result of a system call with the default profile: 0 if it is allowed, otherwise its errno.
+    /// Checks the result of a system call with the default profile: 0 if it is allowed, otherwise
+    /// its errno.
     #[cfg(target_arch = "x86_64")]
     fn check(capabilities: u64, architecture: u32, number: u32, argument: u64, errno: i32) {
         let dir = tempfile::tempdir().unwrap();

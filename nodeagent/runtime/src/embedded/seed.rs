@@ -13,6 +13,7 @@ impl EmbeddedRuntime {
         if seed.image == PAUSE_IMAGE {
             return Ok(false);
         }
+
         let this = self.shared()?;
         let record = self.find_image(&seed.image)?;
         blocking(move || {
@@ -21,6 +22,7 @@ impl EmbeddedRuntime {
             let mount_point = this.config.state_dir.join("seed");
             std::fs::create_dir_all(&mount_point)
                 .map_err(internal("cannot create a mount point"))?;
+
             let image = SeedImage {
                 layers: record
                     .layers

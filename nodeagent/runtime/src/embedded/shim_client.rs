@@ -59,16 +59,23 @@ impl ZygoteClient {
     }
 
     /// Starts the shim of a container. Blocks for about a millisecond.
+    ///
+    /// # Errors
+    /// If the shim's socket cannot be created, or the zygote fails or does not answer.
     pub fn start_shim(&self, dir: &Path) -> io::Result<()> {
         let socket = dir.join(bundle::SOCKET_FILE);
+        // Usually there is no stale socket. If it cannot be removed, `bind` reports the error.
         let _ = std::fs::remove_file(&socket);
         let listener = UnixListener::bind(short_path(&open_path(dir)?).join(bundle::SOCKET_FILE))?;
         self.request(zygote::SHIM, &[dir], Some(&listener))
             .map(|_| ())
     }
 
-    /// Creates a PID namespace pinned at `pin`. Returns the pid of its pause process, which runs in the cgroup with
-    /// these directories.
+    /// Creates a PID namespace pinned at `pin`. Returns the pid of its pause process, which runs in
+    /// the cgroup with these directories.
+    ///
+    /// # Errors
+    /// If the zygote fails or does not answer.
     pub fn create_pid_namespace(&self, pin: &Path, cgroups: &[PathBuf]) -> io::Result<i32> {
         let paths: Vec<&Path> = std::iter::once(pin)
             .chain(cgroups.iter().map(PathBuf::as_path))
@@ -94,6 +101,7 @@ impl ZygoteClient {
             .collect();
         message.extend(paths.join(&0));
         let fds: Vec<_> = listener.into_iter().map(AsFd::as_fd).collect();
+
         let mut slot = self.running.lock();
         let mut buffer = [0u8; 256];
         for is_retry in [false, true] {
@@ -109,6 +117,7 @@ impl ZygoteClient {
             match response {
                 Ok(length) if length > 0 => {
                     *slot = Some(running);
+                    // The response is a pid, or `!` and an error message.
                     let text = String::from_utf8_lossy(&buffer[..length]);
                     return text
                         .parse()
@@ -133,7 +142,7 @@ impl ZygoteClient {
     }
 
     fn spawn(&self) -> io::Result<ZygoteProcess> {
-        let (ours, theirs) = socketpair(
+        let (agent_socket, zygote_socket) = socketpair(
             AddressFamily::Unix,
             SockType::SeqPacket,
             None,
@@ -141,10 +150,11 @@ impl ZygoteClient {
         )?;
         // A process with a low memory limit can be killed before it answers.
         setsockopt(
-            &ours,
+            &agent_socket,
             ReceiveTimeout,
             &TimeVal::seconds(ZYGOTE_TIMEOUT_SECONDS),
         )?;
+
         let executable = executable::open_protected()?;
         let child = Command::new(format!("/proc/self/fd/{}", executable.as_raw_fd()))
             .arg0("orlop")
@@ -153,12 +163,12 @@ impl ZygoteClient {
             .args(&self.cgroups)
             .env_clear()
             .env(LOW_MEMORY_MALLOC_CONF.0, LOW_MEMORY_MALLOC_CONF.1)
-            .stdin(Stdio::from(theirs))
+            .stdin(Stdio::from(zygote_socket))
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()?;
         Ok(ZygoteProcess {
-            socket: ours,
+            socket: agent_socket,
             child,
         })
     }
@@ -211,11 +221,15 @@ impl From<ShimError> for RuntimeError {
     }
 }
 
-/// Maximum time for the response to a request. The shim waits less for what a container can delay: its start, and the
-/// start of an exec'd process.
+/// Maximum time for the response to a request. The shim waits less for what a container can delay:
+/// its start, and the start of an exec'd process.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Sends a request to a container's shim and waits for the response.
+///
+/// # Errors
+/// [`ShimError::Gone`] if the shim is unreachable or does not answer in time, and
+/// [`ShimError::Refused`] if it rejects the request.
 pub async fn request(
     dir: &Path,
     kind: FrameType,
@@ -227,12 +241,22 @@ pub async fn request(
         .unwrap_or_else(|_| Err(ShimError::Gone(io::ErrorKind::TimedOut.into())))
 }
 
-/// Sends a signal to the container's init process. Returns false if the shim does not confirm this within `timeout`: it
-/// is lost, or it waits for the container.
+/// Sends a signal to the container's init process. Returns false if the shim does not confirm this
+/// within `timeout`: it is lost, or it waits for the container.
 pub async fn signal(dir: &Path, signal: i32, timeout: Duration) -> bool {
     let body = [signal as u8];
     let request = request_without_timeout(dir, FrameType::Signal, &body);
-    matches!(tokio::time::timeout(timeout, request).await, Ok(Ok(_)))
+    match tokio::time::timeout(timeout, request).await {
+        Ok(Ok(_)) => true,
+        Ok(Err(error)) => {
+            tracing::debug!(?dir, signal, %error, "cannot send a signal through the shim");
+            false
+        }
+        Err(error) => {
+            tracing::debug!(?dir, signal, %error, "the shim did not confirm a signal");
+            false
+        }
+    }
 }
 
 async fn request_without_timeout(
@@ -243,6 +267,7 @@ async fn request_without_timeout(
     let dir = open_path(dir)?;
     let mut stream = UnixStream::connect(short_path(&dir).join(bundle::SOCKET_FILE)).await?;
     stream.write_all(&protocol::request(kind, body)).await?;
+
     let mut rest = Vec::new();
     match next_frame(&mut stream, &mut rest).await? {
         Some((FrameType::Ok, _)) => Ok(ShimConnection { stream, rest }),
@@ -256,16 +281,22 @@ async fn request_without_timeout(
     }
 }
 
-/// Waits until a container exits and returns its exit code. `None` if the connection to the shim failed.
+/// Waits until a container exits and returns its exit code. `None` if the connection to the shim
+/// failed.
 pub async fn wait(dir: &Path) -> Option<i32> {
-    // Error ignored: `None` tells the caller that the shim cannot be reached.
-    let ShimConnection {
-        mut stream,
-        mut rest,
-    } = request(dir, FrameType::Wait, b"").await.ok()?;
-    match next_frame(&mut stream, &mut rest).await {
+    let response = async {
+        let mut connection = request(dir, FrameType::Wait, b"").await?;
+        next_frame(&mut connection.stream, &mut connection.rest)
+            .await
+            .map_err(ShimError::from)
+    };
+    match response.await {
         Ok(Some((FrameType::Exit, status))) => Some(exit_code(&status)),
-        _ => None,
+        Ok(_) => None,
+        Err(error) => {
+            tracing::debug!(?dir, %error, "cannot wait for the shim; reading its records instead");
+            None
+        }
     }
 }
 
@@ -275,6 +306,9 @@ pub fn exit_code(payload: &[u8]) -> i32 {
 }
 
 /// Reads the next frame. `None` if the shim has closed the connection.
+///
+/// # Errors
+/// If the connection fails or the frame is malformed.
 pub async fn next_frame(
     stream: &mut (impl AsyncReadExt + Unpin),
     buffer: &mut Vec<u8>,

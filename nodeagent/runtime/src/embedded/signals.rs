@@ -2,8 +2,9 @@
 
 use std::fs;
 
-/// Whether a signal has no effect on a process. The kernel drops signals without a handler that are for the first process
-/// of a PID namespace, such as `sleep` as the command of a container. Returns `false` if that is not certain.
+/// Whether a signal has no effect on a process. The kernel drops signals without a handler that are
+/// for the first process of a PID namespace, such as `sleep` as the command of a container. Returns
+/// `false` if that is not certain.
 pub fn is_ignored(pid: i32, signal: i32) -> bool {
     let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else {
         return false;
@@ -15,8 +16,9 @@ pub fn is_ignored(pid: i32, signal: i32) -> bool {
     })
 }
 
-/// Whether a thread may be in sigwait(3), as init processes for containers are. From the content of
-/// `/proc/PID/task/TID/syscall`. The kernel does not show the signals that such a thread waits for.
+/// Whether a thread may be in sigwait(3), as init processes for containers are. `syscall` is the
+/// content of `/proc/PID/task/TID/syscall`. The kernel does not show the signals that such a thread
+/// waits for.
 fn may_wait_for_signals(syscall: &str) -> bool {
     let number = syscall
         .split(' ')
@@ -26,7 +28,8 @@ fn may_wait_for_signals(syscall: &str) -> bool {
     number.is_none_or(|number| number == libc::SYS_rt_sigtimedwait)
 }
 
-/// Like [`is_ignored`], for the content of `/proc/PID/task/TID/status`. `None` if a field is missing.
+/// Like [`is_ignored`], for the content of `/proc/PID/task/TID/status`. `None` if a field is
+/// missing.
 fn status_ignores(status: &str, signal: i32) -> Option<bool> {
     let field = |name: &str| {
         status
@@ -38,9 +41,15 @@ fn status_ignores(status: &str, signal: i32) -> Option<bool> {
         let mask = u64::from_str_radix(field(name)?, 16).ok()?;
         Some(mask.checked_shr(u32::try_from(signal - 1).ok()?)? & 1 == 1)
     };
+
     let is_init = field("NSpid:")?.split_whitespace().last() == Some("1");
-    // A blocked signal can be received with sigwait(2) or signalfd(2).
-    Some(contains("SigIgn:")? || is_init && !contains("SigCgt:")? && !contains("SigBlk:")?)
+    if contains("SigIgn:")? {
+        return Some(true);
+    }
+
+    // Process 1 also ignores a signal that it neither catches nor blocks. A blocked signal can be
+    // received with sigwait(2) or signalfd(2).
+    Some(is_init && !contains("SigCgt:")? && !contains("SigBlk:")?)
 }
 
 #[cfg(test)]

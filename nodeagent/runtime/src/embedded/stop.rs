@@ -27,11 +27,11 @@ impl EmbeddedRuntime {
             return Ok(());
         };
         let dir = self.paths.container(id);
-        let is_futile = match container.phase {
+        let skips_grace_period = match container.phase {
             ContainerPhase::Exited { .. } => return Ok(()),
             ContainerPhase::Created => {
-                // Usually there is no shim. But a previous agent may have launched one, which may be starting the
-                // container right now.
+                // Usually there is no shim. But a previous agent may have launched one, which may
+                // be starting the container right now.
                 if !shim_client::signal(&dir, libc::SIGKILL, SIGNAL_TIMEOUT).await {
                     self.cgroups.kill(&container.record.cgroup_path);
                 }
@@ -43,17 +43,12 @@ impl EmbeddedRuntime {
             ContainerPhase::Running { pid, .. } => self.is_grace_period_futile(pid, &container),
         };
 
-        if !grace.is_zero()
-            && !is_futile
-            && shim_client::signal(
-                &dir,
-                container.record.stop_signal,
-                SIGNAL_TIMEOUT.min(grace),
-            )
-            .await
-            && self.wait_for_exit(id, grace).await
-        {
-            return Ok(());
+        if !grace.is_zero() && !skips_grace_period {
+            let signal = container.record.stop_signal;
+            let is_delivered = shim_client::signal(&dir, signal, SIGNAL_TIMEOUT.min(grace)).await;
+            if is_delivered && self.wait_for_exit(id, grace).await {
+                return Ok(());
+            }
         }
 
         if !shim_client::signal(&dir, libc::SIGKILL, SIGNAL_TIMEOUT).await {
@@ -64,12 +59,17 @@ impl EmbeddedRuntime {
             return Ok(());
         }
 
+        tracing::warn!(
+            container = id,
+            "no exit was reported after SIGKILL; treating the shim as lost"
+        );
         let phase = self.handle_lost_shim(&container.record);
         self.set_phase(&container, phase);
         Ok(())
     }
 
-    /// Whether waiting for a container's grace period is useless (see [`EmbeddedRuntime::kill_unresponsive_containers`]).
+    /// Whether waiting for a container's grace period is useless (see
+    /// [`EmbeddedRuntime::kill_unresponsive_containers`]).
     fn is_grace_period_futile(&self, pid: i32, container: &ContainerEntry) -> bool {
         self.kills_unresponsive.load(Ordering::Relaxed)
             && signals::is_ignored(pid, container.record.stop_signal)
@@ -94,7 +94,8 @@ impl EmbeddedRuntime {
         // The container may have exited while no agent ran.
         cdi::hooks::run_poststop(&dir, id).await;
         blocking(move || {
-            // This comes first: `container_files` must not return a container of which files are missing.
+            // This comes first: `container_files` must not return a container of which files are
+            // missing. If the file cannot be removed, `remove_tree` reports the error below.
             let _ = fs::remove_file(dir.join("config.json"));
             cgroups
                 .remove(&container.record.cgroup_path)

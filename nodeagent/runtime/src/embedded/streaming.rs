@@ -22,6 +22,9 @@ const MAX_OUTPUT: usize = 16 * 1024;
 const MAX_STDIN_CHUNK: usize = 64 * 1024;
 
 /// Starts a command in a container and connects to its streams.
+///
+/// # Errors
+/// If the container is not running or the command cannot be started.
 pub async fn exec(dir: &Path, config: ExecRequest) -> Result<StreamSession, RuntimeError> {
     let exec = ExecSpec {
         args: config.command,
@@ -34,11 +37,18 @@ pub async fn exec(dir: &Path, config: ExecRequest) -> Result<StreamSession, Runt
 }
 
 /// Connects to the streams of the container's init process.
+///
+/// # Errors
+/// If the shim is unreachable or refuses the session.
 pub async fn attach(dir: &Path) -> Result<StreamSession, RuntimeError> {
     Ok(session(request(dir, FrameType::Attach, b"").await?))
 }
 
-/// Runs a command in a container and returns its output. Kills it after `timeout`; zero means no timeout.
+/// Runs a command in a container and returns its output. Kills it after `timeout`; zero means no
+/// timeout.
+///
+/// # Errors
+/// If the command cannot be started or times out, or the connection to the shim ends early.
 pub async fn exec_sync(
     dir: &Path,
     command: Vec<String>,
@@ -54,6 +64,7 @@ pub async fn exec_sync(
             ExecOptions::PROGRAM
         )));
     }
+
     let exec = ExecSpec {
         args: command,
         stdin: false,
@@ -65,9 +76,6 @@ pub async fn exec_sync(
         let mut connection = start_exec(dir, &exec).await?;
         let mut stdout = Vec::new();
         let mut stderr = Vec::new();
-        let append_limited = |all: &mut Vec<u8>, more: &[u8]| {
-            all.extend_from_slice(&more[..more.len().min(MAX_OUTPUT - all.len())]);
-        };
         loop {
             match next_frame(&mut connection.stream, &mut connection.rest)
                 .await
@@ -88,6 +96,7 @@ pub async fn exec_sync(
             }
         }
     };
+
     if timeout.is_zero() {
         return run.await;
     }
@@ -96,13 +105,22 @@ pub async fn exec_sync(
         .unwrap_or(Err(RuntimeError::Timeout(timeout)))
 }
 
+/// Appends as much of `chunk` as fits within [`MAX_OUTPUT`].
+fn append_limited(output: &mut Vec<u8>, chunk: &[u8]) {
+    let length = chunk.len().min(MAX_OUTPUT - output.len());
+    output.extend_from_slice(&chunk[..length]);
+}
+
 async fn start_exec(dir: &Path, exec: &ExecSpec) -> Result<ShimConnection, RuntimeError> {
     let body =
         serde_json::to_vec(exec).map_err(|error| RuntimeError::Internal(error.to_string()))?;
     match request(dir, FrameType::Exec, &body).await {
         Ok(connection) => Ok(connection),
         Err(ShimError::Refused(text)) => Err(RuntimeError::Start(text)),
-        Err(ShimError::Gone(_)) => Err(container_exited_error()),
+        Err(ShimError::Gone(error)) => {
+            tracing::debug!(?dir, %error, "cannot reach the shim; assuming the container exited");
+            Err(container_exited_error())
+        }
     }
 }
 
@@ -114,13 +132,14 @@ pub(super) fn container_exited_error() -> RuntimeError {
 fn session(connection: ShimConnection) -> StreamSession {
     let ShimConnection { stream, rest, .. } = connection;
     let (reader, writer) = stream.into_split();
+
     let input = futures::sink::unfold(writer, |mut writer, item: StreamInput| async move {
         let mut frames = Vec::new();
         match item {
             StreamInput::Stdin(bytes) => {
-                bytes
-                    .chunks(MAX_STDIN_CHUNK)
-                    .for_each(|chunk| protocol::put(&mut frames, FrameType::Stdin, chunk));
+                for chunk in bytes.chunks(MAX_STDIN_CHUNK) {
+                    protocol::put(&mut frames, FrameType::Stdin, chunk);
+                }
             }
             StreamInput::CloseStdin => protocol::put(&mut frames, FrameType::CloseStdin, b""),
             StreamInput::Resize { width, height } => {
@@ -135,6 +154,8 @@ fn session(connection: ShimConnection) -> StreamSession {
             .map_err(|error| RuntimeError::Internal(error.to_string()))?;
         Ok::<_, RuntimeError>(writer)
     });
+
+    // The output ends after the exit code or the first error.
     let output = futures::stream::unfold(
         (reader, rest, false),
         |(mut reader, mut rest, ended)| async move {
@@ -164,6 +185,7 @@ fn session(connection: ShimConnection) -> StreamSession {
             }
         },
     );
+
     StreamSession {
         input: Box::pin(input),
         output: output.boxed(),

@@ -1,7 +1,7 @@
 //! User namespaces of pods with `hostUsers: false`.
 //!
-//! The pod's other namespaces are created inside its user namespace. So they belong to the pod's root user, who can
-//! change the pod's network or host name, but nothing of the host.
+//! The pod's other namespaces are created inside its user namespace. So they belong to the pod's
+//! root user, who can change the pod's network or host name, but nothing of the host.
 
 use std::fs::File;
 use std::io;
@@ -17,8 +17,11 @@ use nix::unistd::Pid;
 
 use crate::shim::bundle::ProcessSpec;
 
-/// Creates a user namespace and, inside it, the namespaces in `pins`. Pins each at its path with a bind mount, and runs
-/// `work` in the latter.
+/// Creates a user namespace and, inside it, the namespaces in `pins`. Pins each at its path with a
+/// bind mount, and runs `work` in the namespaces in `pins`.
+///
+/// # Errors
+/// If a namespace cannot be created, mapped or pinned, or `work` fails.
 pub fn create<T: Send>(
     mapping: IdMapping,
     user_pin: &Path,
@@ -29,6 +32,7 @@ pub fn create<T: Send>(
         .iter()
         .fold(CloneFlags::CLONE_NEWUSER, |flags, (flag, _)| flags | *flag);
     let process = NamespaceProcess::start(flags)?;
+
     let proc_dir = Path::new("/proc").join(process.0.to_string());
     let map = format!("0 {} {}", mapping.host_id, IdMapping::LENGTH);
     for file in ["uid_map", "gid_map"] {
@@ -39,11 +43,13 @@ pub fn create<T: Send>(
             )
         })?;
     }
+
     for (flag, path) in [(CloneFlags::CLONE_NEWUSER, user_pin)].iter().chain(pins) {
         File::create(path)?;
         hostfs::mounts::bind_mount(&proc_dir.join("ns").join(netns::proc_name(*flag)), path)?;
     }
     drop(process);
+
     netns::run_on_new_thread(|| {
         for (flag, path) in pins {
             setns(File::open(path)?.as_fd(), *flag)?;
@@ -52,8 +58,8 @@ pub fn create<T: Send>(
     })
 }
 
-/// Process that keeps new namespaces alive until they are pinned. A process with several threads cannot create a user
-/// namespace for itself.
+/// Process that keeps new namespaces alive until they are pinned. A process with several threads
+/// cannot create a user namespace for itself.
 struct NamespaceProcess(Pid);
 
 impl NamespaceProcess {
@@ -62,8 +68,8 @@ impl NamespaceProcess {
         let mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
         // Shares the file descriptors, so that it does not keep closed pipes and sockets open.
         let flags = namespaces.bits() | libc::CLONE_FILES | libc::SIGCHLD;
-        // SAFETY: without a new stack and without shared memory, clone is fork. The child only makes system calls, so
-        // it needs no locks that other threads may hold.
+        // SAFETY: without a new stack and without shared memory, clone is fork. The child only
+        // makes system calls, so it needs no locks that other threads may hold.
         let pid = unsafe { libc::syscall(libc::SYS_clone, flags, 0, 0, 0, 0) };
         if pid == 0 {
             // SAFETY: plain system calls. The process ends with the thread that has started it.
@@ -74,6 +80,7 @@ impl NamespaceProcess {
                 }
             }
         }
+
         let error = io::Error::last_os_error();
         mask.thread_set_mask()?;
         match pid {
@@ -89,6 +96,7 @@ impl NamespaceProcess {
 
 impl Drop for NamespaceProcess {
     fn drop(&mut self) {
+        // Both calls fail only if the process is already gone.
         let _ = kill(self.0, Signal::SIGKILL);
         let _ = waitpid(self.0, None);
     }
@@ -96,7 +104,11 @@ impl Drop for NamespaceProcess {
 
 /// Writes a kernel parameter of the current namespaces.
 ///
-/// Since Linux 5.19, those of an IPC namespace can only be changed by the root user of its user namespace.
+/// Since Linux 5.19, the parameters of an IPC namespace can only be changed by the root user of its
+/// user namespace.
+///
+/// # Errors
+/// If the parameter does not exist or the kernel rejects the write.
 pub fn write_sysctl(path: &Path, value: &str, mapping: Option<IdMapping>) -> io::Result<()> {
     match (std::fs::write(path, value), mapping) {
         (Err(error), Some(mapping)) if error.kind() == io::ErrorKind::PermissionDenied => {
@@ -115,6 +127,7 @@ fn with_euid(id: u32, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     };
+
     // SAFETY: integer arguments. Changing the user id resets this flag of the process.
     let dumpable = unsafe { libc::prctl(libc::PR_GET_DUMPABLE) };
     set(id)?;
@@ -126,6 +139,9 @@ fn with_euid(id: u32, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
 }
 
 /// Checks that a container can run in a user namespace.
+///
+/// # Errors
+/// If a user or group id is outside the namespace, or a mount is `Bidirectional`.
 pub fn check(config: &ContainerConfig, process: &ProcessSpec) -> Result<(), RuntimeError> {
     let ids = process
         .uid
@@ -138,6 +154,7 @@ pub fn check(config: &ContainerConfig, process: &ProcessSpec) -> Result<(), Runt
             IdMapping::LENGTH - 1
         )));
     }
+
     match config
         .mounts
         .iter()
@@ -145,7 +162,8 @@ pub fn check(config: &ContainerConfig, process: &ProcessSpec) -> Result<(), Runt
     {
         None => Ok(()),
         Some(mount) => Err(RuntimeError::InvalidConfig(format!(
-            "the mount at {} cannot have mountPropagation: Bidirectional in a pod with hostUsers: false",
+            "the mount at {} cannot have mountPropagation: Bidirectional \
+             in a pod with hostUsers: false",
             mount.container_path.display()
         ))),
     }

@@ -1,4 +1,5 @@
-//! Device nodes of CDI specs. Like all devices of a container, they are mounted into it and allowed in its cgroup.
+//! Device nodes of CDI specs. Like all devices of a container, they are mounted into it and allowed
+//! in its cgroup.
 
 use std::fs::{self, Metadata, Permissions};
 use std::io;
@@ -40,7 +41,8 @@ pub(super) struct NodeUser {
 }
 
 impl NodeUser {
-    /// Returns the user of a process. Names count as root: only the container's files can resolve them.
+    /// Returns the user of a process. Names count as root: only the container's files can resolve
+    /// them.
     pub(super) fn of(process: &ProcessSpec, user_namespace: Option<IdMapping>) -> Self {
         let (user, group) = process
             .image_user
@@ -57,11 +59,12 @@ impl NodeUser {
 // === impl DeviceNode ===
 
 impl DeviceNode {
-    /// Returns the device for a container: the host's node if that is as the spec wants it, otherwise a new one at `own`.
+    /// Returns the device for a container. Uses the host's node if it matches the spec, and
+    /// otherwise creates a node at `private_path`.
     pub(super) fn provide(
         &self,
         node_dirs: &[(PathBuf, PathBuf)],
-        own: &Path,
+        private_path: &Path,
         user: NodeUser,
     ) -> io::Result<Device> {
         let source = if self.host_path.as_os_str().is_empty() {
@@ -72,17 +75,22 @@ impl DeviceNode {
         let mut host_path = cri::host_path(node_dirs, source);
         let on_host = fs::metadata(&host_path);
         let (kind, number) = self.identity(&host_path, &on_host)?;
+
         let on_host = on_host
             .ok()
-            .filter(|it| it.mode() & libc::S_IFMT == kind && it.rdev() == number);
-        if !on_host.as_ref().is_some_and(|it| self.accepts(it, user)) {
+            .filter(|metadata| metadata.mode() & libc::S_IFMT == kind && metadata.rdev() == number);
+        if !on_host
+            .as_ref()
+            .is_some_and(|metadata| self.accepts(metadata, user))
+        {
             let mode = self
                 .file_mode
-                .or(on_host.map(|it| it.mode()))
+                .or(on_host.map(|metadata| metadata.mode()))
                 .unwrap_or(0o666);
-            self.create(own, (kind, number), mode & 0o777, user)?;
-            host_path = own.to_owned();
+            self.create(private_path, (kind, number), mode & 0o777, user)?;
+            host_path = private_path.to_owned();
         }
+
         let permissions = if self.permissions.is_empty() {
             "rwm"
         } else {
@@ -107,23 +115,29 @@ impl DeviceNode {
                 )));
             }
         };
-        let number = (self.major != 0).then(|| libc::makedev(self.major, self.minor));
-        if let Some(identity) = kind.zip(number) {
-            return Ok(identity);
+        let number = if self.major == 0 {
+            None
+        } else {
+            Some(libc::makedev(self.major, self.minor))
+        };
+        if let (Some(kind), Some(number)) = (kind, number) {
+            return Ok((kind, number));
         }
+
+        // Take what the spec leaves out from the host's node.
         let path = host_path.display();
         let file = on_host
             .as_ref()
             .map_err(|error| io::Error::other(format!("{path}: {error}")))?;
-        let found = file.mode() & libc::S_IFMT;
-        if ![libc::S_IFCHR, libc::S_IFBLK].contains(&found)
-            || kind.is_some_and(|kind| kind != found)
+        let host_kind = file.mode() & libc::S_IFMT;
+        if ![libc::S_IFCHR, libc::S_IFBLK].contains(&host_kind)
+            || kind.is_some_and(|kind| kind != host_kind)
         {
             return Err(io::Error::other(format!(
                 "{path} is not a device of the type in the spec"
             )));
         }
-        Ok((found, number.unwrap_or(file.rdev())))
+        Ok((host_kind, number.unwrap_or(file.rdev())))
     }
 
     /// Whether the host's node has the mode and the owner that the container needs.
@@ -162,6 +176,7 @@ impl DeviceNode {
                 dir.display()
             )));
         }
+
         mknod(path, SFlag::from_bits_truncate(kind), Mode::empty(), number)?;
         let (uid, gid) = self.owner(user);
         chown(path, Some(uid), Some(gid))?;

@@ -11,8 +11,8 @@ use super::device_node::{DeviceNode, NodeUser};
 use super::hooks::Hook;
 use crate::shim::bundle::ProcessSpec;
 
-/// Changes to a container. Unknown ones, such as `netDevices` and `intelRdt`, are an error: the container would start
-/// without a part of its device.
+/// Changes to a container. Unknown fields, such as `netDevices` and `intelRdt`, are an error: the
+/// container would start without a part of its device.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct ContainerEdits {
@@ -40,12 +40,13 @@ impl ContainerEdits {
     pub(super) fn append(&mut self, later: Self) {
         self.env.extend(later.env);
         for node in later.device_nodes {
-            self.device_nodes.retain(|it| it.path != node.path);
+            self.device_nodes
+                .retain(|earlier| earlier.path != node.path);
             self.device_nodes.push(node);
         }
         for mount in later.mounts {
             self.mounts
-                .retain(|it| it.container_path != mount.container_path);
+                .retain(|earlier| earlier.container_path != mount.container_path);
             self.mounts.push(mount);
         }
         self.hooks.extend(later.hooks);
@@ -56,44 +57,47 @@ impl ContainerEdits {
     pub(super) fn missing_source(&self) -> Option<PathBuf> {
         self.mounts
             .iter()
-            .find(|it| it.is_bind() && !it.host_path.exists())
-            .map(|it| it.host_path.clone())
+            .find(|mount| mount.is_bind() && !mount.host_path.exists())
+            .map(|mount| mount.host_path.clone())
     }
 
-    /// Checks the edits, and adds their environment variables, bind mounts and groups. They take precedence over those
-    /// of the pod, as in containerd.
+    /// Checks the edits, and adds their environment variables, bind mounts and groups. They take
+    /// precedence over the settings of the pod, as in containerd.
     pub(in crate::embedded) fn configure(
         &self,
         config: &mut ContainerConfig,
     ) -> Result<(), CdiError> {
         self.hooks.iter().try_for_each(Hook::check)?;
-        let mounts = self.mounts.iter().map(|it| &it.container_path);
+        let mounts = self.mounts.iter().map(|mount| &mount.container_path);
         let sources = self
             .mounts
             .iter()
-            .filter(|it| it.is_bind())
-            .map(|it| &it.host_path);
+            .filter(|mount| mount.is_bind())
+            .map(|mount| &mount.host_path);
         let mut paths = mounts
             .chain(sources)
-            .chain(self.device_nodes.iter().map(|it| &it.path));
+            .chain(self.device_nodes.iter().map(|node| &node.path));
         if let Some(path) = paths.find(|path| !path.is_absolute()) {
             return Err(CdiError::RelativePath(path.clone()));
         }
+
         for pair in &self.env {
             let parts = pair.split_once('=').filter(|(name, _)| !name.is_empty());
             let (name, value) = parts.ok_or_else(|| CdiError::Env(pair.clone()))?;
             config.env.push((name.to_owned(), value.into()));
         }
+
         for mount in &self.mounts {
             config
                 .mounts
-                .retain(|it| it.container_path != mount.container_path);
+                .retain(|existing| existing.container_path != mount.container_path);
             if mount.is_bind() {
                 config
                     .mounts
                     .push(mount.as_bind_mount(&config.cdi_devices.node_dirs));
             }
         }
+
         // The specification ignores the group 0.
         let groups = self.additional_gids.iter().filter(|gid| **gid != 0);
         config
@@ -103,7 +107,8 @@ impl ContainerEdits {
         Ok(())
     }
 
-    /// Adds the device nodes. Those that differ from the host's are created in `dir`, the container's directory.
+    /// Adds the device nodes. Nodes that differ from the host's are created in `dir`, the
+    /// container's directory.
     pub(in crate::embedded) fn add_device_nodes(
         &self,
         config: &mut ContainerConfig,
@@ -125,7 +130,7 @@ impl ContainerEdits {
                 })?;
             config
                 .devices
-                .retain(|it| it.container_path != device.container_path);
+                .retain(|existing| existing.container_path != device.container_path);
             config.devices.push(device);
         }
         Ok(())
@@ -140,24 +145,26 @@ impl ContainerEdits {
                 None => *list = json!([hook.to_oci()]),
             }
         }
+
         let Some(list) = spec["mounts"].as_array_mut() else {
             return;
         };
-        for mount in self.mounts.iter().filter(|it| !it.is_bind()) {
+        for mount in self.mounts.iter().filter(|mount| !mount.is_bind()) {
             let destination =
-                |it: &Value| PathBuf::from(it["destination"].as_str().unwrap_or_default());
-            list.retain(|it| destination(it) != mount.container_path);
-            // It must not hide the mounts inside it.
-            let inside = list
+                |entry: &Value| PathBuf::from(entry["destination"].as_str().unwrap_or_default());
+            list.retain(|entry| destination(entry) != mount.container_path);
+
+            // Insert the mount before the mounts inside it, which it would otherwise hide.
+            let first_nested = list
                 .iter()
-                .position(|it| destination(it).starts_with(&mount.container_path));
+                .position(|entry| destination(entry).starts_with(&mount.container_path));
             let entry = json!({
                 "destination": mount.container_path,
                 "type": mount.r#type,
                 "source": mount.host_path,
                 "options": mount.options,
             });
-            list.insert(inside.unwrap_or(list.len()), entry);
+            list.insert(first_nested.unwrap_or(list.len()), entry);
         }
     }
 
@@ -172,7 +179,10 @@ impl ContainerEdits {
 impl Mount {
     fn is_bind(&self) -> bool {
         matches!(self.r#type.as_str(), "" | "bind" | "none")
-            || self.options.iter().any(|it| it == "bind" || it == "rbind")
+            || self
+                .options
+                .iter()
+                .any(|option| option == "bind" || option == "rbind")
     }
 
     fn as_bind_mount(&self, node_dirs: &[(PathBuf, PathBuf)]) -> cri::Mount {

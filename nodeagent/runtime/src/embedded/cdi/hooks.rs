@@ -1,4 +1,5 @@
-//! Hooks of CDI specs. libcontainer runs those of a container's start, this module those after its exit.
+//! Hooks of CDI specs. libcontainer runs the hooks for a container's start. This module runs the
+//! `poststop` hooks after its exit.
 //! <https://github.com/opencontainers/runtime-spec/blob/main/config.md#posix-platform-hooks>
 
 use std::path::{Path, PathBuf};
@@ -15,8 +16,8 @@ use super::CdiError;
 use crate::embedded::metadata;
 
 const POSTSTOP: &str = "poststop";
-/// Supported hooks. `startContainer` is missing: it would run a program of the image before the container has lost the
-/// privileges of the host.
+/// Supported hooks. `startContainer` is missing: it would run a program of the image before the
+/// container has lost the privileges of the host.
 const STAGES: [&str; 5] = [
     "prestart",
     "createRuntime",
@@ -79,15 +80,17 @@ impl Hook {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .kill_on_drop(true);
+
         let mut child = command.spawn()?;
         if let Some(mut stdin) = child.stdin.take() {
             // Fails if the hook has exited without reading the state. Its exit code counts.
             let _ = stdin.write_all(state.as_bytes()).await;
         }
-        let seconds = self.timeout.filter(|seconds| *seconds > 0);
-        let timeout = seconds.map_or(DEFAULT_TIMEOUT, |seconds| {
-            Duration::from_secs(seconds.into())
-        });
+
+        let timeout = match self.timeout {
+            None | Some(0) => DEFAULT_TIMEOUT,
+            Some(seconds) => Duration::from_secs(seconds.into()),
+        };
         let status = tokio::time::timeout(timeout, child.wait()).await??;
         if status.success() {
             Ok(())
@@ -98,6 +101,9 @@ impl Hook {
 }
 
 /// Records the `poststop` hooks among `hooks` in a container's directory.
+///
+/// # Errors
+/// If the file cannot be written.
 pub fn save_poststop(dir: &Path, hooks: &[Hook]) -> io::Result<()> {
     let hooks: Vec<_> = hooks
         .iter()
@@ -110,17 +116,20 @@ pub fn save_poststop(dir: &Path, hooks: &[Hook]) -> io::Result<()> {
     }
 }
 
-/// Runs the `poststop` hooks of a container that has exited, unless they have run. Their failures are only logged, as
-/// the OCI specification demands.
+/// Runs the `poststop` hooks of a container that has exited, unless they have run. Their failures
+/// are only logged, as the OCI specification demands.
 pub async fn run_poststop(dir: &Path, id: &str) {
     let file = dir.join(POSTSTOP_FILE);
     let Some(hooks) = metadata::read::<Vec<Hook>>(&file) else {
         return;
     };
+
     // Of two callers, only one can remove the file.
-    if fs::remove_file(&file).is_err() {
+    if let Err(error) = fs::remove_file(&file) {
+        tracing::debug!(container = id, %error, "cannot claim the poststop hooks; skipping them");
         return;
     }
+
     let bundle = dir.to_string_lossy();
     let state =
         json!({"ociVersion": "1.0.2", "id": id, "status": "stopped", "bundle": bundle}).to_string();

@@ -1,4 +1,4 @@
-//! Compiles rules to seccomp filters for all programs that a kernel can run: those of the host's architecture, x32
+//! Compiles rules to seccomp filters for all programs that a kernel can run: native programs, x32
 //! programs and 32-bit programs.
 
 use std::collections::{BTreeMap, HashMap};
@@ -9,7 +9,7 @@ use seccompiler::{
 };
 use serde_json::json;
 
-use crate::shim::seccomp::ARCHITECTURE as NATIVE;
+use crate::shim::seccomp::{ARCHITECTURE as NATIVE, opcode};
 
 /// Name in OCI profiles, `AUDIT_ARCH_…` and system calls of 32-bit programs.
 #[cfg(target_arch = "x86_64")]
@@ -23,13 +23,14 @@ const COMPAT: Option<(&str, u32, &str)> = None;
 
 /// Bit in the number of each system call of an x32 program.
 const X32_BIT: u32 = 0x4000_0000;
-/// System calls with a number of their own in x32 programs, in the format of the tables of 32-bit programs.
+/// System calls with a number of their own in x32 programs, in the format of the tables of 32-bit
+/// programs.
 const X32_CALLS: &str = "512 rt_sigaction rt_sigreturn ioctl readv writev recvfrom sendmsg recvmsg execve ptrace rt_sigpending \
      rt_sigtimedwait rt_sigqueueinfo sigaltstack timer_create mq_notify kexec_load waitid set_robust_list \
      get_robust_list vmsplice move_pages preadv pwritev rt_tgsigqueueinfo recvmmsg sendmmsg process_vm_readv \
      process_vm_writev setsockopt getsockopt io_setup io_submit execveat preadv2 pwritev2";
 
-/// Programs that a profile is for, besides those of the host's architecture. All others are killed at their first
+/// Programs that a profile is for, besides native programs. All others are killed at their first
 /// system call.
 #[derive(Clone, Copy, Debug)]
 pub struct Architectures {
@@ -89,15 +90,25 @@ pub enum CompileError {
 // === impl RuleSet ===
 
 impl RuleSet {
-    /// Compiles the rules to one filter per kind of program. Each filter allows the programs of the others.
+    /// Compiles the rules to one filter per kind of program. Each filter allows the programs of the
+    /// others.
+    ///
+    /// # Errors
+    /// If seccompiler rejects the rules, or a filter is too long for the kernel.
     pub fn compile(&self, architectures: Architectures) -> Result<Vec<Vec<u8>>, CompileError> {
-        let compat = COMPAT.filter(|_| architectures.compat);
+        let compat = if architectures.compat { COMPAT } else { None };
         let native = self.program(|name| {
-            let number = native_number(name);
-            let x32 = number.filter(|_| cfg!(target_arch = "x86_64") && architectures.x32);
-            let x32 = x32.map(|number| X32_BIT | table_number(X32_CALLS, name).unwrap_or(number));
-            number.into_iter().chain(x32).collect()
+            let Some(number) = native_number(name) else {
+                return Vec::new();
+            };
+            let mut numbers = vec![number];
+            if cfg!(target_arch = "x86_64") && architectures.x32 {
+                numbers.push(X32_BIT | table_number(X32_CALLS, name).unwrap_or(number));
+            }
+            numbers
         })?;
+
+        // The native filter leaves 32-bit programs to the second filter, and kills other programs.
         let mut check = vec![load(ARCHITECTURE)];
         match compat {
             None => check.extend([jump_if_equal(NATIVE, 1, 0), return_action(KILL_PROCESS)]),
@@ -109,6 +120,7 @@ impl RuleSet {
             ]),
         }
         let mut filters = vec![with_check(&check, &native)?];
+
         if let Some((_, architecture, table)) = compat {
             let program = self.program(|name| table_number(table, name).into_iter().collect())?;
             let check = [
@@ -122,22 +134,23 @@ impl RuleSet {
     }
 
     fn program(&self, numbers: impl Fn(&str) -> Vec<u32>) -> Result<BpfProgram, CompileError> {
-        // `None`: a rule without conditions.
+        // `None` means that the system call matches whatever its arguments are.
         let mut by_number: BTreeMap<i64, Option<Vec<SeccompRule>>> = BTreeMap::new();
         for rule in &self.rules {
             for number in numbers(&rule.syscall) {
                 let alternatives = by_number
                     .entry(i64::from(number))
                     .or_insert_with(|| Some(Vec::new()));
-                match alternatives {
-                    _ if rule.conditions.is_empty() => *alternatives = None,
-                    Some(list) => list.push(
+                if rule.conditions.is_empty() {
+                    *alternatives = None;
+                } else if let Some(list) = alternatives {
+                    list.push(
                         SeccompRule::new(rule.conditions.clone()).map_err(CompileError::Backend)?,
-                    ),
-                    None => {}
+                    );
                 }
             }
         }
+
         let rules = by_number
             .into_iter()
             .map(|(number, rules)| (number, rules.unwrap_or_default()))
@@ -161,12 +174,12 @@ const MAX_INSTRUCTIONS: usize = 4096;
 
 /// Replaces the architecture check of a program.
 fn with_check(check: &[[u8; 8]], program: &BpfProgram) -> Result<Vec<u8>, CompileError> {
-    let old: Vec<[u8; 8]> = program
+    let original_check: Vec<[u8; 8]> = program
         .iter()
         .take(CHECK_LENGTH)
         .map(|i| instruction(i.code, i.jt, i.jf, i.k))
         .collect();
-    if old
+    if original_check
         != [
             load(ARCHITECTURE),
             jump_if_equal(NATIVE, 1, 0),
@@ -175,15 +188,16 @@ fn with_check(check: &[[u8; 8]], program: &BpfProgram) -> Result<Vec<u8>, Compil
     {
         return Err(CompileError::NoArchitectureCheck);
     }
+
     let rest = program
         .iter()
         .skip(CHECK_LENGTH)
         .map(|i| instruction(i.code, i.jt, i.jf, i.k));
-    let whole: Vec<[u8; 8]> = check.iter().copied().chain(rest).collect();
-    if whole.len() > MAX_INSTRUCTIONS {
-        return Err(CompileError::TooLong(whole.len()));
+    let instructions: Vec<[u8; 8]> = check.iter().copied().chain(rest).collect();
+    if instructions.len() > MAX_INSTRUCTIONS {
+        return Err(CompileError::TooLong(instructions.len()));
     }
-    Ok(whole.concat())
+    Ok(instructions.concat())
 }
 
 /// Offset of the system call's number in `struct seccomp_data`.
@@ -200,26 +214,28 @@ fn instruction(code: u16, jt: u8, jf: u8, k: u32) -> [u8; 8] {
 }
 
 fn load(offset: u32) -> [u8; 8] {
-    instruction(0x20, 0, 0, offset)
+    instruction(opcode::LOAD_WORD, 0, 0, offset)
 }
 
 fn jump_if_equal(value: u32, then: u8, otherwise: u8) -> [u8; 8] {
-    instruction(0x15, then, otherwise, value)
+    instruction(opcode::JUMP_IF_EQUAL, then, otherwise, value)
 }
 
 fn return_action(action: u32) -> [u8; 8] {
-    instruction(0x06, 0, 0, action)
+    instruction(opcode::RETURN, 0, 0, action)
 }
 
-/// Returns a filter that answers ENOSYS to clone3 and to system calls newer than the profile, so that programs use
-/// their fallback.
+/// Returns a filter that answers ENOSYS to clone3 and to system calls newer than the profile, so
+/// that programs use their fallback.
 pub fn unknown_syscalls_filter() -> Vec<u8> {
     const NEWEST_KNOWN: u32 = 462;
     // From here on, x32 programs and 32-bit ARM programs have system calls of their own.
     const OTHER_RANGES: u32 = 512;
-    let and = |mask| instruction(0x54, 0, 0, mask);
-    let jump_if_greater_or_equal =
-        |value, then, otherwise| instruction(0x35, then, otherwise, value);
+
+    let and = |mask| instruction(opcode::AND, 0, 0, mask);
+    let jump_if_greater_or_equal = |value, then, otherwise| {
+        instruction(opcode::JUMP_IF_GREATER_OR_EQUAL, then, otherwise, value)
+    };
     [
         load(NUMBER),
         and(!X32_BIT),
@@ -241,23 +257,26 @@ fn target_arch() -> Result<TargetArch, CompileError> {
 /// Returns the number of a system call of the host's architecture.
 pub fn native_number(name: &str) -> Option<u32> {
     static KNOWN: Mutex<Option<HashMap<String, Option<u32>>>> = Mutex::new(None);
-    let mut known = KNOWN.lock();
-    let known = known.get_or_insert_default();
-    if let Some(number) = known.get(name) {
+    let mut cache = KNOWN.lock();
+    let cache = cache.get_or_insert_default();
+    if let Some(number) = cache.get(name) {
         return *number;
     }
-    // seccompiler knows the numbers, but only shows them in a program: after the architecture check, it loads the
-    // number and compares it.
+
+    // seccompiler knows the numbers, but only shows them in a program: after the architecture
+    // check, it loads the number and compares it.
     let rule = json!({"main": {"mismatch_action": "allow", "match_action": "log", "filter": [{"syscall": name}]}});
     let programs = target_arch()
         .ok()
         .and_then(|arch| seccompiler::compile_from_json(rule.to_string().as_bytes(), arch).ok());
     let number =
         programs.and_then(|mut programs| Some(programs.remove("main")?.get(CHECK_LENGTH + 1)?.k));
-    known.insert(name.to_owned(), number);
+    cache.insert(name.to_owned(), number);
     number
 }
 
+/// Looks up a system call in a table. Each line is a number, followed by the names of the calls
+/// that are numbered consecutively from there.
 fn table_number(table: &str, name: &str) -> Option<u32> {
     table
         .lines()
