@@ -1,4 +1,5 @@
-//! Images that a Dockerfile refers to. Their layers are downloaded and unpacked only when something needs them.
+//! Images that a Dockerfile refers to. Their layers are downloaded and unpacked only when something
+//! needs them.
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
@@ -99,8 +100,9 @@ impl Registries {
         }
     }
 
-    /// Returns an image. Unless `pull` is set, a short name means the image of the namespace if there is one, as Docker
-    /// prefers a local image, and a name outside the cluster keeps the digest of the last build.
+    /// Returns an image. Unless `pull` is set, a short name means the image of the namespace if
+    /// there is one, as Docker prefers a local image, and a name outside the cluster keeps the
+    /// digest of the last build.
     pub async fn image(
         self: Arc<Self>,
         name: String,
@@ -365,7 +367,7 @@ impl BaseImage {
                 tokio::time::sleep(PROGRESS_INTERVAL).await;
                 // Error ignored: the file does not exist before the first bytes arrive.
                 received.store(
-                    tokio::fs::metadata(path).await.map_or(0, |it| it.len()),
+                    tokio::fs::metadata(path).await.map_or(0, |file| file.len()),
                     Ordering::Relaxed,
                 );
             }

@@ -60,8 +60,8 @@ pub struct Snapshot {
 /// Result of a step. It is the record under the step's cache key.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct StepResult {
-    /// Random name of the layer. The keys of later steps depend on it, so they are not reused on top of another run of
-    /// this step, which may have given other files.
+    /// Random name of the layer. The keys of later steps depend on it, so they are not reused on
+    /// top of another run of this step, which may have given other files.
     pub id: String,
     /// Time at which the step ran, in seconds since 1970.
     pub created: i64,
@@ -106,7 +106,8 @@ impl Build {
             .ok_or_else(|| BuildError::new(format!("image {name} was not resolved")))
     }
 
-    /// Returns the file system of an image or a stage, once that is built. That of anything else is empty.
+    /// Returns the file system of an image or a stage, once that is built. Any other source has an
+    /// empty file system.
     pub async fn snapshot(&self, source: &Source) -> Result<Snapshot> {
         let (image, diff_ids) = match source {
             Source::Stage(index) => return Ok(self.stages[*index].wait().await.clone()),
@@ -202,7 +203,8 @@ impl Build {
         self.lease.blocking(compute).await
     }
 
-    /// Returns a file system and some of its files. Those of the context are fetched from the client if need be.
+    /// Returns a file system and some of its files. Files of the context are fetched from the
+    /// client if need be.
     pub async fn select(
         &self,
         source: &Source,
@@ -215,7 +217,7 @@ impl Build {
                 let selection = layers::select(tree, &query, &lease.budget)?;
                 let contents = selection
                     .files()
-                    .filter_map(|(path, it)| Some((tree.content_digest(path)?, it.size)));
+                    .filter_map(|(path, file)| Some((tree.content_digest(path)?, file.size)));
                 let contents: BTreeMap<Digest, u64> = contents.collect();
                 Ok((selection, contents))
             })?;

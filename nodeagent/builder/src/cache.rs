@@ -1,10 +1,12 @@
-//! Build cache of a node: items in `namespaces/NAMESPACE.HASH/KIND/NAME`, and temporary files in `tmp`.
+//! Build cache of a node: items in `namespaces/NAMESPACE.HASH/KIND/NAME`, and temporary files in
+//! `tmp`.
 //!
-//! - The hash is that of the namespace's UID, so a later namespace with the same name inherits nothing.
-//! - An item is completed in `tmp`, and then renamed. Builds do not wait for the disk: an item gets the sticky bit after a
-//!   later sync, and items without it are removed when the agent starts.
+//! - The hash is computed from the namespace's UID, so a later namespace with the same name
+//!   inherits nothing.
+//! - An item is completed in `tmp`, and then renamed. Builds do not wait for the disk: an item gets
+//!   the sticky bit after a later sync, and items without it are removed when the agent starts.
 //! - An item is a file, or a directory with the file or directory [`CONTENT`].
-//! - The modification time of an item is that of its last use.
+//! - The modification time of an item is the time of its last use.
 //! - Items that a running build has looked for are pinned, and not evicted.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -143,7 +145,8 @@ impl Cache {
         self.dir.join("tmp")
     }
 
-    /// Calls `action` unless a build uses the item or namespace at `path`. No build begins to use it meanwhile.
+    /// Calls `action` unless a build uses the item or namespace at `path`. No build begins to use
+    /// it meanwhile.
     pub fn if_unused<T>(&self, path: &Path, action: impl FnOnce() -> T) -> Option<T> {
         let hash = self.hasher.hash_one(path);
         let pins = self.pins.lock();
@@ -211,7 +214,8 @@ impl Lease {
             .try_for_each(|kind| create_private(&self.dir.join(kind.directory())))
     }
 
-    /// Stops the work on other threads, waits for it, removes the temporary files, and unpins all items.
+    /// Stops the work on other threads, waits for it, removes the temporary files, and unpins all
+    /// items.
     pub async fn release(self: Arc<Self>) {
         self.budget.cancelled.store(true, Ordering::Relaxed);
         self.ended.cancel();
@@ -225,7 +229,8 @@ impl Lease {
         let _ = tokio::task::spawn_blocking(release).await;
     }
 
-    /// Runs `work` on a thread that may block. [`Lease::release`] waits for it, also if the future is dropped.
+    /// Runs `work` on a thread that may block. [`Lease::release`] waits for it, also if the future
+    /// is dropped.
     pub async fn blocking<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Lease) -> Result<T> + Send + 'static,
@@ -271,8 +276,8 @@ impl Lease {
         Some(Self::content(kind, item))
     }
 
-    /// Makes a temporary file or directory an item, pins it, and returns the path of its content. Only files replace an
-    /// item that exists.
+    /// Makes a temporary file or directory an item, pins it, and returns the path of its content.
+    /// Only files replace an item that exists.
     pub fn insert(&self, kind: Kind, name: &str, content: &Path) -> Result<PathBuf> {
         let item = self.directory(kind).join(name);
         self.pin(&item);
@@ -291,10 +296,20 @@ impl Lease {
         Ok(Self::content(kind, item))
     }
 
-    /// Returns a record. One that cannot be read counts as absent.
+    /// Returns a record. A record that cannot be read counts as absent.
     pub fn record<T: DeserializeOwned>(&self, key: &Digest) -> Option<T> {
-        // Error ignored: without the record, its step runs again.
-        serde_json::from_slice(&fs::read(self.find(Kind::Record, key.hex())?).ok()?).ok()
+        let path = self.find(Kind::Record, key.hex())?;
+        let record = fs::read(&path)
+            .and_then(|bytes| serde_json::from_slice(&bytes).map_err(io::Error::from));
+        match record {
+            Ok(record) => Some(record),
+            Err(error) => {
+                // The error's message could quote the record.
+                let kind = error.kind();
+                tracing::warn!(?path, %kind, "cannot read a cache record; running its step again");
+                None
+            }
+        }
     }
 
     /// Creates or replaces a record.
@@ -322,7 +337,8 @@ impl Lease {
             .insert(hash);
     }
 
-    /// Marks an item as used. Later items of a build get earlier times, so that upper layers are evicted first.
+    /// Marks an item as used. Later items of a build get earlier times, so that upper layers are
+    /// evicted first.
     fn touch(&self, item: &Path) -> io::Result<()> {
         let offset = Duration::from_nanos(self.counter.fetch_add(1, Ordering::Relaxed) * 100);
         File::open(item)?.set_modified(self.started.checked_sub(offset).unwrap_or(self.started))

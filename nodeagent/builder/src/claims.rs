@@ -1,4 +1,5 @@
-//! Named reader-writer locks. Several are taken at once, so that their order cannot cause a deadlock.
+//! Named reader-writer locks. Several are taken at once, so that their order cannot cause a
+//! deadlock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,7 +52,7 @@ impl Claims {
         let free = |want: &Want| {
             let is_free = |name: &&String| {
                 held.get(*name)
-                    .is_none_or(|it| !it.exclusive && !want.exclusive)
+                    .is_none_or(|claim| !claim.exclusive && !want.exclusive)
             };
             want.names.iter().find(is_free).cloned()
         };

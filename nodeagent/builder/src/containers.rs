@@ -1,6 +1,8 @@
-//! The part of a node's blob API that reads containers, for `orlop image commit`, `export` and `prune`.
+//! The part of a node's blob API that reads containers, for `orlop image commit`, `export` and
+//! `prune`.
 //!
-//! `GET /namespaces/NAMESPACE/pods/POD/containers/NAME/…` returns a [`ContainerPart`]. Containers are not paused.
+//! `GET /namespaces/NAMESPACE/pods/POD/containers/NAME/…` returns a [`ContainerPart`]. Containers
+//! are not paused.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -44,7 +46,8 @@ pub trait Containers: Send + Sync {
     /// Returns the latest container of this name in a pod, whether it runs or has exited.
     ///
     /// # Errors
-    /// [`RuntimeError::NotFound`] if there is none, also from the moment at which its removal begins.
+    /// [`RuntimeError::NotFound`] if there is none, also from the moment at which its removal
+    /// begins.
     fn find<'a>(
         &'a self,
         namespace: &'a str,
@@ -65,7 +68,8 @@ pub struct ContainerApi {
 }
 
 impl ContainerApi {
-    /// Creates the API. Requests that are not for containers go to `blobs`. Pruning needs a builder.
+    /// Creates the API. Requests that are not for containers go to `blobs`. Pruning needs a
+    /// builder.
     pub fn new(
         containers: Arc<dyn Containers>,
         blobs: Arc<BlobStore>,
@@ -79,7 +83,8 @@ impl ContainerApi {
         })
     }
 
-    /// Serves an HTTP/1.1 connection, until that ends. The peer must be an authenticated API server.
+    /// Serves an HTTP/1.1 connection, until that ends. The peer must be an authenticated API
+    /// server.
     pub fn serve(self: Arc<Self>, io: DuplexStream) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let connection = hosthttp::serve(&http1::Builder::new(), io, move |request| {
@@ -137,7 +142,8 @@ impl ContainerApi {
             .digest)
     }
 
-    /// Serves a [`prune_path`](registry_core::node_api::prune_path). Returns `None` for other requests.
+    /// Serves a [`prune_path`](registry_core::node_api::prune_path). Returns `None` for other
+    /// requests.
     async fn prune(&self, method: Method, uri: Uri) -> Option<io::Result<u64>> {
         let (namespace, seconds) = uri
             .path()
@@ -146,7 +152,11 @@ impl ContainerApi {
         let min_age = Duration::from_secs(seconds.parse().ok()?);
         let namespace = namespace.to_owned();
         let is_dry_run = uri.query().is_some();
-        let builder = self.builder.clone().filter(|_| method == Method::POST)?;
+        if method != Method::POST {
+            return None;
+        }
+
+        let builder = self.builder.clone()?;
         let containers = Arc::clone(&self.containers);
         let prune = move || {
             builder.prune(&namespace, min_age, is_dry_run, &|id| {
@@ -255,7 +265,8 @@ async fn write_archive(
         .await
         .map_err(io::Error::other)?
         .map_err(io::Error::other)?;
-    // The removal of a container looks like deleted files, so the archive could be incomplete without an error.
+    // The removal of a container looks like deleted files, so the archive could be incomplete
+    // without an error.
     let current = containers
         .find(&path.namespace, &path.pod, &path.container)
         .await;
@@ -447,7 +458,7 @@ mod tests {
         assert_eq!(
             unread
                 .iter()
-                .map(|it| it.status().as_u16())
+                .map(|response| response.status().as_u16())
                 .collect::<Vec<_>>(),
             [200, 200, 429, 200]
         );

@@ -1,4 +1,5 @@
-//! Context of a build: the tree of the client's listings. The contents of files are fetched when a step needs them.
+//! Context of a build: the tree of the client's listings. The contents of files are fetched when a
+//! step needs them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -159,8 +160,8 @@ impl Listings {
                     {
                         return Err(ListingError::Order(first.name.clone())).cannot(READ);
                     }
-                    nodes.extend(entries.iter().map(|it| Node {
-                        entry: Arc::clone(it),
+                    nodes.extend(entries.iter().map(|entry| Node {
+                        entry: Arc::clone(entry),
                         children: 0..0,
                     }));
                     limit(

@@ -161,11 +161,10 @@ impl StepReport {
 
     /// Sends output. Unless it is the last, an incomplete character at its end is returned instead.
     async fn write(&self, mut bytes: Vec<u8>, is_last: bool) -> Vec<u8> {
-        let incomplete = bytes
-            .utf8_chunks()
-            .last()
-            .filter(|_| !is_last)
-            .map_or(0, |it| it.invalid().len());
+        let incomplete = match bytes.utf8_chunks().last() {
+            Some(chunk) if !is_last => chunk.invalid().len(),
+            _ => 0,
+        };
         let rest = bytes.split_off(bytes.len() - incomplete);
         let text = String::from_utf8_lossy(&bytes);
         let mut text = text.as_ref();

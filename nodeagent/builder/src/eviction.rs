@@ -1,4 +1,5 @@
-//! Maintenance of the cache: recovery after a restart, syncs, and eviction of the least recently used items.
+//! Maintenance of the cache: recovery after a restart, syncs, and eviction of the least recently
+//! used items.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
@@ -17,7 +18,8 @@ use crate::error::{BuildError, Cannot, Result};
 
 /// Mode bit of an item that is on the disk.
 const SYNCED: u32 = 0o1000;
-/// Time between the end of a build and the sync, which would slow down the distribution of the image.
+/// Time between the end of a build and the sync, which would slow down the distribution of the
+/// image.
 const SYNC_DELAY: Duration = Duration::from_secs(5);
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const PASS_INTERVAL: Duration = Duration::from_secs(6 * 3600);
@@ -61,7 +63,7 @@ impl Item {
 
 impl Limits {
     /// Returns the limits on the file system of `dir`.
-    fn of(dir: &Path) -> io::Result<Self> {
+    fn for_directory(dir: &Path) -> io::Result<Self> {
         let disk = rustix::fs::statvfs(dir)?;
         let bytes = (disk.f_blocks.saturating_mul(disk.f_frsize) / 4).min(50 << 30);
         Ok(Self {
@@ -101,7 +103,8 @@ fn list(cache: &Cache) -> io::Result<Vec<Item>> {
     Ok(items)
 }
 
-/// Removes temporary files, and items that a power failure may have damaged. Returns whether there is a cache.
+/// Removes temporary files, and items that a power failure may have damaged. Returns whether there
+/// is a cache.
 pub fn recover(cache: &Cache) -> io::Result<bool> {
     remove_temporary(&cache.temporary_dir());
     for item in list(cache)?.iter().filter(|item| item.mode & SYNCED == 0) {
@@ -118,9 +121,9 @@ pub fn sync(cache: &Cache) -> io::Result<()> {
     if !items.is_empty() {
         rustix::fs::syncfs(File::open(&cache.dir)?)?;
     }
-    items
-        .iter()
-        .try_for_each(|it| fs::set_permissions(&it.path, Permissions::from_mode(it.mode | SYNCED)))
+    items.iter().try_for_each(|item| {
+        fs::set_permissions(&item.path, Permissions::from_mode(item.mode | SYNCED))
+    })
 }
 
 /// Returns the size of an item. A directory is measured once, when no build uses it.
@@ -202,7 +205,8 @@ pub fn evict(cache: &Cache, limits: Limits, now: SystemTime) -> io::Result<bool>
     remove_empty_namespaces(cache)
 }
 
-/// Evicts the items of a namespace that no build has used for `min_age`, and returns the space that this frees.
+/// Evicts the items of a namespace that no build has used for `min_age`, and returns the space that
+/// this frees.
 pub fn prune(
     cache: &Cache,
     namespace: &str,
@@ -215,12 +219,13 @@ pub fn prune(
         if item.namespace() != namespace || item.used.elapsed().is_ok_and(|age| age < min_age) {
             continue;
         }
-        // A layer that the blob store has too takes no space of its own. What cannot be measured does not count.
+        // A layer that the blob store has too takes no space of its own. What cannot be measured
+        // does not count.
         let is_shared = item
             .path
             .join(CONTENT)
             .metadata()
-            .is_ok_and(|it| it.is_file() && it.nlink() > 1);
+            .is_ok_and(|metadata| metadata.is_file() && metadata.nlink() > 1);
         let bytes = Some(size(cache, &item)).filter(|bytes| !is_shared && *bytes < u64::MAX);
         if is_dry_run || cache.remove(&item.path)? {
             freed = freed.saturating_add(bytes.unwrap_or(0));
@@ -234,6 +239,7 @@ fn remove_empty_namespaces(cache: &Cache) -> io::Result<bool> {
     for namespace in children(&cache.namespaces_dir())? {
         // Directories that are not empty stay.
         cache.if_unused(&namespace, || {
+            // Only empty directories are to be removed; the calls fail for the others.
             for kind in Kind::ALL {
                 let _ = fs::remove_dir(namespace.join(kind.directory()));
             }
@@ -273,6 +279,11 @@ pub async fn require_room(cache: &Arc<Cache>, max_wait: Duration) -> Result<()> 
     let evict = on_thread(cache, |cache| make_room(cache, STEP_HEADROOM_BYTES));
     if let Ok(result) = tokio::time::timeout(max_wait, evict).await {
         result.cannot("evict from the build cache")?;
+    } else {
+        tracing::debug!(
+            ?max_wait,
+            "eviction is still running; checking the free space anyway"
+        );
     }
     let check = |cache: &Cache| {
         image_store::disk_space::check(File::open(&cache.dir)?, STEP_HEADROOM_BYTES)
@@ -315,7 +326,7 @@ pub async fn maintain(cache: Arc<Cache>, mut has_cache: bool, build_ended: Arc<N
                 return Ok(true);
             }
             sync(cache)?;
-            evict(cache, Limits::of(&cache.dir)?, SystemTime::now())
+            evict(cache, Limits::for_directory(&cache.dir)?, SystemTime::now())
         };
         has_cache = on_thread(&cache, round).await.unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot maintain the build cache");
@@ -351,7 +362,7 @@ mod tests {
         list(cache)
             .unwrap()
             .iter()
-            .map(|it| it.path.file_name().unwrap().display().to_string())
+            .map(|item| item.path.file_name().unwrap().display().to_string())
             .collect()
     }
 

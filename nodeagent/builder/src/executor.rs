@@ -1,4 +1,5 @@
-//! Runs the stages of a plan concurrently, and takes the results of steps from the cache where it can.
+//! Runs the stages of a plan concurrently, and takes the results of steps from the cache where it
+//! can.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -65,16 +66,18 @@ async fn run_stage(
             error.at(step.line)
         })?;
         snapshot.push(&result);
-        // If the export has failed, the build ends with that error.
-        let _ = results.map(|results| results.unbounded_send(result));
+        if let Some(results) = results {
+            // If the export has failed, the build ends with that error.
+            let _ = results.unbounded_send(result);
+        }
     }
     // Only this function sets it.
     let _ = build.stages[index].set(snapshot);
     Ok(())
 }
 
-/// Waits for the stages that a step reads. If they are not all cached, the step will probably run, so the image of its
-/// own stage is unpacked meanwhile.
+/// Waits for the stages that a step reads. If they are not all cached, the step will probably run,
+/// so the image of its own stage is unpacked meanwhile.
 async fn wait_for_stages(build: &Build, step: &Step, parent: &Snapshot) -> Result<()> {
     for source in step.dependencies() {
         let Source::Stage(index) = source else {

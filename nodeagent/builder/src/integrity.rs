@@ -42,7 +42,8 @@ pub fn has_content(lease: &Lease, digest: &Digest) -> bool {
     is_intact
 }
 
-/// Pins a layer, and returns its directory if it is as it was inserted. A build checks an intact layer once.
+/// Pins a layer, and returns its directory if it is as it was inserted. A build checks an intact
+/// layer once.
 pub fn find_layer(lease: &Lease, name: &str) -> Result<Option<PathBuf>> {
     let Some(path) = lease.find(Kind::Layer, name) else {
         return Ok(None);
@@ -50,8 +51,12 @@ pub fn find_layer(lease: &Lease, name: &str) -> Result<Option<PathBuf>> {
     if lease.intact_layers.lock().contains(name) {
         return Ok(Some(path));
     }
-    let Ok(expected) = fs::read(path.with_file_name(FINGERPRINT)) else {
-        return Ok(None);
+    let expected = match fs::read(path.with_file_name(FINGERPRINT)) {
+        Ok(expected) => expected,
+        Err(error) => {
+            tracing::warn!(?path, %error, "cannot read a layer's fingerprint; building it again");
+            return Ok(None);
+        }
     };
     match layers::fingerprint(&path, &lease.budget) {
         Ok(actual) if actual.as_str().as_bytes() == expected => {
@@ -66,7 +71,8 @@ pub fn find_layer(lease: &Lease, name: &str) -> Result<Option<PathBuf>> {
     }
 }
 
-/// Makes a temporary directory a layer, in place of a damaged one. No other task may insert this name meanwhile.
+/// Makes a temporary directory a layer, in place of a damaged one. No other task may insert this
+/// name meanwhile.
 pub fn insert_layer(lease: &Lease, name: &str, content: &Path) -> Result<PathBuf> {
     let fingerprint = layers::fingerprint(content, &lease.budget)?;
     let layers = lease.directory(Kind::Layer);

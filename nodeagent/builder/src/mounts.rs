@@ -1,7 +1,8 @@
 //! Sources of `RUN --mount`.
 //!
-//! A container must not be able to turn a source into a symlink (CVE-2024-23651). So a source is either in layers, which
-//! never change, or a whole directory or file whose parent no container sees.
+//! A container must not be able to turn a source into a symlink (CVE-2024-23651). So a source is
+//! either in layers, which never change, or a whole directory or file whose parent no container
+//! sees.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -151,10 +152,14 @@ async fn cache_directory(
     let item = name.clone();
     let find = move |lease: &Lease| {
         let path = lease.find(Kind::Mount, &item);
-        // The command changes the size. The file is missing if that was not measured since the last use.
-        let _ = path
-            .as_ref()
-            .map(|path| fs::remove_file(path.with_file_name(SIZE)));
+        // The command changes the size. The file is missing if that was not measured since the last
+        // use.
+        if let Some(path) = &path
+            && let Err(error) =
+                atomic_file::ignore_not_found(fs::remove_file(path.with_file_name(SIZE)))
+        {
+            tracing::warn!(?path, %error, "cannot reset a cache mount's size; keeping the old size");
+        }
         Ok(path)
     };
     if let Some(path) = build.lease.blocking(find).await? {
@@ -204,7 +209,7 @@ async fn bind(
         let sub_path = layers::resolve(&stack, Path::new(&path))?;
         match layers::Tree::metadata(&stack, &sub_path)
             .cannot(format!("read {path}"))?
-            .map(|it| it.kind)
+            .map(|metadata| metadata.kind)
         {
             Some(layers::Kind::File | layers::Kind::Directory) => {
                 Ok(StepMountSource::Layers { layers, sub_path })

@@ -1,4 +1,5 @@
-//! The node's part of `orlop image prune`: removes the build cache and the unused unpacked images of a namespace.
+//! The node's part of `orlop image prune`: removes the build cache and the unused unpacked images
+//! of a namespace.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,7 +16,8 @@ use crate::session::Builder;
 const MIN_IMAGE_AGE: Duration = Duration::from_secs(120);
 
 impl Builder {
-    /// Removes what was not used for `min_age`, and returns the space that this frees. `is_used` gets image ids. Blocks.
+    /// Removes what was not used for `min_age`, and returns the space that this frees. `is_used`
+    /// gets image ids. Blocks.
     pub(crate) fn prune(
         &self,
         namespace: &str,
@@ -36,8 +38,11 @@ impl Builder {
                 && age >= min_age.max(MIN_IMAGE_AGE).as_secs()
                 && !is_used(&image.id)
         };
-        let (unused, kept): (Vec<_>, Vec<_>) =
-            self.images.list().into_iter().partition(|it| is_unused(it));
+        let (unused, kept): (Vec<_>, Vec<_>) = self
+            .images
+            .list()
+            .into_iter()
+            .partition(|image| is_unused(image));
 
         // Images share layers. Each counts once, unless an image that stays has it.
         let mut seen: BTreeSet<&String> = kept.iter().flat_map(|image| &image.layers).collect();
@@ -45,15 +50,19 @@ impl Builder {
             for layer in image.layers.iter().filter(|layer| seen.insert(*layer)) {
                 let bytes =
                     layers::disk_usage(&self.images.layers_dir().join(layer), &Budget::default());
-                // Error ignored: a layer that cannot be measured is removed, but does not count.
-                freed = freed.saturating_add(bytes.unwrap_or(0));
+                match bytes {
+                    Ok(bytes) => freed = freed.saturating_add(bytes),
+                    Err(error) => {
+                        tracing::debug!(%layer, %error, "cannot measure a layer; not counting it");
+                    }
+                }
             }
             // A pod may have started while the layers were measured.
             if !is_dry_run
                 && self
                     .images
                     .find(&image.id)
-                    .is_ok_and(|it| it.is_some_and(|it| is_unused(&it)))
+                    .is_ok_and(|record| record.is_some_and(|record| is_unused(&record)))
             {
                 self.images.remove(&image.id).map_err(io::Error::other)?;
             }

@@ -1,4 +1,5 @@
-//! DNS client that asks the name servers of a pod. The resolver of the C library would use those of the host.
+//! DNS client that asks the name servers of a pod. The resolver of the C library would use the
+//! host's name servers.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -53,7 +54,7 @@ impl Resolver {
                         return Ok(response
                             .answers
                             .iter()
-                            .filter_map(|it| it.data.ip_addr())
+                            .filter_map(|record| record.data.ip_addr())
                             .collect());
                     }
                     code => format!("name server {server} answers: {code}"),

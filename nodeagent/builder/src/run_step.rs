@@ -19,8 +19,8 @@ use crate::mounts;
 
 /// Maximum number of chunks of output that wait for the client.
 const QUEUED_OUTPUT: usize = 16;
-/// Parts of the messages with which programs and the runtime fail at the limits of a user namespace. Linux answers
-/// `EINVAL` for an ID that it does not have.
+/// Parts of the messages with which programs and the runtime fail at the limits of a user
+/// namespace. Linux answers `EINVAL` for an ID that it does not have.
 const USER_NAMESPACE_ERRORS: [&str; 4] = [
     "Invalid argument",
     "invalid argument",
@@ -28,7 +28,8 @@ const USER_NAMESPACE_ERRORS: [&str; 4] = [
     "only the users and groups",
 ];
 
-/// Returns the digests of what the command reads through bind mounts, and one more if it has no user namespace.
+/// Returns the digests of what the command reads through bind mounts, and one more if it has no
+/// user namespace.
 pub async fn inputs(build: &Build, run: &Run) -> Result<Vec<Digest>> {
     // In a user namespace, a command can succeed with other owners than it was to set.
     let mut digests = Vec::from_iter(
@@ -42,7 +43,8 @@ pub async fn inputs(build: &Build, run: &Run) -> Result<Vec<Digest>> {
         let MountKind::Bind { from, path, .. } = &mount.kind else {
             continue;
         };
-        // Reading a whole image takes long, and hardly ever finds that another one has the same files.
+        // Reading a whole image takes long, and hardly ever finds that another one has the same
+        // files.
         digests.push(if path == "/" && from.context_name().is_none() {
             build.snapshot(from).await?.key
         } else {
@@ -128,7 +130,8 @@ fn is_user_namespace_error(text: &[u8]) -> bool {
         .any(|part| memmem::find(text, part.as_bytes()).is_some())
 }
 
-/// Returns an addition to the error of a command, if its messages or its files suggest that the user namespace is the cause.
+/// Returns an addition to the error of a command, if its messages or its files suggest that the
+/// user namespace is the cause.
 async fn user_namespace_advice(
     build: &Build,
     layers: Vec<PathBuf>,
@@ -141,8 +144,15 @@ async fn user_namespace_advice(
             .map(|layer| layers::find_unmapped_owner(layer, &lease.budget));
         Ok(results.find_map(|result| result.transpose()).transpose()?)
     };
-    // Error ignored: it must not replace that of the command.
-    let file = build.lease.blocking(find).await.ok().flatten();
+    // An error here must not replace the error of the command.
+    let file = match build.lease.blocking(find).await {
+        Ok(file) => file,
+        Err(_) => {
+            // The error could quote a file name that contains a secret.
+            tracing::debug!("cannot search for files with unmapped owners; giving no example");
+            None
+        }
+    };
 
     let example = match file {
         Some(path) => format!(", such as the owner of /{}", path.display()),

@@ -1,4 +1,5 @@
-//! Keeps the values of secrets out of output and layers. Values that a command has encoded are not recognized.
+//! Keeps the values of secrets out of output and layers. Values that a command has encoded are not
+//! recognized.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
@@ -36,7 +37,8 @@ pub struct Masker<'a> {
     secrets: &'a Secrets,
     /// End of the stream, which may be the beginning of a secret.
     held: Vec<u8>,
-    /// Number of bytes at the beginning of `held` that belong to a secret for which a mask was written.
+    /// Number of bytes at the beginning of `held` that belong to a secret for which a mask was
+    /// written.
     masked: usize,
 }
 
@@ -95,15 +97,17 @@ impl Secrets {
         self.values.get(id)
     }
 
-    /// Returns the secrets that a step can read: from its mounts, or because they are `in_sources`, the stages that it reads.
+    /// Returns the secrets that a step can read: from its mounts, or because they are `in_sources`,
+    /// the stages that it reads.
     pub fn exposed_to(&self, step: &Step, in_sources: &BTreeSet<String>) -> Self {
         let mut values = self.values.clone();
         values.retain(|id, _| in_sources.contains(id) || is_mounted(step, id));
         Self { values }
     }
 
-    /// Returns the cache key for a result that has one of these secrets. Only a build with the same values finds it: any
-    /// other could copy a secret that it was not given, or that it would not recognize in its image.
+    /// Returns the cache key for a result that has one of these secrets. Only a build with the same
+    /// values finds it: any other could copy a secret that it was not given, or that it would not
+    /// recognize in its image.
     pub fn cache_key(&self, key: &Digest) -> Digest {
         let digests = self
             .values
@@ -112,7 +116,8 @@ impl Secrets {
         key_of(&[key.as_str(), &digests.collect::<String>()])
     }
 
-    /// Returns the ids and values. Shells drop the newline at the end of a file, so surrounding space is left out.
+    /// Returns the ids and values. Shells drop the newline at the end of a file, so surrounding
+    /// space is left out.
     fn trimmed(&self) -> impl Iterator<Item = (&str, &[u8])> {
         let all = self
             .values
@@ -237,18 +242,26 @@ impl Masker<'_> {
     pub fn push(&mut self, chunk: &[u8], is_last: bool) -> Vec<u8> {
         self.held.extend_from_slice(chunk);
         let values = || self.secrets.trimmed().map(|(_, value)| value);
-        let undecided = values()
-            .filter(|_| !is_last)
-            .map(|value| possible_beginning(&self.held, value));
-        let end = self.held.len() - undecided.max().unwrap_or(0);
-        // The length of the longest value at each position. A list of all matches would grow with each secret.
+
+        // Hold back the bytes that the next chunk could complete to a secret.
+        let mut end = self.held.len();
+        if !is_last {
+            let undecided = values().map(|value| possible_beginning(&self.held, value));
+            end -= undecided.max().unwrap_or(0);
+        }
+
+        // The length of the longest value at each position. A list of all matches would grow with
+        // each secret.
         let mut lengths = vec![0; end];
-        for value in values().filter(|_| end > 0) {
-            let searched = &self.held[..self.held.len().min(end + value.len() - 1)];
-            for start in memmem::find_iter(searched, value) {
-                lengths[start] = value.len().max(lengths[start]);
+        if end > 0 {
+            for value in values() {
+                let searched = &self.held[..self.held.len().min(end + value.len() - 1)];
+                for start in memmem::find_iter(searched, value) {
+                    lengths[start] = value.len().max(lengths[start]);
+                }
             }
         }
+
         let mut shown = Vec::new();
         let mut position = self.masked;
         for (start, length) in lengths
@@ -280,7 +293,7 @@ mod tests {
         let secrets = Secrets::new(
             values
                 .enumerate()
-                .map(|(id, it)| (id.to_string(), Secret(it)))
+                .map(|(id, value)| (id.to_string(), Secret(value)))
                 .collect(),
         );
         let secrets = secrets.unwrap();
@@ -293,7 +306,7 @@ mod tests {
         let values = [("a", "hunter2\n"), ("b", "er2-abab"), ("empty", "")];
         let secrets = Secrets::new(
             values
-                .map(|(id, it)| (id.to_owned(), Secret(it.into())))
+                .map(|(id, value)| (id.to_owned(), Secret(value.into())))
                 .into(),
         )
         .unwrap();

@@ -103,7 +103,8 @@ impl ExtractedArchive {
                 "invalid manifest.json in the image archive: {error}"
             ))
         })?;
-        // Since Docker 25, the archive is also an OCI archive. It is only needed for the digests, so it may be invalid.
+        // Since Docker 25, the archive is also an OCI archive. It is only needed for the digests,
+        // so it may be invalid.
         let oci_images = self.oci_images().unwrap_or_default();
         let mut configs = Vec::new();
         for image in images {
@@ -131,8 +132,8 @@ impl ExtractedArchive {
             let id = Digest::of(&config);
             let digest = oci_images
                 .iter()
-                .find(|it| it.config.digest == id)
-                .map(|it| it.digest.clone());
+                .find(|manifest| manifest.config.digest == id)
+                .map(|manifest| manifest.digest.clone());
             records.push(self.import(store, &config, &image.layers, tags, digest)?);
         }
         Ok(records)
@@ -156,8 +157,8 @@ impl ExtractedArchive {
         self.oci_images()?.into_iter().map(import).collect()
     }
 
-    /// Returns the images for this platform. Skips attestations, signatures and other platforms, whose blobs may be
-    /// missing.
+    /// Returns the images for this platform. Skips attestations, signatures and other platforms,
+    /// whose blobs may be missing.
     fn oci_images(&self) -> Result<Vec<OciImage>, ImageError> {
         let mut entries =
             manifest::parse_manifest(&self.document(Path::new("index.json"))?)?.manifests;
@@ -207,7 +208,8 @@ impl ExtractedArchive {
         })
     }
 
-    /// Unpacks and registers one image. Without a `digest`, it gets that of a generated manifest, as in containerd.
+    /// Unpacks and registers one image. Without a `digest`, it gets the digest of a generated
+    /// manifest, as in containerd.
     fn import(
         &self,
         store: &ImageStore,
@@ -260,7 +262,8 @@ impl ExtractedArchive {
     }
 }
 
-/// Creates the record of an image whose layers are already unpacked. It has no names and no manifest yet.
+/// Creates the record of an image whose layers are already unpacked. It has no names and no
+/// manifest yet.
 pub fn image_record(
     store: &ImageStore,
     config: &[u8],
@@ -289,7 +292,8 @@ pub fn image_record(
     })
 }
 
-/// Returns the full name of an image in an archive. Only the cluster's registry can say what its names refer to.
+/// Returns the full name of an image in an archive. Only the cluster's registry can say what its
+/// names refer to.
 fn local_tag(name: &str) -> Result<QualifiedName, ImageError> {
     if oci::name::is_in_cluster(name) {
         let detail = "names in the cluster's registry cannot be loaded into single nodes; load the archive without --local";

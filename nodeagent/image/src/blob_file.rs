@@ -16,7 +16,8 @@ pub const CHUNK_BYTES: u64 = 256 << 10;
 
 static NAMES: Mutex<()> = Mutex::new(());
 
-/// Locks the names and times of blobs, so that no deletion is based on a file that was replaced or used meanwhile.
+/// Locks the names and times of blobs, so that no deletion is based on a file that was replaced or
+/// used meanwhile.
 pub fn lock_names() -> MutexGuard<'static, ()> {
     NAMES.lock()
 }
@@ -31,7 +32,8 @@ pub fn digest_of(mut reader: impl Read) -> io::Result<Digest> {
     Ok(Digest::from_hash(hash.finalize().into()))
 }
 
-/// Open blob. All methods block. A corrupt blob is deleted, and gives an error of the kind `NotFound`.
+/// Open blob. All methods block. A corrupt blob is deleted, and gives an error of the kind
+/// `NotFound`.
 pub struct BlobFile {
     file: File,
     path: PathBuf,
@@ -68,7 +70,9 @@ impl BlobFile {
     pub fn select(&mut self, range: &Range<u64>) -> io::Result<()> {
         self.file.seek(SeekFrom::Start(range.start))?;
         self.left = range.end.saturating_sub(range.start);
-        self.hash.take_if(|_| self.left != self.size);
+        if self.left != self.size {
+            self.hash = None;
+        }
         Ok(())
     }
 
@@ -85,8 +89,10 @@ impl BlobFile {
         if let Some(hash) = &mut self.hash {
             hash.update(&chunk);
         }
-        let hash = self.hash.take_if(|_| self.left == 0);
-        if hash.is_some_and(|hash| Digest::from_hash(hash.finalize().into()) != self.digest) {
+        if self.left == 0
+            && let Some(hash) = self.hash.take()
+            && Digest::from_hash(hash.finalize().into()) != self.digest
+        {
             self.delete()?;
             return Err(io::Error::new(
                 io::ErrorKind::NotFound,

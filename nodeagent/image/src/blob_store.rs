@@ -1,7 +1,8 @@
-//! A node's copies of the blobs of the cluster's images: `namespaces/NAMESPACE/…`, `uploads/NAMESPACE/…` and `tmp/`.
+//! A node's copies of the blobs of the cluster's images: `namespaces/NAMESPACE/…`,
+//! `uploads/NAMESPACE/…` and `tmp/`.
 //!
-//! A blob is verified, synced, and then renamed into its namespace. The node deletes an intact blob only when an API
-//! server tells it to, however full the disk is.
+//! A blob is verified, synced, and then renamed into its namespace. The node deletes an intact blob
+//! only when an API server tells it to, however full the disk is.
 
 mod maintenance;
 mod writer;
@@ -133,8 +134,9 @@ impl BlobStore {
         }))
     }
 
-    /// Adds a file to a namespace, unless that has the blob. It is verified and synced. The caller may delete the file
-    /// afterwards, but must not write to it: the blob is a hard link if possible.
+    /// Adds a file to a namespace, unless that has the blob. It is verified and synced. The caller
+    /// may delete the file afterwards, but must not write to it: the blob is a hard link if
+    /// possible.
     pub fn import(
         self: &Arc<Self>,
         namespace: &str,
@@ -155,7 +157,8 @@ impl BlobStore {
 
             // Copy the file only if it cannot be linked.
             let temp_path = store.temp_path()?;
-            if fs::hard_link(&file, temp_path.path()).is_err() {
+            if let Err(error) = fs::hard_link(&file, temp_path.path()) {
+                tracing::debug!(?file, %error, "cannot link a blob; copying it");
                 disk_space::check(File::open(&store.dir)?, size)?;
                 fs::copy(&file, temp_path.path())?;
             }
@@ -328,7 +331,8 @@ fn files(dir: &Path) -> io::Result<Vec<(PathBuf, fs::Metadata)>> {
     Ok(files)
 }
 
-/// Returns the time since the last change of a file. It is 0 if the clock was set back to before the change.
+/// Returns the time since the last change of a file. It is 0 if the clock was set back to before
+/// the change.
 fn age(metadata: &fs::Metadata) -> Duration {
     metadata
         .modified()

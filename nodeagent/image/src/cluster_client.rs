@@ -1,4 +1,5 @@
-//! Requests to the registry of the cluster, which the API servers serve: its images, and the layers of other nodes.
+//! Requests to the registry of the cluster, which the API servers serve: its images, and the layers
+//! of other nodes.
 
 use std::io;
 use std::sync::Arc;
@@ -26,7 +27,8 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest time for which a pod whose image is cached waits for an answer about it.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Delays between requests that are forbidden. A server may learn of a pod a moment later than the pod's node.
+/// Delays between requests that are forbidden. A server may learn of a pod a moment later than the
+/// pod's node.
 const FORBIDDEN_DELAYS: [Duration; 3] = [
     Duration::from_millis(50),
     Duration::from_millis(200),
@@ -39,13 +41,14 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Response of an API server.
 pub type ApiResponse = Response<UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>>;
 
-/// The API servers of the cluster, reached with the identity of the node. The URI of a request is a path.
+/// The API servers of the cluster, reached with the identity of the node. The URI of a request is a
+/// path.
 pub trait ApiServer: Send + Sync {
     /// Sends a request to a server that is reachable. Fails only if there is no response.
     fn send(&self, request: Request<()>) -> BoxFuture<'_, io::Result<ApiResponse>>;
 
-    /// Sends a request to the current server, and fails at once if none is available. Neither a 503 nor a slow response
-    /// counts as a fault of that server.
+    /// Sends a request to the current server, and fails at once if none is available. Neither a 503
+    /// nor a slow response counts as a fault of that server.
     fn send_without_failover(&self, request: Request<()>)
     -> BoxFuture<'_, io::Result<ApiResponse>>;
 }
@@ -75,8 +78,8 @@ impl ClusterClient {
         Self::text(self.get(&path, 0).await?).await
     }
 
-    /// Returns the text at a path below `/v2/`, for a pod that can start without it. [`ImageError::Unreachable`] unless a
-    /// server answers or refuses within a short time.
+    /// Returns the text at a path below `/v2/`, for a pod that can start without it.
+    /// [`ImageError::Unreachable`] unless a server answers or refuses within a short time.
     pub async fn text_soon(&self, path: &str) -> Result<String, ImageError> {
         let ask = async {
             let response =
@@ -116,10 +119,10 @@ impl ClusterClient {
         let mut delays = FORBIDDEN_DELAYS.into_iter();
         loop {
             let response = within(TIMEOUT, send(request(path, offset)?)).await?;
-            match delays
-                .next()
-                .filter(|_| response.status() == StatusCode::FORBIDDEN)
-            {
+            if response.status() != StatusCode::FORBIDDEN {
+                return Ok(response);
+            }
+            match delays.next() {
                 Some(delay) => tokio::time::sleep(delay).await,
                 None => return Ok(response),
             }
@@ -145,7 +148,8 @@ impl ClusterClient {
         })
     }
 
-    /// Requests a public layer from the other nodes. Waits while one of them downloads it, but at most for `max_wait`.
+    /// Requests a public layer from the other nodes. Waits while one of them downloads it, but at
+    /// most for `max_wait`.
     pub async fn get_from_peer(
         &self,
         digest: &Digest,

@@ -1,8 +1,9 @@
-//! Content store on disk: `blobs/sha256/…`, `layers/…` (unpacked), `cache/…` (compressed public layers),
-//! `owners/<node>/…` (image records) and `tmp/`.
+//! Content store on disk: `blobs/sha256/…`, `layers/…` (unpacked), `cache/…` (compressed public
+//! layers), `owners/<node>/…` (image records) and `tmp/`.
 //!
-//! New content is written to `tmp/`, synced, and then renamed. So everything outside `tmp/` is complete, even after a
-//! crash. Leftovers in `tmp/` are removed when the store is opened and no other process is adding content.
+//! New content is written to `tmp/`, synced, and then renamed. So everything outside `tmp/` is
+//! complete, even after a crash. Leftovers in `tmp/` are removed when the store is opened and no
+//! other process is adding content.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, TryLockError};
@@ -25,19 +26,22 @@ const MAX_LAYERS: usize = 500;
 /// Length of layer directory names. They are the start of the layer's chain id.
 const LAYER_NAME_LENGTH: usize = 32;
 
-/// First letter of the names of the cluster's layers. Other names are hexadecimal, so no diff id can select one.
+/// First letter of the names of the cluster's layers. Other names are hexadecimal, so no diff id
+/// can select one.
 const NAMESPACED_PREFIX: char = 'n';
 
 /// Start of the names of incomplete downloads.
 const DOWNLOAD_PREFIX: &str = "partial-";
 
-/// Percentage of the disk that must stay available, besides the reserve, for a failed pull to keep its layers.
+/// Percentage of the disk that must stay available, besides the reserve, for a failed pull to keep
+/// its layers.
 const RESUME_PERCENT: u64 = 10;
 
 /// Directory name of an empty layer, for images without layers.
 pub const EMPTY_LAYER: &str = "empty";
 
-/// Number of the next temporary path. Static, because several stores of one process may share a directory.
+/// Number of the next temporary path. Static, because several stores of one process may share a
+/// directory.
 static SERIAL: AtomicU64 = AtomicU64::new(0);
 
 /// Content-addressed store of blobs and unpacked layers.
@@ -73,11 +77,14 @@ impl TempPath {
 
 impl Drop for TempPath {
     fn drop(&mut self) {
-        let _ = if self.0.is_dir() {
+        let removed = if self.0.is_dir() {
             hostfs::remove_tree(&self.0)
         } else {
             fs::remove_file(&self.0)
         };
+        if let Err(error) = atomic_file::ignore_not_found(removed) {
+            tracing::warn!(path = ?self.0, %error, "cannot remove a temporary file; leaving it");
+        }
     }
 }
 
@@ -107,8 +114,11 @@ impl ContentStore {
                 .map_err(ImageError::io(failed()))?
                 .flatten()
             {
-                if fs::remove_file(entry.path()).is_err() {
-                    let _ = hostfs::remove_tree(&entry.path());
+                let path = entry.path();
+                if fs::remove_file(&path).is_err()
+                    && let Err(error) = hostfs::remove_tree(&path)
+                {
+                    tracing::warn!(?path, %error, "cannot remove a leftover file; leaving it");
                 }
             }
         }
@@ -119,8 +129,8 @@ impl ContentStore {
         File::create(self.dir.join("lock")).map_err(ImageError::io("lock the image store"))
     }
 
-    /// Blocks garbage collection. Hold the lease from before the first check for existing content until the record is
-    /// written.
+    /// Blocks garbage collection. Hold the lease from before the first check for existing content
+    /// until the record is written.
     pub fn lease(&self) -> Result<GcLease, ImageError> {
         let lock = self.lock_file()?;
         lock.lock_shared()
@@ -172,11 +182,13 @@ impl ContentStore {
 
     /// Returns the directory names of an image's layers, lowest first.
     ///
-    /// A name also covers the lower layers ("ChainID" in the OCI image specification), because a layer inherits the
-    /// modes of directories from them, and because overlayfs rejects a directory that occurs twice.
+    /// A name also covers the lower layers ("ChainID" in the OCI image specification), because a
+    /// layer inherits the modes of directories from them, and because overlayfs rejects a directory
+    /// that occurs twice.
     ///
-    /// An existing layer is used without a download, on the word of the image's configuration. So the names of an image
-    /// of the cluster also cover its `owner`, and no image from elsewhere can have them.
+    /// An existing layer is used without a download, on the word of the image's configuration. So
+    /// the names of an image of the cluster also cover its `owner`, and no image from elsewhere can
+    /// have them.
     pub fn layer_names(
         owner: Option<&Owner>,
         diff_ids: &[Digest],
@@ -202,8 +214,8 @@ impl ContentStore {
         Ok(names)
     }
 
-    /// Returns the id that content with this digest has in a namespace of the cluster. No other image can have it,
-    /// because the hashed text is no valid image configuration.
+    /// Returns the id that content with this digest has in a namespace of the cluster. No other
+    /// image can have it, because the hashed text is no valid image configuration.
     pub(crate) fn image_id(owner: &Owner, digest: &Digest) -> Digest {
         Digest::of(format!("{HOST}/{} {} {digest}", owner.namespace, owner.uid).as_bytes())
     }
@@ -213,7 +225,8 @@ impl ContentStore {
         self.layers_dir().join(name).is_dir()
     }
 
-    /// Returns the size of the files in a layer. It is measured once, because a new image shares most layers with others.
+    /// Returns the size of the files in a layer. It is measured once, because a new image shares
+    /// most layers with others.
     pub(crate) fn layer_size(&self, name: &str) -> io::Result<u64> {
         if let Some(size) = self.layer_sizes.lock().get(name) {
             return Ok(*size);
@@ -224,7 +237,8 @@ impl ContentStore {
         Ok(size)
     }
 
-    /// Returns the path for the download of a layer. It is the same for each attempt, so that downloads can be resumed.
+    /// Returns the path for the download of a layer. It is the same for each attempt, so that
+    /// downloads can be resumed.
     pub fn download_path(&self, name: &str, digest: &Digest) -> PathBuf {
         self.dir
             .join("tmp")
@@ -233,8 +247,8 @@ impl ContentStore {
 
     /// Locks a layer for downloading. Returns `None` if another pull has the lock.
     ///
-    /// The kernel releases the lock when the process exits. The lock file stays, because other processes may have it
-    /// open.
+    /// The kernel releases the lock when the process exits. The lock file stays, because other
+    /// processes may have it open.
     pub fn try_lock_layer(&self, name: &str) -> Result<Option<LayerLock>, ImageError> {
         let path = self.dir.join("tmp").join(format!("lock-{name}"));
         let lock = File::create(path).map_err(ImageError::io("lock a layer"))?;
@@ -263,7 +277,8 @@ impl ContentStore {
         fs::read(self.blob_path(digest)?).map_err(ImageError::io(format!("read blob {digest}")))
     }
 
-    /// Unpacks a layer (plain, gzip or zstd) if it does not exist. `lower` names the layers below it, lowest first.
+    /// Unpacks a layer (plain, gzip or zstd) if it does not exist. `lower` names the layers below
+    /// it, lowest first.
     pub fn put_layer(
         &self,
         name: &str,
@@ -308,13 +323,14 @@ impl ContentStore {
         }
     }
 
-    /// Returns all image records of a node. Deletes records that are invalid or whose layers are missing; these
-    /// images are pulled again when needed.
+    /// Returns all image records of a node. Deletes records that are invalid or whose layers are
+    /// missing; these images are pulled again when needed.
     pub fn records(&self, namespace: &str) -> Result<Vec<ImageRecord>, ImageError> {
         self.read_records(namespace, false)
     }
 
-    /// Like [`Self::records`]. With `needs_all`, a record that cannot be read is an error, so that its layers are kept.
+    /// Like [`Self::records`]. With `needs_all`, a record that cannot be read is an error, so that
+    /// its layers are kept.
     fn read_records(
         &self,
         namespace: &str,
@@ -344,14 +360,17 @@ impl ContentStore {
                 }
                 _ => {
                     tracing::warn!(path = %path.display(), "deleting an invalid image record");
-                    let _ = fs::remove_file(&path);
+                    if let Err(error) = atomic_file::ignore_not_found(fs::remove_file(&path)) {
+                        tracing::warn!(?path, %error, "cannot delete the record; ignoring it");
+                    }
                 }
             }
         }
         Ok(records)
     }
 
-    /// Returns the modification time of the node's records. It changes when any process writes or removes a record.
+    /// Returns the modification time of the node's records. It changes when any process writes or
+    /// removes a record.
     pub fn modified_at(&self, namespace: &str) -> Option<std::time::SystemTime> {
         fs::metadata(self.records_dir(namespace).ok()?)
             .ok()?
@@ -379,8 +398,8 @@ impl ContentStore {
 
     /// Removes layers and blobs to which no record of any node refers.
     ///
-    /// Does nothing while content is being added, because new content has no record yet. The next call removes the
-    /// garbage.
+    /// Does nothing while content is being added, because new content has no record yet. The next
+    /// call removes the garbage.
     pub fn collect_garbage(&self) -> Result<(), ImageError> {
         let lock = self.lock_file()?;
         if lock.try_lock().is_err() {
@@ -392,7 +411,8 @@ impl ContentStore {
         Ok(())
     }
 
-    /// Collects garbage if the disk is short. Otherwise the layers of a failed pull stay for its next attempt.
+    /// Collects garbage if the disk is short. Otherwise the layers of a failed pull stay for its
+    /// next attempt.
     pub(crate) fn collect_garbage_if_short(&self) -> Result<(), ImageError> {
         let has_room = File::open(&self.dir).and_then(|dir| {
             let (capacity, _) = disk_space::measure(&dir)?;
@@ -441,8 +461,10 @@ impl ContentStore {
         let remove_files = |dir: PathBuf, is_garbage: &dyn Fn(&str) -> bool| {
             for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
                 if is_garbage(&entry.file_name().to_string_lossy()) {
-                    // The next sweep tries again.
-                    let _ = fs::remove_file(entry.path());
+                    let path = entry.path();
+                    if let Err(error) = atomic_file::ignore_not_found(fs::remove_file(&path)) {
+                        tracing::warn!(?path, %error, "cannot remove a file; the next sweep retries");
+                    }
                 }
             }
         };
@@ -458,8 +480,8 @@ impl ContentStore {
         Ok(removed)
     }
 
-    /// Returns the digest of the layer that any node with this content directory has packed from files with this
-    /// fingerprint.
+    /// Returns the digest of the layer that any node with this content directory has packed from
+    /// files with this fingerprint.
     pub fn find_packed_layer(&self, state: &str) -> Option<String> {
         for namespace in fs::read_dir(self.dir.join("owners")).ok()?.flatten() {
             let records = self

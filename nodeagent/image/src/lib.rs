@@ -1,11 +1,14 @@
-//! Image store of a node. Images are pulled from registries, loaded from archives, or built from this executable.
+//! Image store of a node. Images are pulled from registries, loaded from archives, or built from
+//! this executable.
 //!
-//! Image configurations, manifests and unpacked layers are in a content directory that several nodes of a host can
-//! share. Each node has a record there for each of its images. Content to which no record refers is garbage. The
-//! records on disk are authoritative; the index in memory is only a copy.
+//! Image configurations, manifests and unpacked layers are in a content directory that several
+//! nodes of a host can share. Each node has a record there for each of its images. Content to which
+//! no record refers is garbage. The records on disk are authoritative; the index in memory is only
+//! a copy.
 //!
-//! An image of the cluster's registry is only cached here. Its id and the names of its layers are derived from its
-//! namespace, so it shares nothing with other images. The copies that keep it available are in the [`BlobStore`].
+//! An image of the cluster's registry is only cached here. Its id and the names of its layers are
+//! derived from its namespace, so it shares nothing with other images. The copies that keep it
+//! available are in the [`BlobStore`].
 
 pub mod archive;
 mod blob_api;
@@ -60,10 +63,11 @@ pub struct ImageStoreConfig {
     pub namespace: String,
     /// Path of `registries.yaml`. It is read for each pull, and may be missing.
     pub registries_file: PathBuf,
-    /// Maximum number of parallel layer downloads from registries. Those from the cluster have as many more.
+    /// Maximum number of parallel layer downloads from registries. Those from the cluster have as
+    /// many more.
     pub parallel_layers: usize,
-    /// Address of a node that has another network namespace than this process. A registry on `localhost` is looked for
-    /// there if the host has none on that port.
+    /// Address of a node that has another network namespace than this process. A registry on
+    /// `localhost` is looked for there if the host has none on that port.
     pub node_address: Option<std::net::IpAddr>,
 }
 
@@ -116,7 +120,8 @@ pub enum ImageError {
 }
 
 impl ImageError {
-    /// Returns a function that wraps the error of a file or of its content. `what` is the operation that failed, beginning with a verb.
+    /// Returns a function that wraps the error of a file or of its content. `what` is the operation
+    /// that failed, beginning with a verb.
     fn io<E: std::error::Error>(what: impl Into<String>) -> impl FnOnce(E) -> ImageError {
         let what = what.into();
         move |error| ImageError::Io {
@@ -151,7 +156,8 @@ impl ImageError {
 pub struct ImageRecord {
     /// Image id: digest of the image configuration, unless `config` is set.
     pub id: String,
-    /// Digest of the image configuration, for an image of the cluster. Its id also covers its namespace.
+    /// Digest of the image configuration, for an image of the cluster. Its id also covers its
+    /// namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config: Option<String>,
     /// Namespace of an image of the cluster.
@@ -163,9 +169,11 @@ pub struct ImageRecord {
     pub tags: Vec<String>,
     /// References as `name@sha256:…`, the latest first.
     pub digests: Vec<String>,
-    /// Directory names of the unpacked layers, lowest first, relative to [`ImageStore::layers_dir`].
+    /// Directory names of the unpacked layers, lowest first, relative to
+    /// [`ImageStore::layers_dir`].
     pub layers: Vec<String>,
-    /// Layer directories that the image had before it was added again. Containers may still have them mounted.
+    /// Layer directories that the image had before it was added again. Containers may still have
+    /// them mounted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced_layers: Vec<String>,
     /// Digests of the compressed layers that are kept for other nodes.
@@ -175,13 +183,16 @@ pub struct ImageRecord {
     pub size: u64,
     /// User, environment, entrypoint and command of the image.
     pub run: ImageConfig,
-    /// For images of [`ImageStore::build_self_image`]: fingerprint of the packed files, and digest of the layer.
+    /// For images of [`ImageStore::build_self_image`]: fingerprint of the packed files, and digest
+    /// of the layer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub packed_from: Option<String>,
-    /// Whether the image was loaded from an archive or built here, so that it may not exist in any registry.
+    /// Whether the image was loaded from an archive or built here, so that it may not exist in any
+    /// registry.
     #[serde(default)]
     pub local: bool,
-    /// Whether garbage collection may remove a local image: it was unpinned, or other images have taken all its tags.
+    /// Whether garbage collection may remove a local image: it was unpinned, or other images have
+    /// taken all its tags.
     #[serde(default)]
     pub unpinned: bool,
     /// Time when the image was added or last used by a container, as Unix time in seconds.
@@ -210,9 +221,11 @@ pub struct ImageStore {
     content: ContentStore,
     records: Mutex<ImageIndex>,
     pulls: Mutex<BTreeMap<(String, Option<AuthConfig>), Pull>>,
-    /// Images that are built from this executable when they are first needed, by their canonical name.
+    /// Images that are built from this executable when they are first needed, by their canonical
+    /// name.
     self_images: Mutex<BTreeMap<String, SelfImage>>,
-    /// Names of those that this process has built. A stored one may be that of a previous executable.
+    /// Names of the `self_images` that this process has built. Other stored images may come from a
+    /// previous executable.
     packed: Arc<tokio::sync::Mutex<BTreeSet<String>>>,
     layer_slots: Semaphore,
     /// Slots for layers of the cluster's images, which must not wait for a slow registry.
@@ -243,8 +256,8 @@ impl ImageStore {
         }))
     }
 
-    /// Lets the store pull images of the cluster and layers of other nodes, and lets `blobs` serve its public layers.
-    /// Only the first call has an effect.
+    /// Lets the store pull images of the cluster and layers of other nodes, and lets `blobs` serve
+    /// its public layers. Only the first call has an effect.
     pub fn connect(&self, server: Arc<dyn ApiServer>, blobs: Arc<BlobStore>) {
         blobs
             .layer_cache
@@ -271,7 +284,8 @@ impl ImageStore {
         self.lock().records.values().cloned().collect()
     }
 
-    /// Finds an image by id, `name:tag` or `name@digest`. One of a deleted namespace is only found by id.
+    /// Finds an image by id, `name:tag` or `name@digest`. One of a deleted namespace is only found
+    /// by id.
     pub fn find(&self, reference_text: &str) -> Result<Option<Arc<ImageRecord>>, ImageError> {
         let index = self.lock();
         let records = &index.records;
@@ -319,14 +333,16 @@ impl ImageStore {
             return Ok(record);
         }
 
-        // Pulls with different credentials are separate, because the registry may respond differently.
+        // Pulls with different credentials are separate, because the registry may respond
+        // differently.
         let key = (name.to_string(), auth.clone());
         let cell = Arc::clone(self.pulls.lock().entry(key.clone()).or_default());
 
         let outcome = cell
             .get_or_init(|| async {
                 let this = Arc::clone(self);
-                // Use a separate task, so that a caller that gives up does not cancel the pull for the others.
+                // Use a separate task, so that a caller that gives up does not cancel the pull for
+                // the others.
                 let task = tokio::spawn(hostfs::blocking::may_block(async move {
                     puller::pull(&this, &name, auth).await
                 }));
@@ -372,8 +388,8 @@ impl ImageStore {
         self_image::pack_self(self, image)
     }
 
-    /// Registers an image that is built from this executable when [`find_or_pack`](Self::find_or_pack) or
-    /// [`pull`](Self::pull) first needs it.
+    /// Registers an image that is built from this executable when
+    /// [`find_or_pack`](Self::find_or_pack) or [`pull`](Self::pull) first needs it.
     ///
     /// # Errors
     /// If its name is invalid.
@@ -383,7 +399,8 @@ impl ImageStore {
         Ok(())
     }
 
-    /// Like [`ImageStore::find`], but first builds the image if it is a registered one of this executable.
+    /// Like [`ImageStore::find`], but first builds the image if it is a registered one of this
+    /// executable.
     pub fn find_or_pack<'a>(
         self: &'a Arc<Self>,
         reference_text: &'a str,
@@ -396,8 +413,8 @@ impl ImageStore {
         })
     }
 
-    /// Returns the registered image of this executable with a canonical name, and builds it if necessary. `None` if there is
-    /// no such image.
+    /// Returns the registered image of this executable with a canonical name, and builds it if
+    /// necessary. `None` if there is no such image.
     async fn pack_on_demand(
         self: &Arc<Self>,
         name: &str,
@@ -407,13 +424,16 @@ impl ImageStore {
         };
 
         let mut packed = Arc::clone(&self.packed).lock_owned().await;
-        if let Some(record) = self.find(name)?.filter(|_| packed.contains(name)) {
+        if let Some(record) = self.find(name)?
+            && packed.contains(name)
+        {
             return Ok(Some(record));
         }
 
         let store = Arc::clone(self);
         let name = name.to_owned();
-        // The thread holds the lock, so that a caller who stops waiting does not allow a second build.
+        // The thread holds the lock, so that a caller who stops waiting does not allow a second
+        // build.
         let built = tokio::task::spawn_blocking(move || {
             let record = store.build_self_image(&image)?;
             packed.insert(name);
@@ -537,7 +557,8 @@ impl ImageStore {
         Ok(record)
     }
 
-    /// Locks the index. Reads the records again if another process (`orlop image load`) has changed them.
+    /// Locks the index. Reads the records again if another process (`orlop image load`) has changed
+    /// them.
     fn lock(&self) -> parking_lot::MutexGuard<'_, ImageIndex> {
         let mut index = self.records.lock();
         let modified_at = self.content.modified_at(&self.config.namespace);

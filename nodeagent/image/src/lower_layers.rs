@@ -15,8 +15,8 @@ pub const DIRECTORY: OFlags = OFlags::DIRECTORY
     .union(OFlags::NOFOLLOW)
     .union(OFlags::CLOEXEC);
 
-/// Returns the parent directory and the status of the file that is visible at the relative `path`. `layers` are topmost
-/// first. Follows no symlinks.
+/// Returns the parent directory and the status of the file that is visible at the relative `path`.
+/// `layers` are topmost first. Follows no symlinks.
 pub fn find(layers: &[PathBuf], path: &Path) -> io::Result<Option<(OwnedFd, Stat)>> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
         return Ok(None);
@@ -30,7 +30,7 @@ pub fn find(layers: &[PathBuf], path: &Path) -> io::Result<Option<(OwnedFd, Stat
             Ok(dir)
         });
         match dir.and_then(|dir| {
-            rustix::fs::statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW).map(|it| (dir, it))
+            rustix::fs::statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW).map(|stat| (dir, stat))
         }) {
             Ok((dir, stat)) => return Ok((!is_whiteout(&stat)).then_some((dir, stat))),
             Err(Errno::NOENT) if !is_opaque => {}

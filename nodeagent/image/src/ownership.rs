@@ -1,5 +1,6 @@
-//! Binds the cached images of the cluster to the UID of their namespace, so that a later namespace with the same name,
-//! which may be that of another tenant, does not inherit them. Also checks that their tags are current.
+//! Binds the cached images of the cluster to the UID of their namespace, so that a later namespace
+//! with the same name, which may belong to another tenant, does not inherit them. Also checks that
+//! their tags are current.
 
 use std::sync::Arc;
 
@@ -16,7 +17,8 @@ pub struct Owner {
     pub namespace: String,
     /// Its UID at the time of the pull.
     pub uid: String,
-    /// Whether the name is known to have another UID now. The image then only waits for garbage collection.
+    /// Whether the name is known to have another UID now. The image then only waits for garbage
+    /// collection.
     pub is_gone: bool,
 }
 
@@ -28,8 +30,9 @@ impl ImageRecord {
 }
 
 impl ImageStore {
-    /// Returns whether a new container may use the stored image with this id. For an image of the cluster, it asks a
-    /// server whether the namespace is still the same. If none answers soon, what the node last knew decides.
+    /// Returns whether a new container may use the stored image with this id. For an image of the
+    /// cluster, it asks a server whether the namespace is still the same. If none answers soon,
+    /// what the node last knew decides.
     pub fn is_usable<'a>(&'a self, id: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(async move {
             let Some(record) = self.lock().records.get(id).cloned() else {
@@ -58,7 +61,8 @@ impl ImageStore {
         })
     }
 
-    /// Returns whether a name is a tag of the cluster that now means another image than the one that the node has pulled.
+    /// Returns whether a name is a tag of the cluster that now means another image than the one
+    /// that the node has pulled.
     pub fn has_tag_moved<'a>(&'a self, reference_text: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(async move {
             let (Ok(name @ ImageName { digest: None, .. }), Ok(Some(record)), Some(cluster)) = (
@@ -70,8 +74,12 @@ impl ImageStore {
             };
             let path = format!("{}/manifests/{}", name.path(), name.reference());
             // Without an answer, or without the tag, the node's image is the best there is.
-            let Ok(manifest) = cluster.client.text_soon(&path).await else {
-                return false;
+            let manifest = match cluster.client.text_soon(&path).await {
+                Ok(manifest) => manifest,
+                Err(error) => {
+                    tracing::debug!(path, %error, "cannot check a tag; using the node's image");
+                    return false;
+                }
             };
             let digest = Digest::of(manifest.as_bytes());
             record.owner.is_some()
@@ -82,13 +90,13 @@ impl ImageStore {
         })
     }
 
-    /// Marks those of `records` that are from an earlier namespace with this name. Blocks.
+    /// Marks the `records` that are from an earlier namespace with this name. Blocks.
     fn mark_orphans(&self, records: &[Arc<ImageRecord>], namespace: &str, uid: &str) {
         let is_due =
             |owner: &&Owner| owner.namespace == namespace && owner.uid != uid && !owner.is_gone;
         for (id, owner) in records
             .iter()
-            .filter_map(|it| Some((&it.id, it.owner.as_ref().filter(is_due)?)))
+            .filter_map(|record| Some((&record.id, record.owner.as_ref().filter(is_due)?)))
         {
             let mut index = self.lock();
             let Some(record) = index.records.get_mut(id) else {

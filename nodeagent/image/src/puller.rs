@@ -110,12 +110,14 @@ fn register(
     }
 
     // Layers that are cached for other nodes count towards the size of the image.
-    for layer in image.layers.into_iter().filter(|_| repository.is_public) {
-        if let Ok(cached) = store.layer_cache.open(&layer.digest)
-            && !record.cached_layers.contains(&layer.digest.to_string())
-        {
-            record.size += cached.size();
-            record.cached_layers.push(layer.digest.to_string());
+    if repository.is_public {
+        for layer in image.layers {
+            if let Ok(cached) = store.layer_cache.open(&layer.digest)
+                && !record.cached_layers.contains(&layer.digest.to_string())
+            {
+                record.size += cached.size();
+                record.cached_layers.push(layer.digest.to_string());
+            }
         }
     }
 
@@ -156,7 +158,8 @@ impl LayerPull<'_> {
             blocking(move || {
                 // Hold the lock until the layer is unpacked, even if the pull was cancelled.
                 let _layer_lock = layer_lock;
-                // There is none if the layer is cached. Leftovers are removed when the store is opened.
+                // There is none if the layer is cached. Leftovers are removed when the store is
+                // opened.
                 let _ = std::fs::remove_file(download);
                 store
                     .content
@@ -169,7 +172,8 @@ impl LayerPull<'_> {
         Ok(())
     }
 
-    /// Returns a compressed layer, verified. A public one enters the cache before it is unpacked, since nodes may wait.
+    /// Returns a compressed layer, verified. A public one enters the cache before it is unpacked,
+    /// since nodes may wait.
     async fn fetch(&self, index: usize, digest: &Digest, size: u64) -> Result<File, ImageError> {
         if let Some(file) = self.repository.local_blob(digest).await {
             return Ok(file);
@@ -194,8 +198,8 @@ impl LayerPull<'_> {
         Ok(file)
     }
 
-    /// Waits for a download slot and the layer's lock. Returns `None` if the layer already exists or another pull has
-    /// added it.
+    /// Waits for a download slot and the layer's lock. Returns `None` if the layer already exists
+    /// or another pull has added it.
     async fn acquire(
         &self,
         name: &str,

@@ -1,6 +1,6 @@
 //! The file `registries.yaml`: mirrors, TLS settings and credentials of registries.
 //!
-//! The format is that of k3s: <https://docs.k3s.io/installation/private-registry>.
+//! The format is the same as in k3s: <https://docs.k3s.io/installation/private-registry>.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -57,7 +57,8 @@ struct HostAuth {
 /// Repository in a registry or in one of its mirrors.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
-    /// Root of the API, such as `https://quay.io/v2`. For a mirror, the query parameter `ns` names the registry.
+    /// Root of the API, such as `https://quay.io/v2`. For a mirror, the query parameter `ns` names
+    /// the registry.
     pub url: Url,
     /// Name of the repository.
     pub repository: String,
@@ -88,8 +89,8 @@ enum RegistriesError {
     Rewrite(String),
 }
 
-/// Reads the file, which may be missing, and returns the endpoints for an image in the order in which they are tried.
-/// `auth` is from a pull secret. Blocks.
+/// Reads the file, which may be missing, and returns the endpoints for an image in the order in
+/// which they are tried. `auth` is from a pull secret. Blocks.
 pub fn endpoints(
     file: &Path,
     name: &QualifiedName,
@@ -109,7 +110,8 @@ pub fn endpoints(
 
 impl Registries {
     fn parse(text: &str) -> Result<Registries, RegistriesError> {
-        // Further lines of the error quote the file, which has passwords, and the error is shown in events.
+        // Further lines of the error quote the file, which has passwords, and the error is shown in
+        // events.
         serde_saphyr::from_str::<Option<Registries>>(text)
             .map(Option::unwrap_or_default)
             .map_err(|error| {
@@ -154,19 +156,20 @@ impl Registries {
             let config = self
                 .config(url.authority())
                 .or_else(|| self.config(ANY_HOST));
-            let node_auth = config.and_then(|it| it.auth.as_ref()).map(|it| {
-                AuthConfig::from_docker_entry(&it.username, &it.password, &it.auth).map_err(
-                    |cause| RegistriesError::Credentials {
+            let node_auth = config.and_then(|config| config.auth.as_ref()).map(|entry| {
+                AuthConfig::from_docker_entry(&entry.username, &entry.password, &entry.auth)
+                    .map_err(|cause| RegistriesError::Credentials {
                         host: url.authority().to_owned(),
                         cause,
-                    },
-                )
+                    })
             });
             // A pull secret is meant for the registry, so mirrors do not get it.
-            let auth = auth
-                .filter(|_| is_registry(&url))
-                .cloned()
-                .or(node_auth.transpose()?);
+            let pull_secret = if is_registry(&url) {
+                auth.cloned()
+            } else {
+                None
+            };
+            let auth = pull_secret.or(node_auth.transpose()?);
             if !is_registry(&url) {
                 url.query_pairs_mut().append_pair("ns", registry);
             }
@@ -174,7 +177,9 @@ impl Registries {
                 url,
                 repository,
                 auth,
-                tls: config.and_then(|it| it.tls.clone()).unwrap_or_default(),
+                tls: config
+                    .and_then(|config| config.tls.clone())
+                    .unwrap_or_default(),
             })
         };
         candidates.into_iter().map(endpoint).collect()
@@ -197,7 +202,8 @@ impl Registries {
     /// Parses an endpoint. The default scheme is HTTPS, except on loopback without TLS settings.
     fn url(&self, text: &str) -> Result<Url, RegistriesError> {
         let host = text.split('/').next().unwrap_or_default();
-        let is_plain = is_loopback(host) && self.config(host).is_none_or(|it| it.tls.is_none());
+        let is_plain =
+            is_loopback(host) && self.config(host).is_none_or(|config| config.tls.is_none());
         let scheme = match (text.contains("://"), is_plain) {
             (true, _) => "",
             (false, true) => "http://",
@@ -247,12 +253,12 @@ mod tests {
         });
         let endpoints =
             Registries::parse(file)?.endpoints(&image.parse().unwrap(), auth.as_ref())?;
-        let describe = |it: Endpoint| {
+        let describe = |endpoint: Endpoint| {
             format!(
                 "{} {} {}",
-                it.url,
-                it.repository,
-                it.auth.map_or("-".to_owned(), |auth| auth.username)
+                endpoint.url,
+                endpoint.repository,
+                endpoint.auth.map_or("-".to_owned(), |auth| auth.username)
             )
         };
         Ok(endpoints.into_iter().map(describe).collect())

@@ -29,8 +29,8 @@ pub struct RemoteImage {
 }
 
 impl ImageStore {
-    /// Returns the full name of the image of `namespace` that has this short name, such as `base:v1`. `None` if there is
-    /// none, or if the name has a registry.
+    /// Returns the full name of the image of `namespace` that has this short name, such as
+    /// `base:v1`. `None` if there is none, or if the name has a registry.
     ///
     /// # Errors
     /// If the cluster's registry does not answer: then it is unknown which image is meant.
@@ -40,11 +40,16 @@ impl ImageStore {
         short_name: &'a str,
     ) -> BoxFuture<'a, Result<Option<String>, ImageError>> {
         Box::pin(async move {
-            let name = ImageName::parse_short(short_name, namespace).ok();
-            let name = name.filter(|_| !oci::name::is_in_cluster(short_name));
-            let Some((name, cluster)) = name.zip(self.cluster.get()) else {
+            let Ok(name) = ImageName::parse_short(short_name, namespace) else {
                 return Ok(None);
             };
+            if oci::name::is_in_cluster(short_name) {
+                return Ok(None);
+            }
+            let Some(cluster) = self.cluster.get() else {
+                return Ok(None);
+            };
+
             let exists = cluster
                 .client
                 .exists(&format!("{}/manifests/{}", name.path(), name.reference()))
@@ -53,11 +58,13 @@ impl ImageStore {
         })
     }
 
-    /// Looks up an image for a build in `namespace`, at the mirrors and the registry as a pull does. `credentials` are
-    /// tried in their order. Images that were only loaded into the node are not found.
+    /// Looks up an image for a build in `namespace`, at the mirrors and the registry as a pull
+    /// does. `credentials` are tried in their order. Images that were only loaded into the node are
+    /// not found.
     ///
     /// # Errors
-    /// [`ImageError::OtherNamespace`] for an image of the cluster that belongs to another namespace.
+    /// [`ImageError::OtherNamespace`] for an image of the cluster that belongs to another
+    /// namespace.
     pub fn resolve<'a>(
         self: &'a Arc<Self>,
         namespace: &'a str,
@@ -109,8 +116,8 @@ impl RemoteImage {
         })
     }
 
-    /// Writes a compressed layer to a new file, and verifies its digest. The file is not synced. After an error or a
-    /// cancellation, the caller removes it.
+    /// Writes a compressed layer to a new file, and verifies its digest. The file is not synced.
+    /// After an error or a cancellation, the caller removes it.
     pub fn download<'a>(
         &'a self,
         layer: &'a Descriptor,

@@ -1,4 +1,5 @@
-//! Gets manifests, configurations and layers of one repository from the nearest place that may have them.
+//! Gets manifests, configurations and layers of one repository from the nearest place that may have
+//! them.
 
 use std::fs::{self, File};
 use std::io::{Read, Seek};
@@ -25,7 +26,8 @@ const MAX_RESUMES: usize = 5;
 /// Time to wait for another node's download of a layer: this, and a second for each MiB.
 const MIN_PEER_WAIT: Duration = Duration::from_secs(10);
 
-/// Upper limit of that time. The other node may be downloading from a registry that is slow on purpose.
+/// Upper limit of that time. The other node may be downloading from a registry that is slow on
+/// purpose.
 const MAX_PEER_WAIT: Duration = Duration::from_secs(300);
 
 /// Place from which an image can be pulled.
@@ -71,7 +73,8 @@ pub struct ResolvedImage {
     pub configuration: ConfigFile,
 }
 
-/// Returns the sources of an image in the order in which they are tried. An image of the cluster has only one.
+/// Returns the sources of an image in the order in which they are tried. An image of the cluster
+/// has only one.
 pub async fn sources(
     store: &ImageStore,
     name: &QualifiedName,
@@ -171,7 +174,8 @@ impl Repository {
 
     /// Fetches the manifest for this platform and the configuration.
     pub async fn resolve(&self, name: &QualifiedName) -> Result<ResolvedImage, ImageError> {
-        // Only the source knows whether it still has the image, so no local copy is used for this one.
+        // Only the source knows whether it still has the image, so no local copy is used for this
+        // one.
         let mut bytes = self.fetch("manifests", &name.reference()).await?;
         let digest = Digest::of(&bytes);
         let mut manifest = manifest::parse_manifest(&bytes)?;
@@ -202,34 +206,44 @@ impl Repository {
         })
     }
 
-    /// Returns a verified blob that the node has: one of the repository's namespace, or a public layer.
+    /// Returns a verified blob that the node has: one of the repository's namespace, or a public
+    /// layer.
     pub async fn local_blob(&self, digest: &Digest) -> Option<File> {
         let store = Arc::clone(&self.store);
         let namespace = self.namespace.clone();
         let digest = digest.clone();
-        let found = blocking(move || {
-            let own = store
-                .cluster
-                .get()
-                .zip(namespace)
-                .and_then(|(it, ns)| it.blobs.open_blob(&ns, &digest).ok());
-            Ok(own
+        let lookup = blocking(move || {
+            let stored = match (store.cluster.get(), namespace) {
+                (Some(cluster), Some(namespace)) => {
+                    cluster.blobs.open_blob(&namespace, &digest).ok()
+                }
+                _ => None,
+            };
+            Ok(stored
                 .or_else(|| store.layer_cache.open(&digest).ok())
                 .and_then(|blob| blob.into_verified().ok()))
         });
-        // Error ignored: the blob is then downloaded.
-        found.await.ok().flatten()
+        match lookup.await {
+            Ok(file) => file,
+            Err(error) => {
+                tracing::debug!(%error, "cannot look for a local copy of a blob; downloading it");
+                None
+            }
+        }
     }
 
-    /// Downloads a layer to a file, or completes the file, and returns it verified. A public layer comes from another
-    /// node if possible. Calls `on_state` when the search starts, and when it turns to the repository.
+    /// Downloads a layer to a file, or completes the file, and returns it verified. A public layer
+    /// comes from another node if possible. Calls `on_state` when the search starts, and when it
+    /// turns to the repository.
     pub async fn download(
         &self,
         (digest, size): (&Digest, u64),
         path: &Path,
         mut on_state: impl FnMut(LayerState) + Send,
     ) -> Result<File, ImageError> {
-        if let Some(cluster) = self.store.cluster.get().filter(|_| self.is_public) {
+        if self.is_public
+            && let Some(cluster) = self.store.cluster.get()
+        {
             on_state(LayerState::Wanted);
             match download_from_peer(&cluster.client, digest, size, path).await {
                 Ok(file) => return Ok(file),
@@ -241,7 +255,8 @@ impl Repository {
         on_state(LayerState::Downloading);
         self.download_with_retries(digest, size, path).await?;
         match verify(path, digest).await {
-            // The start came from a corrupt copy, which its node has deleted before the download was resumed.
+            // The start came from a corrupt copy, which its node has deleted before the download
+            // was resumed.
             Err(ImageError::Malformed(_)) if self.namespace.is_some() => {
                 self.download_with_retries(digest, size, path).await?;
                 verify(path, digest).await
@@ -331,7 +346,8 @@ async fn download_from_peer(
 ) -> Result<File, ImageError> {
     let max_wait = MAX_PEER_WAIT.min(MIN_PEER_WAIT + Duration::from_secs(size >> 20));
     let download = client.get_from_peer(digest, max_wait).await?;
-    // Any node can offer any layer. One that sends it slowly must not hold up the pulls of all others.
+    // Any node can offer any layer. One that sends it slowly must not hold up the pulls of all
+    // others.
     let limit = MIN_PEER_WAIT + Duration::from_secs(size.min(1 << 40) >> 20);
     let saved = tokio::time::timeout(limit, download.save(path, 0, size)).await;
     let too_slow = |_| {
@@ -340,8 +356,12 @@ async fn download_from_peer(
         ))
     };
     if let Err(error) = saved.unwrap_or_else(too_slow) {
-        // The part may be corrupt, so the registry must not continue it. If it stays, its verification fails.
-        let _ = hostfs::blocking::run(|| fs::remove_file(path));
+        // The part may be corrupt, so the registry must not continue it. If it stays, its
+        // verification fails.
+        let removed = hostfs::blocking::run(|| fs::remove_file(path));
+        if let Err(error) = atomic_file::ignore_not_found(removed) {
+            tracing::warn!(?path, %error, "cannot remove a partial download; leaving it");
+        }
         return Err(error);
     }
     verify(path, digest).await

@@ -1,7 +1,8 @@
 //! Unpacks an image layer into a directory that can be a `lowerdir` of overlayfs.
 //!
-//! Archives are not trusted: the kernel resolves all paths with the directory as root, so symlinks and `..` cannot
-//! lead out of it. Unpacking ends before the disk is full: see [`crate::disk_space`].
+//! Archives are not trusted: the kernel resolves all paths with the directory as root, so symlinks
+//! and `..` cannot lead out of it. Unpacking ends before the disk is full: see
+//! [`crate::disk_space`].
 
 mod budget;
 pub mod headers;
@@ -53,7 +54,8 @@ impl<R: Read> Read for DigestReader<R> {
     }
 }
 
-/// Unpacks a tar archive (plain, gzip or zstd). Returns the digest of the uncompressed archive (the layer's diff id).
+/// Unpacks a tar archive (plain, gzip or zstd). Returns the digest of the uncompressed archive (the
+/// layer's diff id).
 pub fn unpack(source: impl Read, root: &Path) -> io::Result<String> {
     unpack_onto(source, root, &[])
 }
@@ -112,8 +114,8 @@ pub fn unpack_onto(source: impl Read, root: &Path, lower: &[PathBuf]) -> io::Res
     ))
 }
 
-/// Mode, owner and modification time of an entry. Blank fields count as 0, because some tools leave out fields that
-/// are not relevant.
+/// Mode, owner and modification time of an entry. Blank fields count as 0, because some tools leave
+/// out fields that are not relevant.
 struct EntryMetadata {
     mode: u32,
     uid: u32,
@@ -123,9 +125,9 @@ struct EntryMetadata {
 }
 
 impl EntryMetadata {
-    fn of(header: &tar::Header) -> io::Result<EntryMetadata> {
+    fn from_header(header: &tar::Header) -> io::Result<EntryMetadata> {
         let fields = header.as_old();
-        // A truncated id could be that of root, and the highest one means "unchanged".
+        // A truncated id could be root's id, and the highest id means "unchanged".
         let id = |number: u64| {
             u32::try_from(number)
                 .ok()
@@ -203,7 +205,8 @@ pub fn clean(path: &Path) -> PathBuf {
     cleaned
 }
 
-/// Maximum number of missing directories and dangling symlinks in the path of one entry. Limits the recursion.
+/// Maximum number of missing directories and dangling symlinks in the path of one entry. Limits the
+/// recursion.
 const MAX_MISSING_PARENTS: usize = 200;
 
 impl LayerWriter {
@@ -250,8 +253,8 @@ impl LayerWriter {
                 &rustix::fs::openat(&parent, &name, DIRECTORY, Mode::empty())?,
                 lower,
             )?,
-            // A symlink to a directory in a lower layer. Create the directory in this layer too, so that overlayfs
-            // merges both.
+            // A symlink to a directory in a lower layer. Create the directory in this layer too, so
+            // that overlayfs merges both.
             Err(rustix::io::Errno::EXIST) => {
                 let target = rustix::fs::readlinkat(&parent, &name, Vec::new())?;
                 // An absolute target replaces the parent, and `..` does not leave the root.
@@ -282,7 +285,7 @@ impl LayerWriter {
         // The kernel gives up at `..` if anything on the host was renamed or mounted meanwhile.
         let outcome = (0..MAX_RESOLVE_ATTEMPTS)
             .map(open)
-            .find(|it| !matches!(it, Err(rustix::io::Errno::AGAIN)));
+            .find(|attempt| !matches!(attempt, Err(rustix::io::Errno::AGAIN)));
         Ok(outcome.unwrap_or(Err(rustix::io::Errno::AGAIN))?)
     }
 
@@ -305,10 +308,10 @@ impl LayerWriter {
         if let Some(hidden) = name.as_bytes().strip_prefix(WHITEOUT.as_bytes()) {
             return create_whiteout(&parent, &name, OsStr::from_bytes(hidden));
         }
-        let metadata = EntryMetadata::of(entry.header())?;
+        let metadata = EntryMetadata::from_header(entry.header())?;
         let replaces_whiteout = kind == Directory
             && rustix::fs::statat(&parent, &name, AtFlags::SYMLINK_NOFOLLOW)
-                .is_ok_and(|it| lower_layers::is_whiteout(&it));
+                .is_ok_and(|stat| lower_layers::is_whiteout(&stat));
         if kind != Directory || !is_dir(&parent, &name)? {
             self.remove_existing(&parent, &name)?;
         }
@@ -408,7 +411,7 @@ impl LayerWriter {
     }
 
     fn set_root_metadata<R: Read>(&self, entry: &mut tar::Entry<'_, R>) -> io::Result<()> {
-        let metadata = EntryMetadata::of(entry.header())?;
+        let metadata = EntryMetadata::from_header(entry.header())?;
         rustix::fs::fchmod(&self.root, Mode::from_raw_mode(metadata.mode))?;
         let (user, group) = metadata.owner();
         Ok(rustix::fs::fchown(&self.root, user, group)?)
@@ -432,8 +435,8 @@ impl LayerWriter {
     }
 }
 
-/// Sets mode and owner of a directory without an entry of its own to those of the directory in a lower layer, as
-/// containerd does: overlayfs shows only those of the topmost layer.
+/// Copies mode and owner from a lower layer to a directory that has no entry of its own, as
+/// containerd does: overlayfs shows only the metadata of the topmost layer.
 fn inherit_metadata(dir: &OwnedFd, lower: Option<rustix::fs::Stat>) -> io::Result<()> {
     let lower = lower.filter(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Directory);
     if let Some(stat) = &lower {
@@ -528,7 +531,8 @@ fn create_special_file(
     )?)
 }
 
-/// Sets an extended attribute. Ignores those with which overlayfs could be made to show other files.
+/// Sets an extended attribute. Ignores those with which overlayfs could be made to show other
+/// files.
 fn set_attribute(
     parent: &OwnedFd,
     name: &OsStr,

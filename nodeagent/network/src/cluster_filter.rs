@@ -1,10 +1,13 @@
-//! The table `orlop-cluster` of each IP family: tells the traffic of the cluster from that of the node's other neighbours.
+//! The table `orlop-cluster` of each IP family: tells the traffic of the cluster from the traffic
+//! of the node's other neighbours.
 //!
-//! It marks the packets of the cluster, and Orlop's rules in other firewalls accept only marked packets. For any other
-//! packet, the firewall's own rules apply. The mark is removed again behind these firewalls.
+//! It marks the packets of the cluster, and Orlop's rules in other firewalls accept only marked
+//! packets. For any other packet, the firewall's own rules apply. The mark is removed again behind
+//! these firewalls.
 //!
-//! It also drops what the host would not have let through without Orlop: foreign packets that arrive on a device for
-//! which only Orlop has enabled IP forwarding, and foreign queries to the cluster DNS.
+//! It also drops what the host would not have let through without Orlop: foreign packets that
+//! arrive on a device for which only Orlop has enabled IP forwarding, and foreign queries to the
+//! cluster DNS.
 
 mod encryption;
 
@@ -40,7 +43,8 @@ const PEER_PODS: &str = "peer-pods";
 const SERVICES: &str = "services";
 /// Chain that marks a packet if it belongs to the cluster.
 const CLASSIFY: &str = "classify";
-/// Priorities of hooks: between conntrack and all usual firewalls; behind them; before the service rules masquerade.
+/// Priorities of hooks: between conntrack and all usual firewalls; behind them; before the service
+/// rules masquerade.
 const PRIORITY_MARK: i32 = -190;
 const PRIORITY_UNMARK: i32 = 1000;
 const PRIORITY_SNAT: i32 = 99;
@@ -77,8 +81,9 @@ pub struct ClusterFilter {
 // === impl FilterConfig ===
 
 impl FilterConfig {
-    /// Returns the settings for a node with the devices `links`. With WireGuard, `routes` lead through the one with the
-    /// index `trusted_link`. `None` without a pod CIDR or a service CIDR of `family`.
+    /// Returns the settings for a node with the devices `links`. With WireGuard, `routes` lead
+    /// through the one with the index `trusted_link`. `None` without a pod CIDR or a service CIDR
+    /// of `family`.
     pub fn new(
         family: IpFamily,
         config: &NetworkConfig,
@@ -93,7 +98,7 @@ impl FilterConfig {
                 .service_cidrs
                 .iter()
                 .copied()
-                .filter(|it| family.has(*it)),
+                .filter(|cidr| family.has(*cidr)),
         );
         if services.is_empty() {
             return None;
@@ -101,7 +106,7 @@ impl FilterConfig {
         let hosts = routes
             .iter()
             .map(|route| route.via)
-            .chain(config.api_servers.iter().map(|it| it.ip()));
+            .chain(config.api_servers.iter().map(|server| server.ip()));
         let is_bridge = |name: &String| {
             let link = links.iter().find(|link| link.name == *name);
             link.is_some_and(|link| links.iter().any(|port| port.bridge == Some(link.index)))
@@ -109,7 +114,7 @@ impl FilterConfig {
         let overlay = config
             .overlay
             .as_ref()
-            .and_then(|it| family.first(&it.cidrs));
+            .and_then(|overlay| family.first(&overlay.cidrs));
         let trusted_link = links
             .iter()
             .find(|link| Some(link.index) == trusted_link)
@@ -127,7 +132,7 @@ impl FilterConfig {
             peer_pods: routes
                 .iter()
                 .map(|route| route.cidr)
-                .filter(|it| family.has(*it))
+                .filter(|cidr| family.has(*cidr))
                 .collect(),
             closed_links: closed_links
                 .map(|(_, name)| (name.clone(), is_bridge(name)))
@@ -181,7 +186,7 @@ impl FilterConfig {
         let to_overlay = self
             .encryption
             .as_ref()
-            .map(|it| within(it.cidr, Destination));
+            .map(|encryption| within(encryption.cidr, Destination));
         if let Some(condition) = &to_overlay {
             table.add_rule("input", &classify(condition.clone()));
         }
@@ -206,7 +211,8 @@ impl FilterConfig {
                 priority: PRIORITY_MARK,
             }),
         );
-        // Masqueraded connections have this node's address, and could displace its own handshakes at another node.
+        // Masqueraded connections have this node's address, and could displace its own handshakes
+        // at another node.
         let to_node = to_overlay
             .clone()
             .map_or(in_set(self.family, HOSTS, Destination).to_vec(), Vec::from);
@@ -284,7 +290,8 @@ impl FilterConfig {
         }
     }
 
-    /// Refuses the connections of pods to anything outside the cluster. The backend of a Service is known at this hook.
+    /// Refuses the connections of pods to anything outside the cluster. The backend of a Service is
+    /// known at this hook.
     fn add_egress_limits(&self, table: &mut NftTransaction) {
         table.add_chain(
             "egress",
@@ -304,7 +311,12 @@ impl FilterConfig {
             .concat(),
         );
 
-        for cidr in self.encryption.iter().map(|it| it.cidr).chain([self.pods]) {
+        for cidr in self
+            .encryption
+            .iter()
+            .map(|encryption| encryption.cidr)
+            .chain([self.pods])
+        {
             table.add_rule(
                 "egress",
                 &[&within(cidr, Destination)[..], &[NftExpr::Accept]].concat(),
@@ -338,8 +350,8 @@ impl FilterConfig {
         }
     }
 
-    /// Gives the node's connections to other nodes its own address, by which these know it. Masquerading would select
-    /// the first address of the device.
+    /// Gives the node's connections to other nodes its own address, by which these know it.
+    /// Masquerading would select the first address of the device.
     fn add_source_translation(&self, table: &mut NftTransaction) {
         let Some(address) = self.address else { return };
         table.add_chain(
@@ -381,8 +393,8 @@ impl FilterConfig {
         }
     }
 
-    /// Matches connections to a node port, host port, external IP or load balancer: their destination was translated,
-    /// and was no cluster IP.
+    /// Matches connections to a node port, host port, external IP or load balancer: their
+    /// destination was translated, and was no cluster IP.
     fn published() -> Vec<NftExpr> {
         let register = REGISTER;
         vec![

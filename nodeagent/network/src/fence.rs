@@ -1,8 +1,10 @@
-//! The table `orlop-fence` of nf_tables: drops all packets from and to a guarded pod, unless it has a lease (ADR 076).
+//! The table `orlop-fence` of nf_tables: drops all packets from and to a guarded pod, unless it has
+//! a lease (ADR 076).
 //!
-//! The set `guarded` has the network devices of these pods. A lease is an element of the set `leased`, with a timeout,
-//! so the kernel ends it without an agent. The rules use neither addresses nor conntrack: they also apply to
-//! established connections, to both IP families, and to the processes of the node.
+//! The set `guarded` has the network devices of these pods. A lease is an element of the set
+//! `leased`, with a timeout, so the kernel ends it without an agent. The rules use neither
+//! addresses nor conntrack: they also apply to established connections, to both IP families, and to
+//! the processes of the node.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,7 +24,8 @@ const TABLE: &str = "orlop-fence";
 const FROM_PODS: &str = "from-pods";
 const GUARDED: &str = "guarded";
 const LEASED: &str = "leased";
-/// Shortest timeout. The kernel rounds down to its ticks, and an element with a timeout of zero never expires.
+/// Shortest timeout. The kernel rounds down to its ticks, and an element with a timeout of zero
+/// never expires.
 const MIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// Duration of a transaction after which it is repeated: its delay has made the leases longer.
 const MAX_DELAY: Duration = Duration::from_secs(1);
@@ -41,7 +44,8 @@ struct State {
     socket: Socket,
     /// UID of the pod of each network device, by its key.
     links: BTreeMap<Vec<u8>, String>,
-    /// Access of the pods by UID. Until they are known, the table of an earlier agent stays as it is.
+    /// Access of the pods by UID. Until they are known, the table of an earlier agent stays as it
+    /// is.
     pods: Option<BTreeMap<String, PodAccess>>,
     inherited: Deadlines,
     /// Contents of the table, if they are known.
@@ -53,7 +57,8 @@ struct State {
 // === impl Fence ===
 
 impl Fence {
-    /// Opens a socket in the network namespace at `netns`. `links` are the existing devices, with the UIDs of their pods.
+    /// Opens a socket in the network namespace at `netns`. `links` are the existing devices, with
+    /// the UIDs of their pods.
     pub(crate) fn open(
         netns: Option<&Path>,
         links: &[(String, String)],
@@ -157,10 +162,12 @@ impl State {
 
         let socket = &self.socket;
         let found = Fingerprint::read(socket, FAMILY_INET, TABLE, FROM_PODS)?;
-        let written = self
-            .written
-            .take()
-            .filter(|_| found.is_some() && found == self.fingerprint);
+        let mut written = self.written.take();
+        if found.is_none() || found != self.fingerprint {
+            // The table is missing or was changed, so its content is unknown.
+            written = None;
+        }
+
         let started = Instant::now();
         match written {
             _ if wanted.is_empty() => {

@@ -1,6 +1,8 @@
-//! Records the host's settings before IP forwarding is enabled, and restores them when the host leaves its cluster.
+//! Records the host's settings before IP forwarding is enabled, and restores them when the host
+//! leaves its cluster.
 //!
-//! The record is a file in the node's state directory. It counts only until the next boot, as the settings do.
+//! The record is a file in the node's state directory. It counts only until the next boot, as the
+//! settings do.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -11,7 +13,8 @@ use hostnet::{IpFamily, NetError};
 use serde::{Deserialize, Serialize};
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-/// The kernel overwrites this setting of IPv4, and `forwarding` of each device, whenever IP forwarding is switched.
+/// The kernel overwrites this setting of IPv4, and `forwarding` of each device, whenever IP
+/// forwarding is switched.
 const ACCEPT_REDIRECTS: &str = "conf/all/accept_redirects";
 
 /// Network device from which the host did not forward packets of an IP family by itself.
@@ -25,7 +28,8 @@ struct Files {
     switch: PathBuf,
     /// Name of the [`Record`] in the state directory.
     record: &'static str,
-    /// Whether a device's own setting forwards packets while the switch is off. For IPv6, it does not.
+    /// Whether a device's own setting forwards packets while the switch is off. For IPv6, it does
+    /// not.
     devices_decide: bool,
 }
 
@@ -38,29 +42,31 @@ struct Record {
     devices: BTreeMap<String, bool>,
 }
 
-/// Saves the settings if IP forwarding is off, unless they were saved since the boot. Returns the network devices
-/// whose packets the host did not forward by itself. Blocks.
+/// Saves the settings if IP forwarding is off, unless they were saved since the boot. Returns the
+/// network devices whose packets the host did not forward by itself. Blocks.
 ///
 /// # Errors
 /// If the settings cannot be read. If they cannot be saved, that is only logged.
 pub fn record(state_dir: &Path, family: IpFamily) -> Result<BTreeSet<ClosedLink>, NetError> {
-    let closed = record_in(state_dir, &Files::of(family));
+    let closed = record_in(state_dir, &Files::for_family(family));
     let closed = closed.map_err(NetError::of(format!(
         "read the settings for {family} forwarding"
     )))?;
     Ok(closed.into_iter().map(|name| (family, name)).collect())
 }
 
-/// Enables forwarding in the network namespace of the calling thread. Only [`restore`] disables it again.
+/// Enables forwarding in the network namespace of the calling thread. Only [`restore`] disables it
+/// again.
 pub(crate) fn enable(family: IpFamily) -> io::Result<()> {
-    enable_in(&Files::of(family))
+    enable_in(&Files::for_family(family))
 }
 
 fn enable_in(files: &Files) -> io::Result<()> {
     if is_on(&files.switch)? {
         return Ok(());
     }
-    // A host that forwards IPv6 ignores router advertisements, and loses its default route, unless `accept_ra` is 2.
+    // A host that forwards IPv6 ignores router advertisements, and loses its default route, unless
+    // `accept_ra` is 2.
     for (device, _) in devices(&files.settings)?
         .iter()
         .filter(|(name, forwards)| !**forwards && *name != "default")
@@ -73,8 +79,8 @@ fn enable_in(files: &Files) -> io::Result<()> {
     set(&files.switch, true)
 }
 
-/// Restores the saved settings, unless network devices were added since: programs such as Docker or a VPN may then
-/// rely on IP forwarding. Returns these devices. Blocks.
+/// Restores the saved settings, unless network devices were added since: programs such as Docker or
+/// a VPN may then rely on IP forwarding. Returns these devices. Blocks.
 ///
 /// # Errors
 /// If a setting cannot be read or written.
@@ -82,7 +88,7 @@ pub fn restore(state_dir: &Path) -> Result<Vec<String>, NetError> {
     let mut added = BTreeSet::new();
     for family in IpFamily::ALL {
         added.extend(
-            restore_in(state_dir, &Files::of(family))
+            restore_in(state_dir, &Files::for_family(family))
                 .map_err(NetError::of("disable IP forwarding again"))?,
         );
     }
@@ -184,7 +190,7 @@ fn set(setting: &Path, value: bool) -> io::Result<()> {
 // === impl Files ===
 
 impl Files {
-    fn of(family: IpFamily) -> Files {
+    fn for_family(family: IpFamily) -> Files {
         let (settings, switch, record) = match family {
             IpFamily::V4 => (
                 Path::new("/proc/sys/net/ipv4"),
@@ -209,16 +215,21 @@ impl Files {
 // === impl Record ===
 
 impl Record {
-    /// Reads the record of this boot. A file that cannot be parsed was cut off by a power loss, so it is of another.
+    /// Reads the record of this boot. A file that cannot be parsed was cut off by a power loss, so
+    /// it is of another.
     fn load(path: &Path) -> io::Result<Option<Record>> {
         let Some(bytes) = atomic_file::if_exists(fs::read(path))? else {
             return Ok(None);
         };
         let boot_id = fs::read_to_string(BOOT_ID)?;
-        // Error ignored: an invalid record is of another boot.
-        Ok(serde_json::from_slice::<Record>(&bytes)
-            .ok()
-            .filter(|record| record.boot_id == boot_id))
+        match serde_json::from_slice::<Record>(&bytes) {
+            Ok(record) if record.boot_id == boot_id => Ok(Some(record)),
+            Ok(_) => Ok(None),
+            Err(error) => {
+                tracing::debug!(%error, "invalid forwarding record; assuming an earlier boot");
+                Ok(None)
+            }
+        }
     }
 }
 
@@ -267,7 +278,8 @@ mod tests {
         }
     }
 
-    /// Starts an agent twice on a host with the settings `before`, adds `device`, and resets the host.
+    /// Starts an agent twice on a host with the settings `before`, adds `device`, and resets the
+    /// host.
     #[track_caller]
     fn check(before: [u8; 4], device: &str, closed: &[&str], after: [u8; 4]) {
         let dir = tempfile::tempdir().unwrap();

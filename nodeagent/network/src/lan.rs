@@ -1,5 +1,6 @@
-//! Further interfaces of pods, on the LAN of their node, like the CNI plugins macvlan, static and dhcp
-//! (`docs/adr/083-lan-interfaces.md`). Each has a task that renews its lease and restores what is missing.
+//! Further interfaces of pods, on the LAN of their node, like the CNI plugins macvlan, static and
+//! dhcp (`docs/adr/083-lan-interfaces.md`). Each has a task that renews its lease and restores what
+//! is missing.
 
 mod interface;
 mod lease;
@@ -51,14 +52,15 @@ impl Lan {
             .links()
             .await?
             .into_iter();
-        let usable =
-            links.filter(|it| it.mac.is_some() && it.bridge.is_none() && !is_own_link(&it.name));
+        let usable = links
+            .filter(|link| link.mac.is_some() && link.bridge.is_none() && !is_own_link(&link.name));
         Ok(usable.map(|link| link.name).collect())
     }
 
-    /// Keeps an interface in the network namespace `netns` of a connected pod. If the pod `is_new`, returns when the
-    /// interface works; after an error, call [`Lan::detach`]. Attach the pods of an earlier agent before
-    /// [`PodNetwork::set_pod_cidrs`](crate::PodNetwork::set_pod_cidrs), which replaces the source filter.
+    /// Keeps an interface in the network namespace `netns` of a connected pod. If the pod `is_new`,
+    /// returns when the interface works; after an error, call [`Lan::detach`]. Attach the pods of
+    /// an earlier agent before [`PodNetwork::set_pod_cidrs`](crate::PodNetwork::set_pod_cidrs),
+    /// which replaces the source filter.
     pub fn attach<'a>(
         &'a self,
         pod: ExistingPod,
@@ -72,8 +74,8 @@ impl Lan {
             let mut addresses = config.addresses.clone();
             addresses.extend(
                 dhcp.as_ref()
-                    .and_then(|it| it.client.lease())
-                    .map(|it| IpNet::V4(it.address)),
+                    .and_then(|dhcp| dhcp.client.lease())
+                    .map(|lease| IpNet::V4(lease.address)),
             );
             let mut interface = Interface {
                 config: config.clone(),
@@ -105,7 +107,8 @@ impl Lan {
         })
     }
 
-    /// Deletes the interfaces of a sandbox. Open connections could keep them and their addresses for minutes.
+    /// Deletes the interfaces of a sandbox. Open connections could keep them and their addresses
+    /// for minutes.
     pub async fn detach(
         &self,
         sandbox: &str,
@@ -136,7 +139,7 @@ impl Lan {
             .get(sandbox)
             .into_iter()
             .flatten()
-            .map(|(_, it)| it.borrow().clone())
+            .map(|(_, status)| status.borrow().clone())
             .collect()
     }
 }
@@ -162,14 +165,16 @@ fn status(
     }: &Interface,
     error: Option<NetError>,
 ) -> NetworkStatus {
+    let ips = if error.is_none() {
+        addresses.iter().map(|address| address.addr()).collect()
+    } else {
+        Vec::new()
+    };
+
     NetworkStatus {
         name: config.network.clone(),
         interface: config.interface.clone(),
-        ips: addresses
-            .iter()
-            .filter(|_| error.is_none())
-            .map(|address| address.addr())
-            .collect(),
+        ips,
         mac: format_mac(config.mac),
         default: false,
         error: error.map(|error| describe(config, &error).to_string()),

@@ -1,14 +1,16 @@
-//! Pod network of one node, like Calico and the CNI plugins ptp and host-local: each pod has a veth pair and an address
-//! without neighbours (/32, /128), and the node routes all its packets.
+//! Pod network of one node, like Calico and the CNI plugins ptp and host-local: each pod has a veth
+//! pair and an address without neighbours (/32, /128), and the node routes all its packets.
 //!
-//! The pod's default route leads to a link-local gateway. Both ends know each other's MAC address, so there is no ARP.
-//! Because packets between two pods of a node are routed and not bridged, they pass the service rules on every host; a
-//! bridge would need the kernel module `br_netfilter` for that.
+//! The pod's default route leads to a link-local gateway. Both ends know each other's MAC address,
+//! so there is no ARP. Because packets between two pods of a node are routed and not bridged, they
+//! pass the service rules on every host; a bridge would need the kernel module `br_netfilter` for
+//! that.
 //!
-//! Pods of other nodes are reached through the device of the WireGuard process, which sets its routes itself. Plain
-//! routes are for local clusters and trusted networks.
+//! Pods of other nodes are reached through the device of the WireGuard process, which sets its
+//! routes itself. Plain routes are for local clusters and trusted networks.
 //!
-//! [`network_core`] decides on peers, routes and addresses. A pod has one address of each IP family of the cluster.
+//! [`network_core`] decides on peers, routes and addresses. A pod has one address of each IP family
+//! of the cluster.
 
 mod cluster_filter;
 pub mod docker_dns;
@@ -139,8 +141,8 @@ impl PodNetwork {
         })
     }
 
-    /// Prepares the node for pods with addresses of `cidrs`, at most one for each IP family, and connects the pods of an
-    /// earlier agent. Idempotent. Does nothing without a CIDR.
+    /// Prepares the node for pods with addresses of `cidrs`, at most one for each IP family, and
+    /// connects the pods of an earlier agent. Idempotent. Does nothing without a CIDR.
     pub fn set_pod_cidrs<'a>(
         &'a self,
         cidrs: &'a [IpNet],
@@ -210,7 +212,8 @@ impl PodNetwork {
         Ok(self.ipam.lock().allocate(&cidrs, sandbox, reserved)?)
     }
 
-    /// Allocates exactly the pod IPs `ips`. Returns `false` if they are in use, in `reserved`, or not those of this node.
+    /// Allocates exactly the pod IPs `ips`. Returns `false` if they are in use, in `reserved`, or
+    /// outside this node's pod CIDRs.
     pub async fn claim_ips(
         &self,
         sandbox: &str,
@@ -223,8 +226,9 @@ impl PodNetwork {
         self.ipam.lock().claim(&cidrs, sandbox, ips, reserved)
     }
 
-    /// Connects a pod's network namespace `netns`. `inside` is a netlink socket in that namespace. `ips` are from
-    /// [`PodNetwork::allocate_ips`]; without any, the pod gets only its loopback interface.
+    /// Connects a pod's network namespace `netns`. `inside` is a netlink socket in that namespace.
+    /// `ips` are from [`PodNetwork::allocate_ips`]; without any, the pod gets only its loopback
+    /// interface.
     pub fn add_pod<'a>(
         &'a self,
         sandbox: &'a str,
@@ -266,7 +270,8 @@ impl PodNetwork {
         })
     }
 
-    /// Configures the node's end of a pod's veth pair. Idempotent. Does nothing if the device does not exist.
+    /// Configures the node's end of a pod's veth pair. Idempotent. Does nothing if the device does
+    /// not exist.
     async fn connect_node_end(
         &self,
         cidrs: &[IpNet],
@@ -280,7 +285,8 @@ impl PodNetwork {
         route_loopback(self.netns.as_deref(), link);
 
         for cidr in cidrs {
-            // All devices have the same address: it is the source of the node's own connections to its pods.
+            // All devices have the same address: it is the source of the node's own connections to
+            // its pods.
             self.netlink
                 .add_address(index, node_address(*cidr)?, cidr.max_prefix_len())
                 .await?;
@@ -299,8 +305,12 @@ impl PodNetwork {
         let mut filter = self.source_filter.lock().await;
         match filter.add(&pod).await {
             Ok(()) => Ok(()),
-            // Another program may have removed the table. The pod has an IP already, so it is included.
-            Err(_) => filter.replace(self.pod_addresses()).await,
+            // Another program may have removed the table. The pod has an IP already, so it is
+            // included.
+            Err(error) => {
+                tracing::debug!(%error, "cannot add a pod to the source filter; replacing the table");
+                filter.replace(self.pod_addresses()).await
+            }
         }
     }
 
@@ -340,9 +350,10 @@ impl PodNetwork {
         })
     }
 
-    /// Makes the other firewalls on this node accept the traffic of the cluster, which may have the plain
-    /// `routes`. Of the packets from `closed_links`, the node forwards no others: see [`forwarding::record`]. It must
-    /// come before [`PodNetwork::set_pod_cidrs`], which enables IP forwarding. Idempotent.
+    /// Makes the other firewalls on this node accept the traffic of the cluster, which may have the
+    /// plain `routes`. Of the packets from `closed_links`, the node forwards no others: see
+    /// [`forwarding::record`]. It must come before [`PodNetwork::set_pod_cidrs`], which enables IP
+    /// forwarding. Idempotent.
     pub fn set_firewall<'a>(
         &'a self,
         config: &'a NetworkConfig,
@@ -430,7 +441,8 @@ impl PodNetwork {
         )
     }
 
-    /// Lets the kernel answer the probes of other nodes, also without an agent, until the host reboots.
+    /// Lets the kernel answer the probes of other nodes, also without an agent, until the host
+    /// reboots.
     pub fn answer_probes(&self) -> BoxFuture<'_, Result<(), NetworkError>> {
         Box::pin(async move {
             self.answers_probes.store(true, Ordering::Relaxed);
@@ -457,8 +469,8 @@ impl PodNetwork {
         )
     }
 
-    /// Replaces the plain routes to other nodes' pods. A route that cannot be set does not affect the others, and a route
-    /// of another program to the same network is left alone.
+    /// Replaces the plain routes to other nodes' pods. A route that cannot be set does not affect
+    /// the others, and a route of another program to the same network is left alone.
     pub fn set_routes<'a>(
         &'a self,
         wanted: &'a [PodRoute],
@@ -466,12 +478,12 @@ impl PodNetwork {
         Box::pin(async move {
             let installed = routes::installed(&self.netlink).await?;
             let foreign = routes::foreign(&self.netlink).await?;
-            let foreign = BTreeSet::from_iter(foreign.iter().map(|it| it.cidr));
+            let foreign = BTreeSet::from_iter(foreign.iter().map(|network| network.cidr));
             let wanted = BTreeSet::from_iter(
                 wanted
                     .iter()
                     .copied()
-                    .filter(|it| !foreign.contains(&it.cidr)),
+                    .filter(|route| !foreign.contains(&route.cidr)),
             );
             let installed = BTreeSet::from_iter(installed);
 
@@ -508,14 +520,16 @@ impl PodNetwork {
     }
 }
 
-/// Returns the addresses and routes in a network namespace (`None`: the current one) that are not Orlop's.
+/// Returns the addresses and routes in a network namespace (`None`: the current one) that are not
+/// Orlop's.
 pub fn host_networks(
     netns: Option<&Path>,
 ) -> BoxFuture<'_, Result<Vec<HostNetwork>, NetworkError>> {
     Box::pin(async move { Ok(routes::foreign(&Netlink::open(netns)?).await?) })
 }
 
-/// Removes the pod interfaces, routes and rules that an earlier agent has left in the node's network namespace.
+/// Removes the pod interfaces, routes and rules that an earlier agent has left in the node's
+/// network namespace.
 pub fn remove_leftovers(netns: Option<&Path>) -> BoxFuture<'_, Result<(), NetworkError>> {
     Box::pin(async move {
         let netlink = Netlink::open(netns)?;
@@ -563,7 +577,8 @@ async fn connect_pod_end(inside: &Netlink, ips: &[IpAddr]) -> Result<(), NetErro
             .set_only_address(eth0, *ip, IpNet::from(*ip).prefix_len())
             .await?;
         inside.set_neighbour(eth0, gateway, GATEWAY_MAC).await?;
-        // A node may not fragment IPv6 packets, so the first large datagram to each other node would be lost.
+        // A node may not fragment IPv6 packets, so the first large datagram to each other node
+        // would be lost.
         inside
             .set_onlink_default_route(eth0, gateway, ip.is_ipv6().then_some(IPV6_MIN_MTU))
             .await?;
@@ -583,8 +598,8 @@ fn enable_forwarding(netns: Option<&Path>, cidrs: &[IpNet]) -> Result<(), NetErr
         .map_err(NetError::of("enable IP forwarding"))
 }
 
-/// Lets the node's connections to a host port on 127.0.0.1 be routed to a pod. The source filter drops what the pod
-/// itself sends to such an address.
+/// Lets the node's connections to a host port on 127.0.0.1 be routed to a pod. The source filter
+/// drops what the pod itself sends to such an address.
 fn route_loopback(netns: Option<&Path>, link: &str) {
     let setting = format!("/proc/sys/net/ipv4/conf/{link}/route_localnet");
     // The file can be read-only, for example in a container. Everything else works without it.
@@ -595,7 +610,8 @@ fn route_loopback(netns: Option<&Path>, link: &str) {
 
 const LINK_PREFIX: &str = "orp";
 
-/// Returns the name of the node's end of a pod's veth pair. Linux limits interface names to 15 characters.
+/// Returns the name of the node's end of a pod's veth pair. Linux limits interface names to 15
+/// characters.
 fn link_name(sandbox: &str) -> String {
     format!("{LINK_PREFIX}{}", sandbox.get(..12).unwrap_or(sandbox))
 }
@@ -605,13 +621,13 @@ fn is_pod_link(name: &str) -> bool {
         .is_some_and(|id| id.len() == 12 && id.bytes().all(|b| b.is_ascii_hexdigit()))
 }
 
-/// Returns whether a network device is that of a pod, or another one of a node.
+/// Returns whether a network device was created for a pod or a node.
 fn is_own_link(name: &str) -> bool {
     name.starts_with("orlop-") || is_pod_link(name)
 }
 
-/// Derives a locally administered MAC address from the IPs of a pod. So a reused pod IP has the same MAC address, and
-/// neighbor table entries stay valid.
+/// Derives a locally administered MAC address from the IPs of a pod. So a reused pod IP has the
+/// same MAC address, and neighbor table entries stay valid.
 fn mac(ips: &[IpAddr]) -> Mac {
     let [a, b, c, d] = match ips.iter().min() {
         Some(IpAddr::V4(ip)) => ip.octets(),

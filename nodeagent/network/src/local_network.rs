@@ -1,6 +1,8 @@
-//! Local network of `orlop up`: a bridge on the host, and for each node a network namespace connected to it.
+//! Local network of `orlop up`: a bridge on the host, and for each node a network namespace
+//! connected to it.
 //!
-//! The state file is written before anything is created, so that the leftovers of a killed process can be removed.
+//! The state file is written before anything is created, so that the leftovers of a killed process
+//! can be removed.
 
 mod host_settings;
 
@@ -19,9 +21,10 @@ use hostnet::firewall::{AcceptRule, FilterHook, FirewallExceptions, Match, Trans
 use hostnet::links::{Netlink, VethEnd};
 use hostnet::{IpNet, Ipv4Net, NetError, netns};
 
-/// Blocks from which the subnet of a bridge is selected, in order of preference. They contain no default pod or service
-/// CIDR of Kubernetes distributions. The last two are not private networks, but no host on the Internet has an address
-/// there: carrier-grade NAT (RFC 6598) and benchmarks (RFC 2544).
+/// Blocks from which the subnet of a bridge is selected, in order of preference. They contain no
+/// default pod or service CIDR of Kubernetes distributions. The last two are not private networks,
+/// but no host on the Internet has an address there: carrier-grade NAT (RFC 6598) and benchmarks
+/// (RFC 2544).
 const SUBNET_BLOCKS: [&str; 6] = [
     "10.89.0.0/16",
     "10.64.0.0/11",
@@ -34,9 +37,10 @@ const SUBNET_BLOCKS: [&str; 6] = [
 /// Prefix length of a bridge's subnet.
 const SUBNET_PREFIX: u8 = 24;
 
-/// Shortest prefix of a route that makes its destination unavailable, first and second choice. VPNs split the default
-/// route into parts, which are shorter than the first. Some VPNs have routes to all private networks; then a subnet in
-/// such a large network is used, because its own route is more specific.
+/// Shortest prefix of a route that makes its destination unavailable, first and second choice. VPNs
+/// split the default route into parts, which are shorter than the first. Some VPNs have routes to
+/// all private networks; then a subnet in such a large network is used, because its own route is
+/// more specific.
 const USED_PREFIXES: [u8; 2] = [pod_network_core::host_networks::MIN_PREFIX, 17];
 
 /// Metric of the unreachable route for the service CIDR. It is high, so that any other route wins.
@@ -181,13 +185,16 @@ async fn remove_network(network: &LocalNetwork) -> Result<(), LocalNetworkError>
     }
 
     if outcome.is_ok() {
-        let _ = fs::remove_file(network.state_dir.join(STATE_FILE));
+        let path = network.state_dir.join(STATE_FILE);
+        if let Err(error) = atomic_file::ignore_not_found(fs::remove_file(&path)) {
+            tracing::warn!(?path, %error, "cannot remove the network's state file; leaving it");
+        }
     }
     Ok(outcome?)
 }
 
-/// Returns the accept rules that other firewalls of the host need for a local network: its traffic is forwarded, and
-/// its nodes reach the API server at `api_port`. [`down`] removes them.
+/// Returns the accept rules that other firewalls of the host need for a local network: its traffic
+/// is forwarded, and its nodes reach the API server at `api_port`. [`down`] removes them.
 pub fn firewall_exceptions(network: &LocalNetwork, api_port: u16) -> FirewallExceptions {
     let bridge = || network.bridge.clone();
     let api_server = vec![
@@ -238,7 +245,8 @@ pub async fn cleanup_leftovers(state_dir: &Path) -> Result<(), LocalNetworkError
     match serde_json::from_slice::<LocalNetwork>(&bytes) {
         Ok(network) => down(&network).await,
         // The file is written atomically, so an invalid one is not ours.
-        Err(_) => {
+        Err(error) => {
+            tracing::debug!(?path, %error, "the network's state file is invalid; removing it");
             Ok(fs::remove_file(&path)
                 .map_err(NetError::of(format!("remove {}", path.display())))?)
         }

@@ -1,7 +1,9 @@
-//! Probes other nodes over the pod network, and lets the kernel answer theirs. [`pod_network_core::probes`] evaluates them.
+//! Probes other nodes over the pod network, and lets the kernel answer theirs.
+//! [`pod_network_core::probes`] evaluates them.
 //!
-//! A probe is an ICMP echo request from the node's own address in its pod CIDR to the probe address of the peer, so it
-//! takes the route or tunnel of pod traffic. Both addresses are on the device `orlop-probe`, which outlives the agent.
+//! A probe is an ICMP echo request from the node's own address in its pod CIDR to the probe address
+//! of the peer, so it takes the route or tunnel of pod traffic. Both addresses are on the device
+//! `orlop-probe`, which outlives the agent.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -37,8 +39,8 @@ impl Wake for Unparker {
     }
 }
 
-/// Creates the device with the source address of probes, and with `answers` also the probe address. Keeps a probe
-/// address that an earlier agent has added. Idempotent.
+/// Creates the device with the source address of probes, and with `answers` also the probe address.
+/// Keeps a probe address that an earlier agent has added. Idempotent.
 pub async fn ensure_device(
     netlink: &Netlink,
     cidr: IpNet,
@@ -97,10 +99,12 @@ fn run(
         if has_changed {
             prober.set_peers(&peers.borrow_and_update());
         }
-        // The node itself comes last: if the send buffer is full, that probe fails too, and the round does not count.
+        // The node itself comes last: if the send buffer is full, that probe fails too, and the
+        // round does not count.
         for address in prober.addresses().chain([source]) {
-            // A probe that cannot be sent, for example without a route, is one without an answer.
-            let _ = socket.send(address);
+            if let Err(error) = socket.send(address) {
+                tracing::debug!(%address, %error, "cannot send a probe; counting it as lost");
+            }
         }
         std::thread::sleep(ROUND_INTERVAL);
         prober.handle_round(source, &socket.take_replies());
@@ -114,7 +118,8 @@ fn run(
     }
 }
 
-/// Blocks until there are peers or their sender is dropped, for at most `timeout`. Can return earlier.
+/// Blocks until there are peers or their sender is dropped, for at most `timeout`. Can return
+/// earlier.
 fn wait_for_peers(mut peers: watch::Receiver<BTreeMap<String, Peer>>, timeout: Duration) {
     let waker = Waker::from(Arc::new(Unparker(std::thread::current())));
     let mut has_peers = pin!(peers.wait_for(|peers| !peers.is_empty()));

@@ -1,4 +1,5 @@
-//! Reads and changes the plain routes to the pods of other nodes, and probes those through trusted networks.
+//! Reads and changes the plain routes to the pods of other nodes, and probes those through trusted
+//! networks.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -36,12 +37,13 @@ pub(crate) async fn installed(netlink: &Netlink) -> Result<Vec<PodRoute>, NetErr
 /// Returns the addresses and routes that are not Orlop's.
 pub(crate) async fn foreign(netlink: &Netlink) -> Result<Vec<HostNetwork>, NetError> {
     let used = netlink.used_networks().await?.into_iter();
-    let foreign = used
-        .filter(|it| it.protocol != ROUTE_PROTOCOL && !it.link.as_deref().is_some_and(is_own_link));
+    let foreign = used.filter(|route| {
+        route.protocol != ROUTE_PROTOCOL && !route.link.as_deref().is_some_and(is_own_link)
+    });
     Ok(foreign
-        .map(|it| HostNetwork {
-            cidr: it.network,
-            device: it.link,
+        .map(|route| HostNetwork {
+            cidr: route.network,
+            device: route.link,
         })
         .collect())
 }
@@ -57,13 +59,15 @@ impl RouteProbes {
         })
     }
 
-    /// Sends a packet with pod addresses to the gateways of the routes whose turn it is. Returns the routes that work.
+    /// Sends a packet with pod addresses to the gateways of the routes whose turn it is. Returns
+    /// the routes that work.
     pub async fn round(&mut self, routes: &[PodRoute]) -> Vec<PodRoute> {
         let probed = self.prober.start_round(routes);
         for route in &probed {
-            if let (IpAddr::V4(to), IpAddr::V4(via)) = (probe_address(route.cidr), route.via) {
-                // A probe that cannot be sent is one without an answer.
-                let _ = self.socket.send_via(to, via);
+            if let (IpAddr::V4(to), IpAddr::V4(via)) = (probe_address(route.cidr), route.via)
+                && let Err(error) = self.socket.send_via(to, via)
+            {
+                tracing::debug!(%to, %via, %error, "cannot send a probe; counting it as lost");
             }
         }
         tokio::time::sleep(ROUND_INTERVAL).await;

@@ -1,12 +1,13 @@
-//! The table `orlop-pods` of nf_tables: drops packets from pods that have any other source address than the pod's own.
+//! The table `orlop-pods` of nf_tables: drops packets from pods that have any other source address
+//! than the pod's own.
 //!
-//! Two sets have a pair of network device and address for each pod IP. The chain `source-addresses` runs before
-//! conntrack, so forged packets cannot even create entries there. It also drops neighbour discovery and router
-//! advertisements; ARP is off on the devices themselves.
-//! Without the pair, everything from a pod is dropped.
+//! Two sets have a pair of network device and address for each pod IP. The chain `source-addresses`
+//! runs before conntrack, so forged packets cannot even create entries there. It also drops
+//! neighbour discovery and router advertisements; ARP is off on the devices themselves. Without the
+//! pair, everything from a pod is dropped.
 //!
-//! Further rules for pods belong into chains of their own in [`SourceFilter::fill`], which creates the whole table
-//! in one transaction.
+//! Further rules for pods belong into chains of their own in [`SourceFilter::fill`], which creates
+//! the whole table in one transaction.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -52,8 +53,8 @@ impl SourceFilter {
         })
     }
 
-    /// Creates or replaces the table in one transaction, so that the filter is never off. Other programs cannot remove
-    /// it while this filter exists.
+    /// Creates or replaces the table in one transaction, so that the filter is never off. Other
+    /// programs cannot remove it while this filter exists.
     pub async fn replace(&mut self, mut pods: Vec<PodAddress>) -> Result<(), NetError> {
         pods.extend(self.secondary.iter().cloned());
         let replace = move |socket: &Socket| {
@@ -83,7 +84,8 @@ impl SourceFilter {
                 value: crate::LINK_PREFIX.as_bytes().to_vec(),
             },
         ];
-        // With `route_localnet`, a pod could otherwise reach servers on the node's loopback (CVE-2020-8558).
+        // With `route_localnet`, a pod could otherwise reach servers on the node's loopback
+        // (CVE-2020-8558).
         let to_loopback =
             nftables::match_network(ipv4::LOOPBACK, REGISTER, HeaderAddress::Destination, true);
         let is_ipv4 = match_family(IpFamily::V4, REGISTER);
@@ -106,7 +108,8 @@ impl SourceFilter {
                 set(family),
                 pods.iter().filter(|pod| family.has(pod.1)).map(element),
             );
-            // The key consists of consecutive registers: 4 for the name, and those of the address.
+            // The key consists of consecutive registers: 4 for the name, and the rest for the
+            // address.
             let address = REGISTER + 4;
             let own_address = [
                 load_address(family, address, HeaderAddress::Source),
@@ -163,8 +166,8 @@ impl SourceFilter {
         .await
     }
 
-    /// Returns whether the table is the one of [`SourceFilter::replace`]: before Linux 6.9, other programs can remove
-    /// or replace it.
+    /// Returns whether the table is the one of [`SourceFilter::replace`]: before Linux 6.9, other
+    /// programs can remove or replace it.
     pub async fn is_intact(&mut self) -> Result<bool, NetError> {
         let found = self
             .blocking(|socket| Fingerprint::read(socket, FAMILY_INET, TABLE, CHAIN))

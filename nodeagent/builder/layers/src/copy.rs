@@ -1,4 +1,5 @@
-//! The layers of `COPY`, `ADD` and `WORKDIR`, by the rules of BuildKit, and plain copies for mounts.
+//! The layers of `COPY`, `ADD` and `WORKDIR`, by the rules of BuildKit, and plain copies for
+//! mounts.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,25 +23,29 @@ pub struct CopySource<'a> {
     pub tree: &'a dyn Tree,
     /// The files.
     pub selection: &'a Selection,
-    /// Whether a tar archive that the source names is unpacked. `--chmod` does not apply to its files.
+    /// Whether a tar archive that the source names is unpacked. `--chmod` does not apply to its
+    /// files.
     pub unpack: bool,
 }
 
 /// Where and how files are copied.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CopyOptions {
-    /// Absolute path. It is a directory if it ends with `/`, if it is one already, or if the source is one.
+    /// Absolute path. It is a directory if it ends with `/`, if it is one already, or if the source
+    /// is one.
     pub destination: String,
-    /// `--chown`: `USER[:GROUP]`. Without it, files keep their owner, and created parents belong to root.
+    /// `--chown`: `USER[:GROUP]`. Without it, files keep their owner, and created parents belong to
+    /// root.
     pub chown: Option<String>,
-    /// `--chmod`. An octal mode is also that of created parents.
+    /// `--chmod`. An octal mode also applies to created parents.
     pub chmod: Option<Chmod>,
-    /// `--link`: copies as if there were no lower layers. Names in `chown` are still looked up in them.
+    /// `--link`: copies as if there were no lower layers. Names in `chown` are still looked up in
+    /// them.
     pub link: bool,
 }
 
-/// Creates the directory `target` with the layer that a `COPY` or `ADD` puts on `lower` (lowest first). After an error,
-/// the caller removes it.
+/// Creates the directory `target` with the layer that a `COPY` or `ADD` puts on `lower` (lowest
+/// first). After an error, the caller removes it.
 ///
 /// Returns why a name in `--chown` was ignored, if one was.
 pub fn copy(
@@ -75,10 +80,12 @@ pub fn copy(
     copier.writer.finish().map(|()| unknown.flatten())
 }
 
-/// Returns the destination of a copy with `--link`, with a final `/` if it is a directory in `lower`.
+/// Returns the destination of a copy with `--link`, with a final `/` if it is a directory in
+/// `lower`.
 ///
-/// `None` if the copy must ignore `--link`, as Docker does without the containerd image store: its layer would replace a
-/// symlink on the way to the destination, such as `/bin`, or the mode or owner of a directory, such as `/tmp`.
+/// `None` if the copy must ignore `--link`, as Docker does without the containerd image store: its
+/// layer would replace a symlink on the way to the destination, such as `/bin`, or the mode or
+/// owner of a directory, such as `/tmp`.
 pub fn link_destination(
     destination: &str,
     lower: &[PathBuf],
@@ -116,8 +123,9 @@ pub fn link_destination(
     Ok(Some(format!("{destination}{slash}")))
 }
 
-/// Creates the directory `target` with the layer of a `WORKDIR`: `path` and its missing parents, owned by `user`
-/// (`USER[:GROUP]`). Returns false, and creates nothing, if `lower` has the directory.
+/// Creates the directory `target` with the layer of a `WORKDIR`: `path` and its missing parents,
+/// owned by `user` (`USER[:GROUP]`). Returns false, and creates nothing, if `lower` has the
+/// directory.
 pub fn create_directory(
     path: &str,
     user: Option<&str>,
@@ -140,9 +148,11 @@ pub fn create_directory(
     writer.finish().map(|()| true)
 }
 
-/// Copies the one file or directory of a selection to `target`, which must not exist, with all metadata.
+/// Copies the one file or directory of a selection to `target`, which must not exist, with all
+/// metadata.
 ///
-/// Other types than these two are refused: `target` gets mounted, and a device or FIFO would be one of the host.
+/// Other types than these two are refused: `target` gets mounted, and a device or FIFO would be one
+/// of the host.
 pub fn extract(
     tree: &dyn Tree,
     selection: &Selection,
@@ -220,10 +230,12 @@ impl Copier<'_> {
             || destination.ends_with("/.")
             || lookup(&self.writer.view, &path)?.is_some_and(|existing| existing.is_dir());
         let directory = if is_directory { &path } else { parent(&path) };
-        // As in Docker 26 and buildah, `--chmod` does not apply to parents: with 644, nobody could enter them.
+        // As in Docker 26 and buildah, `--chmod` does not apply to parents: with 644, nobody could
+        // enter them.
         self.writer.create_directories(directory, self.owner)?;
         if found.metadata.is_dir() {
-            // Only the content of a directory is copied. Of its metadata, the destination gets the time.
+            // Only the content of a directory is copied. Of its metadata, the destination gets the
+            // time.
             self.writer.copy_up(&path)?;
             self.writer.set_time(&path, found.metadata.mtime)?;
             return self.copy_entries(tree, found, &path);
@@ -266,7 +278,8 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Returns whether there is a file at `path`. Fails if only one of it and its replacement is a directory.
+    /// Returns whether there is a file at `path`. Fails if only one of it and its replacement is a
+    /// directory.
     fn check_replacement(&self, path: &Path, replacement: &Metadata) -> Result<bool, LayerError> {
         match lookup(&self.writer.view, path)? {
             Some(existing) if existing.is_dir() && !replacement.is_dir() => Err(

@@ -1,7 +1,8 @@
 //! One directory in the format of overlayfs.
 //!
-//! The kernel resolves each path without following a symlink, and a file is then only used through its descriptor. So
-//! a process that changes the directory at the same time cannot redirect an operation.
+//! The kernel resolves each path without following a symlink, and a file is then only used through
+//! its descriptor. So a process that changes the directory at the same time cannot redirect an
+//! operation.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -30,18 +31,21 @@ const REFERENCES: [&str; 2] = ["trusted.overlay.redirect", "trusted.overlay.meta
 /// Maximum size of an attribute's value, and of all names of a file's attributes, in Linux.
 const MAX_XATTR_BYTES: usize = 64 << 10;
 
-/// Maximum size of all attributes of a file. Readers of archives limit the headers of an entry to 1 MiB.
+/// Maximum size of all attributes of a file. Readers of archives limit the headers of an entry to 1
+/// MiB.
 const MAX_XATTRS_BYTES: usize = 256 << 10;
 
 /// Maximum memory for the names in one directory.
 const MAX_LISTING_BYTES: usize = 64 << 20;
 
-/// Whether an extended attribute is an ACL. As with BuildKit, later steps see ACLs, but archives do not have them.
+/// Whether an extended attribute is an ACL. As with BuildKit, later steps see ACLs, but archives do
+/// not have them.
 pub(crate) fn is_acl(attribute: &OsStr) -> bool {
     attribute == "system.posix_acl_access" || attribute == "system.posix_acl_default"
 }
 
-/// Whether an extended attribute belongs into a layer. The others belong to overlayfs or to the host's security module.
+/// Whether an extended attribute belongs into a layer. The others belong to overlayfs or to the
+/// host's security module.
 pub(crate) fn is_portable(attribute: &OsStr) -> bool {
     let name = attribute.as_bytes();
     attribute == CAPABILITY
@@ -109,7 +113,7 @@ impl Layer {
         self.find(path)?.ok_or_else(|| Errno::NOENT.into())
     }
 
-    /// Returns the names in a directory, with those of whiteouts. None if it has disappeared.
+    /// Returns the names in a directory, including whiteouts. None if it has disappeared.
     pub fn names(&self, path: &Path) -> io::Result<Vec<OsString>> {
         let mut names = Vec::new();
         let mut bytes = 0;
@@ -128,7 +132,8 @@ impl Layer {
 // === impl Node ===
 
 impl Node {
-    /// Returns a path that leads to this file, also if it is a symlink, for calls that take no such descriptor.
+    /// Returns a path that leads to this file, also if it is a symlink, for calls that take no such
+    /// descriptor.
     pub fn path(&self) -> PathBuf {
         PathBuf::from(format!("/proc/self/fd/{}", self.fd.as_raw_fd()))
     }
@@ -145,7 +150,7 @@ impl Node {
         lower_layers::is_whiteout(&self.stat)
     }
 
-    /// Whether this is a directory that hides those of lower layers.
+    /// Whether this is a directory that hides the same directory in lower layers.
     pub fn is_opaque(&self) -> io::Result<bool> {
         Ok(self.is_dir()
             && self
@@ -177,7 +182,8 @@ impl Node {
         File::open(self.path())
     }
 
-    /// Returns the metadata as an image has it: with the ids of the pod, and only portable attributes.
+    /// Returns the metadata as an image has it: with the ids of the pod, and only portable
+    /// attributes.
     pub fn metadata(&self) -> io::Result<Metadata> {
         let stat = &self.stat;
         let major = rustix::fs::major(stat.st_rdev);
@@ -248,8 +254,9 @@ impl Node {
         Ok(xattrs)
     }
 
-    /// In a user namespace, the kernel stores revision 3, which ends with the host's id of the namespace's root and
-    /// has no effect in other namespaces. Revision 2 is the same without that id. See capabilities(7).
+    /// In a user namespace, the kernel stores revision 3, which ends with the host's id of the
+    /// namespace's root and has no effect in other namespaces. Revision 2 is the same without that
+    /// id. See capabilities(7).
     fn convert_capability(&self, value: &mut Vec<u8>) {
         const REVISION: usize = 3;
         const REVISION_2_BYTES: usize = 20;
@@ -265,8 +272,8 @@ impl Node {
         }
     }
 
-    /// An ACL has a version of 4 bytes, and entries of 8 that end with an id. Entries without a user or group have the
-    /// id -1, which no mapping contains.
+    /// An ACL has a version of 4 bytes, and entries of 8 that end with an id. Entries without a
+    /// user or group have the id -1, which no mapping contains.
     fn convert_acl(&self, value: &mut [u8]) {
         let (words, _) = value.as_chunks_mut::<4>();
         for id in words.iter_mut().skip(2).step_by(2) {
@@ -346,7 +353,8 @@ impl Node {
     }
 }
 
-/// Calls `read` with a small buffer, and with the largest one if that is too small. `None` if there is no such data.
+/// Calls `read` with a small buffer, and with the largest one if that is too small. `None` if there
+/// is no such data.
 fn read_sized(read: impl Fn(&mut [u8]) -> Result<usize, Errno>) -> io::Result<Option<Vec<u8>>> {
     for size in [256, MAX_XATTR_BYTES] {
         let mut buffer = vec![0; size];

@@ -1,14 +1,15 @@
 //! Reads and writes the layers of a build. A layer is a directory in the format of overlayfs.
 //!
-//! - A [`Tree`] is a read-only view of files. [`LayerStack`] is that of layers.
-//! - [`select`] finds the sources of a copy in a tree. [`copy`] and [`create_directory`] write the layers of `COPY`,
-//!   `ADD` and `WORKDIR`, and [`extract`] a plain copy.
+//! - A [`Tree`] is a read-only view of files. [`LayerStack`] is the merged view of layers.
+//! - [`select`] finds the sources of a copy in a tree. [`copy`] and [`create_directory`] write the
+//!   layers of `COPY`, `ADD` and `WORKDIR`, and [`extract`] a plain copy.
 //! - [`normalize`] makes a layer of what a `RUN` has changed.
 //! - [`pack`], [`pack_changes`] and [`export`] write archives.
 //! - [`fingerprint`] shows whether a layer has changed.
 //!
-//! All functions block, need root, and mount nothing. Their input is not trusted: the kernel never follows a symlink in
-//! it, only regular files are opened, nothing recurses, and a [`Budget`] limits each operation.
+//! All functions block, need root, and mount nothing. Their input is not trusted: the kernel never
+//! follows a symlink in it, only regular files are opened, nothing recurses, and a [`Budget`]
+//! limits each operation.
 
 mod archive;
 mod budget;

@@ -1,7 +1,8 @@
 //! Memory that all operations of the process share.
 //!
-//! Each build has an account. A small amount is always granted. For more, the account waits for one of a few slots, of
-//! which a namespace gets only one. An account that has a slot never waits again, so there is no deadlock.
+//! Each build has an account. A small amount is always granted. For more, the account waits for one
+//! of a few slots, of which a namespace gets only one. An account that has a slot never waits
+//! again, so there is no deadlock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -29,7 +30,7 @@ struct Pool {
     released: Condvar,
 }
 
-/// Memory of operations that belong together, such as those of a build.
+/// Memory of operations that belong together, such as the steps of a build.
 #[derive(Debug)]
 pub struct MemoryAccount {
     pool: &'static Pool,
@@ -67,7 +68,8 @@ impl MemoryAccount {
         })
     }
 
-    /// Charges the memory of a decoder until the result is dropped. Blocks while the account has another.
+    /// Charges the memory of a decoder until the result is dropped. Blocks while the account has
+    /// another.
     pub(crate) fn for_decoder(
         self: &Arc<Self>,
         bytes: u64,

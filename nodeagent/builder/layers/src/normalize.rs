@@ -16,10 +16,12 @@ use crate::stack::LayerStack;
 use crate::tree::{Kind, Tree, parent};
 use crate::walk::walk;
 
-/// Changes `upper` in place, so that it can be a lower layer above `lower` (lowest first). No process may use it.
+/// Changes `upper` in place, so that it can be a lower layer above `lower` (lowest first). No
+/// process may use it.
 ///
-/// Owners, ACLs and capabilities become those that the pod with `mapping` saw. Sockets and attributes of overlayfs are
-/// removed, and so are the mount points of the runtime and those at `mount_targets`, unless `lower` has them.
+/// Owners, ACLs and capabilities become those that the pod with `mapping` saw. Sockets and
+/// attributes of overlayfs are removed, and so are the mount points of the runtime and those at
+/// `mount_targets`, unless `lower` has them.
 pub fn normalize(
     upper: &Path,
     lower: &[PathBuf],
@@ -68,8 +70,12 @@ fn normalize_file(upper: &Layer, lower: &LayerStack, path: &Path, node: &Node) -
     }
     for name in node.xattr_names()? {
         let is_kept = if name == OPAQUE_ATTRIBUTE {
-            // Some kernels mark every new directory, which would make the digest depend on the node.
-            node.is_opaque()? && lower.metadata(path)?.is_some_and(|it| it.is_dir())
+            // Some kernels mark every new directory, which would make the digest depend on the
+            // node.
+            node.is_opaque()?
+                && lower
+                    .metadata(path)?
+                    .is_some_and(|existing| existing.is_dir())
         } else {
             // Labels of the host's security module cannot be removed. They are not packed.
             metadata.xattrs.contains_key(&name) || name.as_bytes().starts_with(b"security.")

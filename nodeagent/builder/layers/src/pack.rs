@@ -61,8 +61,8 @@ impl<W: Write> Write for Hashing<'_, W> {
 
 /// Writes a layer as an OCI archive with gzip. The same files give the same bytes.
 ///
-/// Modification times after `epoch` (`SOURCE_DATE_EPOCH`) are replaced by it. The budget's free space is that of the
-/// layer's file system.
+/// Modification times after `epoch` (`SOURCE_DATE_EPOCH`) are replaced by it. The budget's free
+/// space refers to the layer's file system.
 pub fn pack(
     layer: &Path,
     output: impl Write,
@@ -114,11 +114,11 @@ pub fn pack(
     })
 }
 
-/// Writes the upper directory of a container as an uncompressed OCI layer, without changing it. The arguments are those
-/// of [`crate::normalize`].
+/// Writes the upper directory of a container as an uncompressed OCI layer, without changing it. The
+/// arguments are those of [`crate::normalize`].
 ///
-/// The container may be running. A file that it deletes meanwhile is left out, one that grows is cut at the size that it
-/// had, and one that shrinks is an error.
+/// The container may be running. A file that it deletes meanwhile is left out, one that grows is
+/// cut at the size that it had, and one that shrinks is an error.
 pub fn pack_changes(
     upper: &Path,
     lower: &[PathBuf],
@@ -135,7 +135,8 @@ pub fn pack_changes(
     })
 }
 
-/// Writes all files of a tree as an uncompressed archive. Files may change meanwhile, as for [`pack_changes`].
+/// Writes all files of a tree as an uncompressed archive. Files may change meanwhile, as for
+/// [`pack_changes`].
 pub fn export(tree: &dyn Tree, output: impl Write, budget: &Budget) -> Result<(), LayerError> {
     let meter = Meter::new(budget);
     write_plain(output, &meter, |archive| {
@@ -171,7 +172,8 @@ fn write_plain<W: Write>(
             .and_then(Write::flush)
             .context("pack", Path::new(""))
     });
-    // Dropping would write the buffer. Without that, the caller can report an early error instead of an archive.
+    // Dropping would write the buffer. Without that, the caller can report an early error instead
+    // of an archive.
     drop(output.into_parts());
     result
 }
@@ -184,15 +186,16 @@ fn append_layer(
 ) -> Result<(), LayerError> {
     let marker = Metadata::file(0, 0, Time::default());
     let visit = |path: &Path| {
-        let node = layer
-            .find(path)
-            .context("read", path)?
-            .filter(|_| !skipped.contains(path));
+        let node = layer.find(path).context("read", path)?;
+        if skipped.contains(path) {
+            return Ok(false);
+        }
         let (Some(node), Some(name)) = (node, path.file_name()) else {
             return Ok(false);
         };
         if name.as_bytes().starts_with(WHITEOUT.as_bytes()) {
-            let detail = "an image cannot contain a file whose name begins with .wh., which marks a deletion; rename it";
+            let detail = "an image cannot contain a file whose name begins with .wh., \
+                          which marks a deletion; rename it";
             return Err(LayerError::invalid(path, detail));
         }
         if node.is_whiteout() {

@@ -61,7 +61,8 @@ pub(crate) struct Entry {
 struct Filter {
     /// Pattern of `--parents`.
     include: Option<IgnoreRules>,
-    /// Its leading components, up to one with `**`. A directory that differs from them need not be read.
+    /// Its leading components, up to one with `**`. A directory that differs from them need not be
+    /// read.
     leading: Vec<Wildcard>,
     exclude: IgnoreRules,
 }
@@ -76,7 +77,8 @@ impl Source {
     }
 }
 
-/// Finds the files of a source, without opening any. A path without wildcards must exist; a wildcard may match nothing.
+/// Finds the files of a source, without opening any. A path without wildcards must exist; a
+/// wildcard may match nothing.
 pub fn select(tree: &dyn Tree, source: &Source, budget: &Budget) -> Result<Selection, LayerError> {
     let meter = Meter::new(budget);
     let (base, pattern) = if source.parents {
@@ -153,7 +155,8 @@ fn account(meter: &Meter, path: &Path, metadata: &Metadata) -> Result<(), LayerE
     })
 }
 
-/// Returns the paths that match a pattern. As in BuildKit, symlinks are only followed before the first wildcard.
+/// Returns the paths that match a pattern. As in BuildKit, symlinks are only followed before the
+/// first wildcard.
 fn expand(tree: &dyn Tree, pattern: &Path, meter: &Meter) -> Result<Vec<PathBuf>, LayerError> {
     let components: Vec<_> = pattern
         .iter()
@@ -210,7 +213,7 @@ fn collect(
         if filter.can_skip(relative) {
             return Ok(false);
         }
-        let Some(metadata) = lookup(tree, path)?.filter(|it| it.kind != Kind::Socket) else {
+        let Some(metadata) = lookup(tree, path)?.filter(|entry| entry.kind != Kind::Socket) else {
             return Ok(false);
         };
         pending.retain(|parent| path.starts_with(&parent.path));
@@ -301,8 +304,9 @@ impl Selection {
         all.filter(|(_, metadata)| metadata.kind == Kind::File)
     }
 
-    /// Returns a checksum of names, types, modes, attributes, links and content, for a cache key. It does not depend on
-    /// times, and on owners only `with_owner`. Files are only opened if `tree` does not know their digest.
+    /// Returns a checksum of names, types, modes, attributes, links and content, for a cache key.
+    /// It does not depend on times, and on owners only `with_owner`. Files are only opened if
+    /// `tree` does not know their digest.
     pub fn checksum(
         &self,
         tree: &dyn Tree,

@@ -109,8 +109,8 @@ impl Metadata {
 
 /// Files below a root directory.
 ///
-/// Paths are relative and have no `.` or `..`. The empty path is the root. No method follows a symlink: nothing exists
-/// below one.
+/// Paths are relative and have no `.` or `..`. The empty path is the root. No method follows a
+/// symlink: nothing exists below one.
 pub trait Tree {
     /// Returns the metadata of a file. `None` if it does not exist.
     fn metadata(&self, path: &Path) -> io::Result<Option<Metadata>>;
@@ -121,13 +121,15 @@ pub trait Tree {
     /// Opens a regular file. Fails for other types.
     fn open(&self, path: &Path) -> io::Result<Box<dyn Read + '_>>;
 
-    /// Returns the SHA-256 digest of a regular file's content, if it is known without reading the file.
+    /// Returns the SHA-256 digest of a regular file's content, if it is known without reading the
+    /// file.
     fn content_digest(&self, _path: &Path) -> Option<Digest> {
         None
     }
 }
 
-/// Returns the path in `tree` to which `path` leads if all symlinks are followed. The file need not exist.
+/// Returns the path in `tree` to which `path` leads if all symlinks are followed. The file need not
+/// exist.
 ///
 /// As in Docker, `..` in `path` itself is removed before any symlink is followed.
 pub fn resolve(tree: &dyn Tree, path: &Path) -> Result<PathBuf, LayerError> {
@@ -156,7 +158,7 @@ pub(crate) fn resolve_below(
             if resolved.as_os_str().len() > MAX_PATH_BYTES {
                 return Err(LayerError::invalid(path, "the path is too long"));
             }
-            if let Some(Kind::Symlink(target)) = lookup(tree, &resolved)?.map(|it| it.kind) {
+            if let Some(Kind::Symlink(target)) = lookup(tree, &resolved)?.map(|entry| entry.kind) {
                 symlinks += 1;
                 if symlinks > MAX_SYMLINKS {
                     return Err(LayerError::invalid(

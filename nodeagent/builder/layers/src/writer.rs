@@ -121,8 +121,8 @@ impl<'a> LayerWriter<'a> {
             .try_for_each(|directory| self.write(directory, &metadata, &mut io::empty()))
     }
 
-    /// Writes a file of any type in an existing directory. A directory is merged with an existing one; in all other
-    /// cases, what is at `path` is replaced.
+    /// Writes a file of any type in an existing directory. A directory is merged with an existing
+    /// one; in all other cases, what is at `path` is replaced.
     pub fn write(
         &mut self,
         path: &Path,
@@ -138,7 +138,9 @@ impl<'a> LayerWriter<'a> {
         if metadata.kind == Kind::Socket {
             return Ok(());
         }
-        let node = if metadata.is_dir() && lookup(&self.view, path)?.is_some_and(|it| it.is_dir()) {
+        let node = if metadata.is_dir()
+            && lookup(&self.view, path)?.is_some_and(|existing| existing.is_dir())
+        {
             self.copy_up(path)?
         } else {
             self.replace(path, metadata, content)?
@@ -195,8 +197,8 @@ impl<'a> LayerWriter<'a> {
         Ok(node)
     }
 
-    /// Makes `path` another name of `original`, which this writer has written. Lower layers are shared, so their files
-    /// never get one.
+    /// Makes `path` another name of `original`, which this writer has written. Lower layers are
+    /// shared, so their files never get one.
     pub fn hard_link(&mut self, original: &Path, path: &Path) -> Result<(), LayerError> {
         self.meter.entry(path)?;
         if self
@@ -242,8 +244,8 @@ impl<'a> LayerWriter<'a> {
         .context("replace", path)
     }
 
-    /// Returns a visible directory in this layer. If only lower layers have it, it is created with their metadata,
-    /// because overlayfs shows that of the topmost.
+    /// Returns a visible directory in this layer. If only lower layers have it, it is created with
+    /// their metadata, because overlayfs shows the metadata of the topmost layer.
     pub fn copy_up(&mut self, path: &Path) -> Result<Node, LayerError> {
         if let Some(node) = self
             .upper
@@ -271,7 +273,7 @@ impl<'a> LayerWriter<'a> {
                     .context("create", &current)?;
                 self.upper
                     .get(&current)
-                    .and_then(|it| it.set_metadata(&metadata))
+                    .and_then(|node| node.set_metadata(&metadata))
                     .context("create", &current)?;
                 directory
                     .set_mtime(directory.mtime())

@@ -1,4 +1,5 @@
-//! Writes blobs: at once, or as uploads that later requests continue, also after a restart. All methods block.
+//! Writes blobs: at once, or as uploads that later requests continue, also after a restart. All
+//! methods block.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -194,7 +195,8 @@ impl BlobWriter {
         self.size
     }
 
-    /// Appends bytes. If that fails, the content is discarded, so that it does not keep the disk full.
+    /// Appends bytes. If that fails, the content is discarded, so that it does not keep the disk
+    /// full.
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), BlobError> {
         let size = self.size + bytes.len() as u64;
         let written = self
@@ -208,7 +210,8 @@ impl BlobWriter {
         Ok(())
     }
 
-    /// Makes the content a blob, and returns its size when it is on disk. Otherwise the content is discarded.
+    /// Makes the content a blob, and returns its size when it is on disk. Otherwise the content is
+    /// discarded.
     pub(crate) fn commit(mut self, digest: &Digest) -> Result<u64, BlobError> {
         let actual = match self.hash.take() {
             Some(hash) => Digest::from_hash(hash.finalize().into()),
@@ -226,7 +229,10 @@ impl BlobWriter {
             return Ok(());
         };
         let is_due = self.size == 0 || self.size / QUOTA_INTERVAL != size / QUOTA_INTERVAL;
-        let Some(dir) = lock.path.parent().filter(|_| is_due) else {
+        if !is_due {
+            return Ok(());
+        }
+        let Some(dir) = lock.path.parent() else {
             return Ok(());
         };
         let used: u64 = files(dir)?.iter().map(|(_, metadata)| metadata.len()).sum();
@@ -250,6 +256,8 @@ impl BlobWriter {
 
     fn discard(&self) {
         // An upload that stays expires, and a temporary file is removed at the next start.
-        let _ = fs::remove_file(self.path());
+        if let Err(error) = atomic_file::ignore_not_found(fs::remove_file(self.path())) {
+            tracing::warn!(path = ?self.path(), %error, "cannot remove a partial blob; leaving it");
+        }
     }
 }

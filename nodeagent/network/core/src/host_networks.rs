@@ -5,7 +5,8 @@ use std::fmt;
 use formats::cidr::overlap;
 use ipnet::IpNet;
 
-/// Shortest prefix of a route that counts as a network of the host. VPNs split the default route into shorter ones.
+/// Shortest prefix of a route that counts as a network of the host. VPNs split the default route
+/// into shorter ones.
 pub const MIN_PREFIX: u8 = 8;
 
 /// Address of the host, or destination of a route that is not Orlop's.
@@ -43,14 +44,16 @@ pub fn find_overlaps(
         .iter()
         .map(|cidr| ("overlay", "--overlay-cidr", *cidr));
     let find = |(name, flag, cidr): (_, _, IpNet)| {
-        let all = host
-            .iter()
-            .filter(|it| it.cidr.prefix_len() >= MIN_PREFIX && overlap(it.cidr, cidr));
+        let overlapping = host.iter().filter(|network| {
+            network.cidr.prefix_len() >= MIN_PREFIX && overlap(network.cidr, cidr)
+        });
         Some(Overlap {
             name,
             flag,
             cidr,
-            host: all.min_by_key(|it| it.cidr.prefix_len())?.clone(),
+            host: overlapping
+                .min_by_key(|network| network.cidr.prefix_len())?
+                .clone(),
         })
     };
     pods.chain(services)

@@ -1,6 +1,7 @@
 //! Selects the pod CIDRs of a node, and the other nodes whose pods it reaches.
 //!
-//! Each node can write its own Node object, so a pod CIDR is only a claim: it must not redirect traffic of others.
+//! Each node can write its own Node object, so a pod CIDR is only a claim: it must not redirect
+//! traffic of others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,7 +12,8 @@ use jiff::Timestamp;
 
 use crate::NetworkConfig;
 
-/// What a node says about its network. In both lists, only the first entry of each IP family counts.
+/// What a node says about its network. In both lists, only the first entry of each IP family
+/// counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeClaim {
     /// Name of the node.
@@ -63,9 +65,11 @@ pub enum Rejection {
     OverlapsNode(IpNet),
 }
 
-/// Plans the pod CIDRs of the node `config.node_name`, and a route to each pod CIDR of the other nodes.
+/// Plans the pod CIDRs of the node `config.node_name`, and a route to each pod CIDR of the other
+/// nodes.
 ///
-/// Ignores CIDRs of an IP family that the cluster's pods do not have, or of which their node has no address.
+/// Ignores CIDRs of an IP family that the cluster's pods do not have, or of which their node has no
+/// address.
 pub fn plan_peers(config: &NetworkConfig, nodes: impl IntoIterator<Item = NodeClaim>) -> PeerPlan {
     let mut nodes: Vec<NodeClaim> = nodes.into_iter().collect();
     // The oldest node wins, after this node itself.
@@ -113,8 +117,10 @@ impl PeerPlan {
             };
             let rejection = if !cluster_cidr.contains(&cidr) {
                 Rejection::OutsideCluster(cidr, cluster_cidr)
-            } else if let Some(services) =
-                config.service_cidrs.iter().find(|it| overlap(cidr, **it))
+            } else if let Some(services) = config
+                .service_cidrs
+                .iter()
+                .find(|services| overlap(cidr, **services))
             {
                 Rejection::OverlapsServices(cidr, *services)
             } else if node_ips
@@ -126,7 +132,7 @@ impl PeerPlan {
             } else if used
                 .range(..=cidr.broadcast())
                 .next_back()
-                .is_some_and(|(_, it)| overlap(*it, cidr))
+                .is_some_and(|(_, claimed)| overlap(*claimed, cidr))
             {
                 Rejection::OverlapsNode(cidr)
             } else {

@@ -1,7 +1,8 @@
 //! Decides which nodes to probe over the pod network, and which of them are unreachable (ADR 030).
 //!
-//! Probes are sent in rounds, and the state machine counts rounds instead of time. So time in which the prober did not
-//! run is never held against a peer. Each round also probes the node itself, and counts only if that probe is answered.
+//! Probes are sent in rounds, and the state machine counts rounds instead of time. So time in which
+//! the prober did not run is never held against a peer. Each round also probes the node itself, and
+//! counts only if that probe is answered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -19,8 +20,9 @@ pub const MAX_PEERS: usize = 64;
 const FAILURE_THRESHOLD: u32 = 5;
 /// Number of consecutive rounds with an answer after which an unreachable peer is reachable again.
 const SUCCESS_THRESHOLD: u32 = 5;
-/// Number of rounds for which a Ready peer must be failing before it is reported. The node lifecycle controller marks a
-/// lost node earlier, so that it does not appear as a fault of the other nodes' networks.
+/// Number of rounds for which a Ready peer must be failing before it is reported. The node
+/// lifecycle controller marks a lost node earlier, so that it does not appear as a fault of the
+/// other nodes' networks.
 const REPORT_THRESHOLD: u32 = 40;
 
 /// Node that answers probes.
@@ -49,8 +51,8 @@ pub enum NetworkHealth {
 /// Results of the probes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProbeReport {
-    /// Peers that have answered before, and have stopped. A peer that has never answered is not included, because a
-    /// firewall may drop only the probes.
+    /// Peers that have answered before, and have stopped. A peer that has never answered is not
+    /// included, because a firewall may drop only the probes.
     pub unreachable: BTreeSet<String>,
     /// State for the condition of the Node.
     pub health: NetworkHealth,
@@ -60,7 +62,8 @@ pub struct ProbeReport {
 #[derive(Debug, Default)]
 pub struct Prober {
     peers: BTreeMap<String, PeerState>,
-    /// Number of consecutive rounds in which the node has not answered itself. `None` before the first round.
+    /// Number of consecutive rounds in which the node has not answered itself. `None` before the
+    /// first round.
     own_failures: Option<u32>,
 }
 
@@ -81,13 +84,14 @@ enum Reachability {
     Unreachable,
 }
 
-/// Returns the address at which a node answers probes: the first one of its pod CIDR, which no pod gets.
+/// Returns the address at which a node answers probes: the first one of its pod CIDR, which no pod
+/// gets.
 pub fn probe_address(pod_cidr: IpNet) -> IpAddr {
     pod_cidr.network()
 }
 
-/// Returns the peers that the node `own_name` probes: the next [`MAX_PEERS`] in the cyclic order of names. So each node
-/// is probed by equally many others.
+/// Returns the peers that the node `own_name` probes: the next [`MAX_PEERS`] in the cyclic order of
+/// names. So each node is probed by equally many others.
 pub fn select_peers(own_name: &str, candidates: BTreeMap<String, Peer>) -> BTreeMap<String, Peer> {
     let (after, before): (Vec<_>, Vec<_>) = candidates
         .into_iter()
@@ -103,7 +107,7 @@ impl Prober {
         self.peers.retain(|name, state| {
             peers
                 .get(name)
-                .is_some_and(|it| it.address == state.peer.address)
+                .is_some_and(|peer| peer.address == state.peer.address)
         });
         for (name, peer) in peers {
             self.peers
@@ -118,8 +122,8 @@ impl Prober {
         self.peers.values().map(|state| state.peer.address)
     }
 
-    /// Evaluates a round. `answered` are the addresses from which any answer has arrived during it, also a late one.
-    /// `own_address` is the address at which the node has probed itself.
+    /// Evaluates a round. `answered` are the addresses from which any answer has arrived during it,
+    /// also a late one. `own_address` is the address at which the node has probed itself.
     pub fn handle_round(&mut self, own_address: IpAddr, answered: &BTreeSet<IpAddr>) {
         if answered.contains(&own_address) {
             self.own_failures = Some(0);

@@ -1,8 +1,8 @@
 //! Plain routes to the pods of other nodes: their packets are not encrypted.
 //!
-//! A node of a local cluster has one to each peer. A node with WireGuard has one only to a neighbour in a network that
-//! is declared trusted, and only while a probe shows that it works. The peer may not trust that network, and many cloud
-//! networks drop packets with pod addresses.
+//! A node of a local cluster has one to each peer. A node with WireGuard has one only to a
+//! neighbour in a network that is declared trusted, and only while a probe shows that it works. The
+//! peer may not trust that network, and many cloud networks drop packets with pod addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -19,7 +19,8 @@ use crate::probes::probe_address;
 pub const ROUND_INTERVAL: Duration = Duration::from_millis(400);
 /// Number of consecutive rounds that add or remove a route.
 const ROUNDS: u8 = 4;
-/// Maximum number of routes whose turn it is in a round. Those whose last result was a change are probed in addition.
+/// Maximum number of routes whose turn it is in a round. Those whose last result was a change are
+/// probed in addition.
 const ROUTES_PER_ROUND: usize = 64;
 
 /// Results of the probes of routes through trusted networks.
@@ -31,7 +32,8 @@ pub struct RouteProber {
     next: usize,
 }
 
-/// Returns the plain routes that a node may have. With WireGuard, each must also pass [`RouteProber`].
+/// Returns the plain routes that a node may have. With WireGuard, each must also pass
+/// [`RouteProber`].
 pub fn allowed_routes(
     config: &NetworkConfig,
     plan: &PeerPlan,
@@ -43,7 +45,7 @@ pub fn allowed_routes(
     let trusted: Vec<&IpNet> = overlay
         .trusted_networks
         .iter()
-        .filter(|it| it.contains(&overlay.host_ip))
+        .filter(|network| network.contains(&overlay.host_ip))
         .collect();
 
     let route = |node: &NodeClaim| {
@@ -65,7 +67,8 @@ pub fn allowed_routes(
 // === impl RouteProber ===
 
 impl RouteProber {
-    /// Returns those of the allowed `routes` that the next round probes. Forgets the results of routes that are not allowed.
+    /// Returns the allowed `routes` that the next round probes. Forgets the results of routes that
+    /// are not allowed.
     pub fn start_round(&mut self, routes: &[PodRoute]) -> BTreeSet<PodRoute> {
         let allowed = BTreeSet::from_iter(routes);
         self.routes.retain(|route, _| allowed.contains(route));
@@ -82,7 +85,8 @@ impl RouteProber {
         in_turn.chain(changing).copied().collect()
     }
 
-    /// Handles a round in which `routes` were probed, and the probe addresses in `answered` have answered.
+    /// Handles a round in which `routes` were probed, and the probe addresses in `answered` have
+    /// answered.
     pub fn handle_round(&mut self, routes: &BTreeSet<PodRoute>, answered: &BTreeSet<IpAddr>) {
         for route in routes {
             let (works, rounds) = self.routes.entry(*route).or_default();
@@ -147,8 +151,8 @@ mod tests {
 
     #[test]
     fn probes_per_round_are_bounded_and_reach_all_routes() {
-        let route = |it: u32| PodRoute {
-            cidr: format!("10.{}.{}.0/24", it / 256, it % 256)
+        let route = |index: u32| PodRoute {
+            cidr: format!("10.{}.{}.0/24", index / 256, index % 256)
                 .parse()
                 .unwrap(),
             via: [192, 0, 2, 1].into(),

@@ -17,7 +17,8 @@ use super::lease::LeaseKeeper;
 use crate::source_filter::SourceFilter;
 use crate::{ExistingPod, GATEWAY_V4, GATEWAY_V6, IPV6_MIN_MTU, link_name, mac};
 
-/// Time between two checks of a working interface, and for which a pod without a lease waits for a DHCP server.
+/// Time between two checks of a working interface, and for which a pod without a lease waits for a
+/// DHCP server.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// Time in which a DHCP server can refuse a saved lease before it is used.
 const CONFIRMATION: Duration = Duration::from_secs(1);
@@ -48,8 +49,8 @@ pub(super) struct Interface {
 impl Interface {
     /// Tells the source filter about the addresses that an earlier agent has given to the link.
     ///
-    /// [`Interface::sync`] does so too, but may first wait for a DHCP server. A filter that is replaced meanwhile would
-    /// drop the pod's answers to its node.
+    /// [`Interface::sync`] does so too, but may first wait for a DHCP server. A filter that is
+    /// replaced meanwhile would drop the pod's answers to its node.
     pub(super) async fn adopt_addresses(&self) -> Result<(), NetError> {
         for ip in self.addresses.iter().map(IpNet::addr) {
             let has_pod_ip = IpFamily::of(ip).first(&self.pod.ips).is_some();
@@ -65,7 +66,8 @@ impl Interface {
         Ok(())
     }
 
-    /// Sets up what is missing. If the interface `is_working`, it first waits for the next check or a change of the lease.
+    /// Sets up what is missing. If the interface `is_working`, it first waits for the next check or
+    /// a change of the lease.
     pub(super) async fn sync(&mut self, is_working: bool) -> Result<(), NetError> {
         // The kernel removes the link with its parent.
         let found = self.inside.index_of(&self.config.interface).await?;
@@ -118,7 +120,7 @@ impl Interface {
                     self.addresses
                         .iter()
                         .copied()
-                        .filter(|it| *it != address)
+                        .filter(|assigned| *assigned != address)
                         .collect(),
                 )
                 .await?;
@@ -209,7 +211,8 @@ impl Interface {
         Ok(())
     }
 
-    /// Checks that no other host has an IPv4 address, and announces it (RFC 5227). For IPv6, the kernel does the check.
+    /// Checks that no other host has an IPv4 address, and announces it (RFC 5227). For IPv6, the
+    /// kernel does the check.
     async fn claim(&mut self, link: u32, ip: IpAddr) -> Result<(), NetError> {
         let conflict = |holder: &str| conflict(ip, holder);
         // The node does not hear its own macvlan interfaces.
@@ -220,7 +223,7 @@ impl Interface {
             .inside
             .ethernet_link(link)
             .await?
-            .is_some_and(|it| it.has_carrier)
+            .is_some_and(|link| link.has_carrier)
         {
             return Err(NetError::new(
                 "reach the LAN",
@@ -229,7 +232,8 @@ impl Interface {
         }
         let IpAddr::V4(ip) = ip else { return Ok(()) };
 
-        // A macvlan interface drops broadcasts from its own MAC address, so a copy of this pod would not answer those.
+        // A macvlan interface drops broadcasts from its own MAC address, so a copy of this pod
+        // would not answer those.
         let mut sender_mac: Mac = rand::random();
         sender_mac[0] = 0x02;
         self.inside.up_with_mac(link, sender_mac).await?;
@@ -268,8 +272,9 @@ impl Interface {
             .map_err(failed())
     }
 
-    /// Returns whether an address is in a network of the parent. With a route to any other one, a DHCP server or the
-    /// annotation of a pod could take the node's packets for another pod, or for any host.
+    /// Returns whether an address is in a network of the parent. With a route to any other one, a
+    /// DHCP server or the annotation of a pod could take the node's packets for another pod, or for
+    /// any host.
     async fn may_route(&self, ip: IpAddr) -> Result<bool, NetError> {
         let parent = self.parent().await?;
         Ok(self
@@ -280,8 +285,8 @@ impl Interface {
             .any(|(link, network)| *link == parent && network.contains(&ip)))
     }
 
-    /// Sets the routes for one address. Each link has a table for the packets from its addresses, so that an answer
-    /// leaves through the link of its request.
+    /// Sets the routes for one address. Each link has a table for the packets from its addresses,
+    /// so that an answer leaves through the link of its request.
     async fn set_routes(
         &self,
         link: u32,
@@ -301,9 +306,9 @@ impl Interface {
             self.config
                 .routes
                 .iter()
-                .map(|it| route(link, it.dst.trunc(), it.gw.or(router))),
+                .map(|configured| route(link, configured.dst.trunc(), configured.gw.or(router))),
         );
-        routes.retain(|it| family.has(it.to));
+        routes.retain(|route| family.has(route.to));
 
         if let Some(pod_ip) = family.first(&self.pod.ips) {
             let eth0 = index_of(&self.inside, "eth0").await?;
@@ -323,7 +328,8 @@ impl Interface {
                 .add_source_rule(pod_ip, FIRST_TABLE + eth0)
                 .await?;
 
-            // Frames between a macvlan interface and its parent are dropped, so the node and the pod use the veth pair.
+            // Frames between a macvlan interface and its parent are dropped, so the node and the
+            // pod use the veth pair.
             if self.may_route(address.addr()).await? {
                 let name = link_name(&self.pod.sandbox);
                 let veth = index_of(&self.node, &name).await?;

@@ -24,10 +24,11 @@ pub(super) struct LeaseKeeper {
 impl LeaseKeeper {
     /// Continues with the saved lease, if there is one.
     pub(super) fn load(config: &Attachment) -> Self {
-        // Error ignored: without a readable lease, the server is asked for one.
-        let saved = std::fs::read(&config.lease_file)
-            .ok()
-            .and_then(|it| serde_json::from_slice::<Saved>(&it).ok());
+        let path = &config.lease_file;
+        let saved = std::fs::read(path)
+            .and_then(|bytes| serde_json::from_slice::<Saved>(&bytes).map_err(std::io::Error::from))
+            .inspect_err(|error| tracing::debug!(?path, %error, "no saved lease; requesting one"))
+            .ok();
         let lease = saved.and_then(|(time, lease)| {
             // A clock that is behind, as after a boot without a battery, counts as no time passed.
             let age = time.elapsed().unwrap_or_default();
@@ -49,7 +50,8 @@ impl LeaseKeeper {
         lease.expires_at.saturating_sub(self.started.elapsed())
     }
 
-    /// Runs the client on a link of the network namespace at `netns`, until its lease changes or `limit` has passed.
+    /// Runs the client on a link of the network namespace at `netns`, until its lease changes or
+    /// `limit` has passed.
     pub(super) async fn run(&mut self, netns: &Path, link: u32, limit: Duration) -> io::Result<()> {
         let socket = open(netns, link)?;
         let end = self.started.elapsed() + limit;
@@ -137,7 +139,7 @@ mod tests {
             std::fs::write(&config.lease_file, serde_json::to_vec(&saved).unwrap()).unwrap();
             let loaded = LeaseKeeper::load(&config).client.lease();
             assert_eq!(
-                loaded.map(|it| it.expires_at.as_secs().div_ceil(60)),
+                loaded.map(|lease| lease.expires_at.as_secs().div_ceil(60)),
                 expected
             );
         }

@@ -1,5 +1,6 @@
-//! Host settings that local clusters need: IP forwarding and routes for the service CIDRs. The routes are removed when
-//! no cluster needs them any more. IP forwarding stays on, because other programs may rely on it by then.
+//! Host settings that local clusters need: IP forwarding and routes for the service CIDRs. The
+//! routes are removed when no cluster needs them any more. IP forwarding stays on, because other
+//! programs may rely on it by then.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -17,8 +18,8 @@ use hostnet::links::Netlink;
 
 use super::{IP_FORWARD, RUN_DIR, UNREACHABLE_METRIC};
 
-/// Routes added by orlop, and the clusters that need them. There is one file per network namespace. A reboot deletes
-/// the file and the routes.
+/// Routes added by orlop, and the clusters that need them. There is one file per network namespace.
+/// A reboot deletes the file and the routes.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct HostSettings {
     /// Service CIDRs for which orlop has added an unreachable route.
@@ -43,7 +44,8 @@ pub(super) async fn add_cluster(
     let mut locked = HostSettingsLock::open().await?;
     let settings = &mut locked.settings;
     let routes = host.route_destinations().await?;
-    // The file may be left from a deleted network namespace with the same inode number. Its clusters have no routes here.
+    // The file may be left from a deleted network namespace with the same inode number. Its
+    // clusters have no routes here.
     settings
         .users
         .retain(|_, cidr| cidr.parse().is_ok_and(|cidr| routes.contains(&cidr)));
@@ -122,8 +124,12 @@ impl HostSettingsLock {
             .map_err(NetError::of("read the network namespace"))?;
         let path = dir.join(format!("host-{}.json", namespace.ino()));
         let settings = match fs::read(&path) {
-            // Error ignored: the file is written atomically, so an invalid one is not ours.
-            Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_default(),
+            // The file is written atomically, so an invalid file is not ours.
+            Ok(bytes) => serde_json::from_slice(&bytes)
+                .inspect_err(
+                    |error| tracing::warn!(?path, %error, "ignoring invalid host settings"),
+                )
+                .unwrap_or_default(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => HostSettings::default(),
             Err(error) => return Err(NetError::of(format!("read {}", path.display()))(error)),
         };

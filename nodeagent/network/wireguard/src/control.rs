@@ -1,7 +1,8 @@
-//! Control socket of the WireGuard process, through which the agent and the server of its host follow it.
+//! Control socket of the WireGuard process, through which the agent and the server of its host
+//! follow it.
 //!
-//! Both directions have one line of JSON for each change: [`LocalStatus`] from the process, and a list of addresses of
-//! servers from the agent. This must stay compatible between versions.
+//! Both directions have one line of JSON for each change: [`LocalStatus`] from the process, and a
+//! list of addresses of servers from the agent. This must stay compatible between versions.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -57,7 +58,8 @@ pub struct Connection {
     pidfd: OwnedFd,
 }
 
-/// Returns an address of the socket. It begins with the descriptor of its directory, whose path can be too long.
+/// Returns an address of the socket. It begins with the descriptor of its directory, whose path can
+/// be too long.
 fn address(dir: &File) -> String {
     format!("/proc/self/fd/{}/socket", dir.as_raw_fd())
 }
@@ -81,12 +83,13 @@ pub(crate) async fn serve(
 ) {
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => drop(tokio::spawn(serve_client(
-                stream,
-                status.clone(),
-                servers.clone(),
-            ))),
-            Err(_) => tokio::time::sleep(wireguard_core::paths::TICK).await,
+            Ok((stream, _)) => {
+                tokio::spawn(serve_client(stream, status.clone(), servers.clone()));
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a control connection; retrying");
+                tokio::time::sleep(wireguard_core::paths::TICK).await;
+            }
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The TUN device. The kernel passes TCP in units of up to 64 KiB, which are split and joined here (TSO and GRO).
+//! The TUN device. The kernel passes TCP in units of up to 64 KiB, which are split and joined here
+//! (TSO and GRO).
 
 use std::io;
 
@@ -24,8 +25,8 @@ pub(crate) struct Writer {
     count: usize,
 }
 
-/// Creates the device, or opens that of an earlier process. It stays when this process exits, with its addresses and
-/// routes: packets are then dropped, and connections survive.
+/// Creates the device, or opens the device of an earlier process. It stays when this process exits,
+/// with its addresses and routes: packets are then dropped, and connections survive.
 pub(crate) fn open() -> io::Result<SyncDevice> {
     let device = DeviceBuilder::new()
         .name(overlay::DEVICE)
@@ -65,7 +66,8 @@ impl Reader {
 
 impl Writer {
     pub(crate) fn new() -> Writer {
-        // Packets are only joined within the capacity of a buffer. Pages that are never used need no memory.
+        // Packets are only joined within the capacity of a buffer. Pages that are never used need
+        // no memory.
         let packets = (0..WRITE_BATCH)
             .map(|_| Vec::with_capacity(2 * VIRTIO_NET_HDR_LEN + MAX_PACKET))
             .collect();

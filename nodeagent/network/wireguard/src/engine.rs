@@ -36,14 +36,14 @@ use peer::Peer;
 use reports::Outputs;
 use servers::Servers;
 
-/// User and group of the process. It follows that of the gateway.
+/// User and group of the process. The id follows the gateway's id.
 const USER_ID: u32 = 65521;
 /// Maximum number of events and relayed packets that wait for the loop.
 const EVENT_QUEUE: usize = 256;
 /// Maximum number of reads from one source before the others get their turn.
 const MAX_READS: usize = 16;
-/// Maximum number of handshake initiations by UDP that are processed in one tick. Those through a relay are not limited,
-/// so a flood does not keep peers from connecting.
+/// Maximum number of handshake initiations by UDP that are processed in one tick. Those through a
+/// relay are not limited, so a flood does not keep peers from connecting.
 const HANDSHAKES_PER_TICK: u32 = 200;
 /// Number of ticks between two rounds of everything that is not urgent.
 const TICKS_PER_ROUND: u32 = 5;
@@ -101,10 +101,10 @@ pub(crate) async fn run(start: Start) -> Result<(), Error> {
 
     // SAFETY: the device keeps its descriptor open, and always names the same one.
     let device = unsafe { AsyncFd::register_with_interest(start.device, Interest::READABLE) }
-        .map_err(|it| failed(it.into()))?;
+        .map_err(|error| failed(error.into()))?;
     // SAFETY: the same holds for the socket.
     let socket = unsafe { AsyncFd::register_with_interest(start.socket, Interest::READABLE) }
-        .map_err(|it| failed(it.into()))?;
+        .map_err(|error| failed(error.into()))?;
 
     let mut local = watch_addresses(None).await?;
     let outputs = Outputs::new(start.launch, SavedPeers::load(&settings.dir));
@@ -291,7 +291,8 @@ impl<'a> Engine<'a> {
         self.update_peers();
     }
 
-    /// Forgets the peers, and replaces the keys: if the host joins again, its revoked key must not become valid.
+    /// Forgets the peers, and replaces the keys: if the host joins again, its revoked key must not
+    /// become valid.
     fn handle_revocation(&mut self) {
         self.outputs.rejection = Some("the Node of this host was deleted".to_owned());
         if self
@@ -306,7 +307,8 @@ impl<'a> Engine<'a> {
         tracing::warn!("the Node of this host was deleted, so it is cut off from the other nodes");
         self.save_keys(Keys(vec![Key::generate(self.list.key_generation)]));
 
-        // The host keeps its addresses: an agent that restarts waits for them before it stops the deleted pods.
+        // The host keeps its addresses: an agent that restarts waits for them before it stops the
+        // deleted pods.
         let mut list = PeerList::clone(&self.list);
         list.hosts
             .retain(|name, _| *name == self.host.settings.node);
@@ -379,7 +381,7 @@ impl<'a> Engine<'a> {
             keys.iter()
                 .for_each(|key| key.rate_limiter.try_reset_count());
             endpoints.expire(
-                &Vec::from_iter(self.list.servers.iter().map(|it| it.member)),
+                &Vec::from_iter(self.list.servers.iter().map(|server| server.member)),
                 self.now,
             );
             self.rotate_keys();
@@ -404,7 +406,10 @@ impl<'a> Engine<'a> {
     }
 
     fn rotate_keys(&mut self) {
-        let Some(newest) = self.host.keys.last().filter(|_| self.saving.is_empty()) else {
+        if !self.saving.is_empty() {
+            return;
+        }
+        let Some(newest) = self.host.keys.last() else {
             return;
         };
         let state = KeyState {

@@ -1,7 +1,9 @@
-//! Helper of the WireGuard process: a child that stays root, and does what needs files or capabilities.
+//! Helper of the WireGuard process: a child that stays root, and does what needs files or
+//! capabilities.
 //!
-//! It reads nothing from the network but the answers of the host's resolver. It does not trust the process: no request
-//! names a file, and addresses and routes must be in the CIDRs of the cluster. It exits when the process does.
+//! It reads nothing from the network but the answers of the host's resolver. It does not trust the
+//! process: no request names a file, and addresses and routes must be in the CIDRs of the cluster.
+//! It exits when the process does.
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -118,7 +120,7 @@ async fn execute(settings: &Settings, netlink: &Netlink, request: Request) -> io
     match request {
         Request::Configure(desired) => kernel::apply(netlink, settings, desired)
             .await
-            .map(|it| json!(it))
+            .map(|applied| json!(applied))
             .map_err(io::Error::other),
         Request::SaveKeys(keys) => spawn_blocking(move || keys.save(&dir))
             .await?
@@ -141,7 +143,8 @@ async fn execute(settings: &Settings, netlink: &Netlink, request: Request) -> io
 // === impl Request ===
 
 impl Request {
-    /// Returns the index of its connection. They are separate, so that a stalled disk or resolver delays nothing else.
+    /// Returns the index of its connection. They are separate, so that a stalled disk or resolver
+    /// delays nothing else.
     fn connection(&self) -> usize {
         match self {
             Request::Configure(_) => 0,
@@ -159,16 +162,18 @@ impl Helper {
     pub(crate) fn new(streams: Vec<UnixStream>) -> io::Result<Helper> {
         let connections = streams
             .into_iter()
-            .map(|stream| framed(stream).map(|it| Arc::new(Mutex::new(it))));
+            .map(|stream| framed(stream).map(|connection| Arc::new(Mutex::new(connection))));
         connections.collect::<io::Result<_>>().map(Helper)
     }
 
-    /// Sends a request, and returns its result. An error that the helper reports has the kind `Other`. Cancel-safe.
+    /// Sends a request, and returns its result. An error that the helper reports has the kind
+    /// `Other`. Cancel-safe.
     pub(crate) async fn call<T: DeserializeOwned>(&self, request: Request) -> io::Result<T> {
         let frame = Bytes::from(serde_json::to_vec(&request)?);
         let mut connection = self.0[request.connection()].clone().lock_owned().await;
 
-        // The task reads the response also if the caller gives up. Otherwise the next caller would get it.
+        // The task reads the response also if the caller gives up. Otherwise the next caller would
+        // get it.
         let exchange = tokio::spawn(async move {
             connection.send(frame).await?;
             connection

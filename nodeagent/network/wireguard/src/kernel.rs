@@ -1,4 +1,5 @@
-//! Keeps the overlay addresses, the routes to the WireGuard device and the accept rule for its port in the kernel.
+//! Keeps the overlay addresses, the routes to the WireGuard device and the accept rule for its port
+//! in the kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -14,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::settings::Settings;
 
-/// Routing protocol numbers: that of the routes here, and that of the plain routes of the pod network.
+/// Routing protocol numbers of this module's routes, and of the plain routes of the pod network.
 const PROTOCOL: u8 = 80;
 const PLAIN_PROTOCOL: u8 = 79;
 /// Metric of the routes. Plain routes have a lower one.
@@ -43,7 +44,8 @@ pub(crate) struct Applied {
     pub(crate) error: Option<String>,
 }
 
-/// Removes the network device with its routes, the routing rules and the accept rule. The process must have exited.
+/// Removes the network device with its routes, the routing rules and the accept rule. The process
+/// must have exited.
 ///
 /// # Errors
 /// If the kernel refuses.
@@ -97,7 +99,7 @@ pub(crate) async fn apply(
     }
     desired.routes.retain(|to, _| is_routed(to));
 
-    // Until the addresses are known, those of an earlier process stay.
+    // Until the addresses are known, the addresses of an earlier process stay.
     if desired.addresses.is_empty() {
         return Ok(Applied::default());
     }
@@ -121,7 +123,7 @@ pub(crate) async fn apply(
         };
         for outdated in installed
             .iter()
-            .filter(|it| family.has(it.to) && !desired.routes.contains_key(&it.to))
+            .filter(|route| family.has(route.to) && !desired.routes.contains_key(&route.to))
         {
             outcome = outcome.and(netlink.delete_device_route(route(outdated.to)).await);
         }
@@ -129,7 +131,7 @@ pub(crate) async fn apply(
             let mtu = u32::from(*mtu);
             if !installed
                 .iter()
-                .any(|it| it.to == *to && it.mtu == Some(mtu))
+                .any(|route| route.to == *to && route.mtu == Some(mtu))
             {
                 outcome = outcome.and(netlink.set_device_route(route(*to), mtu).await);
             }
@@ -145,11 +147,11 @@ pub(crate) async fn apply(
         .routes(PLAIN_PROTOCOL)
         .await?
         .into_iter()
-        .filter(|it| it.gateway.is_some());
+        .filter(|route| route.gateway.is_some());
     let error = outcome.err().map(|error| error.to_string());
     Ok(Applied {
         addresses: desired.addresses,
-        plain: plain.map(|it| it.to).collect(),
+        plain: plain.map(|route| route.to).collect(),
         error,
     })
 }

@@ -1,8 +1,10 @@
-//! WireGuard process of a node: encrypts all traffic to the pods and overlay addresses of other nodes (ADR 048).
+//! WireGuard process of a node: encrypts all traffic to the pods and overlay addresses of other
+//! nodes (ADR 048).
 //!
-//! It outlives the agent that starts it, and needs neither that agent nor a server once it knows its peers. One thread
-//! moves the packets between a TUN device and a UDP socket or the relays. [`wireguard_core`] makes the decisions, and
-//! `gotatun` does all cryptography. The process is confined, and leaves files, names and routes to a helper.
+//! It outlives the agent that starts it, and needs neither that agent nor a server once it knows
+//! its peers. One thread moves the packets between a TUN device and a UDP socket or the relays.
+//! [`wireguard_core`] makes the decisions, and `gotatun` does all cryptography. The process is
+//! confined, and leaves files, names and routes to a helper.
 
 pub mod control;
 mod device;
@@ -46,8 +48,8 @@ pub enum Error {
     Kernel(#[from] NetError),
 }
 
-/// Runs the process until it is killed. `launch` is its [`control::LocalStatus::launch`]. Must be called while
-/// the process has only one thread. It also returns in the helper, which it forks.
+/// Runs the process until it is killed. `launch` is its [`control::LocalStatus::launch`]. Must be
+/// called while the process has only one thread. It also returns in the helper, which it forks.
 ///
 /// # Errors
 /// If it cannot start, or its network device is deleted.
@@ -93,7 +95,8 @@ fn open(
     })
 }
 
-/// Checks that this host can run the process. The calling thread must be in a temporary network namespace.
+/// Checks that this host can run the process. The calling thread must be in a temporary network
+/// namespace.
 ///
 /// # Errors
 /// If no TUN device can be created.
@@ -101,7 +104,7 @@ pub fn check_host() -> io::Result<()> {
     device::open().map(drop)
 }
 
-/// Returns the directory of the process in that of a node.
+/// Returns the directory of the process inside a node's directory.
 pub fn dir(node_dir: &Path) -> std::path::PathBuf {
     node_dir.join("wireguard")
 }

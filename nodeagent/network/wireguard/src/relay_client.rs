@@ -36,7 +36,8 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(4);
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time for which the overlay address is not tried, because a connection to it carries no packets.
 const OVERLAY_DELAY: Duration = Duration::from_millis(500);
-/// Delays between attempts to connect, and the longest one while a connection through the overlay network works.
+/// Delays between attempts to connect, and the longest one while a connection through the overlay
+/// network works.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_OVERLAY_BACKOFF: Duration = Duration::from_secs(60);
@@ -45,7 +46,8 @@ const MAX_OVERLAY_BACKOFF: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Target {
     pub(crate) addresses: ServerAddresses,
-    /// Members that are not meant. One that is unknown is accepted: the peer list may be from before a restore.
+    /// Members that are not meant. One that is unknown is accepted: the peer list may be from
+    /// before a restore.
     pub(crate) other_members: BTreeSet<u64>,
 }
 
@@ -166,15 +168,18 @@ fn tls_connector(
 
 /// Connects to the first IP address of `HOST:PORT` that answers.
 async fn connect_tcp(helper: &Helper, address: &str) -> io::Result<TcpStream> {
-    let all: Vec<SocketAddr> = match address.parse::<SocketAddr>() {
+    let resolved: Vec<SocketAddr> = match address.parse::<SocketAddr>() {
         Ok(literal) => vec![literal],
         Err(_) => helper.call(Request::Resolve(address.to_owned())).await?,
     };
-    if all.is_empty() {
+    if resolved.is_empty() {
         return Err(io::Error::other("the name has no address"));
     }
-    let attempts =
-        futures::future::select_ok(all.into_iter().map(|it| Box::pin(TcpStream::connect(it))));
+    let attempts = futures::future::select_ok(
+        resolved
+            .into_iter()
+            .map(|address| Box::pin(TcpStream::connect(address))),
+    );
     Ok(timeout(TCP_TIMEOUT, attempts).await??.0)
 }
 
@@ -217,10 +222,10 @@ impl Client {
             addresses,
             other_members,
         } = self.target.borrow().clone();
-        let overlay = addresses
-            .overlay
-            .filter(|_| may_use_overlay)
-            .map(|address| (address, OVERLAY_DELAY));
+        let overlay = match addresses.overlay {
+            Some(address) if may_use_overlay => Some((address, OVERLAY_DELAY)),
+            _ => None,
+        };
         let tls = &tls;
         let other_members = &other_members;
         let attempt = |(address, delay): (String, Duration)| async move {
@@ -261,10 +266,12 @@ impl Client {
         loop {
             sleep(backoff).await;
             backoff = (backoff * 2).min(MAX_OVERLAY_BACKOFF);
-            // Error ignored: the connection through the overlay network works meanwhile, and this is retried.
             if let Some(opened) = self
                 .open(false)
                 .await
+                .inspect_err(|error| {
+                    tracing::debug!(%error, "cannot connect directly; staying on the overlay");
+                })
                 .ok()
                 .filter(|opened| !opened.is_overlay)
             {

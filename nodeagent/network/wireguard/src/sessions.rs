@@ -1,4 +1,5 @@
-//! WireGuard sessions with one peer: one for each pair of keys, so that either side can rotate its key without a gap.
+//! WireGuard sessions with one peer: one for each pair of keys, so that either side can rotate its
+//! key without a gap.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +14,13 @@ use overlay::peers::PublicKey;
 
 use crate::state::Key;
 
-/// Number of handshakes per second from one address above which the sender must prove that address with a cookie.
+/// Number of handshakes per second from one address above which the sender must prove that address
+/// with a cookie.
 const HANDSHAKES_PER_SECOND: u64 = 50;
 /// Interval between handshakes for the newest keys, while earlier ones are in use.
 const UPGRADE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Public keys of a session: that of this host, and that of the peer.
+/// Public keys of a session: this host's key, and the peer's key.
 pub(crate) type KeyPair = (PublicKey, PublicKey);
 
 /// Key of this host, ready for use.
@@ -61,7 +63,8 @@ impl OwnKey {
 // === impl Sessions ===
 
 impl Sessions {
-    /// Adds the sessions of new keys, and drops those of removed ones. Both lists have the oldest key first.
+    /// Adds the sessions of new keys, and drops the sessions of removed keys. Both lists have the
+    /// oldest key first.
     pub(crate) fn set_keys(&mut self, own: &[OwnKey], peer: &[PublicKey], indexes: &IndexTable) {
         let mut previous = std::mem::take(&mut self.all);
         for (own, peer) in own
@@ -71,7 +74,7 @@ impl Sessions {
             let keys = (own.public, peer);
             let kept = previous
                 .iter()
-                .position(|it| it.keys == keys)
+                .position(|session| session.keys == keys)
                 .map(|index| previous.remove(index));
             self.all.push(kept.unwrap_or_else(|| {
                 let public = x25519::PublicKey::from(peer.0);
@@ -93,7 +96,7 @@ impl Sessions {
         }
         self.current = self
             .current
-            .filter(|current| self.all.iter().any(|it| it.keys == *current));
+            .filter(|current| self.all.iter().any(|session| session.keys == *current));
         self.select();
     }
 
@@ -101,8 +104,8 @@ impl Sessions {
         self.current = self
             .all
             .iter()
-            .rfind(|it| it.is_confirmed)
-            .map(|it| it.keys)
+            .rfind(|session| session.is_confirmed)
+            .map(|session| session.keys)
             .or(self.current);
     }
 
@@ -113,8 +116,8 @@ impl Sessions {
     pub(crate) fn get(&mut self, keys: KeyPair) -> Option<&mut Tunn> {
         self.all
             .iter_mut()
-            .find(|it| it.keys == keys)
-            .map(|it| &mut it.tunn)
+            .find(|session| session.keys == keys)
+            .map(|session| &mut session.tunn)
     }
 
     /// Records that the peer has used a session. Returns whether that is new.
@@ -122,7 +125,7 @@ impl Sessions {
         let Some(session) = self
             .all
             .iter_mut()
-            .find(|it| it.keys == keys && !it.is_confirmed)
+            .find(|session| session.keys == keys && !session.is_confirmed)
         else {
             return false;
         };
@@ -139,7 +142,8 @@ impl Sessions {
         encrypted.map(Packet::into_bytes).ok()
     }
 
-    /// Returns a handshake initiation for each pair of keys: a peer that was restarted may know only the older ones.
+    /// Returns a handshake initiation for each pair of keys: a peer that was restarted may know
+    /// only the older ones.
     pub(crate) fn initiate(&mut self) -> Vec<(KeyPair, WgKind)> {
         let initiate = |session: &mut Session| {
             session.is_confirmed = false;
@@ -157,7 +161,7 @@ impl Sessions {
         let due = self
             .all
             .iter_mut()
-            .filter_map(|it| Some((it.keys, it.tunn.update_timers().ok()??)));
+            .filter_map(|session| Some((session.keys, session.tunn.update_timers().ok()??)));
         let mut due: Vec<_> = due.collect();
         if let (Some(current), Some(newest)) = (self.current, self.all.last_mut())
             && newest.keys != current
@@ -168,7 +172,7 @@ impl Sessions {
                 newest
                     .tunn
                     .format_handshake_initiation(true)
-                    .map(|it| (newest.keys, it.into())),
+                    .map(|initiation| (newest.keys, initiation.into())),
             );
         }
         due

@@ -1,4 +1,5 @@
-//! The UDP socket, for both IP families. Datagrams to one endpoint are sent and received in batches (GSO and GRO).
+//! The UDP socket, for both IP families. Datagrams to one endpoint are sent and received in batches
+//! (GSO and GRO).
 
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -25,7 +26,8 @@ pub(crate) struct Socket {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Addresses {
     pub(crate) remote: SocketAddr,
-    /// Address of this host. A response must come from the one to which the request was sent, or a NAT drops it.
+    /// Address of this host. A response must come from the one to which the request was sent, or a
+    /// NAT drops it.
     pub(crate) local: Option<IpAddr>,
 }
 
@@ -51,7 +53,10 @@ pub(crate) fn open(port: u16) -> io::Result<Socket> {
             sockopt::set_ipv6_v6only(&socket, false)?;
             (socket, IpAddr::from(Ipv6Addr::UNSPECIFIED))
         }
-        Err(_) => (open(AddressFamily::INET)?, Ipv4Addr::UNSPECIFIED.into()),
+        Err(error) => {
+            tracing::debug!(%error, "cannot open an IPv6 socket; using only IPv4");
+            (open(AddressFamily::INET)?, Ipv4Addr::UNSPECIFIED.into())
+        }
     };
     // The first options are not permitted in a user namespace.
     sockopt::set_socket_recv_buffer_size_force(&socket, BUFFER_BYTES)
@@ -157,7 +162,8 @@ impl Writer {
             segment_size: Some(size),
             src_ip: to.local.map(|ip| socket.mapped(ip)),
         };
-        // A datagram that is too large, has no route or finds a full buffer is lost, as it could be anywhere else.
+        // A datagram that is too large, has no route or finds a full buffer is lost, as it could be
+        // anywhere else.
         let _ = socket.state.try_send((&socket.socket).into(), &transmit);
         self.bytes.clear();
     }

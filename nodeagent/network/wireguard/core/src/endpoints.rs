@@ -1,4 +1,5 @@
-//! Endpoints: the UDP addresses at which a host may be reachable. They are only candidates until a probe is answered.
+//! Endpoints: the UDP addresses at which a host may be reachable. They are only candidates until a
+//! probe is answered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -24,7 +25,8 @@ pub struct Endpoints {
     local: BTreeSet<IpAddr>,
     /// Source address of the last connection to each server, as that has seen it.
     seen_by_servers: BTreeMap<u64, IpAddr>,
-    /// Source address of the last answered probe to each peer, with the peer's own IP address and the time.
+    /// Source address of the last answered probe to each peer, with the peer's own IP address and
+    /// the time.
     seen_by_peers: BTreeMap<HostId, (SocketAddr, IpAddr, Duration)>,
 }
 
@@ -43,7 +45,8 @@ impl Endpoints {
         }
     }
 
-    /// Sets the addresses of the network devices. Returns whether those outside the cluster's CIDRs have changed.
+    /// Sets the addresses of the network devices. Returns whether those outside the cluster's CIDRs
+    /// have changed.
     pub fn set_local(&mut self, addresses: &BTreeSet<IpAddr>) -> bool {
         let local: BTreeSet<IpAddr> = addresses
             .iter()
@@ -69,7 +72,8 @@ impl Endpoints {
         self.seen_by_peers.insert(peer, (seen, endpoint.ip(), now));
     }
 
-    /// Forgets what peers have not confirmed for some time, and what other servers than `members` have seen.
+    /// Forgets what peers have not confirmed for some time, and what other servers than `members`
+    /// have seen.
     pub fn expire(&mut self, members: &[u64], now: Duration) {
         self.seen_by_peers
             .retain(|_, (_, _, at)| now - *at < OBSERVATION_LIFETIME);
@@ -77,8 +81,8 @@ impl Endpoints {
             .retain(|member, _| members.contains(member));
     }
 
-    /// Returns the endpoints for the peer list. They have the port on which the host listens, which most NATs keep, and
-    /// so they rarely change.
+    /// Returns the endpoints for the peer list. They have the port on which the host listens, which
+    /// most NATs keep, and so they rarely change.
     pub fn stable(&self) -> Vec<SocketAddr> {
         let family = |is_ipv4| {
             self.local
@@ -136,8 +140,8 @@ impl Endpoints {
         self.is_outside(ip) && has_family && !is_own && endpoint.port() != 0
     }
 
-    /// Returns whether `ip` can be the address of another host outside the overlay network. Packets to an address inside
-    /// it would be encrypted again and again.
+    /// Returns whether `ip` can be the address of another host outside the overlay network. Packets
+    /// to an address inside it would be encrypted again and again.
     pub fn is_outside(&self, ip: IpAddr) -> bool {
         let is_special = match ip {
             IpAddr::V4(ip) => ip.is_broadcast(),
@@ -169,7 +173,7 @@ mod tests {
         let offered = "10.244.1.5:7 10.243.0.2:7 127.0.0.1:7 224.0.0.1:7 [2001:db8::1]:7 192.168.1.2:7 192.168.1.3:7";
         let candidates: Vec<_> = list(offered)
             .into_iter()
-            .filter(|it| host.is_candidate(*it))
+            .filter(|endpoint| host.is_candidate(*endpoint))
             .collect();
         assert_eq!(candidates, list("192.168.1.3:7"));
         assert!(!host.set_local(&list("192.168.1.2 10.244.3.1").into_iter().collect()));

@@ -1,10 +1,12 @@
-//! Selects the path to one peer: directly to one of its endpoints, or through the relay of a server.
+//! Selects the path to one peer: directly to one of its endpoints, or through the relay of a
+//! server.
 //!
-//! A path is used only while it answers probes. Both hosts probe all candidates at the same time, which opens their NATs
-//! for each other. Each host selects its own direction.
+//! A path is used only while it answers probes. Both hosts probe all candidates at the same time,
+//! which opens their NATs for each other. Each host selects its own direction.
 //!
-//! A path that misses a probe is not replaced at once. Until it answers again or is given up, packets also take a second
-//! path, and WireGuard drops the duplicates. So a lost path causes a short gap, and a lossy one does not flap.
+//! A path that misses a probe is not replaced at once. Until it answers again or is given up,
+//! packets also take a second path, and WireGuard drops the duplicates. So a lost path causes a
+//! short gap, and a lossy one does not flap.
 
 mod candidate;
 
@@ -27,7 +29,8 @@ const SEARCH_TIME: Duration = Duration::from_secs(20);
 const SLOW_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval of probes on the other paths while a direct one works.
 const STANDBY_INTERVAL: Duration = Duration::from_secs(15);
-/// The same for a relay that answers. Each of these probes costs its server two packets, for each pair of active hosts.
+/// The same for a relay that answers. Each of these probes costs its server two packets, for each
+/// pair of active hosts.
 const RELAY_STANDBY_INTERVAL: Duration = Duration::from_secs(300);
 /// Time without an answer on any path after which the peer may have lost its session.
 const HANDSHAKE_AFTER: Duration = Duration::from_millis(1800);
@@ -114,8 +117,8 @@ impl Path {
 // === impl PathSelector ===
 
 impl PathSelector {
-    /// Returns a selector without candidates. `first_id` is random, so that a late answer to an earlier selector
-    /// confirms no path.
+    /// Returns a selector without candidates. `first_id` is random, so that a late answer to an
+    /// earlier selector confirms no path.
     pub fn new(now: Duration, first_id: u64) -> PathSelector {
         PathSelector {
             candidates: BTreeMap::new(),
@@ -131,7 +134,8 @@ impl PathSelector {
         }
     }
 
-    /// Sets the peer's endpoints and the connected relays. An endpoint that is not among them stays while it answers.
+    /// Sets the peer's endpoints and the connected relays. An endpoint that is not among them stays
+    /// while it answers.
     pub fn set_candidates(&mut self, paths: &BTreeSet<Path>, now: Duration) {
         self.candidates
             .retain(|path, _| path.is_direct() || paths.contains(path));
@@ -142,7 +146,7 @@ impl PathSelector {
         // A peer can name other endpoints in each ping.
         if self.candidates.len() > MAX_CANDIDATES {
             self.candidates
-                .retain(|path, it| it.is_listed || self.selected == Some(*path));
+                .retain(|path, candidate| candidate.is_listed || self.selected == Some(*path));
         }
 
         for path in paths {
@@ -153,8 +157,8 @@ impl PathSelector {
         self.select(now);
     }
 
-    /// Handles a ping or a handshake of the peer that has arrived on `path`. Its source becomes a candidate: behind a
-    /// symmetric NAT, it is the only address that works.
+    /// Handles a ping or a handshake of the peer that has arrived on `path`. Its source becomes a
+    /// candidate: behind a symmetric NAT, it is the only address that works.
     pub fn handle_ping(&mut self, path: Path, now: Duration) {
         if path.is_direct() && self.candidates.len() < MAX_CANDIDATES {
             self.candidates
@@ -177,7 +181,8 @@ impl PathSelector {
         Some(ping.path)
     }
 
-    /// Handles a new WireGuard session. Without a working path, all candidates are probed at the next tick.
+    /// Handles a new WireGuard session. Without a working path, all candidates are probed at the
+    /// next tick.
     pub fn handle_session(&mut self, now: Duration) {
         self.last_handshake = Some(now);
         if self.working(now).is_none() {
@@ -196,8 +201,11 @@ impl PathSelector {
         // Drop what has expired, and select again.
         self.in_flight
             .retain(|_, ping| now - ping.sent_at < ANSWER_TIMEOUT);
-        self.candidates
-            .retain(|_, it| it.is_listed || it.is_usable() || now - it.heard_at < LEARNED_LIFETIME);
+        self.candidates.retain(|_, candidate| {
+            candidate.is_listed
+                || candidate.is_usable()
+                || now - candidate.heard_at < LEARNED_LIFETIME
+        });
         self.candidates
             .values_mut()
             .for_each(|candidate| candidate.expire(now));
@@ -265,7 +273,7 @@ impl PathSelector {
         self.selected.filter(|path| {
             self.candidates
                 .get(path)
-                .is_some_and(|it| it.is_working(now))
+                .is_some_and(|candidate| candidate.is_working(now))
         })
     }
 
@@ -281,8 +289,12 @@ impl PathSelector {
                 .filter(|(path, _)| Some(**path) != self.selected);
             others.filter(|(_, candidate)| candidate.is_working(now))
         };
-        let rank = |(path, it): &(&Path, &Candidate)| {
-            (it.is_held_back(now), !path.is_direct(), it.min_rtt)
+        let rank = |(path, candidate): &(&Path, &Candidate)| {
+            (
+                candidate.is_held_back(now),
+                !path.is_direct(),
+                candidate.min_rtt,
+            )
         };
         let best = others().min_by_key(rank);
 
@@ -360,8 +372,8 @@ impl PathSelector {
         !self.has_answered && now - self.silent_since < SETTLING_TIME
     }
 
-    /// Returns why no direct path is selected; `None` if one is. `own_nat` and `peer_nat` say whether the hosts are
-    /// behind a symmetric NAT.
+    /// Returns why no direct path is selected; `None` if one is. `own_nat` and `peer_nat` say
+    /// whether the hosts are behind a symmetric NAT.
     pub fn reason(&self, own_nat: bool, peer_nat: bool, now: Duration) -> Option<NoDirectPath> {
         if self.selected.is_some_and(Path::is_direct) {
             return None;
@@ -371,7 +383,7 @@ impl PathSelector {
             .candidates
             .iter()
             .filter(|(path, _)| path.is_direct())
-            .map(|(_, it)| it);
+            .map(|(_, candidate)| candidate);
         Some(
             if now - self.search_since < SETTLING_TIME || direct.clone().any(Candidate::is_usable) {
                 NoDirectPath::Probing

@@ -1,6 +1,7 @@
-//! Probes between two hosts. They are payloads of the WireGuard session, so they are authenticated and cannot be replayed.
+//! Probes between two hosts. They are payloads of the WireGuard session, so they are authenticated
+//! and cannot be replayed.
 //!
-//! A probe is JSON. Its first byte, `{`, is not that of an IP packet.
+//! A probe is JSON. Its first byte, `{`, cannot begin an IP packet.
 
 use std::net::SocketAddr;
 
@@ -27,7 +28,8 @@ pub enum Probe {
     },
 }
 
-/// What a host tells a peer, so that the peer can find a direct path to it. Unlike the peer list, it needs no quorum.
+/// What a host tells a peer, so that the peer can find a direct path to it. Unlike the peer list,
+/// it needs no quorum.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Advertisement {
@@ -48,7 +50,8 @@ impl Probe {
         payload
     }
 
-    /// Returns the probe in a payload. `None` for an IP packet, and for a message of a later version.
+    /// Returns the probe in a payload. `None` for an IP packet, and for a message of a later
+    /// version.
     pub fn decode(payload: &[u8]) -> Option<Probe> {
         // Error ignored: later versions may send messages that this one does not know.
         if payload.first() == Some(&b'{') {

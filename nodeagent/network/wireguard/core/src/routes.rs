@@ -35,10 +35,11 @@ impl AllowedIps {
     }
 }
 
-/// Returns the MTU of each destination. `cidrs` are those of all pods and overlay addresses, `own` the overlay
-/// addresses of this host, and `peers` have the MTU of their path.
+/// Returns the MTU of each destination. `cidrs` cover all pods and overlay addresses, `own` the
+/// overlay addresses of this host, and `peers` have the MTU of their path.
 ///
-/// The whole CIDRs are routed, so that a packet for an unknown peer is dropped, and does not take the default route.
+/// The whole CIDRs are routed, so that a packet for an unknown peer is dropped, and does not take
+/// the default route.
 pub fn plan_routes<'a>(
     cidrs: &[IpNet],
     own: &[IpAddr],

@@ -1,4 +1,5 @@
-//! Addresses at which a server may be reachable. The one that it announces may be private, or of the wrong IP family.
+//! Addresses at which a server may be reachable. The one that it announces may be private, or of
+//! the wrong IP family.
 
 use std::net::SocketAddr;
 
@@ -15,13 +16,14 @@ pub struct ServerAddresses {
     pub overlay: Option<String>,
 }
 
-/// Returns the addresses of `server`. `last` is the one outside the overlay network at which it was last reached.
+/// Returns the addresses of `server`. `last` is the one outside the overlay network at which it was
+/// last reached.
 pub fn addresses(list: &PeerList, server: &Server, last: Option<&str>) -> ServerAddresses {
     let host = list.node_of_server(&server.name).map(|(_, host)| host);
     let overlay = host.and_then(Host::api_address);
     let endpoints = host.iter().flat_map(|host| &host.registration.endpoints);
-    let of_host =
-        endpoints.filter_map(|it| Some(SocketAddr::new(it.ip(), overlay?.port()).to_string()));
+    let of_host = endpoints
+        .filter_map(|endpoint| Some(SocketAddr::new(endpoint.ip(), overlay?.port()).to_string()));
     let mut direct = Vec::new();
     for address in last
         .map(str::to_owned)

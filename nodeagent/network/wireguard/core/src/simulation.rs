@@ -1,4 +1,5 @@
-//! Simulation of the path selection of several hosts and two relays, with NATs, loss, reordering and faults.
+//! Simulation of the path selection of several hosts and two relays, with NATs, loss, reordering
+//! and faults.
 //!
 //! `ORLOP_PATH_SEEDS` sets the number of runs.
 
@@ -135,10 +136,12 @@ impl Cluster {
             Path::Direct(endpoint) => {
                 let source = self.sites[from].send(endpoint, self.now, &mut self.rng);
                 let fits = size <= self.sites[from].mtu.min(self.sites[to].mtu);
-                let Some(source) = source.filter(|_| fits && !self.rng.random_bool(self.loss))
-                else {
+                let Some(source) = source else {
                     return;
                 };
+                if !fits || self.rng.random_bool(self.loss) {
+                    return;
+                }
                 Path::Direct(source)
             }
         };
@@ -186,7 +189,9 @@ impl Cluster {
             Message::Data => peer.received_at = now,
             Message::Probe(Probe::Ping { id, sender }) => {
                 peer.paths.handle_ping(path, now);
-                if let Some(sender) = sender.filter(|_| bug != Some(Bug::IgnoresAdvertisements)) {
+                if let Some(sender) = sender
+                    && bug != Some(Bug::IgnoresAdvertisements)
+                {
                     peer.told = sender;
                 }
                 self.send(
@@ -219,7 +224,7 @@ impl Cluster {
         .concat();
         let direct = offered
             .into_iter()
-            .filter(|it| self.endpoints[from].is_candidate(*it))
+            .filter(|endpoint| self.endpoints[from].is_candidate(*endpoint))
             .map(Path::Direct);
         // A host does not know that a relay has failed.
         let candidates = direct.chain([1, 2].map(Path::Relay)).collect();
@@ -269,7 +274,8 @@ impl Cluster {
             .for_each(|path| self.send(pair, path, size, Message::Data));
     }
 
-    /// Runs for `duration`. Returns the longest gap in the traffic of a pair, and the most switches of a path.
+    /// Runs for `duration`. Returns the longest gap in the traffic of a pair, and the most switches
+    /// of a path.
     fn run(&mut self, duration: Duration) -> (Duration, u32) {
         for peer in self.peers.values_mut() {
             (peer.switches, peer.longest_gap) = (0, Duration::ZERO);
@@ -324,7 +330,8 @@ impl Cluster {
             && (is_open(a) || is_open(b) || is_predictable(a.kind) && is_predictable(b.kind))
     }
 
-    /// Checks that each pair has the best possible path, with a reason and an MTU that fit the network.
+    /// Checks that each pair has the best possible path, with a reason and an MTU that fit the
+    /// network.
     fn check_paths(&self) -> Result<(), String> {
         for (a, b) in pairs() {
             let paths = &self.peers[&(a, b)].paths;

@@ -31,7 +31,10 @@ impl Engine<'_> {
                     return Err(Error::Io("read packets", error));
                 }
                 // A pod can send a packet that cannot be split.
-                Err(_) => continue,
+                Err(error) => {
+                    tracing::debug!(%error, "cannot split a packet; dropping it");
+                    continue;
+                }
             };
             for packet in packets {
                 let owner =
@@ -66,7 +69,8 @@ impl Engine<'_> {
         self.receive(Origin::Relay(relay), source, from, packet);
     }
 
-    /// Handles a message that is not authenticated yet. `relayed_from` is only used for a cookie reply.
+    /// Handles a message that is not authenticated yet. `relayed_from` is only used for a cookie
+    /// reply.
     fn receive(
         &mut self,
         origin: Origin,
@@ -102,7 +106,8 @@ impl Engine<'_> {
         }
     }
 
-    /// Returns the peer and the keys that a message is for. `own_key` is the index of the key that a handshake is for.
+    /// Returns the peer and the keys that a message is for. `own_key` is the index of the key that
+    /// a handshake is for.
     fn session_of(&self, message: &WgKind, own_key: Option<usize>) -> Option<(HostId, KeyPair)> {
         let index = match message {
             WgKind::Data(data) => data.header.receiver_idx.get(),
@@ -168,7 +173,8 @@ impl Engine<'_> {
                     peer.send_due(&mut self.host, now);
                 }
             }
-            // The clock of the peer may have been set back. A handshake that this host initiates still works.
+            // The clock of the peer may have been set back. A handshake that this host initiates
+            // still works.
             TunnResult::Err(WireGuardError::WrongTai64nTimestamp)
                 if active.paths.selected().is_none() =>
             {

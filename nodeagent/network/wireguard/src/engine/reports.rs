@@ -65,7 +65,8 @@ impl Outputs {
         }
     }
 
-    /// Starts to apply each change to the kernel, and to restore what other programs remove. It ends if the helper exits.
+    /// Starts to apply each change to the kernel, and to restore what other programs remove. It
+    /// ends if the helper exits.
     pub(super) fn keep_configured(&self, helper: Helper) -> JoinHandle<io::Error> {
         let mut desired = self.desired.subscribe();
         let applied = self.applied.clone();
@@ -188,10 +189,12 @@ impl Engine<'_> {
         let servers = &self.host.servers;
         let outputs = &self.outputs;
         let applied = outputs.applied.borrow();
-        let connect_error = outputs
-            .connect_error
-            .as_ref()
-            .filter(|_| servers.links().next().is_none());
+        let is_connected = servers.links().next().is_some();
+        let connect_error = if is_connected {
+            None
+        } else {
+            outputs.connect_error.as_ref()
+        };
         let status = LocalStatus {
             launch: outputs.status.borrow().launch.clone(),
             addresses: applied.addresses.clone(),

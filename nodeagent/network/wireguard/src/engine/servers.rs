@@ -20,7 +20,7 @@ const ANY_SERVER: u64 = 0;
 pub(super) struct Servers {
     context: Context,
     clients: BTreeMap<u64, Client>,
-    /// Addresses from the agent, which can be those of any server.
+    /// Addresses from the agent, which can belong to any server.
     pub(super) given: Vec<String>,
     /// Address outside the overlay network at which each member was last reached.
     pub(super) last_direct: BTreeMap<u64, String>,
@@ -93,9 +93,10 @@ impl Servers {
             self.last_direct.get(&server.member).map(String::as_str),
         );
         let routed = &self.context.settings.routed_cidrs;
-        let is_overlay = |it: &str| {
-            it.parse()
-                .is_ok_and(|it: SocketAddr| routed.iter().any(|cidr| cidr.contains(&it.ip())))
+        let is_overlay = |address: &str| {
+            address.parse().is_ok_and(|address: SocketAddr| {
+                routed.iter().any(|cidr| cidr.contains(&address.ip()))
+            })
         };
         for given in &self.given {
             let is_of_other = self

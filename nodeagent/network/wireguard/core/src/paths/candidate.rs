@@ -1,6 +1,7 @@
 //! What the probes have shown of one path: whether it answers, its round-trip time and its MTU.
 //!
-//! The MTU is found with padded probes, as in RFC 8899. It does not depend on ICMP, which many networks drop.
+//! The MTU is found with padded probes, as in RFC 8899. It does not depend on ICMP, which many
+//! networks drop.
 
 use std::time::Duration;
 
@@ -9,24 +10,26 @@ use crate::{MAX_MTU, MIN_MTU};
 
 /// Time in addition to two round trips after which an answer is late.
 const LATE_AFTER: Duration = Duration::from_millis(250);
-/// Time without an answer after which a path is given up, and the minimum number of probes in that time. Both are needed,
-/// because this process may not have run.
+/// Time without an answer after which a path is given up, and the minimum number of probes in that
+/// time. Both are needed, because this process may not have run.
 const FAILED_AFTER: Duration = Duration::from_secs(3);
 const FAILED_PROBES: u32 = 12;
 /// Time for which a new path is probed often.
 const RECENT_TIME: Duration = Duration::from_secs(4);
-/// Time for which a path must answer again after its second failure, before it replaces a working one. It doubles with
-/// each further failure.
+/// Time for which a path must answer again after its second failure, before it replaces a working
+/// one. It doubles with each further failure.
 const MIN_HOLD_TIME: Duration = Duration::from_secs(4);
 const MAX_HOLD_TIME: Duration = Duration::from_secs(300);
 /// Time without a failure after which earlier ones no longer count.
 const STABLE_TIME: Duration = Duration::from_secs(600);
-/// Difference in bytes between two sizes that are probed. Headers of PPPoE, IPv6 and tunnels fit such steps well.
+/// Difference in bytes between two sizes that are probed. Headers of PPPoE, IPv6 and tunnels fit
+/// such steps well.
 const MTU_STEP: usize = 20;
 /// Number of quick rounds of probes for larger sizes, and the interval of later ones.
 const MTU_ROUNDS: u32 = 4;
 const MTU_SEARCH_INTERVAL: Duration = Duration::from_secs(60);
-/// Interval at which the MTU of the selected path is confirmed, and the number of lost probes that lowers it.
+/// Interval at which the MTU of the selected path is confirmed, and the number of lost probes that
+/// lowers it.
 const MTU_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const MTU_CHECK_PROBES: u32 = 10;
 
@@ -43,7 +46,8 @@ pub(super) struct Candidate {
     pub(super) min_rtt: Duration,
     added_at: Duration,
     probed_at: Option<Duration>,
-    /// Start of the time in which it has answered. `None` before the first answer, and after a failure.
+    /// Start of the time in which it has answered. `None` before the first answer, and after a
+    /// failure.
     answers_since: Option<Duration>,
     /// First probe after the last answer, and the number of probes since that answer.
     unanswered: Option<(Duration, u32)>,
@@ -164,7 +168,8 @@ impl Candidate {
         }
     }
 
-    /// Returns the sizes of the probes that are due. `interval` is that of small probes while none is late.
+    /// Returns the sizes of the probes that are due. `interval` is the time between small probes
+    /// while none is late.
     pub(super) fn poll_probes(
         &mut self,
         interval: Duration,
@@ -187,10 +192,9 @@ impl Candidate {
             self.unanswered.get_or_insert((now, 0)).1 += 1;
             sizes.push(0);
         }
-        if let Some(mtu) = self
-            .mtu
-            .as_mut()
-            .filter(|_| self.answers_since.is_some() && !is_late)
+        if self.answers_since.is_some()
+            && !is_late
+            && let Some(mtu) = &mut self.mtu
         {
             sizes.extend(mtu.poll_check(is_selected, now));
             sizes.extend(mtu.poll_search(now));
@@ -203,9 +207,11 @@ impl Candidate {
 
 impl MtuSearch {
     fn poll_check(&mut self, is_selected: bool, now: Duration) -> Option<u16> {
-        let size = self
-            .confirmed
-            .filter(|_| is_selected && now >= self.check_at)?;
+        if !is_selected || now < self.check_at {
+            return None;
+        }
+
+        let size = self.confirmed?;
         if self.unanswered >= MTU_CHECK_PROBES {
             // Small probes are answered, so the MTU has shrunk.
             *self = MtuSearch {
