@@ -140,7 +140,8 @@ impl FilterConfig {
         })
     }
 
-    fn fill_table(&self, table: &mut NftTransaction) {
+    /// Adds the sets of hosts, pod CIDRs and service CIDRs that the rules refer to.
+    fn add_sets(&self, table: &mut NftTransaction) {
         table.add_set(HOSTS, &[Field::Address], MapType::Set);
         table.add_elements(
             HOSTS,
@@ -148,18 +149,24 @@ impl FilterConfig {
                 .iter()
                 .map(|ip| (address_bytes(*ip), ElementValue::Nothing)),
         );
+
         let ranges: Vec<_> = self
             .peer_pods
             .iter()
             .map(|cidr| cidr.network()..=cidr.broadcast())
             .collect();
         table.add_range_set(PEER_PODS, &ranges);
+
         let ranges: Vec<_> = self
             .services
             .iter()
             .map(|cidr| cidr.network()..=cidr.broadcast())
             .collect();
         table.add_range_set(SERVICES, &ranges);
+    }
+
+    fn fill_table(&self, table: &mut NftTransaction) {
+        self.add_sets(table);
         self.add_classification(table);
         if let Some(encryption) = &self.encryption {
             encryption.add_chains(table, self.pods);
