@@ -171,12 +171,11 @@ fn exhaust(path: &str) -> Result<u64> {
 fn pack(path: &str) -> Result<()> {
     let mut archive = tar::Builder::new(std::io::stdout().lock());
     let name = path.trim_start_matches('/');
-    match std::fs::metadata(path)
-        .with_context(|| format!("reading {path}"))?
-        .is_dir()
-    {
-        true => archive.append_dir_all(name, path)?,
-        false => archive.append_path_with_name(path, name)?,
+    let metadata = std::fs::metadata(path).with_context(|| format!("reading {path}"))?;
+    if metadata.is_dir() {
+        archive.append_dir_all(name, path)?;
+    } else {
+        archive.append_path_with_name(path, name)?;
     }
     Ok(archive.into_inner()?.flush()?)
 }

@@ -340,13 +340,14 @@ impl PathWriter<'_> {
             "x-kubernetes-action": operation.action,
             "x-kubernetes-group-version-kind": operation.kind,
         });
-        let types: Vec<&str> = match patch {
+        let types: Vec<&str> = if patch {
             // Custom resources have no merge keys, so they do not support strategic merge patch.
-            true => PATCH_TYPES
+            PATCH_TYPES
                 .into_iter()
                 .filter(|media| self.resource.crd_version.is_none() || !media.contains("strategic"))
-                .collect(),
-            false => vec![JSON],
+                .collect()
+        } else {
+            vec![JSON]
         };
         let required = matches!(operation.method, "post" | "put" | "patch");
         let mut ok = json!({"description": "OK"});

@@ -214,18 +214,19 @@ async fn delete_in_batches(
             .checkers
             .fences
             .planned(request.fence.as_deref(), &txn);
-        let outcome = match txn.ops.is_empty() {
-            true => TxnOutcome::Committed {
+        let outcome = if txn.ops.is_empty() {
+            TxnOutcome::Committed {
                 revisions: Vec::new(),
-            },
-            false => match server
+            }
+        } else {
+            match server
                 .commit(txn)
                 .await
                 .unwrap_or(Err(CommitError::Unknown))
             {
                 Ok(outcome) => outcome,
                 Err(error) => return commit_failure(error),
-            },
+            }
         };
         if matches!(outcome, TxnOutcome::Committed { .. }) {
             let next = batch.next.clone();

@@ -79,9 +79,10 @@ impl Authority {
     }
 
     async fn backend(&self, name: &str, requires_client_certificate: bool) -> Backend {
-        let verifier = match requires_client_certificate {
-            true => WebPkiClientVerifier::builder(self.roots()).build().unwrap(),
-            false => WebPkiClientVerifier::no_client_auth(),
+        let verifier = if requires_client_certificate {
+            WebPkiClientVerifier::builder(self.roots()).build().unwrap()
+        } else {
+            WebPkiClientVerifier::no_client_auth()
         };
         let (chain, key) = parse(&self.issue(name));
         let config = ServerConfig::builder()

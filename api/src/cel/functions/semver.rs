@@ -83,10 +83,12 @@ fn normalized(text: &str) -> Result<String, EvalError> {
         .splitn(3, '.')
         .map(|part| {
             let trimmed = part.trim_start_matches('0');
-            match trimmed.starts_with(|first: char| first.is_ascii_digit()) {
-                _ if part.len() < 2 => part.to_owned(),
-                true => trimmed.to_owned(),
-                false => format!("0{trimmed}"),
+            if part.len() < 2 {
+                part.to_owned()
+            } else if trimmed.starts_with(|first: char| first.is_ascii_digit()) {
+                trimmed.to_owned()
+            } else {
+                format!("0{trimmed}")
             }
         })
         .collect();

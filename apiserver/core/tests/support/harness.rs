@@ -325,9 +325,10 @@ impl Cluster {
                     .filter_map(|call| call["url"].as_str())
                     .collect();
                 self.response.1 = json!({ "calls": self.calls });
-                match actual == expected {
-                    true => Ok(()),
-                    false => Err(format!("expected calls of {expected:?}, found {actual:?}")),
+                if actual == expected {
+                    Ok(())
+                } else {
+                    Err(format!("expected calls of {expected:?}, found {actual:?}"))
                 }
             }
             "let" => {
@@ -548,9 +549,10 @@ impl Cluster {
             return Err(format!("expected {code}, got {}", self.response.0));
         }
         let message = self.response.1["message"].as_str().unwrap_or_default();
-        match message.contains(part) {
-            true => Ok(()),
-            false => Err(format!("expected the message to contain {part:?}")),
+        if message.contains(part) {
+            Ok(())
+        } else {
+            Err(format!("expected the message to contain {part:?}"))
         }
     }
 
@@ -612,20 +614,17 @@ fn convert(object: &Value, api_version: &Value) -> Value {
     let mut object = object.clone();
     object["apiVersion"] = api_version.clone();
     let spec = object["spec"].clone();
-    object["spec"] = match api_version
+    object["spec"] = if api_version
         .as_str()
         .is_some_and(|api_version| api_version.ends_with("/v1"))
     {
-        true => {
-            json!({"hostPort": format!("{}:{}", spec["host"].as_str().unwrap_or_default(), spec["port"].as_str().unwrap_or_default())})
-        }
-        false => {
-            let (host, port) = spec["hostPort"]
-                .as_str()
-                .and_then(|rest| rest.split_once(':'))
-                .unwrap_or_default();
-            json!({"host": host, "port": port})
-        }
+        json!({"hostPort": format!("{}:{}", spec["host"].as_str().unwrap_or_default(), spec["port"].as_str().unwrap_or_default())})
+    } else {
+        let (host, port) = spec["hostPort"]
+            .as_str()
+            .and_then(|rest| rest.split_once(':'))
+            .unwrap_or_default();
+        json!({"host": host, "port": port})
     };
     object
 }

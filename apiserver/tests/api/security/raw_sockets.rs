@@ -63,9 +63,10 @@ pub fn user(cluster: &Cluster, name: &str) -> IssuedCert {
 /// client of that user.
 pub async fn user_with(cluster: &Cluster, name: &str, cluster_wide: bool, rules: Value) -> Client {
     let mut admin = cluster.admin_client().await;
-    let (scope, kind) = match cluster_wide {
-        true => (String::new(), "ClusterRole"),
-        false => ("namespaces/default/".to_owned(), "Role"),
+    let (scope, kind) = if cluster_wide {
+        (String::new(), "ClusterRole")
+    } else {
+        ("namespaces/default/".to_owned(), "Role")
     };
     let rbac = "/apis/rbac.authorization.k8s.io/v1";
     let plural = kind.to_lowercase();

@@ -290,22 +290,28 @@ fn serve_image(request: &str) -> (String, Vec<u8>) {
 }
 
 pub fn password_goes_only_to_the_registry() {
-    let storage = serve(None, |request| match request.contains("authorization") {
-        true => ("400 Bad Request".to_owned(), Vec::new()),
-        false => serve_image(request),
+    let storage = serve(None, |request| {
+        if request.contains("authorization") {
+            ("400 Bad Request".to_owned(), Vec::new())
+        } else {
+            serve_image(request)
+        }
     });
-    let registry = serve(None, move |request| match request.contains("Basic YTpi") {
-        true => (
-            format!(
-                "307 Moved\r\nlocation: http://{storage}{}",
-                request.split(' ').nth(1).unwrap()
-            ),
-            Vec::new(),
-        ),
-        false => (
-            "401 Unauthorized\r\nwww-authenticate: Basic realm=\"r\"".to_owned(),
-            Vec::new(),
-        ),
+    let registry = serve(None, move |request| {
+        if request.contains("Basic YTpi") {
+            (
+                format!(
+                    "307 Moved\r\nlocation: http://{storage}{}",
+                    request.split(' ').nth(1).unwrap()
+                ),
+                Vec::new(),
+            )
+        } else {
+            (
+                "401 Unauthorized\r\nwww-authenticate: Basic realm=\"r\"".to_owned(),
+                Vec::new(),
+            )
+        }
     });
     let dir = tempfile::tempdir().unwrap();
     let images = store(dir.path(), "n");

@@ -41,9 +41,12 @@ impl Cluster {
     }
 
     fn plan(&self) -> Plan {
-        let source = |object: &Value| match object["kind"] == "Gateway" {
-            true => Source::of_gateway(&serde_json::from_value(object.clone()).unwrap()),
-            false => Source::of_ingress(&serde_json::from_value(object.clone()).unwrap()),
+        let source = |object: &Value| {
+            if object["kind"] == "Gateway" {
+                Source::of_gateway(&serde_json::from_value(object.clone()).unwrap())
+            } else {
+                Source::of_ingress(&serde_json::from_value(object.clone()).unwrap())
+            }
         };
         let sources: Vec<Source> = self.objects.iter().map(source).collect();
         let Self {

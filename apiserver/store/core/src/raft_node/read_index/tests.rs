@@ -108,12 +108,13 @@ fn heartbeats_confirm_read_if_two_members_are_not_enough() {
         message.set_msg_type(MessageType::MsgReadIndex);
         message.set_entries(vec![entry].into());
         let (sent, _) = handle_event(&mut group, leader, message_event(&message));
-        let expected: Vec<_> = match is_answered_directly {
-            true => vec![(MessageType::MsgReadIndexResp, others[0])],
-            false => others
+        let expected: Vec<_> = if is_answered_directly {
+            vec![(MessageType::MsgReadIndexResp, others[0])]
+        } else {
+            others
                 .iter()
                 .map(|other| (MessageType::MsgHeartbeat, *other))
-                .collect(),
+                .collect()
         };
         assert_eq!(kinds(&sent), expected, "{members} members, term {term}");
     }
