@@ -61,21 +61,21 @@ pub fn admit<'a>(
     allocatable: &BTreeMap<String, Quantity>,
     others: impl Iterator<Item = &'a Pod> + Clone,
 ) -> Result<(), AdmitRejection> {
-    let count = i64::try_from(others.clone().count()).unwrap_or(i64::MAX);
+    let pod_count = i64::try_from(others.clone().count()).unwrap_or(i64::MAX);
     let allocatable = component::amounts(Some(allocatable));
     if let Some(max_pods) = allocatable.get("pods").map(|quantity| quantity.value())
-        && count >= max_pods
+        && pod_count >= max_pods
     {
         return Err(Shortage {
             name: "pods",
             request: 1,
-            used: count,
+            used: pod_count,
             capacity: max_pods,
         }
         .rejection());
     }
 
-    let reserved: Vec<_> = others.clone().map(reserved).collect();
+    let reserved: Vec<_> = others.clone().map(held_requests).collect();
     if let Some(shortage) = find_shortage(pod, &allocatable, &reserved) {
         return Err(shortage.rejection());
     }
@@ -133,7 +133,14 @@ pub fn can_resize<'a>(
     let allocatable = component::amounts(Some(allocatable));
     let mut others: Vec<_> = others.collect();
     others.sort_by_cached_key(|other_pod| resize_order(other_pod));
-    let mut used: Vec<_> = others.iter().copied().chain([pod]).map(reserved).collect();
+    // The last entry is what this pod holds now. It counts for the resizes of other pods, but is
+    // left out of the final check, where the new requests replace it.
+    let mut used: Vec<_> = others
+        .iter()
+        .copied()
+        .chain([pod])
+        .map(held_requests)
+        .collect();
 
     // Pods retry independently of each other. To keep their order, count each pending resize that
     // comes before this pod, and that fits, as if it had happened.
@@ -145,10 +152,10 @@ pub fn can_resize<'a>(
             continue;
         }
 
-        let before = std::mem::take(&mut used[index]);
+        let without_resize = std::mem::take(&mut used[index]);
         let fits = find_shortage(other_pod, &allocatable, &used).is_none();
         let with_resize = component::pod_resources(other_pod, ResourceKind::Requests).effective();
-        used[index] = if fits { with_resize } else { before };
+        used[index] = if fits { with_resize } else { without_resize };
     }
 
     match find_shortage(pod, &allocatable, &used[..others.len()]) {
@@ -183,7 +190,7 @@ fn resize_order(pod: &Pod) -> impl Ord {
 
 /// Returns the requests that a pod holds on the node. A pending resize does not count, or two
 /// pending resizes would block each other.
-fn reserved(pod: &Pod) -> ResourceList<'_> {
+fn held_requests(pod: &Pod) -> ResourceList<'_> {
     match &pod::status(pod).allocated_resources {
         Some(allocated) if pod.condition(RESIZE_PENDING).is_some() => {
             component::amounts(Some(allocated))

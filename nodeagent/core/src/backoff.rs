@@ -18,47 +18,47 @@ const RESET_AFTER: Duration = Duration::from_secs(600);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CrashLoopBackoff {
     /// Current delay, and time of the last restart.
-    entry: Option<(Duration, Timestamp)>,
+    last_restart: Option<(Duration, Timestamp)>,
 }
 
 // === impl CrashLoopBackoff ===
 
 impl CrashLoopBackoff {
-    /// Returns until when a container that exited at `finished` must wait, or `None` if it can
+    /// Returns until when a container that exited at `exited_at` must wait, or `None` if it can
     /// start now.
-    pub fn backoff_until(&self, finished: Timestamp, now: Timestamp) -> Option<Timestamp> {
-        let (delay, restarted_at) = self.entry?;
-        if saturating_time::saturating_since(restarted_at, finished) > RESET_AFTER {
+    pub fn backoff_until(&self, exited_at: Timestamp, now: Timestamp) -> Option<Timestamp> {
+        let (delay, restarted_at) = self.last_restart?;
+        if saturating_time::saturating_since(restarted_at, exited_at) > RESET_AFTER {
             return None;
         }
 
-        let until = saturating_time::saturating_add(finished, delay);
-        saturating_time::is_plausible_deadline(until, now, LIMIT).then_some(until)
+        let until = saturating_time::saturating_add(exited_at, delay);
+        saturating_time::is_deadline_pending(until, now, LIMIT).then_some(until)
     }
 
     /// Returns the current delay, for messages.
     pub fn delay(&self) -> Duration {
-        self.entry.map_or(Duration::ZERO, |(delay, _)| delay)
+        self.last_restart.map_or(Duration::ZERO, |(delay, _)| delay)
     }
 
     /// Keeps the time since the last restart after a step of the clock.
     pub fn shift(&mut self, step: ClockStep) {
-        if let Some((_, restarted_at)) = &mut self.entry {
+        if let Some((_, restarted_at)) = &mut self.last_restart {
             step.shift(restarted_at);
         }
     }
 
-    /// Records the restart of a container that exited at `finished`.
-    pub fn record_restart(&mut self, finished: Timestamp, now: Timestamp) {
-        let delay = match self.entry {
+    /// Records the restart of a container that exited at `exited_at`.
+    pub fn record_restart(&mut self, exited_at: Timestamp, now: Timestamp) {
+        let delay = match self.last_restart {
             Some((delay, restarted_at))
-                if saturating_time::saturating_since(restarted_at, finished) <= RESET_AFTER =>
+                if saturating_time::saturating_since(restarted_at, exited_at) <= RESET_AFTER =>
             {
                 (delay * 2).min(LIMIT)
             }
             _ => INITIAL,
         };
-        self.entry = Some((delay, now));
+        self.last_restart = Some((delay, now));
     }
 }
 

@@ -45,8 +45,8 @@ impl Validity {
             return false;
         };
 
-        // A server that has not answered may be further ahead, so a start in the future proves
-        // nothing.
+        // A server that has not answered may be further ahead, and may consider the certificate
+        // valid already. So a `not_before` in the future is no reason to renew it.
         if times.contains(&None) {
             self.is_old(latest)
         } else {

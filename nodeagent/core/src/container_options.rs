@@ -64,19 +64,19 @@ pub fn apply(
     let mut rlimits = BTreeMap::new();
     for (name, limit) in &options.ulimits {
         let (soft, hard) = limit.values();
-        let max = hard_limit(name).unwrap_or(u64::MAX);
-        if hard > max {
+        let node_limit = hard_limit(name).unwrap_or(u64::MAX);
+        if hard > node_limit {
             warnings.push(format!(
-                "The ulimit {name} is lowered from {} to {max}, the limit of the node's agent; \
-                 raise that to get more",
+                "The ulimit {name} is lowered from {} to {node_limit}, the limit of the node's \
+                 agent; raise that to get more",
                 limit.hard
             ));
         }
         rlimits.insert(
             name.clone(),
             Rlimit {
-                soft: soft.min(max),
-                hard: hard.min(max),
+                soft: soft.min(node_limit),
+                hard: hard.min(node_limit),
             },
         );
     }
@@ -106,6 +106,7 @@ pub fn apply(
 /// Adds the options to the cgroup settings of a container. The OOM score is never lowered.
 pub fn limit_resources(options: &ContainerOptions, resources: &mut CgroupResources) {
     resources.pids_limit = options.pids_limit.map(|limit| limit.min(MAX_PIDS));
+    // `None` is less than any `Some`, so a missing score never wins.
     resources.oom_score_adj = resources.oom_score_adj.max(options.oom_score_adj);
 }
 

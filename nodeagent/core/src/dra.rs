@@ -67,10 +67,10 @@ pub enum ClaimError {
 
 /// Returns whether a pod has ResourceClaims, of its own or for its extended resources.
 pub fn uses_claims(pod: &Pod) -> bool {
-    !entries(pod).is_empty() || pod::status(pod).extended_resource_claim_status.is_some()
+    !claim_entries(pod).is_empty() || pod::status(pod).extended_resource_claim_status.is_some()
 }
 
-fn entries(pod: &Pod) -> &[PodResourceClaim] {
+fn claim_entries(pod: &Pod) -> &[PodResourceClaim] {
     pod::spec(pod)
         .resource_claims
         .as_deref()
@@ -108,7 +108,7 @@ fn resolve_claim<'a>(
 /// If a claim has not been generated yet.
 pub fn needed_claims(pod: &Pod) -> Result<Vec<NeededClaim<'_>>, ClaimError> {
     let mut claims = Vec::new();
-    for entry in entries(pod) {
+    for entry in claim_entries(pod) {
         if let Some(claim) = resolve_claim(pod, entry)? {
             claims.push(claim);
         }
@@ -193,7 +193,9 @@ pub fn cdi_devices(
         .iter()
         .flat_map(|resources| resources.claims.iter().flatten())
     {
-        let entry = entries(pod).iter().find(|entry| entry.name == used.name);
+        let entry = claim_entries(pod)
+            .iter()
+            .find(|entry| entry.name == used.name);
         let entry = entry.ok_or_else(|| ClaimError::Unknown(used.name.clone()))?;
         let request = used.request.as_deref().filter(|name| !name.is_empty());
         if let Some(claim) = resolve_claim(pod, entry)? {

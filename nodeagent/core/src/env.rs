@@ -117,9 +117,9 @@ pub fn container_env(
         .map(|(name, value)| (name.clone(), value.into()))
         .collect();
 
-    let mut order = Vec::new();
-    for (name, value) in from_objects(container, sources)? {
-        order.push(name.clone());
+    let mut definition_order = Vec::new();
+    for (name, value) in env_from_variables(container, sources)? {
+        definition_order.push(name.clone());
         variables.insert(name, value);
     }
     for var in container.env.iter().flatten() {
@@ -129,13 +129,13 @@ pub fn container_env(
             (None, None) => Some(OsString::new()),
         };
         if let Some(value) = value {
-            order.push(var.name.clone());
+            definition_order.push(var.name.clone());
             variables.insert(var.name.clone(), value);
         }
     }
 
     // The variables of Services come first, then the others in the order of their first definition.
-    let ordered: Vec<_> = order
+    let ordered: Vec<_> = definition_order
         .into_iter()
         .filter_map(|name| variables.remove_entry(&name))
         .collect();
@@ -143,7 +143,7 @@ pub fn container_env(
 }
 
 /// Returns the variables of `envFrom`.
-fn from_objects(
+fn env_from_variables(
     container: &Container,
     sources: &EnvSources,
 ) -> Result<Vec<(String, OsString)>, EnvError> {
@@ -357,13 +357,13 @@ pub fn service_env_vars<'a>(
     pod: &Pod,
     services: impl Iterator<Item = &'a Service>,
 ) -> BTreeMap<String, String> {
-    let links = pod::spec(pod).enable_service_links.unwrap_or(true);
+    let enables_service_links = pod::spec(pod).enable_service_links.unwrap_or(true);
     let mut variables = BTreeMap::new();
     for service in services {
         let name = service.name();
         let namespace = service.namespace();
         let is_kubernetes_service = namespace == "default" && name == "kubernetes";
-        let is_linked = links && namespace == pod.namespace();
+        let is_linked = enables_service_links && namespace == pod.namespace();
         if !is_kubernetes_service && !is_linked {
             continue;
         }

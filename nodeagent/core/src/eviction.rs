@@ -100,8 +100,8 @@ impl PressureTracker {
     /// Records the current observations. Returns the met thresholds, in the order in which to
     /// reclaim their resources.
     ///
-    /// A condition keeps the pods of applications away for minutes. So none is set at first if the
-    /// node `has_builds` to evict.
+    /// A condition keeps the pods of applications away for minutes. So while the node `has_builds`
+    /// to evict, the condition is held back for up to a minute.
     pub fn observe(
         &mut self,
         observed: &BTreeMap<Signal, Observation>,
@@ -159,11 +159,10 @@ pub fn admit(pod: &Pod, pressure: &BTreeSet<NodePressure>) -> Result<(), AdmitRe
     let mut tolerations = pod::spec(pod).tolerations.iter().flatten();
     let accepts_memory_pressure = qos::qos_class(pod) != QosClass::BestEffort
         || tolerations.any(|toleration| component::toleration(toleration).tolerates(&taint));
-    if node_shutdown::is_critical(pod)
-        || pressure
-            .iter()
-            .all(|condition| *condition == NodePressure::Memory && accepts_memory_pressure)
-    {
+    let accepts_all_conditions = pressure
+        .iter()
+        .all(|condition| *condition == NodePressure::Memory && accepts_memory_pressure);
+    if node_shutdown::is_critical(pod) || accepts_all_conditions {
         return Ok(());
     }
 

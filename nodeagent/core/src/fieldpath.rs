@@ -61,7 +61,7 @@ pub fn field_value(context: &FieldContext<'_>, path: &str) -> Result<String, Fie
         context.pod_ips
     };
 
-    if let Some((map, key)) = subscript(path) {
+    if let Some((map, key)) = split_subscript(path) {
         let values = match map {
             "metadata.labels" => &meta.labels,
             "metadata.annotations" => &meta.annotations,
@@ -78,8 +78,8 @@ pub fn field_value(context: &FieldContext<'_>, path: &str) -> Result<String, Fie
         "metadata.name" => string(&meta.name),
         "metadata.namespace" => string(&meta.namespace),
         "metadata.uid" => string(&meta.uid),
-        "metadata.labels" => lines(meta.labels.iter().flatten()),
-        "metadata.annotations" => lines(meta.annotations.iter().flatten()),
+        "metadata.labels" => format_map(meta.labels.iter().flatten()),
+        "metadata.annotations" => format_map(meta.annotations.iter().flatten()),
         "spec.nodeName" => context.node_name.to_owned(),
         "spec.serviceAccountName" => string(&spec.service_account_name),
         "status.hostIP" => first(context.host_ips),
@@ -92,13 +92,13 @@ pub fn field_value(context: &FieldContext<'_>, path: &str) -> Result<String, Fie
 }
 
 /// Splits a path such as `metadata.labels['app']` into the map and the key.
-fn subscript(path: &str) -> Option<(&str, &str)> {
+fn split_subscript(path: &str) -> Option<(&str, &str)> {
     let (map, rest) = path.split_once("['")?;
     Some((map, rest.strip_suffix("']")?))
 }
 
 /// Formats a map with one line `key="value"` for each entry.
-fn lines<'a>(entries: impl Iterator<Item = (&'a String, &'a String)>) -> String {
+fn format_map<'a>(entries: impl Iterator<Item = (&'a String, &'a String)>) -> String {
     let lines: Vec<_> = entries
         .map(|(key, value)| format!("{key}={}", quoted(value)))
         .collect();
@@ -135,15 +135,15 @@ pub fn resource_field_value(
     default_container: Option<&Container>,
     selector: &ResourceFieldSelector,
 ) -> Result<String, FieldPathError> {
-    let named = selector
+    let container_name = selector
         .container_name
         .as_deref()
         .filter(|name| !name.is_empty());
-    let container = match named {
+    let container = match container_name {
         Some(name) => pod::container(context.pod, name),
         None => default_container,
     }
-    .ok_or_else(|| FieldPathError::Container(named.unwrap_or_default().to_owned()))?;
+    .ok_or_else(|| FieldPathError::Container(container_name.unwrap_or_default().to_owned()))?;
 
     let unknown = || FieldPathError::Resource(selector.resource.clone());
     let (list, name) = selector.resource.split_once('.').ok_or_else(unknown)?;

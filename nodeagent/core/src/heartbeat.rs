@@ -69,17 +69,17 @@ impl Acks {
         true
     }
 
-    /// Returns which servers hear the node. The servers tell their number, because the node's list
-    /// of addresses leaves out those that the leader cannot reach, and several addresses can lead
-    /// to one server.
+    /// Returns which servers hear the node. The size of the cluster comes from the
+    /// acknowledgements, not from the node's list of addresses: that list leaves out servers that
+    /// the leader cannot reach, and several addresses can lead to one server.
     pub fn reach(&self) -> HeartbeatReach {
-        let hearing = self.servers().len() as u64;
-        if hearing == 0 {
+        let hearing_count = self.servers().len() as u64;
+        if hearing_count == 0 {
             HeartbeatReach::NoServer
         } else if self
             .0
             .values()
-            .any(|ack| ack.needs_lease || ack.servers > hearing)
+            .any(|ack| ack.needs_lease || ack.servers > hearing_count)
         {
             HeartbeatReach::SomeServers
         } else {

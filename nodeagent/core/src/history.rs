@@ -86,7 +86,8 @@ struct Values(BTreeMap<(Subject, Metric), f64>);
 // === impl Recorder ===
 
 impl Recorder {
-    /// Whether the step of the monotonic time `now` has no sample yet.
+    /// Whether a sample is due at the monotonic time `now`. Time is divided into steps of
+    /// `FINE_STEP` seconds, and each step gets one sample.
     pub fn is_due(&self, now: Duration) -> bool {
         self.last
             .is_none_or(|(last, _)| last.as_secs() / FINE_STEP < now.as_secs() / FINE_STEP)
@@ -145,6 +146,7 @@ impl Recorder {
 
     /// Returns the selected series.
     pub fn query(&self, now: Duration, query: &Query) -> Report {
+        // The time of the first sample identifies this run of the agent.
         let run = self.started_at.map_or(0, |at| at.as_microsecond());
         Report {
             run,
@@ -190,6 +192,7 @@ impl Recorder {
             }
         }
 
+        // Remember the counters. They never go back, even if they read as zero after an exit.
         let previous = std::mem::take(&mut self.containers);
         for (id, stats) in running {
             let before = previous.get(id).copied().unwrap_or_default();
@@ -275,7 +278,7 @@ fn workload(pod: &Pod) -> (&str, &str) {
     };
 
     // The name of a CronJob's Job ends in its scheduled time, in minutes since 1970.
-    let is_schedule = |suffix: &str| {
+    let is_scheduled_time = |suffix: &str| {
         let now = pod.creation_timestamp().as_second() / 60;
         suffix
             .parse::<i64>()
@@ -285,7 +288,7 @@ fn workload(pod: &Pod) -> (&str, &str) {
         (ReplicaSet::KIND, Some((name, hash))) if pod.label(POD_TEMPLATE_HASH) == Some(hash) => {
             ("Deployment", name)
         }
-        (Job::KIND, Some((name, suffix))) if is_schedule(suffix) => ("CronJob", name),
+        (Job::KIND, Some((name, suffix))) if is_scheduled_time(suffix) => ("CronJob", name),
         (kind, _) => (kind, owner.name.as_str()),
     }
 }

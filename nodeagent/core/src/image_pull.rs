@@ -73,8 +73,8 @@ impl<'a> ImageRequest<'a> {
         !has_run
     }
 
-    /// Returns the result if the pull policy decides it without a pull. `present` is the image that
-    /// the node has.
+    /// Returns the result if the pull policy decides it without a pull, or `None` if the image must
+    /// be pulled. `present` is the image that the node has.
     pub fn without_pull(&self, present: Option<&Image>) -> Option<Result<Image, ImagePullError>> {
         match self.policy {
             Some("Always") => None,

@@ -131,12 +131,12 @@ pub struct PodStateMachine {
     terminal_phase: Option<Box<TerminalPhase>>,
     /// Whether the pod had finished before this agent process saw it. Its status then stays as it
     /// is.
-    had_finished: bool,
+    finished_before_agent_start: bool,
 
     /// Progress of [`PodAction::MountVolumes`].
-    volumes: RetryState,
+    mount: RetryState,
     /// Whether the volumes were set up once. Later updates do not delay containers.
-    has_volumes: bool,
+    volumes_were_mounted: bool,
     /// Whether the content of the volumes may have changed since their last update began.
     volumes_outdated: bool,
     /// Last error of setting up the volumes or the sandbox.
@@ -153,7 +153,7 @@ pub struct PodStateMachine {
     /// Replaced sandboxes. They are stopped, but stay for the logs of their containers.
     replaced_sandboxes: Vec<Sandbox>,
     /// Attempt number of the next sandbox.
-    next_sandbox: u32,
+    next_sandbox_attempt: u32,
 
     /// Init containers and sidecars, then regular containers, then ephemeral containers.
     containers: Vec<ManagedContainer>,
@@ -185,13 +185,13 @@ pub struct PodStateMachine {
     /// Status that the API has accepted, with its revision, until the watch delivers it.
     acknowledged: Option<(u64, Box<PodStatus>)>,
     /// Status of the patch that is in flight.
-    sent: Option<Box<PodStatus>>,
+    status_in_flight: Option<Box<PodStatus>>,
     /// Progress of [`PodAction::PatchStatus`].
     patch: RetryState,
     /// Progress of [`PodAction::DeletePod`].
     delete: RetryState,
     /// Whether the API has the current status.
-    reported: bool,
+    is_status_current: bool,
     /// Time at which a container was last stopped because its image has changed.
     image_changed_at: Option<Timestamp>,
 
@@ -236,7 +236,7 @@ impl PodStateMachine {
 
         Self {
             terminal_phase: TerminalPhase::from_pod(&pod),
-            had_finished: pod::is_terminal(&pod),
+            finished_before_agent_start: pod::is_terminal(&pod),
             actuated_total,
             desired_total,
             pod,
@@ -264,12 +264,12 @@ impl PodStateMachine {
     /// Returns whether the first attempt to release the pod's volumes and devices has not ended
     /// yet.
     pub fn awaits_volume_release(&self) -> bool {
-        self.needs_release() && !self.release.has_completed()
+        self.needs_release() && !self.release.has_result()
     }
 
     /// Returns whether the API knows the pod's status, or need not know it.
     pub fn is_reported(&self) -> bool {
-        self.reported
+        self.is_status_current
             || (self.suspended && !self.is_deleted())
             || self.removed_from_api
             || self.is_unconfirmed
@@ -341,6 +341,7 @@ impl PodStateMachine {
         self.wake
     }
 
+    /// Advances the state, queues the actions that are missing, and recomputes the next wake-up.
     fn reconcile(&mut self, now: Timestamp) {
         self.wake = None;
         self.update_state(now);
@@ -363,7 +364,7 @@ impl PodStateMachine {
             self.state,
             PodWorkerState::Syncing | PodWorkerState::Terminating
         ) {
-            self.probe(now);
+            self.start_due_probes(now);
         }
     }
 
@@ -466,8 +467,8 @@ impl PodStateMachine {
     }
 
     fn volumes_mounted(&mut self, outcome: Result<(), MountVolumesError>, now: Timestamp) {
-        self.volumes.complete(outcome.is_ok(), now);
-        self.has_volumes |= outcome.is_ok();
+        self.mount.complete(outcome.is_ok(), now);
+        self.volumes_were_mounted |= outcome.is_ok();
         if let Err(error) = outcome {
             let message = error.to_string();
             self.set_up_error = Some(message.as_str().into());
@@ -482,7 +483,7 @@ impl PodStateMachine {
                 self.add_sandbox(status, now);
             }
             Err(error) => {
-                self.run_sandbox.complete(false, now);
+                self.run_sandbox.fail(now);
                 if self.state != PodWorkerState::Syncing {
                     return;
                 }
@@ -511,7 +512,9 @@ impl PodStateMachine {
             return;
         }
 
-        self.next_sandbox = self.next_sandbox.max(status.attempt.saturating_add(1));
+        self.next_sandbox_attempt = self
+            .next_sandbox_attempt
+            .max(status.attempt.saturating_add(1));
         // Few pods ever need a second sandbox, so spare capacity would be wasted.
         self.sandboxes.reserve_exact(1);
         self.sandboxes.push(Sandbox {

@@ -37,13 +37,13 @@ struct NamespaceUsage {
 /// Returns the size that an archive of `bytes` may have. It shrinks before pods are evicted, and on
 /// a small disk before images are removed.
 pub fn max_bytes(disk: Observation, bytes: u64) -> u64 {
-    let percent = disk.capacity / 100;
+    let one_percent = disk.capacity / 100;
     // Stay one percent below the usage at which images are removed.
-    let wanted_free = (percent * (101 - IMAGE_GC_HIGH_PERCENT)).min(ENOUGH_FREE_BYTES);
-    let excess = wanted_free.saturating_sub(disk.available);
+    let wanted_free = (one_percent * (101 - IMAGE_GC_HIGH_PERCENT)).min(ENOUGH_FREE_BYTES);
+    let missing_free_bytes = wanted_free.saturating_sub(disk.available);
     bytes
-        .saturating_sub(excess)
-        .min(percent * MAX_PERCENT)
+        .saturating_sub(missing_free_bytes)
+        .min(one_percent * MAX_PERCENT)
         .min(MAX_BYTES)
 }
 

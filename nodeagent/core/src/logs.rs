@@ -59,7 +59,7 @@ pub struct LogFormatter {
     options: LogOptions,
     remaining: Option<u64>,
     /// The previous entry was partial and was printed, so the next one gets no timestamp.
-    continues: bool,
+    is_mid_line: bool,
 }
 
 // === impl LogFormatter ===
@@ -70,7 +70,7 @@ impl LogFormatter {
         Self {
             remaining: options.limit_bytes,
             options,
-            continues: false,
+            is_mid_line: false,
         }
     }
 
@@ -91,7 +91,7 @@ impl LogFormatter {
             return;
         }
 
-        if self.options.timestamps && !self.continues {
+        if self.options.timestamps && !self.is_mid_line {
             self.write(line.time.as_bytes(), out);
             self.write(b" ", out);
         }
@@ -99,13 +99,13 @@ impl LogFormatter {
         if !line.partial {
             self.write(b"\n", out);
         }
-        self.continues = line.partial;
+        self.is_mid_line = line.partial;
     }
 
     /// Appends a line to `out` that tells the reader of lost entries. Unlike the container's lines,
     /// it never has a timestamp.
     pub fn print_gap(&mut self, out: &mut Vec<u8>) {
-        if std::mem::take(&mut self.continues) {
+        if std::mem::take(&mut self.is_mid_line) {
             self.write(b"\n", out);
         }
         self.write(

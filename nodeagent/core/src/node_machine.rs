@@ -42,8 +42,8 @@ pub struct Contender {
     /// Round of the last challenge of this process.
     round: Option<u64>,
     /// Last claim, and the time since which it is unchanged.
-    seen: Option<Claim>,
-    seen_at: Duration,
+    last_claim: Option<Claim>,
+    claim_changed_at: Duration,
 }
 
 impl Contender {
@@ -53,8 +53,8 @@ impl Contender {
             machine,
             role: Role::Waiting,
             round: None,
-            seen: None,
-            seen_at: Duration::ZERO,
+            last_claim: None,
+            claim_changed_at: Duration::ZERO,
         }
     }
 
@@ -66,16 +66,16 @@ impl Contender {
         is_ready: bool,
         now: Duration,
     ) -> Option<Claim> {
-        if self.seen.as_ref() != claim {
-            self.seen = claim.cloned();
-            self.seen_at = now;
+        if self.last_claim.as_ref() != claim {
+            self.last_claim = claim.cloned();
+            self.claim_changed_at = now;
         }
-        let age = now.saturating_sub(self.seen_at);
+        let claim_age = now.saturating_sub(self.claim_changed_at);
 
         match claim {
-            Some(claim) if self.role == Role::Duplicate => self.renew(claim, age),
-            Some(claim) if claim.holder == self.machine => self.answer(claim, age),
-            Some(claim) => self.challenge(claim, is_ready, age),
+            Some(claim) if self.role == Role::Duplicate => self.renew(claim, claim_age),
+            Some(claim) if claim.holder == self.machine => self.answer(claim, claim_age),
+            Some(claim) => self.challenge(claim, is_ready, claim_age),
             None if self.role == Role::Duplicate => None,
             None => {
                 self.role = Role::Running;
@@ -86,7 +86,7 @@ impl Contender {
 
     /// Acts as the holder: refuses a new challenge, and removes the challenge of a duplicate that
     /// is gone.
-    fn answer(&mut self, claim: &Claim, age: Duration) -> Option<Claim> {
+    fn answer(&mut self, claim: &Claim, claim_age: Duration) -> Option<Claim> {
         self.role = Role::Running;
         self.round = None;
 
@@ -98,14 +98,14 @@ impl Contender {
             };
             return Some(self.own_claim(Some(refused)));
         }
-        if age >= FORGET_TIMEOUT {
+        if claim_age >= FORGET_TIMEOUT {
             return Some(self.own_claim(None));
         }
         None
     }
 
     /// Acts as a machine that is not the holder: writes a challenge, and waits for its outcome.
-    fn challenge(&mut self, claim: &Claim, is_ready: bool, age: Duration) -> Option<Claim> {
+    fn challenge(&mut self, claim: &Claim, is_ready: bool, claim_age: Duration) -> Option<Claim> {
         let own_challenge = claim
             .challenge
             .as_ref()
@@ -117,7 +117,7 @@ impl Contender {
                 self.role = Role::Duplicate;
                 return None;
             }
-            if age < ANSWER_TIMEOUT {
+            if claim_age < ANSWER_TIMEOUT {
                 return None;
             }
             return Some(self.own_claim(None));
@@ -140,7 +140,7 @@ impl Contender {
             .challenge
             .as_ref()
             .is_some_and(|challenge| !challenge.is_refused);
-        if own_challenge.is_none() && is_pending && age < 2 * ANSWER_TIMEOUT {
+        if own_challenge.is_none() && is_pending && claim_age < 2 * ANSWER_TIMEOUT {
             return None;
         }
 
@@ -150,8 +150,8 @@ impl Contender {
     }
 
     /// Acts as a duplicate: shows from time to time that it still runs.
-    fn renew(&self, claim: &Claim, age: Duration) -> Option<Claim> {
-        if age < RENEW_INTERVAL && claim.challenge.is_some() {
+    fn renew(&self, claim: &Claim, claim_age: Duration) -> Option<Claim> {
+        if claim_age < RENEW_INTERVAL && claim.challenge.is_some() {
             return None;
         }
         Some(self.with_challenge(claim, true))
@@ -164,6 +164,8 @@ impl Contender {
         }
     }
 
+    /// Returns `claim` with a challenge by this machine. Each challenge has a new round number, so
+    /// that an earlier refusal is not mistaken for its answer.
     fn with_challenge(&self, claim: &Claim, is_refused: bool) -> Claim {
         let round = claim
             .challenge

@@ -49,8 +49,8 @@ impl Registration<'_> {
 
     /// Returns the annotations of a new Node.
     pub fn annotations(&self) -> BTreeMap<String, String> {
-        let records = self.records(BTreeSet::new()).into_iter();
-        records
+        let annotation_values = self.annotation_values(BTreeSet::new()).into_iter();
+        annotation_values
             .filter_map(|(key, value)| Some((key.to_owned(), value?)))
             .collect()
     }
@@ -75,13 +75,16 @@ impl Registration<'_> {
 
         // A node may not change its own taints, so differences only cause warnings.
         let name = node.metadata.name.as_deref().unwrap_or_default();
-        let present = node
+        let node_taints = node
             .spec
             .as_ref()
             .and_then(|spec| spec.taints.as_deref())
             .unwrap_or_default();
         for taint in self.taints.iter().map(taint_text) {
-            if present.iter().any(|existing| taint_text(existing) == taint) {
+            if node_taints
+                .iter()
+                .any(|existing| taint_text(existing) == taint)
+            {
                 continue;
             }
             update.warnings.push(format!(
@@ -90,17 +93,18 @@ impl Registration<'_> {
             ));
         }
 
-        let mut dropped: BTreeSet<String> = present.iter().map(taint_id).collect();
-        dropped.retain(|taint| recorded(TAINTS_ANNOTATION).any(|recorded| recorded == taint));
-        dropped.retain(|taint| !self.taints.iter().any(|wanted| taint_id(wanted) == *taint));
-        for taint in &dropped {
+        // Find the taints that an earlier flag has set, and that no current flag asks for.
+        let mut stale_taints: BTreeSet<String> = node_taints.iter().map(taint_id).collect();
+        stale_taints.retain(|taint| recorded(TAINTS_ANNOTATION).any(|recorded| recorded == taint));
+        stale_taints.retain(|taint| !self.taints.iter().any(|wanted| taint_id(wanted) == *taint));
+        for taint in &stale_taints {
             update.warnings.push(format!(
                 "the taint {taint} of an earlier --node-taint remains: a registered node may not \
                  change its taints; run `orlop taint node {name} {taint}-`"
             ));
         }
 
-        for (key, value) in self.records(dropped) {
+        for (key, value) in self.annotation_values(stale_taints) {
             if annotation(key) != value.as_ref() {
                 update.annotations.insert(key.to_owned(), value);
             }
@@ -110,7 +114,10 @@ impl Registration<'_> {
 
     /// Returns the values of both annotations. `taints` contains the taints from earlier flags that
     /// the Node still has.
-    fn records(&self, mut taints: BTreeSet<String>) -> [(&'static str, Option<String>); 2] {
+    fn annotation_values(
+        &self,
+        mut taints: BTreeSet<String>,
+    ) -> [(&'static str, Option<String>); 2] {
         taints.extend(self.taints.iter().map(taint_id));
         [
             (

@@ -78,6 +78,7 @@ impl MachineInfo {
         (
             (self.cpu_milli - self.reserved_cpu_milli).max(0),
             (self.memory_bytes - self.reserved_memory_bytes).max(0),
+            // A tenth of the disk is never allocatable.
             (self.disk_bytes / 10 * 9 - self.reserved_disk_bytes).max(0),
         )
     }

@@ -52,12 +52,14 @@ pub fn plan_saved_pod(
     } else if !api_typed::pod::is_active(pod) {
         SavedPodPlan::Ignore
     } else if pod_sandboxes.next().is_none() || pod::status(pod).start_time.is_none() {
-        // The sandboxes of a deleted or evicted pod are removed at once, the saved pod later.
+        // A saved pod without a sandbox may have been deleted or evicted: its sandboxes are removed
+        // at once, but the disk cache is updated later.
         SavedPodPlan::Wait("it has not run on this node, or was removed from it")
     } else if pod::restart_policy(pod) != RestartPolicy::Always {
         SavedPodPlan::Wait("its restartPolicy is not Always, and it may have finished")
     } else if api_typed::pod::is_replica_without_data(pod) || !is_replaceable(pod, volumes) {
-        // An address on the LAN is no obstacle: it is probed before it is used.
+        // This also holds for a pod with an address on the LAN, because the node checks that no
+        // other host has the address before it uses it.
         SavedPodPlan::Run
     } else {
         SavedPodPlan::Wait("it may have been replaced on another node, and must not run twice")
@@ -84,7 +86,7 @@ fn is_replaceable(pod: &Pod, volumes: &BTreeMap<String, PersistentVolume>) -> bo
         Some(owner) => {
             (owner.api_version.as_str(), owner.kind.as_str()) != ("apps/v1", "DaemonSet")
         }
-        // No controller replaces it, but a user may have.
+        // No controller replaces the pod, but a user may have started a copy on its shared volumes.
         None => pod::spec(pod).volumes.iter().flatten().any(is_shared),
     }
 }
@@ -125,7 +127,7 @@ pub fn with_local_endpoints(
     node: &str,
     pods: &BTreeMap<String, LocalPod>,
 ) -> Option<EndpointSlice> {
-    let publishes_all = service
+    let publishes_unready = service
         .and_then(|service| service.spec.as_ref()?.publish_not_ready_addresses)
         == Some(true);
     let is_local = |endpoint: &Endpoint| endpoint.node_name.as_deref() == Some(node);
@@ -159,7 +161,7 @@ pub fn with_local_endpoints(
         let conditions = endpoint.conditions.get_or_insert_default();
         conditions.serving = Some(is_ready);
         let is_terminating = conditions.terminating == Some(true);
-        conditions.ready = Some((is_running && publishes_all) || (is_ready && !is_terminating));
+        conditions.ready = Some((is_running && publishes_unready) || (is_ready && !is_terminating));
     }
 
     if amended == *slice {

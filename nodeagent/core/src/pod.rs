@@ -48,7 +48,8 @@ pub fn status(pod: &Pod) -> &PodStatus {
     pod.status.as_ref().unwrap_or(&NO_STATUS)
 }
 
-/// Returns whether the pod was created to run a build.
+/// Returns whether the pod was created to run a build. Such a pod is recognized by the pause image,
+/// which the servers of shared volumes use too.
 pub fn is_build(pod: &Pod) -> bool {
     spec(pod)
         .containers

@@ -59,7 +59,7 @@ struct Issued {
     refresh_at: Timestamp,
     expires_at: Timestamp,
     /// Reason of the last warning.
-    warned: Option<&'static str>,
+    last_warning: Option<&'static str>,
 }
 
 struct Pending {
@@ -140,7 +140,7 @@ impl PodCertificate {
                 jitter,
             ),
             expires_at: status.not_after.as_ref().map_or(now, |time| time.0),
-            warned: None,
+            last_warning: None,
         });
     }
 
@@ -159,10 +159,10 @@ impl PodCertificate {
             return None;
         };
 
-        if issued.warned == Some(reason) {
+        if issued.last_warning == Some(reason) {
             return None;
         }
-        issued.warned = Some(reason);
+        issued.last_warning = Some(reason);
         Some((reason, message))
     }
 

@@ -139,7 +139,7 @@ fn check_field(
             if *selinux_only && !has_selinux {
                 return None;
             }
-            if except.is_some_and(|supported| is_text(value, supported)) {
+            if except.is_some_and(|supported| equals_text(value, supported)) {
                 return None;
             }
             Some(format!("{path}: {reason}"))
@@ -153,6 +153,7 @@ fn check_field(
     }
 }
 
+/// Returns whether a field has a value. An empty string, list or object counts as no value.
 fn is_set(value: &Value) -> bool {
     match value {
         Value::Null => false,
@@ -163,7 +164,7 @@ fn is_set(value: &Value) -> bool {
     }
 }
 
-fn is_text(value: &Value, text: &str) -> bool {
+fn equals_text(value: &Value, text: &str) -> bool {
     match value {
         Value::String(value) => value == text,
         Value::Bool(value) => value.to_string() == text,

@@ -76,6 +76,7 @@ pub struct ProbeWorker {
     last_outcome: Option<bool>,
     /// Number of consecutive runs with `last_outcome`.
     consecutive: u32,
+    /// Whether the probe passes. `None` before a threshold was reached.
     result: Option<bool>,
 }
 
@@ -216,7 +217,8 @@ impl ProbeWorker {
         true
     }
 
-    /// Records the outcome of a run. Returns the new result if it changed.
+    /// Records the outcome of a run. Returns `Some(true)` if the probe now passes, `Some(false)` if
+    /// it now fails, and `None` if its result is unchanged.
     pub fn report(&mut self, outcome: &ProbeResult, now: Timestamp) -> Option<bool> {
         let began_at = self.began_at.take()?;
         self.next_at = self.next_at.max(now);
@@ -277,7 +279,7 @@ impl ProbeWorker {
         self.next_at = self.next_at.max(now);
     }
 
-    /// Returns the current result, or `None` before a threshold was reached.
+    /// Returns whether the probe passes, or `None` before a threshold was reached.
     pub fn result(&self) -> Option<bool> {
         self.result
     }

@@ -206,13 +206,13 @@ pub fn oom_score_adj(pod: &Pod, container: &Container, memory_capacity: i64) -> 
     let container_requests = container_requests
         .get("memory")
         .map_or(0, |amount| amount.value());
-    let rest = pod_request.saturating_sub(container_requests).max(0);
+    let unassigned_request = pod_request.saturating_sub(container_requests).max(0);
     let containers = i64::try_from(pod::all_containers(pod).count())
         .unwrap_or(1)
         .max(1);
 
     // Each thousandth of the node's memory that is requested lowers the score by one.
-    let share = i128::from(requested.saturating_add(rest / containers)) * 1000;
+    let share = i128::from(requested.saturating_add(unassigned_request / containers)) * 1000;
     let score = 1000 - share / i128::from(memory_capacity.max(1));
     let score = score.clamp(
         MIN_BURSTABLE_OOM_SCORE.into(),

@@ -17,7 +17,7 @@ pub fn saturating_since(from: Timestamp, to: Timestamp) -> Duration {
 
 /// Returns whether the deadline `at` is still in the future. A deadline more than `longest` ahead
 /// was computed before the clock was set back, so it counts as expired.
-pub fn is_plausible_deadline(at: Timestamp, now: Timestamp, longest: Duration) -> bool {
+pub fn is_deadline_pending(at: Timestamp, now: Timestamp, longest: Duration) -> bool {
     at > now && at <= saturating_add(now, longest)
 }
 
@@ -38,7 +38,7 @@ mod tests {
         let at = |second: i64| Timestamp::from_second(second).expect("in range");
         let longest = Duration::from_secs(60);
         let pending: Vec<_> = [99, 100, 101, 160, 161]
-            .map(|deadline| is_plausible_deadline(at(deadline), at(100), longest))
+            .map(|deadline| is_deadline_pending(at(deadline), at(100), longest))
             .into();
         assert_eq!(pending, [false, false, true, true, false]);
     }

@@ -25,9 +25,9 @@ pub enum SecurityContextError {
     Profile(String),
 }
 
-/// Returns the merged settings. `profiles` is the directory of `Localhost` seccomp profiles. With
-/// `has_named_user`, the container's options replace the user of the image, and the runtime checks
-/// `runAsNonRoot`.
+/// Returns the merged settings. `profile_dir` is the directory of `Localhost` seccomp profiles.
+/// With `has_named_user`, the container's options replace the user of the image, and the runtime
+/// checks `runAsNonRoot`.
 ///
 /// # Errors
 /// If the settings violate `runAsNonRoot`, or the seccomp profile path is invalid.
@@ -35,7 +35,7 @@ pub fn effective_security_context(
     pod: &Pod,
     container: &Container,
     image: &Image,
-    profiles: &Path,
+    profile_dir: &Path,
     has_named_user: bool,
 ) -> Result<SecurityContext, SecurityContextError> {
     let pod_context = pod::spec(pod).security_context.clone().unwrap_or_default();
@@ -79,18 +79,18 @@ pub fn effective_security_context(
         unmasked_proc: container_context.proc_mount.as_deref() == Some("Unmasked"),
         read_only_root: container_context.read_only_root_filesystem.unwrap_or(false),
         no_new_privileges: container_context.allow_privilege_escalation == Some(false),
-        capabilities_add: without_prefix(capabilities.add),
-        capabilities_drop: without_prefix(capabilities.drop),
+        capabilities_add: without_cap_prefix(capabilities.add),
+        capabilities_drop: without_cap_prefix(capabilities.drop),
         seccomp: if privileged && profile.is_none() {
             SeccompMode::Unconfined
         } else {
-            seccomp(profile, profiles)?
+            seccomp(profile, profile_dir)?
         },
     })
 }
 
 /// Removes the optional prefix `CAP_` from the names of capabilities.
-fn without_prefix(names: Option<Vec<String>>) -> Vec<String> {
+fn without_cap_prefix(names: Option<Vec<String>>) -> Vec<String> {
     names
         .unwrap_or_default()
         .iter()
@@ -100,7 +100,7 @@ fn without_prefix(names: Option<Vec<String>>) -> Vec<String> {
 
 fn seccomp(
     profile: Option<&SeccompProfile>,
-    profiles: &Path,
+    profile_dir: &Path,
 ) -> Result<SeccompMode, SecurityContextError> {
     let Some(profile) = profile else {
         return Ok(SeccompMode::RuntimeDefault);
@@ -110,13 +110,13 @@ fn seccomp(
         "Localhost" => {
             let name = profile.localhost_profile.clone().unwrap_or_default();
             let path = PathBuf::from(&name);
-            let is_relative = path
+            let stays_in_directory = path
                 .components()
                 .all(|component| matches!(component, std::path::Component::Normal(_)));
-            if name.is_empty() || !is_relative {
+            if name.is_empty() || !stays_in_directory {
                 return Err(SecurityContextError::Profile(name));
             }
-            Ok(SeccompMode::Localhost(profiles.join(path)))
+            Ok(SeccompMode::Localhost(profile_dir.join(path)))
         }
         _ => Ok(SeccompMode::RuntimeDefault),
     }
@@ -131,6 +131,7 @@ fn non_root_violation(user: Option<i64>, image: &Image) -> Option<String> {
     }
 
     let name = image.user.split(':').next().unwrap_or_default();
+    // An image without a user runs as root.
     let problem = match name.parse::<i64>() {
         Ok(uid) if uid != 0 => return None,
         Err(_) if !name.is_empty() => {

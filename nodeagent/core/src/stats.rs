@@ -169,9 +169,9 @@ fn cpu_rates(
     current: &StatsSample,
     window: Duration,
 ) -> BTreeMap<Option<ContainerId>, u64> {
-    let previous_totals: BTreeMap<_, _> = totals(previous).collect();
+    let previous_totals: BTreeMap<_, _> = cpu_totals(previous).collect();
     let mut rates = BTreeMap::new();
-    for (id, total) in totals(current) {
+    for (id, total) in cpu_totals(current) {
         // A new container has no rate yet, and neither has a counter that was reset.
         if let Some(previous_total) = previous_totals.get(&id)
             && let Some(used) = total.checked_sub(*previous_total)
@@ -184,7 +184,7 @@ fn cpu_rates(
 }
 
 /// Returns the cumulative CPU time of the node (`None`) and of each container.
-fn totals(sample: &StatsSample) -> impl Iterator<Item = (Option<&ContainerId>, Duration)> {
+fn cpu_totals(sample: &StatsSample) -> impl Iterator<Item = (Option<&ContainerId>, Duration)> {
     let containers = sample
         .containers
         .iter()

@@ -22,6 +22,7 @@ impl UsageWindow {
     /// Adds a sample, and returns the usage. `None` for the first sample, and if the CPU time has
     /// decreased.
     pub fn add_sample(&mut self, now: Duration, sample: NodeStats) -> Option<NodeUsage> {
+        // Drop the samples from before a reset of the counter.
         self.cpu_times.retain(|(_, time)| *time <= sample.cpu_usage);
         if self.cpu_times.len() > INTERVALS {
             self.cpu_times.pop_front();

@@ -94,12 +94,13 @@ impl VisibleDevices {
     /// the container seems to expect other GPUs.
     pub fn apply(&self, pod: &Pod, handler: &str, config: &mut ContainerConfig) -> Option<String> {
         let names = cdi_names(&self.value);
-        let has_gpus = config
+        let has_allocated_gpus = config
             .cdi_devices
             .names
             .iter()
             .any(|name| name.contains("nvidia.com/"));
-        if names.is_empty() || (has_gpus && (self.is_from_image || self.value == "all")) {
+        // With allocated GPUs, the image's default and the value `all` are no conflict.
+        if names.is_empty() || (has_allocated_gpus && (self.is_from_image || self.value == "all")) {
             return None;
         }
 
@@ -114,22 +115,22 @@ impl VisibleDevices {
         let is_plugin =
             host_paths.any(|source| Path::new(&source.path) == Path::new(DEVICE_PLUGINS));
         // In a user namespace, a privileged container does not get the devices of the host.
-        let may_choose =
+        let may_choose_gpus =
             is_plugin || (config.security.privileged && spec.host_users != Some(false));
-        let has_handler = HANDLERS.contains(&handler);
-        if may_choose && has_handler {
+        let uses_nvidia_handler = HANDLERS.contains(&handler);
+        if may_choose_gpus && uses_nvidia_handler {
             config.cdi_devices.add(names);
             return None;
         }
 
         // CUDA images also run without a GPU, so the image's value alone causes no warning.
-        if self.is_from_image && !has_handler && !is_plugin {
+        if self.is_from_image && !uses_nvidia_handler && !is_plugin {
             return None;
         }
 
-        let advice = if has_gpus {
+        let advice = if has_allocated_gpus {
             "the container gets only the GPUs that are allocated to it; remove the variable"
-        } else if may_choose {
+        } else if may_choose_gpus {
             "the container gets no GPU driver; set runtimeClassName: nvidia"
         } else {
             "the container gets no GPU; add nvidia.com/gpu: 1 to its resources.limits, or gpus \

@@ -32,8 +32,8 @@ pub struct ClaimRecord {
     pub pods: BTreeSet<String>,
     /// Devices, once all drivers have prepared it.
     pub devices: Option<Vec<PreparedDevice>>,
-    /// Whether this process has seen it prepared. It is not saved, because a reboot undoes what
-    /// drivers have done.
+    /// Whether the drivers have prepared the claim since this agent started. The flag is not saved,
+    /// because a reboot undoes what drivers have done.
     #[serde(skip)]
     pub is_prepared: bool,
 }
@@ -49,6 +49,7 @@ pub struct PreparedDevice {
 }
 
 impl PreparedDevice {
+    /// Returns whether the device belongs to a request, or to one of its subrequests.
     pub(super) fn serves(&self, request: &str) -> bool {
         self.requests.is_empty()
             || self

@@ -43,6 +43,7 @@ pub fn select_victim(
 /// compared from top to bottom.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
+    /// `false` for a build, which therefore sorts first.
     is_workload: bool,
     is_within_request: bool,
     priority: i32,
@@ -57,6 +58,7 @@ fn rank(pod: &Pod, usage: &PodUsage, signal: Signal) -> Rank {
     let excess = i128::from(usage.amount(signal)) - i128::from(request);
     Rank {
         is_workload: !is_build(pod),
+        // Pods cannot request process IDs.
         is_within_request: signal != Signal::PidAvailable && excess <= 0,
         priority: node_shutdown::priority(pod),
         usage_above_request: Reverse(excess),

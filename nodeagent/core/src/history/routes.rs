@@ -15,7 +15,7 @@ struct Counters {
     errors: f64,
     seconds: f64,
     /// Requests that took at most each bound of [`LATENCY_BUCKETS`].
-    fast: [f64; LATENCY_BUCKETS.len()],
+    within_bound: [f64; LATENCY_BUCKETS.len()],
 }
 
 impl RouteCounters {
@@ -25,7 +25,9 @@ impl RouteCounters {
             return Vec::new();
         };
         if metrics.is_empty() {
-            // If the same process answers again, its requests must not be counted twice.
+            // No gateway runs. Keep the old counters: if the same process answers again, its
+            // requests must not be counted twice. Without old counters, the next gateway counts
+            // from zero.
             self.0.get_or_insert_default();
             return Vec::new();
         }
@@ -36,26 +38,26 @@ impl RouteCounters {
         };
 
         let mut increases = Vec::new();
-        for (route, now) in current {
+        for (route, latest) in current {
             let Some(subject) = subject(route) else {
                 continue;
             };
             // If the counter has decreased, the gateway restarted or the route was created again,
             // so it counts from zero.
             let before = match previous.get(route) {
-                Some(before) if before.requests <= now.requests => *before,
+                Some(before) if before.requests <= latest.requests => *before,
                 _ => Counters::default(),
             };
-            let requests = now.requests - before.requests;
+            let requests = latest.requests - before.requests;
             let values = [
                 (Metric::Requests, requests),
-                (Metric::Errors, now.errors - before.errors),
-                (Metric::RequestSeconds, now.seconds - before.seconds),
+                (Metric::Errors, latest.errors - before.errors),
+                (Metric::RequestSeconds, latest.seconds - before.seconds),
             ];
             increases.extend(values.map(|(metric, value)| (subject.clone(), metric, value)));
 
             for (index, (_, metric)) in LATENCY_BUCKETS.into_iter().enumerate() {
-                let fast_requests = now.fast[index] - before.fast[index];
+                let fast_requests = latest.within_bound[index] - before.within_bound[index];
                 let slow_requests = requests - fast_requests;
                 increases.push((subject.clone(), metric, slow_requests));
             }
@@ -91,7 +93,7 @@ fn parse(metrics: &str) -> BTreeMap<String, Counters> {
             ("request_duration_seconds_count", _) => counters.or_default().requests = value,
             ("request_duration_seconds_sum", _) => counters.or_default().seconds = value,
             ("request_duration_seconds_bucket", Some(index)) => {
-                counters.or_default().fast[index] = value
+                counters.or_default().within_bound[index] = value
             }
             _ => {}
         }

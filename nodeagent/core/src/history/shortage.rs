@@ -19,8 +19,8 @@ use crate::volume::usage::VolumeUsage;
 /// Number of parts of a window. The slowest one gives the rate, so a burst, such as an image pull,
 /// has no effect.
 const PARTS: usize = 4;
-/// Coarse steps in each part of a window, and the seconds for which its growth is assumed to go on.
-/// Growth that has lasted for minutes says nothing about tomorrow.
+/// Windows as pairs: the length of one part in steps of `COARSE_STEP` seconds, and the horizon in
+/// seconds. Growth that has lasted for minutes says nothing about tomorrow.
 const WINDOWS: [(usize, u64); 4] = [(1, 15 * 60), (4, 2 * HOUR), (15, 8 * HOUR), (45, DAY)];
 /// Percentage of its space or inodes below which a volume is nearly full.
 const VOLUME_MARGIN_PERCENT: u64 = 5;
@@ -38,7 +38,7 @@ const MAX_CLAIMS: usize = 100;
 pub(super) struct Reported {
     /// Monotonic time at which it ends.
     until: Duration,
-    /// Available bytes with which it ends earlier.
+    /// The shortage ends before `until` if this many bytes become available.
     enough_bytes: u64,
     growth_bytes_per_hour: u64,
 }
@@ -182,7 +182,7 @@ fn detect(used: &[Option<Point>], available: u64, margin: u64, now: Duration) ->
 /// is missing.
 fn steady_growth(used: &[Option<Point>], steps: usize) -> Option<u64> {
     // The newest step is skipped, because it is not complete.
-    let before = |parts: usize| {
+    let used_parts_ago = |parts: usize| {
         used.get(1 + parts * steps)
             .copied()
             .flatten()
@@ -191,7 +191,7 @@ fn steady_growth(used: &[Option<Point>], steps: usize) -> Option<u64> {
 
     let mut slowest = u64::MAX;
     for part in 0..PARTS {
-        slowest = slowest.min(before(part)?.saturating_sub(before(part + 1)?));
+        slowest = slowest.min(used_parts_ago(part)?.saturating_sub(used_parts_ago(part + 1)?));
     }
     Some(slowest.saturating_mul(HOUR) / (steps as u64 * COARSE_STEP))
 }

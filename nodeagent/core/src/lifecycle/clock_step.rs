@@ -38,7 +38,7 @@ impl PodStateMachine {
         }
 
         let retries = [
-            &mut self.volumes,
+            &mut self.mount,
             &mut self.release,
             &mut self.unmount,
             &mut self.run_sandbox,
@@ -74,8 +74,8 @@ impl ManagedContainer {
         }
 
         // The status shows the original exit time, so the backoff uses a shifted copy.
-        self.shifted_exit = self.exited().map(|(_, time)| time);
-        if let Some(exited_at) = &mut self.shifted_exit {
+        self.shifted_exit_time = self.exited().map(|(_, time)| time);
+        if let Some(exited_at) = &mut self.shifted_exit_time {
             step.shift(exited_at);
         }
 

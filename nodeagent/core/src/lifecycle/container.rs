@@ -74,6 +74,7 @@ pub(super) enum StopPhase {
 pub(super) enum ImagePull {
     #[default]
     None,
+    /// A pull is in flight.
     Busy,
     Ready(Box<Image>),
     Failed {
@@ -98,6 +99,7 @@ pub(super) struct ManagedContainer {
     ephemeral_spec: Option<Box<Container>>,
     pub(super) current: Option<Instance>,
     pub(super) previous: Option<Instance>,
+    /// Restart count that the next instance will have.
     pub(super) next_attempt: u32,
     pub(super) start_phase: StartPhase,
     pub(super) stop_phase: StopPhase,
@@ -105,8 +107,8 @@ pub(super) struct ManagedContainer {
     pub(super) restarting: bool,
     /// End of the grace period of an instance that is `restarting`.
     pub(super) restart_deadline: Option<Timestamp>,
-    /// Whether the current instance does not count any more, because all containers of the pod are
-    /// restarted.
+    /// Whether a `RestartAllContainers` rule has discarded the current instance. The container then
+    /// runs again, whatever its exit code was.
     pub(super) superseded: bool,
     /// Whether a resize replaces the current instance, regardless of restart policy and backoff.
     pub(super) restarts_for_resize: bool,
@@ -116,13 +118,14 @@ pub(super) struct ManagedContainer {
     /// Reason and message of the previous failed pull, shown during the current one.
     pub(super) previous_pull_error: Option<(&'static str, String)>,
     pub(super) pull_failures: u32,
+    /// Progress of creating the next instance.
     pub(super) create: RetryState,
     /// Reason and message of the last failed create or start.
     pub(super) start_error: Option<(&'static str, String)>,
     pub(super) crash_backoff: CrashLoopBackoff,
     /// Exit time of the current instance, moved by the steps of the clock since then. `None`
     /// without such a step.
-    pub(super) shifted_exit: Option<Timestamp>,
+    pub(super) shifted_exit_time: Option<Timestamp>,
     /// Whether the event for the current backoff was recorded.
     pub(super) backoff_event_sent: bool,
     /// Why the agent stopped the current instance. `None` if it exited on its own or still runs.
@@ -264,7 +267,7 @@ impl ManagedContainer {
                 exit_code,
                 finished_at,
                 ..
-            } => Some((*exit_code, self.shifted_exit.unwrap_or(*finished_at))),
+            } => Some((*exit_code, self.shifted_exit_time.unwrap_or(*finished_at))),
             _ => None,
         }
     }
@@ -282,7 +285,7 @@ impl ManagedContainer {
     /// Returns whether the container has exited and will not be restarted.
     pub(super) fn has_finished(&self, pod: &Pod) -> bool {
         self.exited()
-            .is_some_and(|(code, _)| !self.restarts(pod, code))
+            .is_some_and(|(code, _)| !self.restarts_after_exit(pod, code))
     }
 
     /// Returns whether any instance of the container got beyond being created.
@@ -305,7 +308,7 @@ impl ManagedContainer {
     }
 
     /// Returns whether the container is restarted after exiting with this code.
-    pub(super) fn restarts(&self, pod: &Pod, exit_code: i32) -> bool {
+    pub(super) fn restarts_after_exit(&self, pod: &Pod, exit_code: i32) -> bool {
         let spec = self.spec(pod);
         if self.superseded
             || self.restarts_for_resize
@@ -340,11 +343,12 @@ impl ManagedContainer {
         self.superseded = false;
         self.restarts_for_resize = false;
         self.user = None;
-        self.shifted_exit = None;
+        self.shifted_exit_time = None;
         self.backoff_event_sent = false;
         self.stop_reason = None;
         self.restart_notice_sent = false;
 
+        // The runtime cannot be asked to remove an instance without an ID.
         dropped.filter(|instance| !instance.status.id.0.is_empty())
     }
 
@@ -443,6 +447,7 @@ impl ManagedContainer {
         self.set_current_instance(Instance {
             status: ContainerStatus {
                 id: ContainerId(id.to_owned()),
+                // The status does not name the sandbox. An empty ID matches no sandbox.
                 sandbox: SandboxId(String::new()),
                 name: status.name.clone(),
                 attempt: u32::try_from(status.restart_count).unwrap_or(0),

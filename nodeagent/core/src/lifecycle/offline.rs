@@ -72,7 +72,7 @@ impl PodStateMachine {
     pub(super) fn server_returned(&mut self) {
         self.volumes_outdated = true;
 
-        self.volumes.end_backoff();
+        self.mount.end_backoff();
         self.run_sandbox.end_backoff();
         self.patch.end_backoff();
         self.delete.end_backoff();

@@ -9,7 +9,7 @@ use crate::{pod, saturating_time};
 
 impl PodStateMachine {
     /// Starts the probes that are due.
-    pub(super) fn probe(&mut self, now: Timestamp) {
+    pub(super) fn start_due_probes(&mut self, now: Timestamp) {
         let stopping = self.state == PodWorkerState::Terminating;
         for managed in &mut self.containers {
             let Some(id) = managed.id().cloned() else {
@@ -70,31 +70,30 @@ impl PodStateMachine {
             return;
         };
 
-        let result = worker.report(outcome, now);
+        let has_begun_failing = worker.report(outcome, now) == Some(false);
         let is_retry = worker.is_retry();
         let only_waits = worker.only_waits();
         managed.update_readiness();
 
         let name = managed.name.clone();
         let needs_restart =
-            result == Some(false) && kind != ProbeType::Readiness && !managed.restarting;
+            has_begun_failing && kind != ProbeType::Readiness && !managed.restarting;
         let probe_spec = managed.spec(&pod).and_then(|spec| kind.spec_in(spec));
         let grace = match probe_spec.and_then(|probe| probe.termination_grace_period_seconds) {
             Some(seconds) => pod::seconds(seconds),
             None => pod::termination_grace_period(&pod),
         };
 
-        // Failures are expected while waiting for ports and in additional runs, so they cause no
-        // event.
+        // Failures are expected while waiting for ports and in the additional runs between two
+        // periods, so they cause no event.
         let event = match outcome {
-            _ if only_waits => None,
             ProbeResult::Success => None,
             ProbeResult::Warning(detail) => Some(("ProbeWarning", "warning", detail)),
-            _ if is_retry => None,
+            ProbeResult::Failure(_) | ProbeResult::Unknown(_) if is_retry => None,
             ProbeResult::Failure(detail) => Some(("Unhealthy", "failed", detail)),
             ProbeResult::Unknown(detail) => Some(("ProbeError", "errored", detail)),
         };
-        if let Some((reason, verb, detail)) = event {
+        if !only_waits && let Some((reason, verb, detail)) = event {
             let message = format!("{} probe {verb}: {detail}", kind.as_str());
             self.record_event(EventType::Warning, reason, message, Some(index));
         }
@@ -105,7 +104,7 @@ impl PodStateMachine {
             if let ProbeResult::Failure(detail) = outcome {
                 self.notify_container_stop(index, format!("{probe_name} probe failed: {detail}"));
             }
-            self.restart(index, grace, message, now);
+            self.request_restart(index, grace, message, now);
         }
     }
 }

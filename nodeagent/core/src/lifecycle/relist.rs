@@ -137,9 +137,9 @@ impl PodStateMachine {
         // A finished pod whose containers still run must be stopped normally, with its grace
         // period.
         if self.containers.iter().any(|managed| managed.is_running()) {
-            self.had_finished = false;
+            self.finished_before_agent_start = false;
         }
-        self.state = if self.had_finished {
+        self.state = if self.finished_before_agent_start {
             PodWorkerState::Terminated
         } else {
             PodWorkerState::Syncing

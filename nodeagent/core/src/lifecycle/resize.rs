@@ -39,7 +39,7 @@ use crate::pod;
 type Amounts = BTreeMap<String, Quantity>;
 
 /// Resources that can be changed in a running container.
-const COMPUTE: [&str; 2] = ["cpu", "memory"];
+const RESIZABLE_RESOURCES: [&str; 2] = ["cpu", "memory"];
 const IN_PROGRESS: &str = "PodResizeInProgress";
 
 /// Requests and limits of a container, and of its whole pod at the same time.
@@ -146,7 +146,7 @@ impl ResizeState {
         let Some(actuated) = &self.actuated else {
             return true;
         };
-        COMPUTE
+        RESIZABLE_RESOURCES
             .iter()
             .all(|name| actuated.amounts(name) == requested.amounts(name))
     }
@@ -169,6 +169,7 @@ impl ManagedContainer {
 
     /// Returns whether the `resizePolicy` requires a restart to get the size `new`.
     fn resize_requires_restart(&self, pod: &Pod, new: &Size) -> bool {
+        // Only regular containers and sidecars are restarted for a resize.
         if !self.affects_readiness() {
             return false;
         }
@@ -207,7 +208,7 @@ impl PodStateMachine {
             .conditions
             .as_deref()
             .unwrap_or_default();
-        let is_announced =
+        let api_shows_in_progress =
             condition::find(conditions, IN_PROGRESS).is_some_and(|condition| condition.is_true());
         let is_only_pod_outdated =
             self.actuated_total != self.desired_total && self.are_containers_resized();
@@ -216,6 +217,8 @@ impl PodStateMachine {
             return;
         }
 
+        // If only the pod's size has changed, force a request for this container, which also
+        // updates the pod's cgroup.
         managed.resize.is_incomplete |= is_only_pod_outdated;
         let requested = managed.requested_size(&self.pod, &self.desired_total);
         let admit_only = managed.resize_requires_restart(&self.pod, &requested);
@@ -243,12 +246,12 @@ impl PodStateMachine {
         if resize.step == Step::Admitted {
             // Stop the container only when the API has the condition. If the agent restarts, the
             // condition tells it that the container did not exit on its own.
-            if is_announced {
+            if api_shows_in_progress {
                 managed.restarts_for_resize = true;
                 let message = format!("Container {} resize requires restart", managed.name);
                 let reason = "resizePolicy requires a restart for the resize".to_owned();
                 self.notify_container_stop(index, reason);
-                self.restart(
+                self.request_restart(
                     index,
                     pod::termination_grace_period(&self.pod),
                     message,
@@ -303,6 +306,7 @@ impl PodStateMachine {
 
         let requested = managed.requested_size(&self.pod, &self.desired_total);
         let resize = &mut managed.resize;
+        // A success would have reset the step, so this request was already made and has failed.
         let has_failed =
             resize.step == Step::BeforeRestart && resize.requested.as_ref() == Some(&requested);
         if has_failed || resize.is_actuated(&requested) {
@@ -403,24 +407,22 @@ impl PodStateMachine {
         }
         match &error {
             ResizeError::Infeasible(_) => managed.resize.retry.reset(),
-            ResizeError::Deferred(_) | ResizeError::Failed(_) => {
-                managed.resize.retry.complete(false, now)
-            }
+            ResizeError::Deferred(_) | ResizeError::Failed(_) => managed.resize.retry.fail(now),
         }
 
         // Record an event, unless the previous attempt failed in the same way.
-        let reported = managed.resize.error.as_ref() == Some(&error);
+        let is_repeated_error = managed.resize.error.as_ref() == Some(&error);
         let (reason, message) = error.reason_and_message();
         let reason = format!("Resize{reason}");
         let message = message.to_owned();
         managed.resize.error = Some(error);
-        if !reported {
+        if !is_repeated_error {
             self.record_event(EventType::Warning, reason, message, Some(index));
         }
     }
 
     /// Sets the resize conditions, and removes those that no longer apply.
-    pub(super) fn resize_conditions(&self, conditions: &mut Vec<PodCondition>, now: Timestamp) {
+    pub(super) fn set_resize_conditions(&self, conditions: &mut Vec<PodCondition>, now: Timestamp) {
         let mut pending = None;
         let mut failed = None;
         let mut in_progress = false;

@@ -37,7 +37,7 @@ impl PodStateMachine {
     }
 
     /// Stops all containers without their grace period and hooks. Returns whether all have stopped.
-    pub(super) fn stop_for_restart(&mut self, now: Timestamp) -> bool {
+    pub(super) fn stop_all_for_restart(&mut self, now: Timestamp) -> bool {
         self.restarting_all = false;
         for index in 0..self.containers.len() {
             let managed = &mut self.containers[index];
@@ -54,6 +54,7 @@ impl PodStateMachine {
             let has_process = managed.may_have_process();
             self.restarting_all |= is_starting || has_process;
             if has_process && !is_starting {
+                // The deadline is now, and endpoints are not drained.
                 self.stop_container(index, now, None, now);
             }
         }

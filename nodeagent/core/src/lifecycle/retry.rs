@@ -31,7 +31,7 @@ enum Phase {
 // === impl RetryState ===
 
 impl RetryState {
-    /// Returns whether the action was never started.
+    /// Returns whether the action has not started since it was created, reset or made due again.
     pub(super) fn is_pending(&self) -> bool {
         self.phase == Phase::Pending
     }
@@ -47,7 +47,7 @@ impl RetryState {
     }
 
     /// Returns whether the action has succeeded, or has failed at least once.
-    pub(super) fn has_completed(&self) -> bool {
+    pub(super) fn has_result(&self) -> bool {
         self.is_done() || self.failures > 0
     }
 
@@ -56,7 +56,7 @@ impl RetryState {
     pub(super) fn try_begin(&mut self, wake: &mut Option<Timestamp>, now: Timestamp) -> bool {
         match self.phase {
             Phase::InFlight | Phase::Done => return false,
-            Phase::RetryAt(at) if saturating_time::is_plausible_deadline(at, now, MAX_BACKOFF) => {
+            Phase::RetryAt(at) if saturating_time::is_deadline_pending(at, now, MAX_BACKOFF) => {
                 *wake = saturating_time::earliest(*wake, Some(at));
                 return false;
             }
@@ -65,16 +65,20 @@ impl RetryState {
         true
     }
 
-    /// Records the result. After a failure, the action is retried after 0.5 s, doubling to 60 s.
+    /// Records the result: the action is done, or is retried as after [`Self::fail`].
     pub(super) fn complete(&mut self, succeeded: bool, now: Timestamp) {
         if succeeded {
             *self = Self {
                 phase: Phase::Done,
                 failures: 0,
             };
-            return;
+        } else {
+            self.fail(now);
         }
+    }
 
+    /// Records a failure. The action is retried after 0.5 s, doubling to 60 s.
+    pub(super) fn fail(&mut self, now: Timestamp) {
         let factor = 2_u32.saturating_pow(self.failures);
         let delay = INITIAL_BACKOFF.saturating_mul(factor).min(MAX_BACKOFF);
         self.phase = Phase::RetryAt(saturating_time::saturating_add(now, delay));
@@ -121,7 +125,7 @@ mod tests {
         let mut wake = None;
         assert!(retry.try_begin(&mut wake, at(5000)));
         for _ in 0..10 {
-            retry.complete(false, at(5000));
+            retry.fail(at(5000));
         }
         assert!(
             !retry.try_begin(&mut wake, at(5000)),

@@ -26,42 +26,47 @@ use crate::{pod, qos, saturating_time};
 const IMAGE_CHANGE_DELAY: Duration = Duration::from_secs(1);
 
 impl PodStateMachine {
+    /// Returns whether the agent is in a position to write the pod's status.
+    fn may_report_status(&self) -> bool {
+        let is_gone = self.removed_from_api || self.state == PodWorkerState::Removed;
+        // The API has not confirmed the pod yet, or the runtime has not listed its containers.
+        let is_unknown = self.is_unconfirmed || self.state == PodWorkerState::Restoring;
+        // The pods of a stopped local cluster keep their status, so that they run again later.
+        let is_frozen = self.suspended && !self.is_deleted();
+
+        !is_gone && !is_unknown && !is_frozen
+    }
+
     /// Sends the status if it differs from the one in the API.
     pub(super) fn sync_status(&mut self, now: Timestamp) {
-        if self.removed_from_api
-            || self.is_unconfirmed
-            || matches!(
-                self.state,
-                PodWorkerState::Restoring | PodWorkerState::Removed
-            )
-            || (self.suspended && !self.is_deleted())
-            || self.patch.is_in_flight()
-        {
+        if !self.may_report_status() || self.patch.is_in_flight() {
             return;
         }
-        if self.had_finished && self.state == PodWorkerState::Terminated {
-            self.reported = true;
+
+        // The API already has the final status of such a pod, which must stay as it is.
+        if self.finished_before_agent_start && self.state == PodWorkerState::Terminated {
+            self.is_status_current = true;
             return;
         }
 
         let status = self.status(now);
         let reported = self.reported_status();
         let Some(body) = status_patch(self.pod.uid(), reported, &status) else {
-            self.reported = true;
+            self.is_status_current = true;
             return;
         };
-        self.reported = false;
+        self.is_status_current = false;
 
         if let Some(changed_at) = self.image_changed_at {
             let delayed_until = saturating_time::saturating_add(changed_at, IMAGE_CHANGE_DELAY);
-            if saturating_time::is_plausible_deadline(delayed_until, now, IMAGE_CHANGE_DELAY) {
+            if saturating_time::is_deadline_pending(delayed_until, now, IMAGE_CHANGE_DELAY) {
                 self.wake_at(delayed_until);
                 return;
             }
         }
 
         if self.patch.try_begin(&mut self.wake, now) {
-            self.sent = Some(Box::new(status));
+            self.status_in_flight = Some(Box::new(status));
             self.actions.push_back(PodAction::PatchStatus(body));
         }
     }
@@ -78,13 +83,13 @@ impl PodStateMachine {
                 // Until the watch delivers this revision, patches are computed against the sent
                 // status.
                 let is_in_cache = self.pod.revision().is_some_and(|cached| cached >= revision);
-                self.acknowledged = match self.sent.take() {
+                self.acknowledged = match self.status_in_flight.take() {
                     Some(status) if !is_in_cache => Some((revision, status)),
                     _ => None,
                 };
             }
             Err(StatusPatchError::Gone) => self.removed_from_api = true,
-            Err(StatusPatchError::Transient) => self.patch.complete(false, now),
+            Err(StatusPatchError::Transient) => self.patch.fail(now),
         }
     }
 
@@ -154,7 +159,8 @@ impl PodStateMachine {
         // Unlike the other two lists, this list is present even if it is empty.
         status.container_statuses.get_or_insert_default();
 
-        let phase = self.phase();
+        // The reported phase lags behind the actual phase while the pod still holds devices.
+        let phase = self.actual_phase();
         status.phase = Some(self.phase_to_report(phase, old.phase.as_deref()).to_owned());
         self.set_conditions(&mut status, phase, now);
         self.set_restart_all_condition(status.conditions.get_or_insert_default(), phase, now);
@@ -184,9 +190,9 @@ impl PodStateMachine {
         }
     }
 
-    /// Returns `status.phase`. A pod never leaves a terminal phase, whoever has set it
-    /// (`generateAPIPodStatus` in the kubelet).
-    fn phase(&self) -> &str {
+    /// Returns the phase that the pod has reached. A pod never leaves a terminal phase, whoever has
+    /// set it (`generateAPIPodStatus` in the kubelet).
+    fn actual_phase(&self) -> &str {
         if let Some(terminal) = &self.terminal_phase {
             return &terminal.phase;
         }
@@ -294,6 +300,7 @@ impl PodStateMachine {
         condition::set(conditions, containers_ready, now);
 
         // After the clock was set back, `minReadySeconds` would count from a time in the future.
+        // `set` keeps the transition time of an unchanged condition, so `insert` must overwrite it.
         if let Some(ready) = condition::find(conditions, "Ready")
             && ready.is_true()
             && ready.transition_time().is_some_and(|time| time > now)
@@ -302,7 +309,9 @@ impl PodStateMachine {
             condition::insert(conditions, corrected);
         }
 
-        self.resize_conditions(conditions, now);
+        self.set_resize_conditions(conditions, now);
+
+        // An existing condition, such as from the Eviction API, keeps its reason.
         if condition::find(conditions, "DisruptionTarget").is_none()
             && let Some(target) = self.disruption_target(now)
         {
@@ -388,7 +397,8 @@ impl PodStateMachine {
         let status = current.map(|instance| &instance.status);
         let (state, last_state) = self.container_states(managed, now);
 
-        // The user is reported together with the start, which saves a write.
+        // The container's UID and groups become known just before it runs. Hold them back while it
+        // is waiting, so that they need no status patch of their own.
         let user = if state.waiting.is_none() {
             managed.user.clone()
         } else {
@@ -438,7 +448,7 @@ impl PodStateMachine {
                 .unwrap_or_default()
         };
         let Some(current) = &managed.current else {
-            return (self.waiting_reason(managed), previous());
+            return (self.waiting_to_start(managed), previous());
         };
 
         match &current.status.state {
@@ -454,13 +464,13 @@ impl PodStateMachine {
                     previous(),
                 )
             }
-            ContainerState::Created => (self.waiting_reason(managed), previous()),
+            ContainerState::Created => (self.waiting_to_start(managed), previous()),
             ContainerState::Exited {
                 exit_code,
                 finished_at,
                 ..
             } => {
-                let exited_at = managed.shifted_exit.unwrap_or(*finished_at);
+                let exited_at = managed.shifted_exit_time.unwrap_or(*finished_at);
                 match self.waiting_for_restart(managed, *exit_code, exited_at, now) {
                     Some(waiting) => (waiting, terminated_state(current)),
                     None => (terminated_state(current), previous()),
@@ -478,11 +488,13 @@ impl PodStateMachine {
         exited_at: Timestamp,
         now: Timestamp,
     ) -> Option<ApiState> {
-        if self.state != PodWorkerState::Syncing || !managed.restarts(&self.pod, exit_code) {
+        if self.state != PodWorkerState::Syncing
+            || !managed.restarts_after_exit(&self.pod, exit_code)
+        {
             return None;
         }
         if managed.restarts_for_resize {
-            return Some(self.waiting_reason(managed));
+            return Some(self.waiting_to_start(managed));
         }
 
         if managed
@@ -500,7 +512,7 @@ impl PodStateMachine {
         }
 
         if managed.start_error.is_some() || matches!(managed.pull, ImagePull::Failed { .. }) {
-            return Some(self.waiting_reason(managed));
+            return Some(self.waiting_to_start(managed));
         }
         if managed.superseded {
             let message = restart_all::WAITING_MESSAGE.to_owned();
@@ -509,7 +521,8 @@ impl PodStateMachine {
         None
     }
 
-    fn waiting_reason(&self, managed: &ManagedContainer) -> ApiState {
+    /// Returns the state of a container that has not started, with any error that holds it up.
+    fn waiting_to_start(&self, managed: &ManagedContainer) -> ApiState {
         if let Some((reason, message)) = &managed.start_error {
             return waiting_state(reason, message.clone());
         }
@@ -547,7 +560,7 @@ impl PodStateMachine {
             return format!("{subject} is not available");
         };
 
-        let waiting = self.waiting_reason(managed).waiting.unwrap_or_default();
+        let waiting = self.waiting_to_start(managed).waiting.unwrap_or_default();
         let reason = match waiting.reason.as_deref().unwrap_or_default() {
             "ErrImagePull" => format!(
                 "image can't be pulled: failed to pull image {:?}",
@@ -557,7 +570,7 @@ impl PodStateMachine {
             other => other.to_owned(),
         };
 
-        let is_set_up = self.has_volumes && !self.sandboxes.is_empty();
+        let is_set_up = self.volumes_were_mounted && !self.sandboxes.is_empty();
         let mut cause = waiting.message.as_deref();
         if cause.is_none() && !is_set_up {
             cause = self.set_up_error.as_deref();
@@ -602,11 +615,14 @@ fn terminated_state(instance: &Instance) -> ApiState {
         return ApiState::default();
     };
 
-    let reason = match reason.as_str() {
-        _ if *oom_killed => "OOMKilled",
-        "" if *exit_code == 0 => "Completed",
-        "" => "Error",
-        reason => reason,
+    let reason = if *oom_killed {
+        "OOMKilled"
+    } else if !reason.is_empty() {
+        reason.as_str()
+    } else if *exit_code == 0 {
+        "Completed"
+    } else {
+        "Error"
     };
     ApiState {
         terminated: Some(ContainerStateTerminated {

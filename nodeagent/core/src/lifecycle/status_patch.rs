@@ -65,15 +65,16 @@ pub fn status_patch(uid: &str, old: &PodStatus, new: &PodStatus) -> Option<Value
     Some(json!({ "metadata": { "uid": uid }, "status": fields }))
 }
 
-/// Returns a patch that replaces a list, although strategic merge would merge it by key. `had_any`
-/// says whether the stored list has items that must be replaced.
-pub fn strategic_list(mut items: Vec<Value>, had_any: bool) -> Value {
-    if had_any {
+/// Returns a patch that replaces a list, although strategic merge would merge it by key.
+/// `has_stored_items` says whether the stored list has items that must be replaced.
+pub fn strategic_list(mut items: Vec<Value>, has_stored_items: bool) -> Value {
+    if has_stored_items {
         items.push(json!({ "$patch": "replace" }));
     }
     Value::Array(items)
 }
 
+/// Adds the field `name` to the patch if its value has changed.
 fn diff_field<T: Serialize + PartialEq + ?Sized>(
     fields: &mut Map<String, Value>,
     name: &str,
@@ -93,6 +94,7 @@ fn diff_field<T: Serialize + PartialEq + ?Sized>(
     }
 }
 
+/// Like [`diff_field`], for a list that a strategic merge would merge by key.
 fn diff_merged_list<T: Serialize + PartialEq>(
     fields: &mut Map<String, Value>,
     name: &str,

@@ -16,7 +16,7 @@ use super::{
 use crate::{backoff, pod, saturating_time};
 
 /// How long `ErrImagePull` is shown before it changes to `ImagePullBackOff`.
-const SHOW_FAILURE: Duration = Duration::from_secs(2);
+const PULL_ERROR_DISPLAY_TIME: Duration = Duration::from_secs(2);
 /// Time limit of a postStart hook.
 const POST_START_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Exit code of a container whose process could not be started.
@@ -27,11 +27,11 @@ impl PodStateMachine {
     pub(super) fn sync_running_pod(&mut self, now: Timestamp) {
         self.replace_lost_sandbox(now);
 
-        if self.volumes_outdated && !self.volumes.is_in_flight() {
+        if self.volumes_outdated && !self.mount.is_in_flight() {
             self.volumes_outdated = false;
-            self.volumes.repeat();
+            self.mount.repeat();
         }
-        if self.volumes.try_begin(&mut self.wake, now) {
+        if self.mount.try_begin(&mut self.wake, now) {
             self.actions.push_back(PodAction::MountVolumes);
         }
 
@@ -42,18 +42,18 @@ impl PodStateMachine {
         {
             self.actuated_total = self.desired_total.clone();
             self.actions.push_back(PodAction::RunSandbox {
-                attempt: self.next_sandbox,
+                attempt: self.next_sandbox_attempt,
             });
         }
 
-        if self.restarting_all && !self.stop_for_restart(now) {
+        if self.restarting_all && !self.stop_all_for_restart(now) {
             return;
         }
 
         // Init containers and sidecars start one after the other, and regular containers after
         // them.
         let initialized = self.is_initialized();
-        let mut previous_done = true;
+        let mut earlier_inits_done = true;
         for index in 0..self.containers.len() {
             match self.containers[index].role {
                 ContainerType::Init if initialized => {}
@@ -61,18 +61,18 @@ impl PodStateMachine {
                     let done = sandbox
                         .as_ref()
                         .is_some_and(|sandbox| self.containers[index].completed_in(&sandbox.id));
-                    if previous_done && !done {
+                    if earlier_inits_done && !done {
                         self.sync_container(index, sandbox.as_ref(), now);
-                        previous_done = false;
+                        earlier_inits_done = false;
                     }
                 }
                 ContainerType::Sidecar => {
-                    if previous_done || initialized {
+                    if earlier_inits_done || initialized {
                         self.sync_container(index, sandbox.as_ref(), now);
-                        previous_done &= self.containers[index].started;
+                        earlier_inits_done &= self.containers[index].started;
                     }
                 }
-                ContainerType::App if previous_done || initialized => {
+                ContainerType::App if earlier_inits_done || initialized => {
                     self.sync_container(index, sandbox.as_ref(), now)
                 }
                 ContainerType::App => {}
@@ -166,7 +166,7 @@ impl PodStateMachine {
             };
             let reruns_init = managed.role == ContainerType::Init && in_old_sandbox;
             let follows_policy = !reruns_init && !managed.restarts_for_resize;
-            if follows_policy && !managed.restarts(&self.pod, exit_code) {
+            if follows_policy && !managed.restarts_after_exit(&self.pod, exit_code) {
                 return;
             }
             self.notify_restart(index, reruns_init);
@@ -186,7 +186,7 @@ impl PodStateMachine {
         let Some(image) = self.ensure_image(index, now) else {
             return;
         };
-        if !self.has_volumes {
+        if !self.volumes_were_mounted {
             return;
         }
         let Some(sandbox) = sandbox.cloned() else {
@@ -229,8 +229,9 @@ impl PodStateMachine {
             .current
             .as_ref()
             .and_then(|instance| instance.status.labels.get(pod::LABEL_IMAGE));
-        let changed = matches!((image, current), (Some(image), Some(current)) if image != current);
-        if changed && !managed.restarting && !self.is_unconfirmed {
+        let image_changed =
+            matches!((image, current), (Some(image), Some(current)) if image != current);
+        if image_changed && !managed.restarting && !self.is_unconfirmed {
             let message = format!(
                 "Container {} definition changed, will be restarted",
                 managed.name
@@ -238,7 +239,7 @@ impl PodStateMachine {
             let reason = format!("image changed to {}", image.unwrap_or_default());
             self.notify_container_stop(index, reason);
             self.image_changed_at = Some(now);
-            self.restart(index, pod::termination_grace_period(&pod), message, now);
+            self.request_restart(index, pod::termination_grace_period(&pod), message, now);
         }
 
         if !self.containers[index].restarting && !self.is_unconfirmed {
@@ -255,7 +256,7 @@ impl PodStateMachine {
 
     /// Marks a running container to be stopped within `grace`. After the exit, `sync_container`
     /// decides whether it starts again.
-    pub(super) fn restart(
+    pub(super) fn request_restart(
         &mut self,
         index: usize,
         grace: Duration,
@@ -305,10 +306,15 @@ impl PodStateMachine {
                 shown_until,
                 retry_at,
             } => {
-                let waiting =
-                    saturating_time::is_plausible_deadline(*retry_at, now, backoff::LIMIT);
+                let is_in_backoff =
+                    saturating_time::is_deadline_pending(*retry_at, now, backoff::LIMIT);
+                // Once the error has been shown for a while, the status changes to the backoff.
                 if *reason == "ErrImagePull"
-                    && !saturating_time::is_plausible_deadline(*shown_until, now, SHOW_FAILURE)
+                    && !saturating_time::is_deadline_pending(
+                        *shown_until,
+                        now,
+                        PULL_ERROR_DISPLAY_TIME,
+                    )
                 {
                     *reason = "ImagePullBackOff";
                     *message =
@@ -321,7 +327,7 @@ impl PodStateMachine {
                 } else {
                     *retry_at
                 };
-                if waiting {
+                if is_in_backoff {
                     self.wake = saturating_time::earliest(self.wake, Some(wake_at));
                     if let Some(message) = backoff_message {
                         self.record_event(EventType::Normal, "BackOff", message, Some(index));
@@ -454,7 +460,7 @@ impl PodStateMachine {
             reason,
             image: name.as_str().into(),
             message: message.clone(),
-            shown_until: saturating_time::saturating_add(now, SHOW_FAILURE),
+            shown_until: saturating_time::saturating_add(now, PULL_ERROR_DISPLAY_TIME),
             retry_at,
         };
 
@@ -573,10 +579,10 @@ impl PodStateMachine {
 
         // A relist can report the exit of a short-lived process before the result of its start
         // arrives.
-        let ended = matches!(instance.status.state, ContainerState::Exited { .. });
+        let has_exited = matches!(instance.status.state, ContainerState::Exited { .. });
         if let Err(error) = outcome {
             let message = error.to_string();
-            if !ended {
+            if !has_exited {
                 instance.status.state = ContainerState::Exited {
                     started_at: None,
                     finished_at: now,
@@ -599,7 +605,7 @@ impl PodStateMachine {
 
         managed.start_error = None;
         let mut hook = None;
-        if !ended {
+        if !has_exited {
             let started_at = match &instance.status.state {
                 ContainerState::Running { started_at } => *started_at,
                 _ => now,
@@ -676,7 +682,7 @@ impl PodStateMachine {
                 );
                 if !self.containers[index].restarting {
                     self.notify_container_stop(index, format!("postStart hook failed: {error}"));
-                    self.restart(
+                    self.request_restart(
                         index,
                         grace,
                         format!("FailedPostStartHook: container {name}"),

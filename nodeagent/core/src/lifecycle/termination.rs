@@ -274,7 +274,9 @@ impl PodStateMachine {
         let deadline = self.stop_deadline.unwrap_or(now);
         let drain_until = self.drain_until;
 
-        let mut must_wait = self.run_sandbox.is_in_flight() || self.volumes.is_in_flight();
+        // Whether anything still runs or is being set up. Each sidecar waits for that, and so does
+        // the end of the termination.
+        let mut must_wait = self.run_sandbox.is_in_flight() || self.mount.is_in_flight();
         for index in 0..self.containers.len() {
             let managed = &self.containers[index];
             must_wait |= managed.start_phase.is_in_flight();
@@ -387,6 +389,7 @@ impl PodStateMachine {
     ) {
         let managed = &mut self.containers[index];
         match outcome {
+            // Usually a relist has delivered the real exit status, which `mark_killed` keeps.
             Ok(()) => managed.mark_killed(("Error", ""), now),
             Err(error) => {
                 if managed.may_have_process() {
@@ -454,7 +457,7 @@ impl PodStateMachine {
         volume::uses_drivers(&self.pod) || dra::uses_claims(&self.pod)
     }
 
-    /// Returns the phase to report instead of `phase`, if the API has `reported`. The
+    /// Returns the phase to report, given the actual `phase` and the phase `reported` so far. The
     /// ResourceClaims of a finished pod are deallocated, so it does not count as finished until
     /// they are unprepared.
     pub(super) fn phase_to_report<'a>(&self, phase: &'a str, reported: Option<&'a str>) -> &'a str {
@@ -487,7 +490,10 @@ impl PodStateMachine {
             return;
         }
 
-        if !self.removed_from_api && self.reported && self.delete.try_begin(&mut self.wake, now) {
+        if !self.removed_from_api
+            && self.is_status_current
+            && self.delete.try_begin(&mut self.wake, now)
+        {
             self.actions.push_back(PodAction::DeletePod {
                 uid: self.pod.uid().to_owned(),
             });
