@@ -112,40 +112,41 @@ async fn run_kubelet(
     }
 
     // Start the background tasks. Replication is kept apart, because it must stop gracefully.
-    let pods = pod_manager::PodManager::new(node.clone());
+    let manager = pod_manager::PodManager::new(node.clone());
     let stop_replication = CancellationToken::new();
     let replication = AbortOnDropHandle::new(tokio::spawn(
-        pods.replication.clone().run(stop_replication.clone()),
+        manager.replication.clone().run(stop_replication.clone()),
     ));
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(node_status::run_node_status_loop(node.clone()));
     tasks.spawn(disk_check::run(node.clone()));
     tasks.spawn(node_resources::limit_pods(node.runtime.clone(), pod_limits));
-    tasks.spawn(may_block(pods.clone().run()));
-    tasks.spawn(may_block(housekeeping::run(pods.clone())));
-    tasks.spawn(eviction::relieve_pressure(pods.clone()));
-    tasks.spawn(eviction::enforce_limits(pods.clone()));
-    tasks.spawn(housekeeping::collect_stats(pods.clone()));
-    tasks.spawn(volume_updates::follow_trust_bundles(pods.clone()));
-    tasks.spawn(volume_updates::follow_certificate_requests(pods.clone()));
-    tasks.spawn(volume_updates::follow_server_clocks(pods.clone()));
-    tasks.spawn(may_block(volume_updates::follow_drivers(pods.clone())));
+    tasks.spawn(may_block(manager.clone().run()));
+    tasks.spawn(may_block(housekeeping::run(manager.clone())));
+    tasks.spawn(eviction::relieve_pressure(manager.clone()));
+    tasks.spawn(eviction::enforce_limits(manager.clone()));
+    tasks.spawn(housekeeping::collect_stats(manager.clone()));
+    tasks.spawn(volume_updates::follow_trust_bundles(manager.clone()));
+    tasks.spawn(volume_updates::follow_certificate_requests(manager.clone()));
+    tasks.spawn(volume_updates::follow_server_clocks(manager.clone()));
+    tasks.spawn(may_block(volume_updates::follow_drivers(manager.clone())));
     tasks.spawn(may_block(serve_device_plugins(node.clone())));
     tasks.spawn(may_block(serve_drivers(node.clone())));
     tasks.spawn(local_provisioner::run(node.clone()));
-    tasks.spawn(server::listener::run(pods.clone()));
-    tasks.spawn(crate::shared_volumes::run(pods.clone()));
+    tasks.spawn(server::listener::run(manager.clone()));
+    tasks.spawn(crate::shared_volumes::run(manager.clone()));
     tasks.spawn(crate::network_attachments::run(node.clone()));
     tasks.spawn(tunnel::maintain_tunnels(
         node.config.tunnels.clone(),
-        pods.clone(),
+        manager.clone(),
     ));
 
     // Run until the agent is shut down, or until the node stops and its pods have stopped.
     let mut stop = node.config.stop.clone();
     let stop_pods = async {
         match stop.wait_for(Option::is_some).await.map(|reason| *reason) {
-            Ok(Some(reason)) => pods.stop_all(reason).await,
+            Ok(Some(reason)) => manager.stop_all(reason).await,
+            // The sender is gone, so the node can no longer be told to stop.
             _ => std::future::pending().await,
         }
     };
@@ -183,10 +184,10 @@ async fn serve_drivers(node: Arc<KubeletContext>) {
 /// Creates the directory of pods. It contains Secrets, so other users of the host get no access;
 /// containers access their volumes through mounts.
 fn create_pods_dir(data_dir: &Path) -> Result<(), KubeletError> {
-    let pods = data_dir.join("pods");
-    std::fs::create_dir_all(&pods)
-        .and_then(|()| std::fs::set_permissions(&pods, std::fs::Permissions::from_mode(0o700)))
-        .map_err(|source| KubeletError::State { path: pods, source })
+    let path = data_dir.join("pods");
+    std::fs::create_dir_all(&path)
+        .and_then(|()| std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o700)))
+        .map_err(|source| KubeletError::State { path, source })
 }
 
 #[cfg(test)]

@@ -82,7 +82,7 @@ impl CertificateManager {
         let now = Timestamp::now();
 
         // Check whether the signer has answered the pending request.
-        let needs_request = self.update(&key, |state| {
+        let needs_request = self.with_state(&key, |state| {
             let request = state
                 .pending_request()
                 .and_then(|name| requests.get_by_name(pod.namespace(), name));
@@ -99,15 +99,15 @@ impl CertificateManager {
         });
 
         if needs_request {
-            let (private_key, proof) = generate_key(&source.key_type)?;
+            let (private_key, signing_request) = generate_key(&source.key_type)?;
             let name = self
-                .create_request(pod, source, proof)
+                .create_request(pod, source, signing_request)
                 .await
                 .map_err(CertificateError::CreateRequest)?;
-            self.update(&key, |state| state.requested(name, private_key, now));
+            self.with_state(&key, |state| state.requested(name, private_key, now));
         }
 
-        let credentials = self.update(&key, |state| {
+        let credentials = self.with_state(&key, |state| {
             state.credentials(&source.signer_name).cloned()
         })?;
         Ok(credentials)
@@ -125,7 +125,7 @@ impl CertificateManager {
         &self,
         pod: &Pod,
         source: &PodCertificateProjection,
-        proof: Vec<u8>,
+        signing_request: Vec<u8>,
     ) -> Result<String, ClientError> {
         let account_name = pod::spec(pod)
             .service_account_name
@@ -157,7 +157,7 @@ impl CertificateManager {
             service_account_name: account_name.to_owned(),
             service_account_uid: account.metadata.uid.unwrap_or_default(),
             signer_name: source.signer_name.clone(),
-            stub_pkc_s10_request: ByteString(proof),
+            stub_pkc_s10_request: ByteString(signing_request),
             unverified_user_annotations: source.user_annotations.clone(),
         };
 
@@ -172,7 +172,7 @@ impl CertificateManager {
         Ok(created.metadata.name.unwrap_or_default())
     }
 
-    fn update<T>(&self, key: &SourceKey, change: impl FnOnce(&mut PodCertificate) -> T) -> T {
+    fn with_state<T>(&self, key: &SourceKey, change: impl FnOnce(&mut PodCertificate) -> T) -> T {
         change(self.sources.lock().entry(key.clone()).or_default())
     }
 }
@@ -222,8 +222,9 @@ mod tests {
     fn request_is_signed_with_the_generated_key() {
         use rcgen::PublicKeyData;
         for key_type in ["ED25519", "ECDSAP256", "ECDSAP384"] {
-            let (key, proof) = generate_key(key_type).unwrap();
-            let request = rcgen::CertificateSigningRequestParams::from_der(&proof.into()).unwrap();
+            let (key, signing_request) = generate_key(key_type).unwrap();
+            let request =
+                rcgen::CertificateSigningRequestParams::from_der(&signing_request.into()).unwrap();
             assert_eq!(
                 request.public_key.der_bytes(),
                 rcgen::KeyPair::from_pem(&key).unwrap().der_bytes()

@@ -115,13 +115,13 @@ fn open(path: &Path, should_wait: impl Fn() -> bool) -> io::Result<Option<File>>
 /// Sends a log to `out`. With `follow`, continues until `has_ended` returns true. Blocks.
 pub(crate) fn read(
     path: &Path,
-    filter: LogOptions,
+    options: LogOptions,
     follow: bool,
     has_ended: impl Fn() -> bool,
     out: &mpsc::Sender<Vec<u8>>,
 ) -> io::Result<()> {
     let log_files = log_files(path);
-    let (first, offset) = match filter.tail_lines {
+    let (first, offset) = match options.tail_lines {
         Some(lines) => find_tail_start(&log_files, lines)?,
         None => (0, 0),
     };
@@ -132,13 +132,13 @@ pub(crate) fn read(
         return if start == path {
             Ok(())
         } else {
-            read(path, filter, follow, has_ended, out)
+            read(path, options, follow, has_ended, out)
         };
     };
     opened.seek(SeekFrom::Start(offset))?;
 
     let mut reader = BufReader::with_capacity(CHUNK_BYTES, opened);
-    let mut formatter = LogFormatter::new(filter);
+    let mut formatter = LogFormatter::new(options);
     let mut chunk = Vec::with_capacity(CHUNK_BYTES);
     let mut line = Vec::new();
     let mut poll_interval = FOLLOW_POLL_INTERVAL;
@@ -172,7 +172,9 @@ pub(crate) fn read(
         if out.is_closed() || (!follow && later_files == 0) {
             return Ok(());
         }
-        let was_last_read = !follow || has_ended();
+        // Check for the end before the last read, so that the container's last lines are not
+        // missed.
+        let is_final_read = !follow || has_ended();
         let next = next_file(path, reader.get_ref())?;
         // The file may have grown since its end was read.
         if !reader.fill_buf()?.is_empty() {
@@ -186,7 +188,7 @@ pub(crate) fn read(
                 reader = BufReader::with_capacity(CHUNK_BYTES, file);
                 later_files = later_files.saturating_sub(1);
             }
-            None if was_last_read => return Ok(()),
+            None if is_final_read => return Ok(()),
             None => {
                 std::thread::sleep(poll_interval);
                 poll_interval = (poll_interval * 2).min(MAX_FOLLOW_POLL_INTERVAL);
@@ -208,9 +210,11 @@ fn next_file(path: &Path, current: &File) -> io::Result<Option<(File, bool)>> {
             break;
         };
         let opened = open(next, || false)?;
-        // Otherwise a rotation has changed the names in the meantime.
+        // If the names have changed, a rotation came in between, and the search starts again.
         if log_files(path) == files {
-            return Ok(opened.map(|file| (file, position.is_none())));
+            // If the current file is gone, the files after it may have been removed too.
+            let has_gap = position.is_none();
+            return Ok(opened.map(|file| (file, has_gap)));
         }
     }
     Ok(None)
@@ -265,9 +269,9 @@ fn rotation_suffix(newest: Option<&PathBuf>, now: jiff::Timestamp) -> String {
 mod tests {
     use super::*;
 
-    fn read_all(path: &Path, filter: LogOptions) -> String {
+    fn read_all(path: &Path, options: LogOptions) -> String {
         let (sender, mut receiver) = mpsc::channel(64);
-        read(path, filter, false, || true, &sender).expect("read");
+        read(path, options, false, || true, &sender).expect("read");
         drop(sender);
         let mut text = Vec::new();
         while let Some(chunk) = receiver.blocking_recv() {
@@ -369,11 +373,11 @@ mod tests {
         fs::write(dir.path().join("0.log.1"), line("a") + &line("b")).expect("written");
         fs::write(dir.path().join("0.log.2"), line("c") + &line("d")).expect("written");
         let check = |lines: u64, expected: &str| {
-            let filter = LogOptions {
+            let options = LogOptions {
                 tail_lines: Some(lines),
                 ..LogOptions::default()
             };
-            assert_eq!(read_all(&path, filter), expected, "{lines}");
+            assert_eq!(read_all(&path, options), expected, "{lines}");
         };
         // The log was rotated, and there is no new file yet.
         check(0, "");

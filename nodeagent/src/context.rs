@@ -75,7 +75,7 @@ pub(crate) struct KubeletContext {
 }
 
 /// Asks the runtime for its sandboxes, containers or images until it answers.
-pub(crate) async fn until_listed<'a, T>(
+pub(crate) async fn retry_until_listed<'a, T>(
     list: impl Fn() -> BoxFuture<'a, Result<Vec<T>, cri::RuntimeError>>,
 ) -> Vec<T> {
     loop {

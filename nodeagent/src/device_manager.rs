@@ -226,6 +226,7 @@ impl DeviceManager {
         }
     }
 
+    /// Makes `plugin` the provider of the resource `name`, and saves the names of all resources.
     fn connect(&self, name: &str, plugin: Arc<Plugin>) {
         self.resources.send_modify(|resources| {
             resources.entry(name.to_owned()).or_default().plugin = Some(plugin);

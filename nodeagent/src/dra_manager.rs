@@ -98,14 +98,14 @@ impl DraManager {
     }
 
     async fn prepare_claim(&self, claim: &ClaimRecord, pod_uid: &str) -> Result<(), DraError> {
-        // Wait for the drivers first: once the pod is in the table, it cannot be deleted without
-        // them.
+        // Wait for the drivers first: once the pod is in the table, its deletion waits until the
+        // drivers have unprepared the claim.
         for driver in &claim.drivers {
             self.plugins.wait_for(driver).await?;
         }
 
         let _lock = self.lock_claim(&claim.uid).await;
-        let is_prepared = self.update(|table| -> Result<bool, ClaimError> {
+        let is_prepared = self.with_table(|table| -> Result<bool, ClaimError> {
             table.add_pod(claim, pod_uid)?;
             Ok(table
                 .get(&claim.namespace, &claim.name)
@@ -119,7 +119,7 @@ impl DraManager {
         for driver in &claim.drivers {
             devices.extend(self.plugins.prepare(driver, claim).await?);
         }
-        self.update(|table| table.set_prepared(&claim.uid, devices))
+        self.with_table(|table| table.set_prepared(&claim.uid, devices))
     }
 
     /// Returns the CDI devices of a container whose pod has a sandbox.
@@ -131,19 +131,19 @@ impl DraManager {
         if !dra::uses_claims(pod) {
             return Ok(Vec::new());
         }
-        match self.update(|table| dra::cdi_devices(table, pod, container))? {
+        match self.with_table(|table| dra::cdi_devices(table, pod, container))? {
             Ok(names) => return Ok(names),
             // This happens if the file of the table was deleted.
             Err(error) => tracing::warn!(%error, "cannot find prepared devices; preparing again"),
         }
 
         self.prepare(pod).await?;
-        Ok(self.update(|table| dra::cdi_devices(table, pod, container))??)
+        Ok(self.with_table(|table| dra::cdi_devices(table, pod, container))??)
     }
 
     /// Unprepares the claims that no other pod uses. The pod's containers must have exited.
     pub(crate) async fn unprepare(&self, pod_uid: &str) -> Result<(), DraError> {
-        let claim_uids: Vec<String> = self.update(|table| {
+        let claim_uids: Vec<String> = self.with_table(|table| {
             let used = table
                 .records()
                 .iter()
@@ -162,18 +162,18 @@ impl DraManager {
 
     async fn unprepare_claim(&self, claim_uid: &str, pod_uid: &str) -> Result<(), DraError> {
         let _lock = self.lock_claim(claim_uid).await;
-        let Some(claim) = self.update(|table| table.release(claim_uid, pod_uid))? else {
+        let Some(claim) = self.with_table(|table| table.release(claim_uid, pod_uid))? else {
             return Ok(());
         };
         for driver in &claim.drivers {
             self.plugins.unprepare(driver, &claim).await?;
         }
-        self.update(|table| table.remove(claim_uid))
+        self.with_table(|table| table.remove(claim_uid))
     }
 
     /// Returns the uids of the pods that have claims to unprepare.
     pub(crate) fn pod_uids(&self) -> BTreeSet<String> {
-        let uids = self.update(|table| -> BTreeSet<String> {
+        let uids = self.with_table(|table| -> BTreeSet<String> {
             table
                 .records()
                 .iter()
@@ -199,7 +199,7 @@ impl DraManager {
     }
 
     /// Reads or changes the table. A change counts only when it is on the disk.
-    fn update<T>(&self, change: impl FnOnce(&mut ClaimTable) -> T) -> Result<T, DraError> {
+    fn with_table<T>(&self, change: impl FnOnce(&mut ClaimTable) -> T) -> Result<T, DraError> {
         let mut guard = self.table.lock();
         let saved = match guard.take() {
             Some(table) => table,

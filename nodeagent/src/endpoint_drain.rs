@@ -28,8 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The proxies of a large cluster do not report their progress, so the pod waits for the whole
 /// timeout.
 pub(crate) async fn wait_for_proxies(node: &Arc<KubeletContext>, pod: &Pod) {
-    // The revision of an App that deletes the pod may just have changed the selector of its
-    // Service.
+    // A pod of an App always waits: the rollout that deletes it may just have changed the selector
+    // of its Service, while proxies still route to the pod.
     if !has_service(node, pod) && pod.label(APP_LABEL).is_none() {
         return;
     }

@@ -31,13 +31,13 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Updates the pressure conditions of the node, and evicts one pod at a time while a threshold is
 /// met.
-pub(crate) async fn relieve_pressure(pods: Arc<PodManager>) {
-    let node = &pods.node;
+pub(crate) async fn relieve_pressure(manager: Arc<PodManager>) {
+    let node = &manager.node;
     let mut tracker = PressureTracker::new(node.config.eviction.clone());
     let started_at = Instant::now();
 
     loop {
-        let mut met = observe(&pods, &mut tracker, started_at);
+        let mut met = update_pressure(&manager, &mut tracker, started_at);
         for threshold in &met {
             record_threshold_met(node, threshold);
         }
@@ -47,14 +47,14 @@ pub(crate) async fn relieve_pressure(pods: Arc<PodManager>) {
             .iter()
             .any(|threshold| threshold.signal.pressure() == NodePressure::Disk)
         {
-            housekeeping::prune_logs(&pods, true).await;
-            hostfs::blocking::may_block(housekeeping::collect_images(&pods)).await;
-            met = observe(&pods, &mut tracker, started_at);
+            housekeeping::prune_logs(&manager, housekeeping::Pruning::DiskPressure).await;
+            hostfs::blocking::may_block(housekeeping::collect_images(&manager)).await;
+            met = update_pressure(&manager, &mut tracker, started_at);
         }
 
         if met.is_empty() {
             tokio::time::sleep(OBSERVATION_INTERVAL).await;
-        } else if let Some(evicted) = evict_one(&pods, &met).await {
+        } else if let Some(evicted) = evict_one(&manager, &met).await {
             // Wait for the effect of this eviction before another pod is evicted.
             let deadline = Instant::now() + CLEANUP_TIMEOUT;
             while !evicted.state_machine().has_released_resources() && Instant::now() < deadline {
@@ -68,15 +68,15 @@ pub(crate) async fn relieve_pressure(pods: Arc<PodManager>) {
 
 /// Measures the node's resources, publishes its pressure conditions, and returns the thresholds
 /// that are met.
-fn observe(
-    pods: &PodManager,
+fn update_pressure(
+    manager: &PodManager,
     tracker: &mut PressureTracker,
     started_at: Instant,
 ) -> Vec<MetThreshold> {
-    let node = &pods.node;
+    let node = &manager.node;
     let observed = machine::observe(&node.config, node.runtime.available_memory());
     let has_builds = || {
-        active_pods(pods)
+        active_pods(manager)
             .iter()
             .any(|handle| is_build(&handle.pod()))
     };
@@ -92,21 +92,21 @@ fn observe(
 }
 
 /// Evicts the pods that exceed a limit of ephemeral storage.
-pub(crate) async fn enforce_limits(pods: Arc<PodManager>) {
+pub(crate) async fn enforce_limits(manager: Arc<PodManager>) {
     // Measurements that take long continue in the background, at most one for each pod.
-    let mut unfinished: BTreeMap<Option<String>, JoinHandle<()>> = BTreeMap::new();
+    let mut running_measurements: BTreeMap<Option<String>, JoinHandle<()>> = BTreeMap::new();
     loop {
         tokio::time::sleep(MEASUREMENT_INTERVAL).await;
-        unfinished.retain(|_, task| !task.is_finished());
-        for handle in active_pods(&pods) {
+        running_measurements.retain(|_, task| !task.is_finished());
+        for handle in active_pods(&manager) {
             let pod = handle.pod();
-            if eviction::has_limits(&pod) && !unfinished.contains_key(&pod.metadata.uid) {
-                let mut task = tokio::spawn(enforce_pod_limits(pods.node.clone(), handle));
+            if eviction::has_limits(&pod) && !running_measurements.contains_key(&pod.metadata.uid) {
+                let mut task = tokio::spawn(enforce_pod_limits(manager.node.clone(), handle));
                 if tokio::time::timeout(MEASUREMENT_TIMEOUT, &mut task)
                     .await
                     .is_err()
                 {
-                    unfinished.insert(pod.metadata.uid.clone(), task);
+                    running_measurements.insert(pod.metadata.uid.clone(), task);
                 }
             }
         }
@@ -121,9 +121,9 @@ async fn enforce_pod_limits(node: Arc<KubeletContext>, handle: PodHandle) {
 }
 
 /// Evicts a pod for the first threshold that has a victim. Returns that pod.
-async fn evict_one(pods: &PodManager, met: &[MetThreshold]) -> Option<PodHandle> {
-    let node = &pods.node;
-    let mut handles = active_pods(pods);
+async fn evict_one(manager: &PodManager, met: &[MetThreshold]) -> Option<PodHandle> {
+    let node = &manager.node;
+    let mut handles = active_pods(manager);
     let specs: Vec<_> = handles.iter().map(PodHandle::pod).collect();
     for threshold in met {
         let usages: Vec<PodUsage> = match threshold.signal.pressure() {
@@ -140,7 +140,7 @@ async fn evict_one(pods: &PodManager, met: &[MetThreshold]) -> Option<PodHandle>
 
         let candidates: Vec<_> = specs.iter().map(Arc::as_ref).zip(usages).collect();
         if let Some((index, eviction)) =
-            eviction::select_victim(&candidates, *threshold, node.is_local_node())
+            eviction::select_victim(&candidates, *threshold, node.shares_host())
         {
             let victim = handles.swap_remove(index);
             victim.send(PodEvent::Evicted(eviction));
@@ -151,8 +151,8 @@ async fn evict_one(pods: &PodManager, met: &[MetThreshold]) -> Option<PodHandle>
 }
 
 /// Returns the pods whose containers may be running, and that were not evicted yet.
-fn active_pods(pods: &PodManager) -> Vec<PodHandle> {
-    let mut handles: Vec<_> = pods.workers().values().cloned().collect();
+fn active_pods(manager: &PodManager) -> Vec<PodHandle> {
+    let mut handles: Vec<_> = manager.workers().values().cloned().collect();
     handles.retain(|handle| {
         let machine = handle.state_machine();
         matches!(

@@ -30,7 +30,7 @@ use nodeagent_core::{dra, env, network_files, pod, pod_fields, qos, security_con
 
 use self::sandbox::{run_sandbox, runtime_handler};
 pub(crate) use self::status_writer::{delete_pod, patch_status};
-use crate::context::{KubeletContext, until_listed};
+use crate::context::{KubeletContext, retry_until_listed};
 use crate::image_manager::ImageManager;
 use crate::pod_worker::{ActionExecutor, EventQueue};
 use crate::{container_file, container_log, endpoint_drain, host_path, prober, volumes};
@@ -244,7 +244,7 @@ impl KubeletContext {
 
     /// Returns the host name that the kernel reports in a pod.
     fn uts_hostname(&self, pod: &Pod) -> String {
-        if pod::host_network(pod) && !self.is_local_node() {
+        if pod::host_network(pod) && !self.shares_host() {
             let name = nix::unistd::gethostname()
                 .inspect_err(
                     |error| tracing::warn!(%error, "cannot read the host name; using none"),
@@ -257,7 +257,7 @@ impl KubeletContext {
 
     /// Whether this is one of several nodes on one host. Pods with `hostNetwork` then get the name
     /// of their node, as if it were a host of its own.
-    pub(crate) fn is_local_node(&self) -> bool {
+    pub(crate) fn shares_host(&self) -> bool {
         self.config.netns.is_some()
     }
 
@@ -266,7 +266,7 @@ impl KubeletContext {
         let mut hosts = std::fs::read_to_string("/etc/hosts")
             .inspect_err(|error| tracing::warn!(%error, "cannot read /etc/hosts; omitting it"))
             .unwrap_or_default();
-        if self.is_local_node() {
+        if self.shares_host() {
             let addresses = self.config.addresses.iter();
             hosts.extend(addresses.map(|ip| format!("\n{ip}\t{}\n", self.config.node_name)));
         }
@@ -300,8 +300,8 @@ impl KubeletContext {
             &node_hosts,
         ) + network_files::host_gateway_lines(pod, &self.config.addresses).as_str();
 
-        let message = self.termination_message_path(pod, &spec.name, attempt);
-        if let Some(parent) = message.parent() {
+        let message_file = self.termination_message_path(pod, &spec.name, attempt);
+        if let Some(parent) = message_file.parent() {
             std::fs::create_dir_all(parent)?;
         }
         let message_target = spec
@@ -321,7 +321,7 @@ impl KubeletContext {
                 self.uts_hostname(pod) + "\n",
                 "/etc/hostname",
             ),
-            (message.clone(), String::new(), message_target),
+            (message_file.clone(), String::new(), message_target),
         ];
 
         for (host_path, content, container_path) in files {
@@ -333,8 +333,8 @@ impl KubeletContext {
                 continue;
             }
             match container_file::write(&host_path, content.as_bytes()) {
-                // A running container has a lease on the file. It is in the same sandbox, so the
-                // content is current.
+                // A running container has a lease on the file. That container is in the same
+                // sandbox, so the file already has this content.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 written => written?,
             }
@@ -342,9 +342,9 @@ impl KubeletContext {
         }
 
         // The container's user must be able to write the termination message.
-        if message.exists() {
+        if message_file.exists() {
             std::fs::set_permissions(
-                &message,
+                &message_file,
                 std::os::unix::fs::PermissionsExt::from_mode(0o666),
             )?;
         }
@@ -374,6 +374,8 @@ impl ActionExecutor for PodActionExecutor {
         let executor = self.clone();
         let pod = pod.clone();
         let events = events.clone();
+        // Most actions touch files, and can block on a stalled disk. They run under `may_block`, so
+        // that they do not hold up other tasks.
         let needs_disk = !matches!(
             action,
             PodAction::Probe { .. }
@@ -578,7 +580,7 @@ async fn start_container(
 /// Removes an exited container, and archives its log.
 async fn remove_container(node: &KubeletContext, id: &ContainerId) {
     // Get the log path first: the runtime forgets it with the container.
-    let containers = until_listed(|| node.runtime.list_containers()).await;
+    let containers = retry_until_listed(|| node.runtime.list_containers()).await;
     if let Err(error) = node.runtime.remove_container(id).await {
         tracing::debug!(id = id.0, %error, "cannot remove an exited container");
     }
@@ -616,7 +618,7 @@ pub(crate) async fn release(
 
 async fn keep_logs_and_clean_up(node: &KubeletContext, pod: &Pod) -> io::Result<()> {
     // A full disk must not keep the pod from freeing its space.
-    if let Err(error) = node.logs.save_end(pod) {
+    if let Err(error) = node.logs.save_final_state(pod) {
         tracing::warn!(
             %error,
             "cannot save the labels and start errors of a pod for searches in its logs"

@@ -31,9 +31,9 @@ pub(crate) async fn run(node: Arc<KubeletContext>, shutdown: CancellationToken) 
     hostfs::blocking::run(|| files::write_all(&node.config))?;
 
     let mut stop = node.config.stop.clone();
-    let pods = PodManager::new(node.clone());
+    let manager = PodManager::new(node.clone());
     tokio::select! {
-        () = tunnel::maintain_tunnels(node.config.tunnels.clone(), pods) => Ok(()),
+        () = tunnel::maintain_tunnels(node.config.tunnels.clone(), manager) => Ok(()),
         result = serve_relay(&node.config) => result,
         result = cni::serve(&node) => result,
         result = files::follow_resolv_conf(&node.config) => result,
@@ -48,7 +48,7 @@ async fn serve_relay(config: &KubeletConfig) -> io::Result<()> {
     let acceptor = acceptor(&kubelet_client::endpoint(config)).map_err(io::Error::other)?;
     let listener = TcpListener::bind(files::RELAY)
         .await
-        .map_err(files::failed(files::RELAY))?;
+        .map_err(files::error_context(files::RELAY))?;
 
     loop {
         let (kubelet, _) = listener.accept().await?;
@@ -86,8 +86,8 @@ async fn relay(
     kubelet.set_nodelay(true)?;
     let mut kubelet = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(kubelet)).await??;
 
-    // The kubelet connects again when its heartbeats fail, and must not always get the same server
-    // without a quorum.
+    // The kubelet connects again when its heartbeats fail, and the random order keeps it from
+    // always reaching a server that has lost its quorum.
     servers.shuffle(&mut rand::rng());
     for server in servers {
         let address = server.address.clone();

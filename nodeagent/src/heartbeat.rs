@@ -114,7 +114,8 @@ impl HeartbeatSender {
     /// Sends heartbeats until the server stops acknowledging them, or the agent is stuck.
     async fn send(&self, channel: Channel, address: &str) -> Result<(), Status> {
         let timed_out = |_| Status::deadline_exceeded("no acknowledgement");
-        // The connection would poll the heartbeats even after this function has returned.
+        // End the stream of heartbeats when this function returns. The connection owns the stream,
+        // and would otherwise keep sending.
         let closed = CancellationToken::new();
         let _close = closed.clone().drop_guard();
         let heartbeats = self

@@ -65,8 +65,9 @@ impl NodeHistory {
         self.recorder.lock().record(now, &sample);
     }
 
-    /// Returns what is about to be full. `reserve` is the part of the disk that must stay free.
-    pub(crate) fn shortages(
+    /// Returns a report in which only the shortages are set: the disk and the claims that are about
+    /// to be full. `reserve` is the part of the disk that must stay free.
+    pub(crate) fn storage_report(
         &self,
         node: &KubeletContext,
         disk: Observation,

@@ -29,30 +29,31 @@ const LOG_PRUNE_ROUNDS: u32 = 6;
 /// Images are garbage-collected every this many housekeeping intervals.
 const IMAGE_GC_ROUNDS: u32 = 30;
 
-pub(crate) async fn run(pods: Arc<PodManager>) {
+pub(crate) async fn run(manager: Arc<PodManager>) {
     let mut round: u32 = 0;
     loop {
         tokio::time::sleep(HOUSEKEEPING_INTERVAL).await;
         round = round.wrapping_add(1);
 
-        rotate_logs(&pods).await;
-        refresh_volumes(&pods, round);
-        pods.node
+        rotate_logs(&manager).await;
+        refresh_volumes(&manager, round);
+        manager
+            .node
             .probe_metrics
             .lock()
-            .retain(|uid| pods.workers().contains_key(uid));
+            .retain(|uid| manager.workers().contains_key(uid));
         if round.is_multiple_of(LOG_PRUNE_ROUNDS) {
-            prune_logs(&pods, false).await;
+            prune_logs(&manager, Pruning::Routine).await;
         }
         if round.is_multiple_of(IMAGE_GC_ROUNDS) {
-            collect_images(&pods).await;
+            collect_images(&manager).await;
         }
     }
 }
 
 /// Samples the resource usage of the node and its containers periodically.
-pub(crate) async fn collect_stats(pods: Arc<PodManager>) {
-    let node = &pods.node;
+pub(crate) async fn collect_stats(manager: Arc<PodManager>) {
+    let node = &manager.node;
     let started_at = Instant::now();
     let mut ticks = tokio::time::interval(STATS_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -69,8 +70,8 @@ pub(crate) async fn collect_stats(pods: Arc<PodManager>) {
                 node.stats
                     .lock()
                     .add_sample(started_at.elapsed(), sample.clone());
-                let handles: Vec<_> = pods.workers().values().cloned().collect();
-                pods.history.record(node, handles, sample).await;
+                let handles: Vec<_> = manager.workers().values().cloned().collect();
+                manager.history.record(node, handles, sample).await;
             }
             Err(error) => tracing::warn!(%error, "cannot read the resource usage"),
         }
@@ -79,7 +80,7 @@ pub(crate) async fn collect_stats(pods: Arc<PodManager>) {
 
 /// Returns the running containers of a pod, with the paths of their logs. The log of an exited
 /// container cannot be rotated, because no shim would open a new file.
-fn open_logs(pods: &PodManager, handle: &PodHandle) -> Vec<(ContainerId, PathBuf)> {
+fn running_container_logs(manager: &PodManager, handle: &PodHandle) -> Vec<(ContainerId, PathBuf)> {
     let machine = handle.state_machine();
     let pod = machine.pod();
 
@@ -88,18 +89,18 @@ fn open_logs(pods: &PodManager, handle: &PodHandle) -> Vec<(ContainerId, PathBuf
         if let Some((Some(current), _)) = machine.container_instances(&container.name)
             && matches!(current.state, ContainerState::Running { .. })
         {
-            let path = pods.node.logs.path(pod, &current.name, current.attempt);
+            let path = manager.node.logs.path(pod, &current.name, current.attempt);
             logs.push((current.id.clone(), path));
         }
     }
     logs
 }
 
-async fn rotate_logs(pods: &PodManager) {
-    let handles: Vec<_> = pods.workers().values().cloned().collect();
+async fn rotate_logs(manager: &PodManager) {
+    let handles: Vec<_> = manager.workers().values().cloned().collect();
     for handle in handles {
-        for (id, path) in open_logs(pods, &handle) {
-            let logs = &pods.node.logs;
+        for (id, path) in running_container_logs(manager, &handle) {
+            let logs = &manager.node.logs;
             let rotated = {
                 let _renames = logs.renames.lock();
                 container_log::rotate(&path, Timestamp::now(), |file| logs.archive_file(file))
@@ -107,7 +108,7 @@ async fn rotate_logs(pods: &PodManager) {
             match rotated {
                 Ok(false) => {}
                 Ok(true) => {
-                    if let Err(error) = pods.node.runtime.reopen_log(&id).await {
+                    if let Err(error) = manager.node.runtime.reopen_log(&id).await {
                         tracing::warn!(id = id.0, %error, "cannot reopen a rotated log");
                     }
                 }
@@ -117,17 +118,23 @@ async fn rotate_logs(pods: &PodManager) {
     }
 }
 
+/// Occasion on which archived logs are removed.
+#[derive(Clone, Copy)]
+pub(crate) enum Pruning {
+    Routine,
+    DiskPressure,
+}
+
 /// Removes archived logs beyond their limits, and all of them under disk pressure.
-pub(crate) async fn prune_logs(pods: &PodManager, has_pressure: bool) {
-    let bound: BTreeSet<String> = pods.workers().keys().cloned().collect();
-    let logs = pods.node.logs.clone();
-    let full_dir = if has_pressure {
-        Some(pods.node.config.data_dir.clone())
-    } else {
-        None
+pub(crate) async fn prune_logs(manager: &PodManager, pruning: Pruning) {
+    let pod_uids: BTreeSet<String> = manager.workers().keys().cloned().collect();
+    let logs = manager.node.logs.clone();
+    let full_dir = match pruning {
+        Pruning::Routine => None,
+        Pruning::DiskPressure => Some(manager.node.config.data_dir.clone()),
     };
 
-    match tokio::task::spawn_blocking(move || logs.prune(&bound, full_dir.as_deref())).await {
+    match tokio::task::spawn_blocking(move || logs.prune(&pod_uids, full_dir.as_deref())).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::warn!(%error, "cannot remove archived logs"),
         Err(error) => tracing::debug!(%error, "the task that prunes logs did not finish"),
@@ -136,8 +143,9 @@ pub(crate) async fn prune_logs(pods: &PodManager, has_pressure: bool) {
 
 /// Updates the volumes of the pods whose turn it is, so that not all pods send their requests at
 /// the same time.
-fn refresh_volumes(pods: &PodManager, round: u32) {
-    for (uid, handle) in pods.workers().iter() {
+fn refresh_volumes(manager: &PodManager, round: u32) {
+    for (uid, handle) in manager.workers().iter() {
+        // The sum of the UID's bytes gives each pod a fixed offset among the rounds.
         let turn = uid.bytes().map(u32::from).fold(round, u32::wrapping_add);
         if turn.is_multiple_of(VOLUME_UPDATE_ROUNDS) {
             handle.send(PodEvent::VolumesOutdated);
@@ -148,11 +156,11 @@ fn refresh_volumes(pods: &PodManager, round: u32) {
 /// Returns the names of the images to keep although no container uses them: the `image` volumes of
 /// all pods, and, unless the node is under pressure, the images of the pods whose volumes are
 /// replicated to it.
-fn volume_images(pods: &PodManager) -> BTreeSet<String> {
-    let handles: Vec<_> = pods.workers().values().cloned().collect();
+fn volume_images(manager: &PodManager) -> BTreeSet<String> {
+    let handles: Vec<_> = manager.workers().values().cloned().collect();
     let mut names = BTreeSet::new();
-    if pods.node.pressure.borrow().is_empty() {
-        names = pods
+    if manager.node.pressure.borrow().is_empty() {
+        names = manager
             .node
             .volumes
             .with_assignments(|assignments, _, _| assignments.images());
@@ -167,11 +175,11 @@ fn volume_images(pods: &PodManager) -> BTreeSet<String> {
 
 /// Removes old releases of the cluster's images, and other unused images if the disk is nearly
 /// full.
-pub(crate) async fn collect_images(pods: &PodManager) {
-    let Some(disk) = machine::disk(&pods.node.config.data_dir) else {
+pub(crate) async fn collect_images(manager: &PodManager) {
+    let Some(disk) = machine::disk(&manager.node.config.data_dir) else {
         return;
     };
-    let runtime = &pods.node.runtime;
+    let runtime = &manager.node.runtime;
     let (images, containers) = match (runtime.list_images().await, runtime.list_containers().await)
     {
         (Ok(images), Ok(containers)) => (images, containers),
@@ -186,7 +194,7 @@ pub(crate) async fn collect_images(pods: &PodManager) {
         .into_iter()
         .flat_map(|container| [container.image_id, container.image])
         .collect();
-    for name in volume_images(pods) {
+    for name in volume_images(manager) {
         match runtime.image_status(&name).await {
             Ok(image) => used.extend(image.map(|image| image.id)),
             Err(cri::RuntimeError::InvalidImageName { .. }) => {}

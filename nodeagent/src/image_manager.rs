@@ -36,7 +36,7 @@ impl ImageManager<'_> {
 
         for request in ImageRequest::of_volumes(self.pod, &spec) {
             let on_pull = || {
-                self.record(
+                self.record_event(
                     EventType::Normal,
                     "Pulling",
                     format!("Pulling image {:?}", request.name),
@@ -82,18 +82,18 @@ impl ImageManager<'_> {
         // Try each matching pull secret, or pull anonymously if none matches.
         on_pull();
         let started_at = Instant::now();
-        let mut attempts: Vec<_> = self
+        let mut credentials: Vec<_> = self
             .keyring()
             .await
             .lookup(name)
             .into_iter()
             .map(Some)
             .collect();
-        if attempts.is_empty() {
-            attempts.push(None);
+        if credentials.is_empty() {
+            credentials.push(None);
         }
         let mut errors = Vec::new();
-        for auth in attempts {
+        for auth in credentials {
             match self.node.runtime.pull_image(name, auth).await {
                 Ok(image) => return Ok((image, Some(started_at.elapsed()))),
                 Err(error) => errors.push(error),
@@ -101,12 +101,12 @@ impl ImageManager<'_> {
         }
 
         // Only a pod from the disk cache has no resource version.
-        let is_saved = self.pod.resource_version().is_empty();
-        let image = image_pull::after_failed_pull(&errors, present, is_saved)?;
+        let is_from_disk_cache = self.pod.resource_version().is_empty();
+        let image = image_pull::after_failed_pull(&errors, present, is_from_disk_cache)?;
         let message = format!(
             "The registry of {name:?} is unreachable; using the image that was loaded into the node"
         );
-        self.record(EventType::Warning, "RegistryUnavailable", message);
+        self.record_event(EventType::Warning, "RegistryUnavailable", message);
         Ok((image, None))
     }
 
@@ -158,7 +158,7 @@ impl ImageManager<'_> {
             };
             if let Err(error) = keyring.add(&secret) {
                 let message = format!("The image pull secret {name:?} is ignored: {error}");
-                self.record(EventType::Warning, "InvalidImagePullSecret", message);
+                self.record_event(EventType::Warning, "InvalidImagePullSecret", message);
             }
         }
 
@@ -168,7 +168,7 @@ impl ImageManager<'_> {
                  not succeed.",
                 missing.join(", ")
             );
-            self.record(
+            self.record_event(
                 EventType::Warning,
                 "FailedToRetrieveImagePullSecret",
                 message,
@@ -177,7 +177,7 @@ impl ImageManager<'_> {
         keyring
     }
 
-    fn record(&self, kind: EventType, reason: &str, message: String) {
+    fn record_event(&self, kind: EventType, reason: &str, message: String) {
         self.node.recorder.record(EventInfo::new_for(
             self.pod,
             kind,

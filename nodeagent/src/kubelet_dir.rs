@@ -19,17 +19,18 @@ pub(crate) const DEVICE_PLUGINS: &str = "device-plugins";
 /// Directories that the manifests of plugins expect to exist.
 const SUBDIRECTORIES: [&str; 4] = [DEVICE_PLUGINS, "plugins", PLUGINS_REGISTRY, "pods"];
 
-/// File in the node's state directory: the node has used the directory.
+/// File in the node's state directory that exists if the node has used the directory.
 const USED_FILE: &str = "kubelet-dir.used";
-/// File in the node's state directory: the agent has bind-mounted the directory on itself.
+/// File in the node's state directory that exists if the agent has bind-mounted the directory on
+/// itself.
 const BOUND_FILE: &str = "kubelet-dir.bound";
 
 /// The node's `/var/lib/kubelet`.
 pub(crate) struct KubeletDir {
     path: PathBuf,
     state_dir: PathBuf,
-    /// Cancelled when the directory is prepared.
-    unprepared: CancellationToken,
+    /// One-time signal: the token is cancelled when the directory is prepared.
+    prepared_signal: CancellationToken,
     preparing: Mutex<()>,
 }
 
@@ -41,7 +42,7 @@ impl KubeletDir {
                 .components()
                 .collect(),
             state_dir: config.data_dir.clone(),
-            unprepared: CancellationToken::new(),
+            prepared_signal: CancellationToken::new(),
             preparing: Mutex::default(),
         }
     }
@@ -63,7 +64,7 @@ impl KubeletDir {
     /// that only once.
     pub(crate) fn prepare(&self) -> io::Result<()> {
         let _preparing = self.preparing.lock();
-        if self.unprepared.is_cancelled() {
+        if self.prepared_signal.is_cancelled() {
             return Ok(());
         }
 
@@ -73,7 +74,7 @@ impl KubeletDir {
                 format!("cannot prepare {}: {error}", self.path.display()),
             )
         })?;
-        self.unprepared.cancel();
+        self.prepared_signal.cancel();
         Ok(())
     }
 
@@ -111,12 +112,12 @@ impl KubeletDir {
         SUBDIRECTORIES
             .iter()
             .for_each(|name| create_dirs(&self.path.join(name)).unwrap());
-        self.unprepared.cancel();
+        self.prepared_signal.cancel();
     }
 
     /// Waits until the directory is prepared.
     pub(crate) async fn prepared(&self) {
-        self.unprepared.cancelled().await;
+        self.prepared_signal.cancelled().await;
     }
 
     /// Reverts [`prepare`](Self::prepare), but keeps what plugins have left in the directory.
@@ -125,14 +126,14 @@ impl KubeletDir {
             return Ok(());
         }
 
-        let bound = self.state_dir.join(BOUND_FILE);
-        if bound.exists() {
+        let bound_marker = self.state_dir.join(BOUND_FILE);
+        if bound_marker.exists() {
             // Fails while plugins have mounts of their own in the directory. They must keep
             // working.
             if let Err(error) = umount(&self.path) {
                 tracing::debug!(path = ?self.path, %error, "cannot unmount; leaving the mount");
             }
-            fs::remove_file(bound)?;
+            fs::remove_file(bound_marker)?;
         }
 
         // These removals fail, as intended, for directories that are not empty.

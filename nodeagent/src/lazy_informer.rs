@@ -15,8 +15,8 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct LazyInformer<K> {
     informers: InformerFactory,
     scope: ListScope,
-    /// Cancelled by the first use.
-    unused: CancellationToken,
+    /// One-time signal: the token is cancelled when the informer is first used.
+    first_use: CancellationToken,
     kind: PhantomData<fn() -> K>,
 }
 
@@ -32,14 +32,14 @@ impl<K: TypedObject> LazyInformer<K> {
         Self {
             informers: informers.clone(),
             scope,
-            unused: CancellationToken::new(),
+            first_use: CancellationToken::new(),
             kind: PhantomData,
         }
     }
 
     /// Starts the informer if necessary, and waits until it has all objects.
     pub(crate) async fn synced(&self) -> Result<SharedInformer<K>, NotSynced> {
-        self.unused.cancel();
+        self.first_use.cancel();
         let informer = self.informers.get(self.scope.clone());
         if tokio::time::timeout(SYNC_TIMEOUT, informer.synced())
             .await
@@ -54,7 +54,7 @@ impl<K: TypedObject> LazyInformer<K> {
 
     /// Waits until the informer is used, and returns its changes.
     pub(crate) async fn subscribe(&self) -> ChangeStream<K> {
-        self.unused.cancelled().await;
+        self.first_use.cancelled().await;
         self.informers.get(self.scope.clone()).subscribe()
     }
 }

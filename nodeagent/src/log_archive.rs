@@ -39,7 +39,7 @@ const REMOVED: &str = "removed";
 /// Maximum number and size of the lines in the explanation of a failed revision.
 const LAST_LINES: u64 = 20;
 const LAST_BYTES: usize = 8 * 1024;
-/// Size of the end of a log in which they are looked for.
+/// Size of the end of a log that is read to find those last lines.
 const WINDOW_BYTES: u64 = 64 * 1024;
 
 /// Log file of a container. Its inode identifies it after a rename.
@@ -89,7 +89,7 @@ impl PodLogs {
 
     /// Saves the final labels of a pod. If a container could not start and has no log, its error is
     /// saved as its log.
-    pub(crate) fn save_end(&self, pod: &Pod) -> io::Result<()> {
+    pub(crate) fn save_final_state(&self, pod: &Pod) -> io::Result<()> {
         self.save_metadata(pod)?;
         for status in container_statuses(pod) {
             let run = status.restart_count.unsigned_abs();
@@ -237,6 +237,8 @@ impl PodLogs {
         }
 
         let files = self.files(pod, &run.container)?;
+        // `min_by_key` returns the first of equal files, so the reversal selects the newest file of
+        // the run.
         let later = files
             .iter()
             .rev()
@@ -254,11 +256,11 @@ impl PodLogs {
     }
 
     /// Removes the logs that exceed the limits of age and size. `full_dir` is a directory whose
-    /// disk is full: if the archive is on the same disk, all logs are removed. `bound` contains the
-    /// UIDs of the node's pods.
+    /// disk is full: if the archive is on the same disk, all logs are removed. `bound_uids`
+    /// contains the UIDs of the node's pods.
     pub(crate) fn prune(
         &self,
-        bound: &BTreeSet<String>,
+        bound_uids: &BTreeSet<String>,
         full_dir: Option<&Path>,
     ) -> io::Result<()> {
         let Some(disk) = machine::disk(&self.archive) else {
@@ -283,7 +285,7 @@ impl PodLogs {
                         });
                     }
                 }
-                if files.len() == count_before && !bound.contains(file_name(&pod)) {
+                if files.len() == count_before && !bound_uids.contains(file_name(&pod)) {
                     let Some(metadata) = if_exists(fs::metadata(&pod))? else {
                         continue;
                     };

@@ -55,7 +55,7 @@ struct Cursor {
     /// Unfinished lines of stdout and stderr, each with the time of its last part.
     partial: [(String, Vec<u8>); 2],
     /// Match that is next in the answer.
-    head: Option<Line>,
+    next_line: Option<Line>,
 }
 
 /// Last lines of each container.
@@ -69,12 +69,12 @@ struct Tail {
     has_dropped: bool,
 }
 
-/// Sends the matching lines in the order of their times, as chunks of records. `bound` are the
+/// Sends the matching lines in the order of their times, as chunks of records. `bound_pods` are the
 /// node's pods.
 pub(crate) fn run(
     logs: &PodLogs,
     request: &NodeSearch,
-    bound: Vec<Arc<Pod>>,
+    bound_pods: Vec<Arc<Pod>>,
     sender: &mpsc::Sender<Vec<u8>>,
 ) -> io::Result<()> {
     let regex = request.query.regex().map_err(io::Error::other)?;
@@ -85,7 +85,7 @@ pub(crate) fn run(
         sender,
         out: Vec::new(),
     };
-    let mut cursors = search.select(request, bound)?;
+    let mut cursors = search.select(request, bound_pods)?;
 
     // A cursor waits at its first line without an open file, so only containers that ran at the
     // same time hold one.
@@ -104,13 +104,13 @@ pub(crate) fn run(
     let mut tail = Tail::default();
     while let Some(Reverse((_, index))) = heap.pop() {
         let cursor = &mut cursors[index];
-        match (cursor.head.take(), request.query.tail) {
+        match (cursor.next_line.take(), request.query.tail) {
             (Some(line), Some(limit)) => tail.push(index, line, limit),
             (Some(line), None) => search.write(&Record::Line(line))?,
             (None, _) => {}
         }
-        cursor.head = cursor.next_match(&mut search)?;
-        if let Some(line) = &cursor.head {
+        cursor.next_line = cursor.next_match(&mut search)?;
+        if let Some(line) = &cursor.next_line {
             heap.push(Reverse((line.time, index)));
         }
     }
@@ -176,7 +176,11 @@ impl Tail {
 impl Search<'_> {
     /// Returns a cursor for each selected container, and reports the lines that are removed or
     /// hidden.
-    fn select(&mut self, request: &NodeSearch, bound: Vec<Arc<Pod>>) -> io::Result<Vec<Cursor>> {
+    fn select(
+        &mut self,
+        request: &NodeSearch,
+        bound_pods: Vec<Arc<Pod>>,
+    ) -> io::Result<Vec<Cursor>> {
         let query = self.query;
         let selector = LabelSelector::parse(&query.selector).map_err(io::Error::other)?;
         let is_selected = |pod: &Arc<Pod>| {
@@ -191,7 +195,7 @@ impl Search<'_> {
             .archived_pods(&request.namespace)?
             .into_iter()
             .map(Arc::new)
-            .chain(bound);
+            .chain(bound_pods);
         let pods: BTreeMap<_, _> = candidates.map(|pod| (pod.uid().to_owned(), pod)).collect();
 
         let since = query.since.unwrap_or(Timestamp::MIN);
@@ -303,15 +307,15 @@ impl Cursor {
             }
 
             // Index of the stream in `partial` whose line is now complete.
-            let mut finished = None;
+            let mut finished_stream = None;
             if raw.is_empty() {
                 // A line continues in the next file of its run, but not in the next run.
                 let current_run = self.reader.as_ref().map(|(_, run)| *run);
                 let next_run = self.files.last().map(|file| file.run);
                 if current_run != next_run {
-                    finished = self.partial.iter().position(|(_, text)| !text.is_empty());
+                    finished_stream = self.partial.iter().position(|(_, text)| !text.is_empty());
                 }
-                if finished.is_none() && !self.open_next(search)? {
+                if finished_stream.is_none() && !self.open_next(search)? {
                     self.reader = None;
                     return Ok(None);
                 }
@@ -322,14 +326,14 @@ impl Cursor {
                     entry.time.clone_into(time);
                     text.extend_from_slice(entry.content);
                     if !entry.partial || text.len() >= MAX_LINE_BYTES {
-                        finished = Some(stream);
+                        finished_stream = Some(stream);
                     }
                 } else if let Some(line) = search.matching(self, entry.time, entry.content) {
                     return Ok(Some(line));
                 }
             }
 
-            if let Some(stream) = finished {
+            if let Some(stream) = finished_stream {
                 let (time, text) = std::mem::take(&mut self.partial[stream]);
                 if let Some(line) = search.matching(self, &time, &text) {
                     return Ok(Some(line));
@@ -362,7 +366,8 @@ impl Cursor {
     fn open(&self, logs: &PodLogs, listed: &LogFile) -> io::Result<Option<BufReader<Take<File>>>> {
         let flags = nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK;
         let mut path = listed.path.clone();
-        // A file is renamed at most twice.
+        // A file is renamed at most twice, by its rotation and by its archiving, so three attempts
+        // are enough.
         for _ in 0..3 {
             if let Some(file) =
                 if_exists(File::options().read(true).custom_flags(flags).open(&path))?

@@ -105,14 +105,14 @@ fn meminfo(field: &str) -> Option<i64> {
         .map(|kib| kib * 1024)
 }
 
-/// Observes the resources that can run out. Leaves out those that cannot be read. `below_limits` is
-/// the memory in bytes that is left below the limits of the node and its pods.
+/// Observes the resources that can run out. Leaves out those that cannot be read. `cgroup_headroom`
+/// is the memory in bytes that is left below the limits of the node and its pods.
 pub(crate) fn observe(
     config: &KubeletConfig,
-    below_limits: Option<u64>,
+    cgroup_headroom: Option<u64>,
 ) -> BTreeMap<Signal, Observation> {
     let observed = [
-        (Signal::MemoryAvailable, memory(config, below_limits)),
+        (Signal::MemoryAvailable, memory(config, cgroup_headroom)),
         (Signal::NodeFsAvailable, disk(&config.data_dir)),
         (Signal::NodeFsInodesFree, inodes(&config.data_dir)),
         (Signal::PidAvailable, process_ids()),
@@ -123,12 +123,12 @@ pub(crate) fn observe(
         .collect()
 }
 
-fn memory(config: &KubeletConfig, below_limits: Option<u64>) -> Option<Observation> {
+fn memory(config: &KubeletConfig, cgroup_headroom: Option<u64>) -> Option<Observation> {
     let capacity = config.memory_bytes.or_else(|| meminfo("MemTotal:"))?;
     let available_on_host = meminfo("MemAvailable:")?.unsigned_abs();
     Some(Observation {
         capacity: capacity.unsigned_abs(),
-        available: available_on_host.min(below_limits.unwrap_or(u64::MAX)),
+        available: available_on_host.min(cgroup_headroom.unwrap_or(u64::MAX)),
     })
 }
 

@@ -23,9 +23,10 @@ use crate::local_provisioner::patch_node;
 
 /// Interval at which labels and statuses are compared with the interfaces.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// Time after which a pod starts without its status, and in which a new Node is expected in the
-/// cache.
-const SHORT_WAIT: Duration = Duration::from_secs(1);
+/// Timeout of writing the status of a pod's interfaces, after which the pod starts anyway.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval at which the cache is checked while it does not have this node's Node.
+const NODE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the interfaces that a pod gets.
 pub(crate) async fn resolve(node: &KubeletContext, pod: &Pod) -> Result<Vec<Attachment>, Cause> {
@@ -95,7 +96,7 @@ pub(crate) async fn report(node: &KubeletContext, pod: &Pod) {
     let request = node
         .client
         .patch::<Pod>(Some(pod.namespace()), pod.name(), &patch);
-    let outcome = match tokio::time::timeout(SHORT_WAIT, request).await {
+    let outcome = match tokio::time::timeout(REPORT_TIMEOUT, request).await {
         Ok(outcome) => outcome,
         Err(elapsed) => Err(client::ClientError::transport(elapsed)),
     };
@@ -117,7 +118,7 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
     )));
     loop {
         let Some(own_node) = node.own_node() else {
-            tokio::time::sleep(SHORT_WAIT).await;
+            tokio::time::sleep(NODE_POLL_INTERVAL).await;
             continue;
         };
         match node

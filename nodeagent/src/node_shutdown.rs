@@ -7,7 +7,7 @@ use nodeagent_core::lifecycle::{NodeStopReason, PodEvent, PodStateMachine};
 use nodeagent_core::node_shutdown::{shutdown_groups, shutdown_priority};
 use nodeagent_core::pod;
 
-use crate::context::until_listed;
+use crate::context::retry_until_listed;
 use crate::node_status;
 use crate::pod_manager::PodManager;
 use crate::pod_worker::PodHandle;
@@ -28,8 +28,8 @@ impl PodManager {
         let workers: Vec<PodHandle> = self.workers().values().cloned().collect();
         let periods = self.node.config.shutdown_grace_periods;
 
-        let orphans = self.stop_orphans(periods.total.saturating_sub(periods.critical));
-        let pods = async {
+        let stop_orphans = self.stop_orphans(periods.total.saturating_sub(periods.critical));
+        let stop_pods = async {
             for (grace, group) in shutdown_groups(
                 workers.clone(),
                 |worker| shutdown_priority(&worker.pod()),
@@ -45,7 +45,7 @@ impl PodManager {
             }
         };
 
-        let status = async {
+        let report_node_status = async {
             if reason == NodeStopReason::HostShutdown {
                 let report = node_status::report_now(&self.node);
                 if tokio::time::timeout(REPORT_TIMEOUT, report).await.is_err() {
@@ -53,7 +53,7 @@ impl PodManager {
                 }
             }
         };
-        tokio::join!(pods, orphans, status);
+        tokio::join!(stop_pods, stop_orphans, report_node_status);
 
         // Give the workers time to report the last status.
         let reported = || {
@@ -69,8 +69,11 @@ impl PodManager {
     /// Stops the containers of pods that the agent does not know, because it has not reached an API
     /// server yet.
     async fn stop_orphans(&self, grace: Duration) {
-        let listed =
-            tokio::time::timeout(grace, until_listed(|| self.node.runtime.list_containers())).await;
+        let listed = tokio::time::timeout(
+            grace,
+            retry_until_listed(|| self.node.runtime.list_containers()),
+        )
+        .await;
         let Ok(containers) = listed else {
             tracing::warn!(
                 "cannot stop the containers of unknown pods: the runtime does not list them"

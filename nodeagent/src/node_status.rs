@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::KubeletConfig;
-use crate::context::{KubeletContext, until_listed};
+use crate::context::{KubeletContext, retry_until_listed};
 use crate::node_lease;
 
 /// Interval at which the status is compared with the one in the API.
@@ -51,7 +51,7 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
     let mut devices = node.devices.subscribe();
 
     let mut health = node.health().await;
-    let mut known_images = until_listed(|| node.runtime.list_images()).await;
+    let mut known_images = retry_until_listed(|| node.runtime.list_images()).await;
     let mut registered = register(
         &node.client,
         &node.machine,
@@ -79,7 +79,7 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
     loop {
         // Wait for the next check, or for a reason to check earlier.
         let is_not_ready = health.not_ready.is_some();
-        let mismatch = tokio::select! {
+        let newer_node = tokio::select! {
             stored = wait_for_status_mismatch(
                 &node, &registered, &mut changes, is_not_ready, interval,
             ) => stored,
@@ -88,8 +88,8 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
             _ = disk_failure.changed() => None,
             _ = devices.changed() => None,
         };
-        if let Some(mismatch) = mismatch {
-            registered.status = mismatch.status.clone();
+        if let Some(newer_node) = newer_node {
+            registered.status = newer_node.status.clone();
         }
         node.watchdog.healthy().await;
         sync_extended_resources(&node).await;
@@ -176,15 +176,17 @@ pub(crate) async fn stored_node(node: &KubeletContext) -> Result<core::Node, cli
 /// Updates the extended resources in `capacity` and `allocatable`.
 async fn sync_extended_resources(node: &KubeletContext) {
     let name = &node.config.node_name;
-    let Some(known) = node.own_node() else { return };
+    let Some(cached_node) = node.own_node() else {
+        return;
+    };
     let patch = |status| node_status::extended_resources_patch(status, &node.devices.counts());
-    let Some(status) = known.status.as_ref().and_then(patch) else {
+    let Some(status) = cached_node.status.as_ref().and_then(patch) else {
         return;
     };
 
     // With the resource version, a stale cache causes a conflict instead of restoring a removed
     // resource.
-    let metadata = json!({"resourceVersion": known.metadata.resource_version});
+    let metadata = json!({"resourceVersion": cached_node.metadata.resource_version});
     let body = json!({"metadata": metadata, "status": status});
     let patch = Patch::new(PatchType::Merge, body).with_subresource("status");
     let request = node.client.patch::<core::Node>(None, name, &patch);
@@ -196,9 +198,9 @@ async fn sync_extended_resources(node: &KubeletContext) {
 /// Updates the node status at once. The status loop would do it only at its next check.
 pub(crate) async fn report_now(node: &KubeletContext) {
     let name = &node.config.node_name;
-    let known = node.own_node();
+    let cached_node = node.own_node();
     let health = node.health().await;
-    let old = known.as_ref().and_then(|node| node.status.as_ref());
+    let old = cached_node.as_ref().and_then(|node| node.status.as_ref());
     let mut status = node_status::status(&node.machine, &health, &[], old, Timestamp::now());
     // The status loop reports the images.
     status.images = old.and_then(|old| old.images.clone());

@@ -92,7 +92,7 @@ pub(crate) async fn follow(
     let mut known = BTreeMap::<Socket, AbortHandle>::new();
     let mut registrations = FuturesUnordered::new();
     // The API may have drivers that were removed while the agent did not run.
-    let mut is_outdated = sockets(&dir).is_empty();
+    let mut must_report_removals = sockets(&dir).is_empty();
 
     loop {
         // Deregister the plugins whose sockets are gone, and register the new plugins.
@@ -102,7 +102,7 @@ pub(crate) async fn follow(
             for handler in handlers {
                 handler.deregister(&socket.path);
             }
-            is_outdated = true;
+            must_report_removals = true;
         }
         for socket in present {
             known.entry(socket).or_insert_with_key(|socket| {
@@ -119,13 +119,13 @@ pub(crate) async fn follow(
 
         // Drive the registrations until the directory changes.
         let next_change = async {
-            if std::mem::take(&mut is_outdated) {
+            if std::mem::take(&mut must_report_removals) {
                 for handler in handlers {
-                    is_outdated |= !handler.report_removals().await;
+                    must_report_removals |= !handler.report_removals().await;
                 }
             }
             match &watcher {
-                Some(watcher) if !is_outdated => changed(watcher).await,
+                Some(watcher) if !must_report_removals => wait_for_change(watcher).await,
                 _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         };
@@ -163,7 +163,8 @@ async fn register_until_done(
 
     let mut delay = RETRY_DELAY;
     while let Err(error) = outcome {
-        // Early failures are normal while the plugin starts, and a stale socket fails forever.
+        // Early failures are normal while the plugin starts, and a stale socket fails forever. So
+        // only the attempts in between cause a warning.
         if delay > POLL_INTERVAL && delay < MAX_RETRY_DELAY {
             tracing::warn!(?socket, %error, "cannot register a plugin, will retry");
         } else {
@@ -251,7 +252,7 @@ fn watch(dir: &Path) -> io::Result<AsyncFd<OwnedFd>> {
 }
 
 /// Waits until the watched directory may have changed.
-async fn changed(watcher: &AsyncFd<OwnedFd>) {
+async fn wait_for_change(watcher: &AsyncFd<OwnedFd>) {
     let mut ready = match watcher.readable().await {
         Ok(ready) => ready,
         Err(error) => {

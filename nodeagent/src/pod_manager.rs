@@ -29,7 +29,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore};
 use tracing::Instrument as _;
 
-use crate::context::{KubeletContext, until_listed};
+use crate::context::{KubeletContext, retry_until_listed};
 use crate::executor::{NodePods, PodActionExecutor, clean_up_pod, empty_runtime_status, release};
 use crate::history::NodeHistory;
 use crate::node_status::stored_node;
@@ -90,7 +90,7 @@ fn group_by_pod(
 }
 
 /// Whether a pod comes from the disk cache, and not from the API.
-fn is_saved(pod: &Pod) -> bool {
+fn is_from_disk_cache(pod: &Pod) -> bool {
     pod.resource_version().is_empty()
 }
 
@@ -115,7 +115,7 @@ impl PodManager {
 
     /// Returns the pods that are bound to the node. With an external kubelet there are no workers,
     /// so the pods come from the informer.
-    pub(crate) fn bound(&self) -> Vec<Arc<Pod>> {
+    pub(crate) fn bound_pods(&self) -> Vec<Arc<Pod>> {
         if self.node.config.has_external_kubelet {
             return self.informer().store().iter_shared().collect();
         }
@@ -166,7 +166,7 @@ impl PodManager {
         let mut sandbox_uids = self.sandbox_uids().await;
         let mut server_returns = self.node.client.server_returns();
         // Whether the pods were listed from the API. A list from the disk cache does not count.
-        let mut synced = false;
+        let mut has_api_list = false;
         let mut relist_timer = tokio::time::interval(RELIST_INTERVAL);
         relist_timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
 
@@ -177,29 +177,31 @@ impl PodManager {
 
                     // Apply all waiting changes first, so that one relist serves them all.
                     let mut new_uids = BTreeSet::new();
-                    let mut is_complete = false;
-                    self.apply(change, &sandbox_uids, &mut new_uids, &mut is_complete).await;
+                    let mut list_ended = false;
+                    self.apply_change(change, &sandbox_uids, &mut new_uids, &mut list_ended).await;
                     while let Some(change) = changes.try_next() {
-                        self.apply(change, &sandbox_uids, &mut new_uids, &mut is_complete).await;
+                        self.apply_change(change, &sandbox_uids, &mut new_uids, &mut list_ended)
+                            .await;
                     }
-                    if is_complete && pods.is_restored() {
+                    if list_ended && pods.is_restored() {
                         new_uids.extend(self.run_saved_pods(pods).await);
                         runs_saved_pods.notify_one();
                     }
-                    if is_complete && !synced && !pods.is_restored() {
-                        // The first list may have ended only now. All its changes are waiting then.
+                    if list_ended && !has_api_list && !pods.is_restored() {
+                        // The first list from the API may have arrived since the loop above. Apply
+                        // its changes too, or its pods would be taken for orphans.
                         while let Some(change) = changes.try_next() {
-                            self.apply(change, &sandbox_uids, &mut new_uids, &mut is_complete)
+                            self.apply_change(change, &sandbox_uids, &mut new_uids, &mut list_ended)
                                 .await;
                         }
-                        synced = true;
+                        has_api_list = true;
                         // Orphaned pods can be detected only after the first complete list from the
                         // API.
-                        if let Some(uids) = self.relist(None, synced).await {
+                        if let Some(uids) = self.relist(None, has_api_list).await {
                             sandbox_uids = uids;
                         }
                     } else if !new_uids.is_empty() {
-                        self.relist(Some(new_uids), synced).await;
+                        self.relist(Some(new_uids), has_api_list).await;
                     }
                 }
                 event = runtime_events.next() => {
@@ -208,7 +210,7 @@ impl PodManager {
                     while let Some(Some(event)) = runtime_events.next().now_or_never() {
                         changed_uids.insert(event.pod_uid);
                     }
-                    self.relist(Some(changed_uids), synced).await;
+                    self.relist(Some(changed_uids), has_api_list).await;
                 }
                 () = server_returns.next() => {
                     for handle in self.workers().values() {
@@ -216,7 +218,7 @@ impl PodManager {
                     }
                 }
                 _ = relist_timer.tick() => {
-                    if let Some(uids) = self.relist(None, synced).await {
+                    if let Some(uids) = self.relist(None, has_api_list).await {
                         sandbox_uids = uids;
                     }
                 }
@@ -226,7 +228,7 @@ impl PodManager {
 
     /// Returns the UIDs of the pods that have a sandbox.
     async fn sandbox_uids(&self) -> BTreeSet<String> {
-        let sandboxes = until_listed(|| self.node.runtime.list_sandboxes()).await;
+        let sandboxes = retry_until_listed(|| self.node.runtime.list_sandboxes()).await;
         sandboxes
             .into_iter()
             .map(|sandbox| sandbox.pod_uid)
@@ -234,17 +236,18 @@ impl PodManager {
     }
 
     /// Passes a change of a pod to its worker, or starts a worker. Adds the pod to `new_uids` if it
-    /// needs a relist, and sets `is_complete` if the change marks the end of a list.
-    async fn apply(
+    /// needs a relist, and sets `list_ended` if the change marks the end of a list.
+    async fn apply_change(
         &self,
         change: CacheChange<Pod>,
         sandbox_uids: &BTreeSet<String>,
         new_uids: &mut BTreeSet<String>,
-        is_complete: &mut bool,
+        list_ended: &mut bool,
     ) {
         match change {
-            CacheChange::Synced | CacheChange::Relisted { .. } => *is_complete = true,
-            CacheChange::Applied { new, .. } if is_saved(&new) => {}
+            CacheChange::Synced | CacheChange::Relisted { .. } => *list_ended = true,
+            // `run_saved_pods` decides which pods from the disk cache may run.
+            CacheChange::Applied { new, .. } if is_from_disk_cache(&new) => {}
             CacheChange::Deleted { last } => {
                 if let Some(handle) = self.workers().get(last.uid()) {
                     handle.send(PodEvent::PodRemoved);
@@ -257,7 +260,7 @@ impl PodManager {
                 }
 
                 let rejection = self.admit(&new).await.err();
-                self.add(new, &uid, rejection);
+                self.start_worker(new, &uid, rejection);
 
                 // A new pod needs a relist only if it already has a sandbox.
                 if sandbox_uids.contains(&uid) {
@@ -269,10 +272,10 @@ impl PodManager {
         }
     }
 
-    fn add(&self, new: Arc<Pod>, uid: &str, rejection: Option<admission::AdmitRejection>) {
-        let is_saved = is_saved(&new);
+    fn start_worker(&self, new: Arc<Pod>, uid: &str, rejection: Option<admission::AdmitRejection>) {
+        let is_from_disk_cache = is_from_disk_cache(&new);
         let machine = PodStateMachine::new(new, self.node.settings.clone(), Timestamp::now());
-        let machine = if is_saved {
+        let machine = if is_from_disk_cache {
             machine.unconfirmed()
         } else {
             machine
@@ -306,6 +309,7 @@ impl PodManager {
     }
 
     async fn admit(&self, new: &Pod) -> Result<(), admission::AdmitRejection> {
+        // Only new pods are checked, so that a restarted agent rejects no pod that it runs.
         let has_started = pod::status(new).start_time.is_some() || new.is_terminating();
         if has_started || pod::is_terminal(new) {
             return Ok(());
@@ -324,8 +328,8 @@ impl PodManager {
             return Ok(());
         };
 
-        // A rejection is final, and the scheduler may have seen a label before this agent. The
-        // kubelet reads again too.
+        // If the cached labels do not match, read the Node again, as the kubelet does: the
+        // scheduler may have seen a new label before this agent, and a rejection is final.
         let affinity = component::required_node_affinity(pod::spec(new));
         if !affinity.matches(own_node.name(), &own_node.metadata.labels) {
             match stored_node(&self.node).await {
@@ -356,13 +360,14 @@ impl PodManager {
         pods
     }
 
-    /// Lists the runtime's sandboxes and containers and informs the workers of the pods `only`, or
-    /// of all pods. Returns the uids of all pods that have sandboxes; `None` if the runtime has
-    /// failed. If `synced`, a complete relist also removes pods that do not exist in the API.
+    /// Lists the runtime's sandboxes and containers and informs the workers of the pods
+    /// `only_uids`, or of all pods. Returns the uids of all pods that have sandboxes; `None` if the
+    /// runtime has failed. If `has_api_list`, a complete relist also removes pods that do not exist
+    /// in the API.
     async fn relist(
         &self,
         only_uids: Option<BTreeSet<String>>,
-        synced: bool,
+        has_api_list: bool,
     ) -> Option<BTreeSet<String>> {
         let began = Timestamp::now();
         let (sandboxes, containers) = match self.list().await {
@@ -412,7 +417,7 @@ impl PodManager {
         }
 
         // What no worker has taken belongs to orphaned pods.
-        if synced && only_uids.is_none() {
+        if has_api_list && only_uids.is_none() {
             // A pod can have volumes without a sandbox.
             for uid in self.uids_with_local_state() {
                 by_pod.entry(uid).or_default();

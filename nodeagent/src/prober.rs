@@ -80,10 +80,12 @@ async fn run_probe(
         return ProbeResult::Unknown("no such container".into());
     };
     let Some(probe) = kind.spec_in(spec) else {
+        // A probe without a spec is the wait for the pod's ports.
         let Some(awaited) = AwaitedPorts::of(pod) else {
             return ProbeResult::Success;
         };
-        // An error is a failure, because only failures bring the wait to an end.
+        // An error counts as a failure: the wait ends after enough failures, but `Unknown` results
+        // would prolong it forever.
         return match listening_sockets(node, pod).await {
             Ok(open) => sockets::probe_ports(&open, &awaited.ports),
             Err(error) => ProbeResult::Failure(error.to_string()),

@@ -28,7 +28,7 @@ pub(crate) struct SavedObjects {
     pods: Mutex<BTreeMap<String, Arc<OnceCell<Texts>>>>,
 }
 
-/// Conversion between a value and its saved text.
+/// Conversion between a value and its saved text. Both functions return `None` if they fail.
 pub(crate) struct Codec<T> {
     pub(crate) encode: fn(&T) -> Option<String>,
     pub(crate) decode: fn(&str) -> Option<T>,
@@ -95,6 +95,7 @@ impl SavedObjects {
             },
             decode: |text| {
                 if text == ABSENT {
+                    // The saved copy is valid, and says that the object did not exist.
                     return Some(None);
                 }
                 let object = decode::<K>(text)?;

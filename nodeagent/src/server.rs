@@ -33,10 +33,10 @@ const PROMETHEUS: &str = ::metrics::CONTENT_TYPE;
 /// Serves one connection of the tunnel until the client closes it.
 pub(crate) async fn serve(
     io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    pods: Arc<PodManager>,
+    manager: Arc<PodManager>,
 ) {
     let connection = hosthttp::serve(&http1::Builder::new(), io, move |request| {
-        route(request, pods.clone())
+        route_tunnel_request(request, manager.clone())
     });
     if let Err(error) = connection.await {
         tracing::debug!(%error, "a connection to the agent's HTTP API failed");
@@ -44,23 +44,26 @@ pub(crate) async fn serve(
 }
 
 /// Handles a request that has come through the tunnel.
-async fn route(request: Request<Incoming>, pods: Arc<PodManager>) -> Response<Full<Bytes>> {
+async fn route_tunnel_request(
+    request: Request<Incoming>,
+    manager: Arc<PodManager>,
+) -> Response<Full<Bytes>> {
     if observations::is_requested(&request) {
         let query = request.uri().query().unwrap_or_default().to_owned();
-        return observations::serve(query, &pods).await;
+        return observations::serve(query, &manager).await;
     }
 
-    if pods.node.config.has_external_kubelet
+    if manager.node.config.has_external_kubelet
         && matches!(*request.method(), Method::GET | Method::HEAD)
     {
-        return match kubelet_client::get(&pods.node.config, request.uri().to_string()).await {
+        return match kubelet_client::get(&manager.node.config, request.uri().to_string()).await {
             Ok(response) => response,
             Err(error) => respond(StatusCode::BAD_GATEWAY, TEXT, format!("{error}\n")),
         };
     }
 
     if request.uri().path() == api::history::AGENT_PATH {
-        return match pods
+        return match manager
             .history
             .report(request.uri().query().unwrap_or_default())
         {
@@ -74,12 +77,17 @@ async fn route(request: Request<Incoming>, pods: Arc<PodManager>) -> Response<Fu
     }
 
     if volume_transfer::is_requested(&request) {
-        return volume_transfer::accept(request, pods.node.clone());
+        return volume_transfer::accept(request, manager.node.clone());
     }
-    handle_request(request.method(), request.uri().path(), &pods).await
+    serve_kubelet_api(request.method(), request.uri().path(), &manager).await
 }
 
-async fn handle_request(method: &Method, path: &str, pods: &PodManager) -> Response<Full<Bytes>> {
+/// Serves the kubelet's read-only endpoints, for both the tunnel and the kubelet port.
+async fn serve_kubelet_api(
+    method: &Method,
+    path: &str,
+    manager: &PodManager,
+) -> Response<Full<Bytes>> {
     if !matches!(*method, Method::GET | Method::HEAD) {
         return respond(
             StatusCode::METHOD_NOT_ALLOWED,
@@ -90,26 +98,27 @@ async fn handle_request(method: &Method, path: &str, pods: &PodManager) -> Respo
 
     match path.trim_end_matches('/') {
         "/healthz" => respond(StatusCode::OK, TEXT, "ok".into()),
-        "/pods" => respond(StatusCode::OK, JSON, pods_json(pods)),
-        "/runningpods" => from_runtime(JSON, running_pods_json(pods).await),
+        "/pods" => respond(StatusCode::OK, JSON, pods_json(manager)),
+        "/runningpods" => respond_or_fail(JSON, running_pods_json(manager).await),
         "/stats/summary" => {
-            let refs = container_refs(pods).await;
+            let refs = container_refs(manager).await;
             let summary = refs.map(|refs| {
-                pods.node
+                manager
+                    .node
                     .stats
                     .lock()
-                    .summary(&pods.node.config.node_name, &refs)
+                    .summary(&manager.node.config.node_name, &refs)
             });
-            from_runtime(JSON, summary.map(|summary| summary.to_string()))
+            respond_or_fail(JSON, summary.map(|summary| summary.to_string()))
         }
         "/metrics/resource" => {
-            let refs = container_refs(pods).await;
-            let text = refs.map(|refs| resource::render(pods.node.stats.lock().latest(), &refs));
-            from_runtime(PROMETHEUS, text)
+            let refs = container_refs(manager).await;
+            let text = refs.map(|refs| resource::render(manager.node.stats.lock().latest(), &refs));
+            respond_or_fail(PROMETHEUS, text)
         }
-        "/metrics/cadvisor" => from_runtime(PROMETHEUS, cadvisor_metrics(pods).await),
+        "/metrics/cadvisor" => respond_or_fail(PROMETHEUS, cadvisor_metrics(manager).await),
         "/metrics/gateway" => {
-            let config = &pods.node.config;
+            let config = &manager.node.config;
             respond(
                 StatusCode::OK,
                 PROMETHEUS,
@@ -119,15 +128,15 @@ async fn handle_request(method: &Method, path: &str, pods: &PodManager) -> Respo
         "/metrics/probes" => respond(
             StatusCode::OK,
             PROMETHEUS,
-            pods.node.probe_metrics.lock().render(),
+            manager.node.probe_metrics.lock().render(),
         ),
         "/metrics/slis" => respond(StatusCode::OK, PROMETHEUS, metrics::health()),
-        "/metrics" => from_runtime(PROMETHEUS, agent_metrics(pods).await),
+        "/metrics" => respond_or_fail(PROMETHEUS, agent_metrics(manager).await),
         path if let Some(rest) = path.strip_prefix("/logs")
             && (rest.is_empty() || rest.starts_with('/')) =>
         {
             node_logs::get(
-                pods.node.config.host_path(Path::new(VAR_LOG)),
+                manager.node.config.host_path(Path::new(VAR_LOG)),
                 rest.to_owned(),
             )
             .await
@@ -146,14 +155,14 @@ async fn handle_request(method: &Method, path: &str, pods: &PodManager) -> Respo
 }
 
 /// Returns a PodList of the pods that are bound to the node, as the agent has them.
-fn pods_json(pods: &PodManager) -> String {
-    let bound = pods.bound();
+fn pods_json(manager: &PodManager) -> String {
+    let bound = manager.bound_pods();
     let items: Vec<&_> = bound.iter().map(Arc::as_ref).collect();
     json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}).to_string()
 }
 
 /// Responds with a text that was computed from the runtime's data, or with the runtime's error.
-fn from_runtime(
+fn respond_or_fail(
     content_type: &'static str,
     text: Result<String, cri::RuntimeError>,
 ) -> Response<Full<Bytes>> {
@@ -169,8 +178,8 @@ fn from_runtime(
 
 /// Returns a PodList of the pods that run, as the runtime knows them: with only names, UIDs and
 /// images.
-async fn running_pods_json(pods: &PodManager) -> Result<String, cri::RuntimeError> {
-    let runtime = &pods.node.runtime;
+async fn running_pods_json(manager: &PodManager) -> Result<String, cri::RuntimeError> {
+    let runtime = &manager.node.runtime;
     let sandboxes = runtime.list_sandboxes().await?;
     let mut containers = runtime.list_containers().await?;
     containers.retain(|container| matches!(container.state, ContainerState::Running { .. }));
@@ -195,8 +204,8 @@ async fn running_pods_json(pods: &PodManager) -> Result<String, cri::RuntimeErro
     Ok(json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}).to_string())
 }
 
-async fn cadvisor_metrics(pods: &PodManager) -> Result<String, cri::RuntimeError> {
-    let runtime = &pods.node.runtime;
+async fn cadvisor_metrics(manager: &PodManager) -> Result<String, cri::RuntimeError> {
+    let runtime = &manager.node.runtime;
     // List the containers last: one that has exited in the meantime has no cgroup, and its counters
     // would read 0.
     let metrics = runtime.metrics().await?;
@@ -205,7 +214,7 @@ async fn cadvisor_metrics(pods: &PodManager) -> Result<String, cri::RuntimeError
     sandboxes.retain(|sandbox| sandbox.ready);
     containers.retain(|container| matches!(container.state, ContainerState::Running { .. }));
     Ok(cadvisor::render(
-        &pods.node.machine,
+        &manager.node.machine,
         &sandboxes,
         &containers,
         &metrics,
@@ -214,9 +223,9 @@ async fn cadvisor_metrics(pods: &PodManager) -> Result<String, cri::RuntimeError
 }
 
 /// Maps the running containers to their pods.
-async fn container_refs(pods: &PodManager) -> Result<ContainerRefs, cri::RuntimeError> {
-    let containers = pods.node.runtime.list_containers().await?;
-    let sandboxes = pods.node.runtime.list_sandboxes().await?;
+async fn container_refs(manager: &PodManager) -> Result<ContainerRefs, cri::RuntimeError> {
+    let containers = manager.node.runtime.list_containers().await?;
+    let sandboxes = manager.node.runtime.list_sandboxes().await?;
 
     let mut owners = ContainerRefs::new();
     for container in containers {
@@ -242,19 +251,19 @@ async fn container_refs(pods: &PodManager) -> Result<ContainerRefs, cri::Runtime
 
 /// Returns the text of `/metrics`: the kubelet's metrics, and the metrics of the whole process with
 /// its proxy and DNS.
-async fn agent_metrics(pods: &PodManager) -> Result<String, cri::RuntimeError> {
-    let containers = container_refs(pods).await?.len();
-    let active = pods
+async fn agent_metrics(manager: &PodManager) -> Result<String, cri::RuntimeError> {
+    let containers = container_refs(manager).await?.len();
+    let active = manager
         .workers()
         .values()
         .filter(|handle| !pod::is_terminal(&handle.pod()))
         .count();
-    let starts = pods.node.pod_starts.lock().render();
+    let starts = manager.node.pod_starts.lock().render();
     Ok(
-        metrics::kubelet(&pods.node.config.node_name, active, containers)
+        metrics::kubelet(&manager.node.config.node_name, active, containers)
             + &starts
-            + &pods.node.volumes.metrics()
-            + &pods.replication.metrics()
+            + &manager.node.volumes.metrics()
+            + &manager.replication.metrics()
             + &::metrics::text(),
     )
 }

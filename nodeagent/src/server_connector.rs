@@ -135,6 +135,7 @@ impl ServerConnector {
     /// Waits before the next attempt. The delay is random, so that not all nodes connect at the
     /// same time.
     pub(crate) async fn back_off(&mut self) {
+        // A connection that has lasted for a while resets the backoff.
         if self
             .connected_at
             .take()

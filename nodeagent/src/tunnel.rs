@@ -56,20 +56,23 @@ struct HttpError(StatusCode, String);
 /// Maintains a tunnel to each server until the task is dropped.
 pub(crate) async fn maintain_tunnels(
     servers: watch::Receiver<Vec<TunnelConfig>>,
-    pods: Arc<PodManager>,
+    manager: Arc<PodManager>,
 ) {
-    for_each_server(servers, move |server| maintain_tunnel(server, pods.clone())).await;
+    for_each_server(servers, move |server| {
+        maintain_tunnel(server, manager.clone())
+    })
+    .await;
 }
 
 /// Maintains the tunnel to one server until the task is dropped.
-async fn maintain_tunnel(config: TunnelConfig, pods: Arc<PodManager>) {
+async fn maintain_tunnel(config: TunnelConfig, manager: Arc<PodManager>) {
     let server = config.address.clone();
     let mut connector = ServerConnector::new(config);
 
     loop {
         match connector.connect().await {
             Ok(channel) => {
-                if let Err(status) = accept_sessions(channel, &pods).await {
+                if let Err(status) = accept_sessions(channel, &manager).await {
                     if status.code() == tonic::Code::FailedPrecondition {
                         tracing::warn!(
                             server,
@@ -88,9 +91,9 @@ async fn maintain_tunnel(config: TunnelConfig, pods: Arc<PodManager>) {
     }
 }
 
-async fn accept_sessions(channel: Channel, pods: &Arc<PodManager>) -> Result<(), tonic::Status> {
-    let node = pods.node.config.node_name.clone();
-    let mut acks = pods.node.acks.subscribe();
+async fn accept_sessions(channel: Channel, manager: &Arc<PodManager>) -> Result<(), tonic::Status> {
+    let node = manager.node.config.node_name.clone();
+    let mut acks = manager.node.acks.subscribe();
     acks.mark_changed();
 
     // A keep-alive is also sent when the acknowledgements of heartbeats change. A server that has
@@ -104,8 +107,8 @@ async fn accept_sessions(channel: Channel, pods: &Arc<PodManager>) -> Result<(),
         Some((Heartbeat { node: node.clone() }, (node, acks)))
     });
 
-    // The connection outlives this task. With further keep-alives, the server would go on using the
-    // tunnel.
+    // The connection outlives this task. End the keep-alives when this function returns, or the
+    // server would go on using the tunnel.
     let closed = CancellationToken::new();
     let _close = closed.clone().drop_guard();
 
@@ -118,9 +121,9 @@ async fn accept_sessions(channel: Channel, pods: &Arc<PodManager>) -> Result<(),
 
     while let Some(session_request) = session_requests.message().await? {
         let client = client.clone();
-        let pods = pods.clone();
+        let manager = manager.clone();
         tokio::spawn(async move {
-            if let Err(status) = serve_session(client, session_request, pods).await {
+            if let Err(status) = serve_session(client, session_request, manager).await {
                 tracing::debug!(%status, "a session failed");
             }
         });
@@ -131,7 +134,7 @@ async fn accept_sessions(channel: Channel, pods: &Arc<PodManager>) -> Result<(),
 async fn serve_session(
     mut client: TunnelClient<Channel>,
     session_request: SessionRequest,
-    pods: Arc<PodManager>,
+    manager: Arc<PodManager>,
 ) -> Result<(), tonic::Status> {
     let (frames, mut out) = mpsc::channel(16);
     let mut request = Request::new(futures::stream::poll_fn(move |cx| out.poll_recv(cx)));
@@ -159,10 +162,10 @@ async fn serve_session(
         }
     });
 
-    let result = if pods.node.config.has_external_kubelet {
-        external::serve_request(session_request.request, frames_in, &frames, &pods).await
+    let result = if manager.node.config.has_external_kubelet {
+        external::serve_request(session_request.request, frames_in, &frames, &manager).await
     } else {
-        serve_request(session_request.request, frames_in, &frames, &pods).await
+        serve_request(session_request.request, frames_in, &frames, &manager).await
     };
     if let Err(HttpError(status, message)) = result {
         let code = status.as_u16().into();
@@ -187,37 +190,47 @@ async fn serve_request(
     request: Option<session_request::Request>,
     incoming: mpsc::Receiver<Frame>,
     frames: &Frames,
-    pods: &Arc<PodManager>,
+    manager: &Arc<PodManager>,
 ) -> Result<(), HttpError> {
-    let netns = pods.node.config.netns.as_deref();
+    let netns = manager.node.config.netns.as_deref();
     match request {
         Some(session_request::Request::Exec(exec)) => {
-            let id =
-                running_container(pods, &exec.namespace, &exec.pod, &exec.uid, &exec.container)?;
+            let id = running_container(
+                manager,
+                &exec.namespace,
+                &exec.pod,
+                &exec.uid,
+                &exec.container,
+            )?;
             let config = ExecRequest {
                 command: exec.command,
                 stdin: exec.stdin,
                 tty: exec.tty,
                 terminal_size: None,
             };
-            exec::run(&*pods.node.runtime, &id, config, incoming, frames).await
+            exec::run(&*manager.node.runtime, &id, config, incoming, frames).await
         }
         Some(session_request::Request::Attach(attach)) => {
             let id = running_container(
-                pods,
+                manager,
                 &attach.namespace,
                 &attach.pod,
                 &attach.uid,
                 &attach.container,
             )?;
-            let session = pods.node.runtime.attach(&id).await.map_err(to_http_error)?;
+            let session = manager
+                .node
+                .runtime
+                .attach(&id)
+                .await
+                .map_err(to_http_error)?;
             exec::attach(session, incoming, frames).await
         }
         Some(session_request::Request::Logs(request)) => {
-            logs::read(pods, request, incoming, frames).await
+            logs::read(manager, request, incoming, frames).await
         }
         Some(session_request::Request::LogSearch(search)) => {
-            logs::search(pods, &search.json, incoming, frames).await
+            logs::search(manager, &search.json, incoming, frames).await
         }
         Some(session_request::Request::Connect(dial)) => {
             let ip: IpAddr = dial.address.parse().map_err(|_| {
@@ -234,33 +247,33 @@ async fn serve_request(
             copy_bidirectional(stream, incoming, frames).await
         }
         Some(session_request::Request::PortForward(forward)) => {
-            let handle = find_pod(pods, &forward.namespace, &forward.pod, &forward.uid)?;
+            let handle = find_pod(manager, &forward.namespace, &forward.pod, &forward.uid)?;
             let port = u16::try_from(forward.port)
                 .map_err(|_| HttpError(StatusCode::BAD_REQUEST, "invalid port".into()))?;
-            let stream = connect_to_pod(pods, &handle.pod(), port).await?;
+            let stream = connect_to_pod(manager, &handle.pod(), port).await?;
             copy_bidirectional(stream, incoming, frames).await
         }
         Some(session_request::Request::KubeletApi(_)) => {
             let (client_io, server_io) = tokio::io::duplex(CHUNK_BYTES);
             let _serving =
-                AbortOnDropHandle::new(tokio::spawn(server::serve(server_io, pods.clone())));
+                AbortOnDropHandle::new(tokio::spawn(server::serve(server_io, manager.clone())));
             copy_bidirectional(client_io, incoming, frames).await
         }
         Some(session_request::Request::Blobs(_)) => {
             let (client_io, server_io) = tokio::io::duplex(IMAGE_BUFFER_BYTES);
             // The task exits when the connection is closed, after it has cleaned up.
-            tokio::spawn(image_services(pods)?.serve_blobs(server_io));
+            tokio::spawn(image_services(manager)?.serve_blobs(server_io));
             copy_bidirectional(client_io, incoming, frames).await
         }
         Some(session_request::Request::Build(build)) => {
-            let handle = find_pod(pods, &build.namespace, &build.pod, &build.uid)?;
-            let sandbox = ready_sandbox(pods, &handle.pod()).await?;
-            let pod = RunningBuildPod::new(pods.node.clone(), handle.pod(), sandbox)
+            let handle = find_pod(manager, &build.namespace, &build.pod, &build.uid)?;
+            let sandbox = ready_sandbox(manager, &handle.pod()).await?;
+            let pod = RunningBuildPod::new(manager.node.clone(), handle.pod(), sandbox)
                 .await
                 .map_err(to_http_error)?;
 
             let (client_io, server_io) = tokio::io::duplex(IMAGE_BUFFER_BYTES);
-            tokio::spawn(image_services(pods)?.serve_build(Arc::new(pod), server_io));
+            tokio::spawn(image_services(manager)?.serve_build(Arc::new(pod), server_io));
             copy_bidirectional(client_io, incoming, frames).await
         }
         None => Err(HttpError(
@@ -270,8 +283,8 @@ async fn serve_request(
     }
 }
 
-fn image_services(pods: &PodManager) -> Result<&dyn ImageServices, HttpError> {
-    let services = pods.node.config.image_services.as_deref();
+fn image_services(manager: &PodManager) -> Result<&dyn ImageServices, HttpError> {
+    let services = manager.node.config.image_services.as_deref();
     services.ok_or_else(|| {
         HttpError(
             StatusCode::NOT_IMPLEMENTED,
@@ -281,8 +294,8 @@ fn image_services(pods: &PodManager) -> Result<&dyn ImageServices, HttpError> {
 }
 
 /// Returns the current sandbox of a pod.
-async fn ready_sandbox(pods: &PodManager, pod: &Pod) -> Result<SandboxId, HttpError> {
-    let sandboxes = pods
+async fn ready_sandbox(manager: &PodManager, pod: &Pod) -> Result<SandboxId, HttpError> {
+    let sandboxes = manager
         .node
         .runtime
         .list_sandboxes()
@@ -301,7 +314,7 @@ async fn ready_sandbox(pods: &PodManager, pod: &Pod) -> Result<SandboxId, HttpEr
 }
 
 fn find_pod(
-    pods: &PodManager,
+    manager: &PodManager,
     namespace: &str,
     name: &str,
     uid: &str,
@@ -312,7 +325,7 @@ fn find_pod(
             format!("pods \"{name}\" not found on this node"),
         )
     };
-    pods.find(namespace, name, uid).ok_or_else(not_found)
+    manager.find(namespace, name, uid).ok_or_else(not_found)
 }
 
 fn to_http_error(error: RuntimeError) -> HttpError {
@@ -333,13 +346,13 @@ fn default_container(pod: &Pod, requested: &str) -> String {
 }
 
 fn running_container(
-    pods: &PodManager,
+    manager: &PodManager,
     namespace: &str,
     name: &str,
     uid: &str,
     container: &str,
 ) -> Result<ContainerId, HttpError> {
-    let handle = find_pod(pods, namespace, name, uid)?;
+    let handle = find_pod(manager, namespace, name, uid)?;
     let container = default_container(&handle.pod(), container);
 
     let state_machine = handle.state_machine();
@@ -356,9 +369,13 @@ fn running_container(
 
 /// Connects to a pod's port from inside its network namespace, so that servers that listen only on
 /// loopback are reachable.
-async fn connect_to_pod(pods: &PodManager, pod: &Pod, port: u16) -> Result<TcpStream, HttpError> {
-    let sandbox = ready_sandbox(pods, pod).await?;
-    let netns = pods
+async fn connect_to_pod(
+    manager: &PodManager,
+    pod: &Pod,
+    port: u16,
+) -> Result<TcpStream, HttpError> {
+    let sandbox = ready_sandbox(manager, pod).await?;
+    let netns = manager
         .node
         .runtime
         .network_namespace(&sandbox)
@@ -397,18 +414,18 @@ async fn copy_bidirectional(
 
     let (mut read, mut write) = tokio::io::split(stream);
     let inbound = async move {
-        let mut open = true;
+        let mut is_writable = true;
         while let Some(Frame { frame }) = incoming.recv().await {
             match frame {
                 // After a failed write, drop further data, but continue with the other direction.
-                Some(frame::Frame::Data(bytes)) if open => {
+                Some(frame::Frame::Data(bytes)) if is_writable => {
                     if let Err(error) = write.write_all(&bytes).await {
                         tracing::debug!(%error, "cannot forward data; dropping further input");
-                        open = false;
+                        is_writable = false;
                     }
                 }
-                Some(frame::Frame::End(_)) if open => {
-                    open = false;
+                Some(frame::Frame::End(_)) if is_writable => {
+                    is_writable = false;
                     // Fails only if the peer has disconnected, which the read below detects.
                     let _ = write.shutdown().await;
                 }

@@ -58,6 +58,7 @@ pub(crate) fn release(pod_dir: &Path) -> io::Result<()> {
 /// keep their owners on disk, and are mapped when they are mounted.
 pub(crate) fn give_to_pod(file: &Path, ids: IdMapping) -> io::Result<()> {
     let metadata = fs::symlink_metadata(file)?;
+    // `None` leaves an owner unchanged, such as one that is already in the pod's range.
     let new_id = |id: u32| {
         if ids.contains_host(id) {
             None

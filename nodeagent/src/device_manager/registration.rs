@@ -84,7 +84,7 @@ pub(super) async fn serve(manager: &Arc<DeviceManager>, dir: &Path) -> io::Resul
         tokio::select! {
             Some(_) = tasks.join_next() => {}
             Some(RegisterRequest { endpoint, resource_name, .. }) = registered.recv() => {
-                tasks.spawn(follow(manager.clone(), resource_name, dir.join(endpoint)));
+                tasks.spawn(follow_devices(manager.clone(), resource_name, dir.join(endpoint)));
             }
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => {
@@ -181,7 +181,7 @@ fn validate(request: &RegisterRequest) -> Result<(), InvalidRegistration> {
 
 /// Follows the devices of a plugin until its connection ends. A plugin that registers later for the
 /// same resource replaces it.
-async fn follow(manager: Arc<DeviceManager>, resource: String, socket: PathBuf) {
+async fn follow_devices(manager: Arc<DeviceManager>, resource: String, socket: PathBuf) {
     let plugin = match connect(socket).await {
         Ok(plugin) => Arc::new(plugin),
         Err(status) => {

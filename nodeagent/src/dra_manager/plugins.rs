@@ -183,8 +183,8 @@ impl DraPlugins {
         Ok(())
     }
 
-    /// Returns the latest plugin of a driver that accepts connections. If none does, the call
-    /// reports why.
+    /// Returns the latest plugin of a driver that accepts connections. If none does, returns the
+    /// latest plugin anyway, so that the failed call to it reports the cause.
     async fn select(&self, driver: &str) -> Result<Plugin, DriverError> {
         self.wait_for(driver).await?;
         let plugins = self.driver_plugins(driver);
@@ -360,7 +360,8 @@ fn to_message(claim: &ClaimRecord) -> Claim {
     }
 }
 
-/// Checks what a driver has responded for a claim: its value and its error message.
+/// Checks what a driver has responded for a claim. `result` holds the value and an error message,
+/// which is empty on success, or `None` if the response lacks the claim.
 fn check_result<T>(
     method: &'static str,
     driver: &str,

@@ -86,7 +86,7 @@ pub(super) async fn run_sandbox(
         &settings.cluster_domain,
         settings.pod_pids_limit,
     );
-    if config.host_network && node.is_local_node() {
+    if config.host_network && node.shares_host() {
         config.hostname.clone_from(&settings.node_name);
     }
     config.docker_dns = docker_dns(pod, &settings.cluster_dns).unwrap_or_else(|error| {

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 
-use super::files::failed;
+use super::files::error_context;
 use crate::context::KubeletContext;
 use crate::kubelet_client::RequestError;
 
@@ -64,7 +64,7 @@ fn failure(message: &str) -> Value {
 /// Answers the calls of the plugin.
 pub(super) async fn serve(node: &Arc<KubeletContext>) -> io::Result<()> {
     atomic_file::ignore_not_found(std::fs::remove_file(SOCKET))?;
-    let listener = UnixListener::bind(SOCKET).map_err(failed(SOCKET))?;
+    let listener = UnixListener::bind(SOCKET).map_err(error_context(SOCKET))?;
     loop {
         let (plugin, _) = listener.accept().await?;
         let node = node.clone();
@@ -102,6 +102,7 @@ async fn execute(node: &KubeletContext, call: &Call) -> Result<Value, RequestErr
             node.runtime.remove_sandbox(&sandbox.id).await?;
         }
     }
+    // This is the answer to `VERSION`. For `DEL` and other commands, it only signals success.
     if variable("CNI_COMMAND") != "ADD" {
         return Ok(json!({"cniVersion": "1.0.0", "supportedVersions": ["1.0.0"]}));
     }

@@ -22,7 +22,7 @@ const DIR: &str = "/run/orlop-kubelet";
 const CNI_DIR: &str = "/etc/cni/net.d";
 
 /// Returns a function that adds a path or an address to an error.
-pub(super) fn failed(subject: &str) -> impl FnOnce(io::Error) -> io::Error {
+pub(super) fn error_context(subject: &str) -> impl FnOnce(io::Error) -> io::Error {
     move |error| io::Error::other(format!("{subject}: {error}"))
 }
 
@@ -32,14 +32,14 @@ fn write(path: &str, content: &str) -> io::Result<()> {
         .recursive(true)
         .mode(0o700)
         .create(dir)
-        .map_err(failed(path))?;
+        .map_err(error_context(path))?;
     atomic_file::write(
         Path::new(path),
         content.as_bytes(),
         Access::Owner,
         Durability::Unsynced,
     )
-    .map_err(failed(path))
+    .map_err(error_context(path))
 }
 
 /// Writes the files. The flags come last, because the service of the kubelet waits for them.

@@ -63,7 +63,7 @@ pub(super) async fn run(names: &[String], client: &Client) {
 
 /// Runs a request when `limit` allows it. It is boxed, so that a waiting node does not hold its
 /// memory.
-async fn limited<F: Future>(limit: &Semaphore, request: impl FnOnce() -> F) -> F::Output {
+async fn with_permit<F: Future>(limit: &Semaphore, request: impl FnOnce() -> F) -> F::Output {
     let _permit = limit.acquire().await;
     Box::pin(request()).await
 }
@@ -74,13 +74,13 @@ impl Nodes<'_> {
     /// Registers a node, and then renews its Lease and updates its status as often as a kubelet
     /// does.
     async fn run_node(&self, index: usize, name: &str) {
-        let uid = limited(&self.updates, || self.register(index, name)).await;
+        let uid = with_permit(&self.updates, || self.register(index, name)).await;
 
         // The writes of all nodes are evenly spread over their intervals.
-        let share = (index + 1) as f64 / self.count as f64;
+        let offset_fraction = (index + 1) as f64 / self.count as f64;
         let renewed_at = Instant::now();
-        let mut delay = LEASE_RENEW_INTERVAL.mul_f64(share);
-        let update_at = renewed_at + STATUS_UPDATE_INTERVAL.mul_f64(1.0 + share);
+        let mut delay = LEASE_RENEW_INTERVAL.mul_f64(offset_fraction);
+        let update_at = renewed_at + STATUS_UPDATE_INTERVAL.mul_f64(1.0 + offset_fraction);
         let mut schedule = StatusSchedule {
             renewed_at,
             update_at,
@@ -90,11 +90,11 @@ impl Nodes<'_> {
             let next_renewal = Instant::now() + delay;
             delay = LEASE_RENEW_INTERVAL;
 
-            let is_renewed = limited(&self.renewals, || self.renew(name, uid.as_deref())).await;
+            let is_renewed = with_permit(&self.renewals, || self.renew(name, uid.as_deref())).await;
             if is_renewed && schedule.handle_renewal(Instant::now()) {
-                // An update that takes longer is repeated after the next renewal, which it must not
-                // delay much.
-                let update = limited(&self.updates, || self.update_status(index, name));
+                // The timeout keeps a slow update from delaying the next renewal much. The update
+                // is then repeated after that renewal.
+                let update = with_permit(&self.updates, || self.update_status(index, name));
                 if tokio::time::timeout(LEASE_RENEW_INTERVAL, update).await == Ok(true) {
                     schedule.update_at = Instant::now() + STATUS_UPDATE_INTERVAL;
                 }
@@ -105,7 +105,7 @@ impl Nodes<'_> {
 
     /// Creates or updates a Node, and returns its UID.
     async fn register(&self, index: usize, name: &str) -> Option<String> {
-        let (config, machine) = Self::describe(index, name);
+        let (config, machine) = Self::config_and_machine(index, name);
         node_status::register(self.client, &machine, &config, &NodeHealth::default(), &[])
             .await
             .metadata
@@ -122,7 +122,7 @@ impl Nodes<'_> {
             }
         };
 
-        let (_, machine) = Self::describe(index, name);
+        let (_, machine) = Self::config_and_machine(index, name);
         let health = NodeHealth::default();
         let stored = node.status.as_ref();
         let status =
@@ -145,7 +145,7 @@ impl Nodes<'_> {
         .await
     }
 
-    fn describe(index: usize, name: &str) -> (KubeletConfig, MachineInfo) {
+    fn config_and_machine(index: usize, name: &str) -> (KubeletConfig, MachineInfo) {
         let mut config = KubeletConfig::new(name, PathBuf::from("/"), vec![node_ip(index)]);
         config.cpu_milli = Some(32_000);
         config.memory_bytes = Some(64 << 30);

@@ -13,7 +13,7 @@ use nodeagent_core::offline::{self, LocalPod, SavedPodPlan};
 use nodeagent_core::pod;
 
 use super::PodManager;
-use crate::context::until_listed;
+use crate::context::retry_until_listed;
 
 /// Interval at which the saved endpoints are compared with the pods.
 const ENDPOINTS_INTERVAL: Duration = Duration::from_millis(250);
@@ -21,7 +21,7 @@ const ENDPOINTS_INTERVAL: Duration = Duration::from_millis(250);
 impl PodManager {
     /// Starts workers for the saved pods that may run without a server. Returns their uids.
     pub(super) async fn run_saved_pods(&self, pods: &SharedInformer<Pod>) -> BTreeSet<String> {
-        let sandboxes = until_listed(|| self.node.runtime.list_sandboxes()).await;
+        let sandboxes = retry_until_listed(|| self.node.runtime.list_sandboxes()).await;
         let mut uids = BTreeSet::new();
         let saved = pods.store().iter_shared().collect::<Vec<_>>();
         for pod in saved {
@@ -35,7 +35,7 @@ impl PodManager {
             let has_worker = self.workers().contains_key(&uid);
             match plan {
                 SavedPodPlan::Run if !has_worker => {
-                    self.add(pod, &uid, None);
+                    self.start_worker(pod, &uid, None);
                     uids.insert(uid);
                 }
                 SavedPodPlan::Run | SavedPodPlan::Ignore => {}
@@ -111,7 +111,7 @@ impl PodManager {
 
     /// Returns the pods that run, by uid.
     async fn local_pods(&self) -> BTreeMap<String, LocalPod> {
-        let sandboxes = until_listed(|| self.node.runtime.list_sandboxes()).await;
+        let sandboxes = retry_until_listed(|| self.node.runtime.list_sandboxes()).await;
         let workers = self.workers().clone();
 
         let mut local_pods = BTreeMap::new();

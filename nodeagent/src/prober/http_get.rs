@@ -87,8 +87,8 @@ impl HttpGet {
         };
         let path = action.path.as_deref().unwrap_or_default();
         // If `path` is a complete URL, only its path and query are used.
-        let whole = Url::parse(path).ok().filter(Url::has_host);
-        let path = whole
+        let complete_url = Url::parse(path).ok().filter(Url::has_host);
+        let path = complete_url
             .as_ref()
             .map_or(path, |url| &url[Position::BeforePath..]);
         let text = format!(
@@ -163,12 +163,15 @@ impl HttpGet {
             return Ok(None);
         };
 
-        let mut plain = self.clone();
-        plain.headers.remove(AUTHORIZATION);
+        let mut plaintext_request = self.clone();
+        plaintext_request.headers.remove(AUTHORIZATION);
         if tls::is_plaintext_response(&error)
-            && plain.url.set_scheme("http").is_ok()
-            && plain.url.set_port(self.url.port_or_known_default()).is_ok()
-            && plain.get(dialer).await.is_ok()
+            && plaintext_request.url.set_scheme("http").is_ok()
+            && plaintext_request
+                .url
+                .set_port(self.url.port_or_known_default())
+                .is_ok()
+            && plaintext_request.get(dialer).await.is_ok()
         {
             let host = self.url.authority();
             return Ok(Some(format!(

@@ -10,26 +10,26 @@ use http::request::Parts;
 use secure_serving::{DelegatingAuth, Endpoint, Permission, Refusal, Response};
 use tokio::net::TcpListener;
 
-use super::handle_request;
+use super::serve_kubelet_api;
 use crate::netns_tcp;
 use crate::pod_manager::PodManager;
 
 struct KubeletEndpoint {
     auth: DelegatingAuth,
-    pods: Arc<PodManager>,
+    manager: Arc<PodManager>,
 }
 
 /// Serves the kubelet port, if the node has one, until the task is dropped. Pods also run if it
 /// cannot be opened.
-pub(crate) async fn run(pods: Arc<PodManager>) {
-    let config = &pods.node.config;
+pub(crate) async fn run(manager: Arc<PodManager>) {
+    let config = &manager.node.config;
     let (Some(ip), Some(port)) = (config.addresses.first(), config.port) else {
         return;
     };
     let address = SocketAddr::new(*ip, port);
 
-    let auth = DelegatingAuth::new(pods.node.client.clone());
-    secure_serving::serve(address, KubeletEndpoint { auth, pods }).await;
+    let auth = DelegatingAuth::new(manager.node.client.clone());
+    secure_serving::serve(address, KubeletEndpoint { auth, manager }).await;
 }
 
 impl Endpoint for KubeletEndpoint {
@@ -38,22 +38,22 @@ impl Endpoint for KubeletEndpoint {
     }
 
     fn tls_name(&self) -> Option<&str> {
-        Some(&self.pods.node.config.node_name)
+        Some(&self.manager.node.config.node_name)
     }
 
     async fn listen(&self, address: SocketAddr) -> io::Result<TcpListener> {
-        netns_tcp::listen(self.pods.node.config.netns.as_deref(), address).await
+        netns_tcp::listen(self.manager.node.config.netns.as_deref(), address).await
     }
 
     async fn handle(&self, request: Parts) -> Result<Response, Refusal> {
-        let name = self.pods.node.config.node_name.clone();
+        let name = self.manager.node.config.node_name.clone();
         let path = request.uri.path();
         let permission = Permission::Node {
             name,
             subresources: subresources(path),
         };
         self.auth.check(&request.headers, permission).await?;
-        Ok(handle_request(&request.method, path, &self.pods).await)
+        Ok(serve_kubelet_api(&request.method, path, &self.manager).await)
     }
 }
 

@@ -36,15 +36,16 @@ use crate::{netns_tcp, volumes};
 
 /// Maximum time to measure a volume. After it, the last measurement is used.
 const VOLUME_TIMEOUT: Duration = Duration::from_millis(500);
-/// Maximum number of volume files in an answer, whose size a server limits.
+/// Maximum number of volume files in an answer. The API server that asks accepts only answers of a
+/// limited size.
 const MAX_FILES: usize = 1000;
 /// Maximum time to search the anonymous volumes of a pod for written files.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Limit of the threads that list the volume files. On a stalled disk they outlast their queries.
-static LISTINGS: Semaphore = Semaphore::const_new(2);
+static LISTING_PERMITS: Semaphore = Semaphore::const_new(2);
 /// Limit of the queries in progress. Each can take a thread.
-static QUERIES: Semaphore = Semaphore::const_new(16);
+static QUERY_PERMITS: Semaphore = Semaphore::const_new(16);
 
 /// Why there is no observation. It is displayed after "because".
 #[derive(Debug, thiserror::Error)]
@@ -71,25 +72,26 @@ enum ObserveError {
     Json(#[from] serde_json::Error),
 }
 
-/// Whether a request is for an observation. `nodes/proxy` does not forward its method, so only
-/// servers can send it.
+/// Whether a request is for an observation. Its special HTTP method is the access control: users
+/// reach the agent through `nodes/proxy`, which does not forward that method, so only servers can
+/// send it.
 pub(super) fn is_requested<B>(request: &Request<B>) -> bool {
     request.method().as_str() == AGENT_METHOD && request.uri().path() == AGENT_PATH
 }
 
 /// Returns the response to the query string of a request.
-pub(super) async fn serve(query: String, pods: &PodManager) -> Response<Full<Bytes>> {
+pub(super) async fn serve(query: String, manager: &PodManager) -> Response<Full<Bytes>> {
     // The semaphore is never closed.
-    let _permit = QUERIES.acquire().await;
-    match observe(&query, pods).await {
+    let _permit = QUERY_PERMITS.acquire().await;
+    match observe(&query, manager).await {
         Ok(json) => respond(StatusCode::OK, super::JSON, json),
         Err(error) => respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, error.to_string()),
     }
 }
 
-async fn observe(query: &str, pods: &PodManager) -> Result<String, ObserveError> {
+async fn observe(query: &str, manager: &PodManager) -> Result<String, ObserveError> {
     let query = api::url_encoding::decode_segment(query).ok_or(ObserveError::InvalidQuery)?;
-    let node: &KubeletContext = &pods.node;
+    let node: &KubeletContext = &manager.node;
     let query: NodeQuery = serde_json::from_str(&query).map_err(|_| ObserveError::InvalidQuery)?;
 
     let json = match query {
@@ -97,41 +99,47 @@ async fn observe(query: &str, pods: &PodManager) -> Result<String, ObserveError>
             return Err(ObserveError::ExternalKubelet);
         }
         NodeQuery::Sockets(uid) => {
-            let pod = bound_pod(pods, &uid)?;
+            let pod = bound_pod(manager, &uid)?;
             serde_json::to_string(&listening_sockets(node, &pod).await?)
         }
         NodeQuery::FailedLookups(uid) => {
-            let pod = bound_pod(pods, &uid)?;
+            let pod = bound_pod(manager, &uid)?;
             serde_json::to_string(&failed_lookups(node, &pod).await?)
         }
         NodeQuery::PolicyDrops(uid) => {
-            let pod = bound_pod(pods, &uid)?;
+            let pod = bound_pod(manager, &uid)?;
             serde_json::to_string(&policy_drops(node, &pod).await?)
         }
         NodeQuery::Usage(uid) => {
-            serde_json::to_string(&usage(node, &find_worker(pods, &uid)?).await?)
+            serde_json::to_string(&usage(node, &find_worker(manager, &uid)?).await?)
         }
-        NodeQuery::Storage => serde_json::to_string(&storage(pods).await?),
+        NodeQuery::Storage => serde_json::to_string(&storage(manager).await?),
         NodeQuery::KeptLog(run) => {
             let logs = node.logs.clone();
             let lines = tokio::task::spawn_blocking(move || logs.last_lines(&run)).await??;
             serde_json::to_string(&lines)
         }
         // The socket of the gateway is in the data directory, whose disk can stall.
-        NodeQuery::RouteErrors(query) => Ok(may_block(observer(node)?.route_errors(query)).await?),
+        NodeQuery::RouteErrors(query) => {
+            let request = observer(node)?.route_errors(query);
+            // The gateway's answer is JSON already.
+            return Ok(may_block(request).await?);
+        }
     };
     Ok(json?)
 }
 
-fn find_worker(pods: &PodManager, uid: &str) -> Result<PodHandle, ObserveError> {
-    pods.workers()
+fn find_worker(manager: &PodManager, uid: &str) -> Result<PodHandle, ObserveError> {
+    manager
+        .workers()
         .get(uid)
         .cloned()
         .ok_or(ObserveError::NotRunning)
 }
 
-fn bound_pod(pods: &PodManager, uid: &str) -> Result<Arc<Pod>, ObserveError> {
-    pods.bound()
+fn bound_pod(manager: &PodManager, uid: &str) -> Result<Arc<Pod>, ObserveError> {
+    manager
+        .bound_pods()
         .into_iter()
         .find(|pod| pod.uid() == uid)
         .ok_or(ObserveError::NotRunning)
@@ -163,7 +171,8 @@ async fn listening_sockets(
     node: &KubeletContext,
     pod: &Pod,
 ) -> Result<Vec<ListeningSocket>, ObserveError> {
-    // The kernel does not have the sockets of a sandboxed runtime.
+    // With an external kubelet, a RuntimeClass can select a runtime such as gVisor, whose sockets
+    // the host's kernel does not list. The agent's own runtime has no such classes.
     if node.config.has_external_kubelet && pod::spec(pod).runtime_class_name.is_some() {
         return Err(ObserveError::ExternalKubelet);
     }
@@ -243,8 +252,8 @@ async fn usage(node: &KubeletContext, handle: &PodHandle) -> Result<PodUsage, Ob
     })
 }
 
-/// Measures what a pod has written to its anonymous volumes. The files from its image have kept
-/// their older times.
+/// Measures what a pod has written to its anonymous volumes. Only files that were modified since
+/// the pod's start count; files that were copied from its image are older.
 async fn written_bytes(
     node: &KubeletContext,
     pod: &Pod,
@@ -282,23 +291,24 @@ async fn written_bytes(
     Ok(tokio::task::spawn_blocking(measure).await??)
 }
 
-async fn storage(pods: &PodManager) -> Result<NodeStorage, ObserveError> {
+async fn storage(manager: &PodManager) -> Result<NodeStorage, ObserveError> {
     // The semaphore is never closed.
-    let permit = LISTINGS.acquire().await;
-    let shared = pods.node.clone();
-    let replication = pods.replication.clone();
+    let permit = LISTING_PERMITS.acquire().await;
+    let node = manager.node.clone();
+    let replication = manager.replication.clone();
     let read = move || -> io::Result<_> {
         let _permit = permit;
         Ok((
-            shared.volumes.local_disk.measure()?,
-            volume_files(&shared)?,
+            node.volumes.local_disk.measure()?,
+            volume_file_ages(&node)?,
             replication.progress(),
         ))
     };
     let (disk, files, replicas) = tokio::task::spawn_blocking(read).await??;
 
-    // Writes to volumes fail before pods are evicted.
-    let node: &KubeletContext = &pods.node;
+    // The disk counts as full at the first limit that it reaches: pods are evicted at their
+    // threshold, and writes to local volumes fail at the volume reserve.
+    let node: &KubeletContext = &manager.node;
     let eviction = node
         .config
         .eviction
@@ -319,13 +329,14 @@ async fn storage(pods: &PodManager) -> Result<NodeStorage, ObserveError> {
         files: files.into_iter().take(MAX_FILES).collect(),
         is_transferring: !node.transfers.is_empty(),
         replicas,
-        ..pods.history.shortages(node, disk, reserve)
+        ..manager.history.storage_report(node, disk, reserve)
     })
 }
 
-/// Returns the seconds since the last write to each local volume, by its name. A replica without an
-/// assignment belongs to nothing, and is listed with its directory.
-fn volume_files(node: &KubeletContext) -> io::Result<BTreeMap<String, u64>> {
+/// Returns the seconds since the last write to each local volume, by its name. The result also has
+/// leftover replicas, whose volumes are not assigned to this node. Their names start with the
+/// directory of replicas.
+fn volume_file_ages(node: &KubeletContext) -> io::Result<BTreeMap<String, u64>> {
     let volumes = loop_volume::list(&node.config.data_dir)?
         .into_iter()
         .map(|volume| (volume.id().name, volume));
@@ -373,9 +384,14 @@ async fn volume_usage(node: &KubeletContext, uid: &str, volume: &Volume) -> Opti
             .await
             .inspect_err(|error| tracing::debug!(%error, "a measurement did not finish"))
             .ok()?;
-        return usage.inspect_err(|error| {
-tracing::debug!(volume = volume.name, %error, "cannot measure a volume; omitting it");
-}).ok();
+        return match usage {
+            Ok(usage) => Some(usage),
+            Err(error) => {
+                let volume = &volume.name;
+                tracing::debug!(volume, %error, "cannot measure a volume; omitting it");
+                None
+            }
+        };
     }
 
     let published = node.volumes.published(uid, &volume.name)?;

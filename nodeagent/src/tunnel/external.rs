@@ -39,11 +39,11 @@ pub(super) async fn serve_request(
     request: Option<session_request::Request>,
     incoming: mpsc::Receiver<Frame>,
     frames: &Frames,
-    pods: &Arc<PodManager>,
+    manager: &Arc<PodManager>,
 ) -> Result<(), HttpError> {
     match request {
         Some(session_request::Request::Exec(command)) => {
-            exec::attach(start(pods, "exec", command).await?, incoming, frames).await
+            exec::attach(start(manager, "exec", command).await?, incoming, frames).await
         }
         Some(session_request::Request::Attach(attach)) => {
             let Attach {
@@ -67,16 +67,16 @@ pub(super) async fn serve_request(
                 stderr,
                 tty,
             };
-            exec::attach(start(pods, "attach", command).await?, incoming, frames).await
+            exec::attach(start(manager, "attach", command).await?, incoming, frames).await
         }
         Some(session_request::Request::Logs(logs)) => {
-            let response = call(pods, Request::get(log_path(&logs))).await?;
+            let response = call(manager, Request::get(log_path(&logs))).await?;
             forward_log(response.into_body(), incoming, frames).await
         }
         Some(session_request::Request::PortForward(target)) => {
-            copy_bidirectional(connect_to_port(pods, &target).await?, incoming, frames).await
+            copy_bidirectional(connect_to_port(manager, &target).await?, incoming, frames).await
         }
-        other => super::serve_request(other, incoming, frames, pods).await,
+        other => super::serve_request(other, incoming, frames, manager).await,
     }
 }
 
@@ -86,10 +86,10 @@ fn bad_gateway(error: impl ToString) -> HttpError {
 
 /// Returns the response of the kubelet, or its refusal as an error.
 async fn call(
-    pods: &PodManager,
+    manager: &PodManager,
     request: request::Builder,
 ) -> Result<Response<Incoming>, HttpError> {
-    let response = kubelet_client::send(&pods.node.config, request)
+    let response = kubelet_client::send(&manager.node.config, request)
         .await
         .map_err(bad_gateway)?;
     let status = response.status();
@@ -159,9 +159,15 @@ async fn forward_log(
 
 /// Connects to a port of a pod, without the kubelet: containerd 1 cannot do that for a pod of
 /// gVisor.
-async fn connect_to_port(pods: &PodManager, target: &PortForward) -> Result<TcpStream, HttpError> {
+async fn connect_to_port(
+    manager: &PodManager,
+    target: &PortForward,
+) -> Result<TcpStream, HttpError> {
     let port = u16::try_from(target.port).map_err(bad_gateway)?;
-    let pod = pods.bound().into_iter().find(|pod| pod.uid() == target.uid);
+    let pod = manager
+        .bound_pods()
+        .into_iter()
+        .find(|pod| pod.uid() == target.uid);
     let pod = pod.ok_or_else(|| {
         HttpError(
             StatusCode::NOT_FOUND,
@@ -175,7 +181,7 @@ async fn connect_to_port(pods: &PodManager, target: &PortForward) -> Result<TcpS
         .pod_ip
         .as_ref()
         .and_then(|ip| ip.parse().ok());
-    let ip = match (connect_to_pod(pods, &pod, port).await, pod_ip) {
+    let ip = match (connect_to_pod(manager, &pod, port).await, pod_ip) {
         (Err(_), _) if pod::host_network(&pod) => Ipv4Addr::LOCALHOST.into(),
         (Err(_), Some(ip)) if pod::spec(&pod).runtime_class_name.is_some() => ip,
         (result, _) => return result,
@@ -188,7 +194,11 @@ async fn connect_to_port(pods: &PodManager, target: &PortForward) -> Result<TcpS
 
 /// Starts `exec` or `attach`. It uses SPDY, because the kubelet's WebSocket protocols cannot close
 /// stdin.
-async fn start(pods: &PodManager, verb: &str, command: Exec) -> Result<StreamSession, HttpError> {
+async fn start(
+    manager: &PodManager,
+    verb: &str,
+    command: Exec,
+) -> Result<StreamSession, HttpError> {
     let Exec {
         namespace,
         pod,
@@ -211,7 +221,7 @@ async fn start(pods: &PodManager, verb: &str, command: Exec) -> Result<StreamSes
     .header(header::CONNECTION, "Upgrade")
     .header(header::UPGRADE, "SPDY/3.1")
     .header("x-stream-protocol-version", "v4.channel.k8s.io");
-    let upgraded = hyper::upgrade::on(call(pods, request).await?)
+    let upgraded = hyper::upgrade::on(call(manager, request).await?)
         .await
         .map_err(bad_gateway)?;
     open_streams(TokioIo::new(upgraded), &command)
@@ -332,7 +342,7 @@ mod tests {
     #[test]
     fn only_the_status_of_a_command_is_an_exit_code() {
         let code = |status: Value| {
-            exit_code(status.to_string().as_bytes()).map_err(|command| command.to_string())
+            exit_code(status.to_string().as_bytes()).map_err(|error| error.to_string())
         };
         let failure = |reason: &str, message: &str| json!({"status": "Failure", "reason": reason, "details": {"causes": [{"message": message}]}});
         assert_eq!(code(json!({"status": "Success"})), Ok(0));

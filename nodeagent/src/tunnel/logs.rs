@@ -22,17 +22,17 @@ const MAX_SEARCHES_OF_NAMESPACE: usize = 4;
 
 /// Sends the answer to a search until its end or until the client disconnects.
 pub(super) async fn search(
-    pods: &PodManager,
+    manager: &PodManager,
     json: &str,
     incoming: mpsc::Receiver<Frame>,
     frames: &Frames,
 ) -> Result<(), HttpError> {
     let request: NodeSearch = serde_json::from_str(json)
         .map_err(|error| HttpError(StatusCode::BAD_REQUEST, format!("invalid search: {error}")))?;
-    let permit = acquire_search_permit(pods, &request.namespace)?;
+    let permit = acquire_search_permit(manager, &request.namespace)?;
     send(frames, frame::Frame::Ready(true)).await;
 
-    if pods.node.config.has_external_kubelet {
+    if manager.node.config.has_external_kubelet {
         let mut notice = Vec::new();
         let message =
             "nodes with an external kubelet have no lines of deleted pods or of compressed files";
@@ -43,8 +43,8 @@ pub(super) async fn search(
         send(frames, frame::Frame::Data(notice)).await;
     }
 
-    let logs = pods.node.logs.clone();
-    let bound = pods.bound();
+    let logs = manager.node.logs.clone();
+    let bound = manager.bound_pods();
     let (sender, chunks) = mpsc::channel(4);
     let searcher = tokio::task::spawn_blocking(move || {
         let _permit = permit;
@@ -63,8 +63,8 @@ pub(super) async fn search(
 }
 
 /// Counts a search against the limits of the node and the namespace, until the result is dropped.
-fn acquire_search_permit(pods: &PodManager, namespace: &str) -> Result<Arc<str>, HttpError> {
-    let mut running = pods.log_searches.lock();
+fn acquire_search_permit(manager: &PodManager, namespace: &str) -> Result<Arc<str>, HttpError> {
+    let mut running = manager.log_searches.lock();
     running.retain(|search| search.strong_count() > 0);
     let in_namespace = running
         .iter()
@@ -82,8 +82,9 @@ fn acquire_search_permit(pods: &PodManager, namespace: &str) -> Result<Arc<str>,
     Ok(permit)
 }
 
-fn acquire_follow_permit(pods: &PodManager) -> Result<OwnedSemaphorePermit, HttpError> {
-    pods.log_followers.clone().try_acquire_owned().map_err(|_| {
+fn acquire_follow_permit(manager: &PodManager) -> Result<OwnedSemaphorePermit, HttpError> {
+    let followers = manager.log_followers.clone();
+    followers.try_acquire_owned().map_err(|_| {
         let message = format!(
             "{MAX_LOG_FOLLOWERS} logs are already being followed on this node; try again later"
         );
@@ -93,21 +94,21 @@ fn acquire_follow_permit(pods: &PodManager) -> Result<OwnedSemaphorePermit, Http
 
 /// Sends a container's log until its end or until the client disconnects.
 pub(super) async fn read(
-    pods: &Arc<PodManager>,
+    manager: &Arc<PodManager>,
     request: Logs,
     incoming: mpsc::Receiver<Frame>,
     frames: &Frames,
 ) -> Result<(), HttpError> {
-    let handle = find_pod(pods, &request.namespace, &request.pod, &request.uid)?;
+    let handle = find_pod(manager, &request.namespace, &request.pod, &request.uid)?;
     let pod = handle.pod();
     let container = default_container(&pod, &request.container);
     let status = find_container(&handle, &container, &request)?;
-    let path = pods.node.logs.path(&pod, &container, status.attempt);
+    let path = manager.node.logs.path(&pod, &container, status.attempt);
     let log_options = log_options(&request);
 
     let follow = request.follow;
     let permit = if follow {
-        Some(acquire_follow_permit(pods)?)
+        Some(acquire_follow_permit(manager)?)
     } else {
         None
     };
@@ -137,6 +138,7 @@ pub(super) async fn read(
             StatusCode::INTERNAL_SERVER_ERROR,
             error.to_string(),
         )),
+        // A missing file counts as an empty log.
         _ => Ok(()),
     }
 }
