@@ -63,7 +63,7 @@ struct Uplink {
 impl AnnouncerTask {
     /// Runs until the sender of the candidates is dropped. The addresses then expire.
     pub async fn run(mut self) {
-        let mut reported = String::new();
+        let mut last_logged_error = String::new();
         loop {
             let has_work = |candidates: &Candidates| {
                 !candidates.node_addresses.is_empty() && !candidates.services.is_empty()
@@ -77,9 +77,9 @@ impl AnnouncerTask {
             let Err(error) = self.announce(&node_addresses).await else {
                 continue;
             };
-            if error.to_string() != reported {
+            if error.to_string() != last_logged_error {
                 warn!(%error, "cannot announce the addresses of load balancers, will retry");
-                reported = error.to_string();
+                last_logged_error = error.to_string();
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
@@ -88,7 +88,7 @@ impl AnnouncerTask {
     /// Announces addresses until none is left, or the addresses of the node change.
     async fn announce(&self, node_addresses: &[IpAddr]) -> Result<(), NetError> {
         let uplink = Uplink::open(self.netns.clone(), self.family, node_addresses).await?;
-        let mut link = uplink.state().await?;
+        let mut link = uplink.read_link().await?;
         let mut link_check = tokio::time::interval(LINK_CHECK_INTERVAL);
         link_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut announcer = Announcer::new(&self.node_name);
@@ -121,7 +121,7 @@ impl AnnouncerTask {
             tokio::select! {
                 // Packets that have arrived count before a timeout does.
                 biased;
-                _ = link_check.tick() => link = uplink.state().await?,
+                _ = link_check.tick() => link = uplink.read_link().await?,
                 Ok(()) = changes.changed() => {}
                 claim = uplink.next_claim(&self.candidates) => {
                     announcer.handle_claim(claim?, link.mac, start.elapsed());
@@ -193,6 +193,7 @@ impl Uplink {
         addresses: &[IpAddr],
     ) -> Result<Uplink, NetError> {
         let links = Netlink::open(netns.as_deref())?;
+        // Use the first node address that is on an Ethernet device.
         for &node_address in addresses {
             if let Some(index) = links.link_with_address(node_address).await?
                 && links.ethernet_link(index).await?.is_some()
@@ -213,7 +214,7 @@ impl Uplink {
         ))
     }
 
-    async fn state(&self) -> Result<EthernetLink, NetError> {
+    async fn read_link(&self) -> Result<EthernetLink, NetError> {
         let detail = || {
             format!(
                 "the network device of {} is not an Ethernet device",

@@ -111,19 +111,20 @@ pub fn delete_entries_of(
     addresses: &BTreeSet<IpAddr>,
 ) -> Result<(), NetlinkError> {
     // With NAT, only the source of each direction is the real address of a host.
-    let is_listed =
-        |tuple: &[u8]| address(tuple, SOURCE).is_some_and(|source| addresses.contains(&source));
+    let is_listed = |tuple: &[u8]| {
+        parse_address(tuple, SOURCE).is_some_and(|source| addresses.contains(&source))
+    };
     delete_entries(socket, family, |original, reply, _| {
         is_listed(original) || is_listed(reply)
     })
 }
 
-/// Deletes the entries for which `select` returns true. It gets the encoded tuples of both
+/// Deletes the entries for which `should_delete` returns true. It gets the encoded tuples of both
 /// directions, and the status.
 fn delete_entries(
     socket: &Socket,
     family: IpFamily,
-    select: impl Fn(&[u8], &[u8], u32) -> bool,
+    should_delete: impl Fn(&[u8], &[u8], u32) -> bool,
 ) -> Result<(), NetlinkError> {
     let family = hostnet::nftables::table_family(family);
     let mut request = NlBatch::default();
@@ -137,17 +138,17 @@ fn delete_entries(
         description,
     );
 
-    let mut entries = Vec::new();
+    let mut tuples_to_delete = Vec::new();
     socket.dump(&request, |payload| {
         if let Some(original) = attribute(payload, TUPLE_ORIGINAL)
             && let Some(reply) = attribute(payload, TUPLE_REPLY)
-            && select(original, reply, number(payload, STATUS).unwrap_or_default())
+            && should_delete(original, reply, number(payload, STATUS).unwrap_or_default())
         {
-            entries.push(original.to_vec());
+            tuples_to_delete.push(original.to_vec());
         }
     })?;
 
-    for original in entries {
+    for original in tuples_to_delete {
         let mut request = NlBatch::default();
         let attributes = NlAttributes::default().bytes(TUPLE_ORIGINAL | NESTED, &original);
         let description = "deletion of a conntrack entry".to_owned();
@@ -183,8 +184,8 @@ fn is_stale(
         return false;
     }
 
-    // A response that arrives after its entry has expired creates an entry in the opposite
-    // direction, which translates nothing.
+    // A late response creates a reversed entry, with the frontend as its source. Such an entry
+    // would let the client's next packets bypass DNAT, so it is stale too.
     let (address, port) = original.source;
     if stale.contains(&Frontend {
         address,
@@ -236,7 +237,7 @@ fn is_stale(
     })
 }
 
-fn address(tuple: &[u8], (ipv4, ipv6): (u16, u16)) -> Option<IpAddr> {
+fn parse_address(tuple: &[u8], (ipv4, ipv6): (u16, u16)) -> Option<IpAddr> {
     let addresses = attribute(tuple, TUPLE_ADDRESSES)?;
     match attribute(addresses, ipv4) {
         Some(bytes) => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
@@ -255,9 +256,12 @@ fn parse_port(transport: &[u8], kind: u16) -> Option<u16> {
 fn parse_tuple(bytes: &[u8]) -> Option<Tuple> {
     let transport = attribute(bytes, TUPLE_TRANSPORT)?;
     Some(Tuple {
-        source: (address(bytes, SOURCE)?, parse_port(transport, SOURCE_PORT)?),
+        source: (
+            parse_address(bytes, SOURCE)?,
+            parse_port(transport, SOURCE_PORT)?,
+        ),
         destination: (
-            address(bytes, DESTINATION)?,
+            parse_address(bytes, DESTINATION)?,
             parse_port(transport, DESTINATION_PORT)?,
         ),
         protocol: *attribute(transport, PROTOCOL_NUMBER)?.first()?,

@@ -83,7 +83,7 @@ pub fn upstream(resolv_conf: &str) -> Vec<SocketAddr> {
         let Some(address) = line.trim().strip_prefix("nameserver") else {
             continue;
         };
-        match name_server(address.trim()) {
+        match parse_name_server(address.trim()) {
             Some(server) => servers.push(server),
             None => debug!(line, "skipping an unusable name server in resolv.conf"),
         }
@@ -93,7 +93,7 @@ pub fn upstream(resolv_conf: &str) -> Vec<SocketAddr> {
 
 /// Parses the address of a name server. A link-local address has a network interface:
 /// `fe80::1%eth0`.
-fn name_server(text: &str) -> Option<SocketAddr> {
+fn parse_name_server(text: &str) -> Option<SocketAddr> {
     let (address, interface) = text.split_once('%').unwrap_or((text, ""));
     match address.parse().ok()? {
         IpAddr::V6(ip) if !interface.is_empty() => {
@@ -110,6 +110,7 @@ fn name_server(text: &str) -> Option<SocketAddr> {
 #[derive(Clone)]
 struct DnsHandler {
     zone: Arc<ArcSwap<ClusterZone>>,
+    /// Servers for names outside the cluster. With `None`, all such names get NXDOMAIN.
     upstream: Option<watch::Receiver<Vec<SocketAddr>>>,
     forwarder: Arc<Forwarder>,
     activity: Arc<Activity>,
@@ -152,7 +153,7 @@ impl RequestHandler for DnsHandler {
     async fn handle_request<R: ResponseHandler, T: Time>(
         &self,
         request: &Request,
-        mut response: R,
+        mut responder: R,
     ) -> ResponseInfo {
         let (metadata, edns, sections) = self.respond(request).await;
         let message = MessageResponseBuilder::new(&request.queries, edns.as_ref()).build(
@@ -163,7 +164,7 @@ impl RequestHandler for DnsHandler {
             &sections.additionals,
         );
 
-        response
+        responder
             .send_response(message)
             .await
             .unwrap_or_else(|error| {
@@ -229,7 +230,7 @@ impl DnsHandler {
         metadata.response_code = sections.code;
         metadata.authoritative = sections.authoritative;
         // Only for clients that understand the flag (RFC 6840, section 5.8).
-        let flags = flags(request);
+        let flags = query_flags(request);
         metadata.authentic_data =
             sections.authentic_data && (flags.authentic_data || flags.dnssec_ok == Some(true));
         metadata.recursion_available = true;
@@ -262,18 +263,19 @@ impl DnsHandler {
         };
 
         let query = info.query.original();
-        let (mut local, external_name) =
-            self.local(request.src().ip(), query.name(), query.query_type());
+        let (mut zone_response, external_name) =
+            self.resolve_in_zone(request.src().ip(), query.name(), query.query_type());
         let Some(external_name) = external_name else {
-            return local;
+            return zone_response;
         };
 
         let mut question = Question {
             query: query.clone(),
-            flags: flags(request),
+            flags: query_flags(request),
             is_udp: info.protocol == Protocol::Udp,
         };
-        if local.answers.is_empty() {
+        // No CNAME was followed, so the queried name itself is outside the cluster.
+        if zone_response.answers.is_empty() {
             return DnsResponse {
                 forwarded: true,
                 ..self.forward(&question, request.src().ip()).await
@@ -284,15 +286,20 @@ impl DnsHandler {
         question.query.set_name(external_name);
         question.flags.recursion_desired = true;
         let response = self.forward(&question, request.src().ip()).await;
-        local.code = response.code;
-        local.answers.extend(response.answers);
-        local.authorities.extend(response.authorities);
-        local
+        zone_response.code = response.code;
+        zone_response.answers.extend(response.answers);
+        zone_response.authorities.extend(response.authorities);
+        zone_response
     }
 
     /// Resolves a name from the zone. Also returns the name to forward, if the name itself or the
     /// target of its CNAME is outside the cluster.
-    fn local(&self, client: IpAddr, name: &Name, kind: RecordType) -> (DnsResponse, Option<Name>) {
+    fn resolve_in_zone(
+        &self,
+        client: IpAddr,
+        name: &Name,
+        kind: RecordType,
+    ) -> (DnsResponse, Option<Name>) {
         let zone = self.zone.load();
         let mut sections = DnsResponse {
             authoritative: true,
@@ -315,18 +322,20 @@ impl DnsHandler {
                 LookupResult::Records(records) => records,
             };
 
-            let next = records.iter().find_map(|record| match record {
+            let cname_target = records.iter().find_map(|record| match record {
                 Record::Cname(target) if kind != RecordType::CNAME => parse_name(target),
                 _ => None,
             });
-            sections
-                .answers
-                .extend(records.iter().filter_map(|record| encode(&name, record)));
+            sections.answers.extend(
+                records
+                    .iter()
+                    .filter_map(|record| to_wire_record(&name, record)),
+            );
             if sections.answers.is_empty() {
                 sections.authorities.extend(soa_record(&zone));
             }
-            match next {
-                Some(next) => name = next,
+            match cname_target {
+                Some(cname_target) => name = cname_target,
                 None => return (sections, None),
             }
         }
@@ -335,7 +344,8 @@ impl DnsHandler {
 
     async fn forward(&self, question: &Question, client: IpAddr) -> DnsResponse {
         let Some(upstream) = &self.upstream else {
-            // After any other code, some resolvers would not try their next search domain.
+            // Forwarding is disabled. Answer NXDOMAIN, because some resolvers try their next search
+            // domain only after this code.
             return DnsResponse::from_code(ResponseCode::NXDomain);
         };
 
@@ -381,7 +391,7 @@ fn shuffle_addresses(answers: &mut [DnsRecord]) {
     }
 }
 
-fn flags(request: &Request) -> Flags {
+fn query_flags(request: &Request) -> Flags {
     Flags {
         recursion_desired: request.metadata.recursion_desired,
         authentic_data: request.metadata.authentic_data,
@@ -407,7 +417,7 @@ fn parse_name(name: &str) -> Option<Name> {
         .ok()
 }
 
-fn encode(name: &Name, record: &Record) -> Option<DnsRecord> {
+fn to_wire_record(name: &Name, record: &Record) -> Option<DnsRecord> {
     let data = match record {
         Record::A(address) => RData::A(A(*address)),
         Record::Aaaa(address) => RData::AAAA(AAAA(*address)),

@@ -371,20 +371,20 @@ impl ProxyServer {
         }
 
         let mut changes = ChangeTracker {
-            gateway_ports: true,
+            gateway_ports_changed: true,
             ..ChangeTracker::default()
         };
         loop {
             // Collect all waiting changes. The Node and the ServiceCIDRs are read from their
             // caches.
             while let Some(change) = services.try_next() {
-                changes.service(&change);
+                changes.add_service(&change);
             }
             while let Some(change) = slices.try_next() {
-                changes.slice(&change);
+                changes.add_slice(&change);
             }
             while let Some(change) = pods.try_next() {
-                changes.pod(&change);
+                changes.add_pod(&change);
             }
             while nodes.try_next().is_some() || service_cidrs.try_next().is_some() {}
             self.update_service_ranges().await;
@@ -411,21 +411,21 @@ impl ProxyServer {
             // Wait for the next change. A subscription ends when its informer stops.
             tokio::select! {
                 change = services.next() => match change {
-                    Some(change) => changes.service(&change),
+                    Some(change) => changes.add_service(&change),
                     None => return Ok(()),
                 },
                 change = slices.next() => match change {
-                    Some(change) => changes.slice(&change),
+                    Some(change) => changes.add_slice(&change),
                     None => return Ok(()),
                 },
                 change = pods.next() => match change {
-                    Some(change) => changes.pod(&change),
+                    Some(change) => changes.add_pod(&change),
                     None => return Ok(()),
                 },
                 change = nodes.next() => if change.is_none() { return Ok(()) },
                 change = service_cidrs.next() => if change.is_none() { return Ok(()) },
                 Ok(()) = self.gateway_sockets.changed() => {}
-                Ok(()) = self.gateway_ports.changed() => changes.gateway_ports = true,
+                Ok(()) = self.gateway_ports.changed() => changes.gateway_ports_changed = true,
                 Ok(()) = self.host_addresses.changed() => {}
                 Ok(()) = self.unreachable_nodes.changed() => {}
                 waiting = self.load_balancers.retry_due() => changes.services.extend(waiting),
@@ -462,7 +462,7 @@ impl ProxyServer {
     /// Records who wants which port of the node. After a change, adds all users of ports to
     /// `changes`.
     fn update_port_owners(&mut self, changes: &mut ChangeTracker) {
-        let mut has_changed = take(&mut changes.gateway_ports);
+        let mut has_changed = take(&mut changes.gateway_ports_changed);
         if has_changed {
             self.port_owners
                 .set_gateway(self.gateway_ports.borrow_and_update().clone());
@@ -500,8 +500,8 @@ impl ProxyServer {
             .unreachable_nodes
             .clone_from(&previous.unreachable_nodes);
 
-        // The gateway's sockets affect only the Services of Gateways, so they are compared
-        // separately.
+        // The gateway's sockets affect only the Services of Gateways. Leave them out of the first
+        // comparison: at that point they are `None` on both sides.
         let previous_sockets = previous.gateway_sockets.take();
         let affects_all = previous != self.node;
         self.node.gateway_sockets = self.gateway_sockets.borrow_and_update().clone();
@@ -525,8 +525,8 @@ impl ProxyServer {
             return Vec::new();
         }
 
-        let lost = &current - &previous;
-        let changed = &current ^ &previous;
+        let lost: BTreeSet<String> = current.difference(&previous).cloned().collect();
+        let changed: BTreeSet<String> = current.symmetric_difference(&previous).cloned().collect();
         let slices = self.slices.store();
         for proxier in &mut self.proxiers {
             proxier.redirect_connection_attempts(
@@ -563,10 +563,13 @@ impl ProxyServer {
     /// even without new changes.
     async fn sync_proxy_rules(
         &mut self,
-        dirty: BTreeSet<ObjectKey>,
-        pods: BTreeSet<ObjectKey>,
+        changed_services: BTreeSet<ObjectKey>,
+        changed_pods: BTreeSet<ObjectKey>,
     ) -> bool {
-        if dirty.is_empty() && pods.is_empty() && self.proxiers.iter().all(Proxier::is_synced) {
+        if changed_services.is_empty()
+            && changed_pods.is_empty()
+            && self.proxiers.iter().all(Proxier::is_synced)
+        {
             return true;
         }
 
@@ -576,17 +579,17 @@ impl ProxyServer {
         let local_pods = self.pods.store();
 
         // Release ports before binding any, because a port can move from one Service to another.
-        for key in &dirty {
+        for key in &changed_services {
             self.load_balancers
                 .release(key, services.get(key), &self.node);
         }
 
         // Compute the DNS records and the rules of each changed Service.
         let mut zone = ClusterZone::clone(&self.zone.load());
-        let mut updates = Vec::with_capacity(dirty.len());
-        for key in dirty {
-            let index = format!("{}/{}", key.namespace, key.name);
-            let service_slices: Vec<_> = slices.by_index(BY_SERVICE, &index).collect();
+        let mut updates = Vec::with_capacity(changed_services.len());
+        for key in changed_services {
+            let service_key = format!("{}/{}", key.namespace, key.name);
+            let service_slices: Vec<_> = slices.by_index(BY_SERVICE, &service_key).collect();
             let service = services.get_shared(&key);
             let service = service.as_ref();
             let mut slice_refs = service_slices.iter().copied();
@@ -601,16 +604,17 @@ impl ProxyServer {
                 .unwrap_or_default();
             if let Some(service) = service {
                 add_localhost_rules(&mut rules, service, &self.node);
-                for unavailable in self.load_balancers.serve(
+                let unavailable_frontends = self.load_balancers.serve(
                     service,
                     &service_slices,
                     &self.node,
                     &self.port_owners,
-                ) {
+                );
+                for unavailable in unavailable_frontends {
                     rules.remove(&unavailable);
                 }
             }
-            updates.push((index, rules));
+            updates.push((service_key, rules));
         }
 
         // Report new problems of the custom DNS records, and publish the zone.
@@ -627,13 +631,13 @@ impl ProxyServer {
                 );
             }
         }
-        for key in &pods {
+        for key in &changed_pods {
             zone.set_pod(&key.namespace, &key.name, local_pods.get(key));
         }
         zone.mark_synced();
         self.zone.store(Arc::new(zone));
 
-        for key in pods {
+        for key in changed_pods {
             let rules = local_pods
                 .get(&key)
                 .map(|pod| self.port_owners.host_port_rules(pod));
@@ -660,21 +664,21 @@ struct ChangeTracker {
     services: BTreeSet<ObjectKey>,
     pods: BTreeSet<ObjectKey>,
     /// Whether the users of the gateway's ports have changed.
-    gateway_ports: bool,
+    gateway_ports_changed: bool,
     /// Highest resource version of Services and EndpointSlices received so far.
     latest_revision: u64,
     trigger_times: TriggerTimes,
 }
 
 impl ChangeTracker {
-    fn service(&mut self, change: &CacheChange<Service>) {
+    fn add_service(&mut self, change: &CacheChange<Service>) {
         for service in affected_objects(change) {
             self.services.insert(service.key());
             self.record_revision(service);
         }
     }
 
-    fn slice(&mut self, change: &CacheChange<EndpointSlice>) {
+    fn add_slice(&mut self, change: &CacheChange<EndpointSlice>) {
         self.trigger_times.add(change);
         for slice in affected_objects(change) {
             self.services.extend(slice_key(slice));
@@ -682,7 +686,7 @@ impl ChangeTracker {
         }
     }
 
-    fn pod(&mut self, change: &CacheChange<Pod>) {
+    fn add_pod(&mut self, change: &CacheChange<Pod>) {
         self.pods.extend(affected_objects(change).map(Object::key));
     }
 

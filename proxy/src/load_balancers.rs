@@ -139,6 +139,7 @@ impl LoadBalancers {
                 self.ports.remove(key);
             }
         }
+        // For a Service that still exists, `serve` replaces the addresses.
         if service.is_none() {
             self.set_candidate(key, None, node);
         }
@@ -164,7 +165,7 @@ impl LoadBalancers {
                 .get_mut(&key)
                 .and_then(|ports| ports.remove(&frontend));
             let pod = owners.pod_with(frontend);
-            let port = self.acquire(service, frontend, node, previous, pod);
+            let port = self.acquire_port(service, frontend, node, previous, pod);
             match &port {
                 Port::Bound { .. } => {}
                 Port::HealthCheck(server) => server.set_local_endpoints(local_endpoints(
@@ -208,9 +209,11 @@ impl LoadBalancers {
             node_addresses.sort_by_key(|address| !family.has(*address));
 
             announcer.candidates.send_if_modified(|candidates| {
-                let has_moved = candidates.node_addresses != node_addresses;
-                let count = candidates.services.len();
+                let node_addresses_changed = candidates.node_addresses != node_addresses;
+                let previous_count = candidates.services.len();
                 candidates.node_addresses = node_addresses;
+
+                // Remove the Service from its previous address, then add it to its current address.
                 candidates.services.retain(|_, services| {
                     services.retain(|service| {
                         service.namespace() != &*key.namespace || service.name() != &*key.name
@@ -224,14 +227,16 @@ impl LoadBalancers {
                         .or_default()
                         .push(service.clone());
                 }
-                candidate.is_some() || has_moved || count != candidates.services.len()
+                candidate.is_some()
+                    || node_addresses_changed
+                    || previous_count != candidates.services.len()
             });
         }
     }
 
     /// Tries to bind a port, and returns its new state. `pod` is the pod that holds the port as a
     /// host port, if any. Binding would not detect that, because host ports have no socket.
-    fn acquire(
+    fn acquire_port(
         &self,
         service: &Arc<Service>,
         frontend: Frontend,
@@ -239,8 +244,9 @@ impl LoadBalancers {
         previous: Option<Port>,
         pod: Option<&Source>,
     ) -> Port {
-        let reported = match previous {
-            Some(Port::Unavailable(reported)) => Some(reported),
+        let reported_at = match previous {
+            Some(Port::Unavailable(reported_at)) => Some(reported_at),
+            // The port is bound already, and no pod has taken it since.
             Some(port) if pod.is_none() => return port,
             _ => None,
         };
@@ -257,10 +263,10 @@ impl LoadBalancers {
             tracing::debug!(%error, service = %service.key(), ?frontend, "cannot bind, will retry");
 
             // Report the failure, unless that was done recently.
-            if let Some(at) = reported.filter(|at| at.elapsed() < REPORT_INTERVAL) {
+            if let Some(at) = reported_at.filter(|at| at.elapsed() < REPORT_INTERVAL) {
                 return Port::Unavailable(at);
             }
-            self.report(service.clone(), frontend, error);
+            self.report_unavailable_port(service.clone(), frontend, error);
             Port::Unavailable(Instant::now())
         })
     }
@@ -283,7 +289,7 @@ impl LoadBalancers {
 
     /// Records an event about an unavailable port, in the background: finding the program that has
     /// it takes a while.
-    fn report(&self, service: Arc<Service>, frontend: Frontend, error: io::Error) {
+    fn report_unavailable_port(&self, service: Arc<Service>, frontend: Frontend, error: io::Error) {
         let node = self.node_name.clone();
         let netns = self.netns.clone();
         let events = self.events.clone();

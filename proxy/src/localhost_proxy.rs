@@ -23,7 +23,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// Free connections. They are counted per process, like its file descriptors.
-static CONNECTIONS: Semaphore = Semaphore::const_new(MAX_CONNECTIONS);
+static CONNECTION_PERMITS: Semaphore = Semaphore::const_new(MAX_CONNECTIONS);
 
 /// Proxy for one port. Dropping it closes the port and its connections.
 pub struct LocalhostProxy {
@@ -45,7 +45,7 @@ impl LocalhostProxy {
         let port = listener.local_addr()?.port();
         listener.set_nonblocking(true)?;
         let (node_address, receiver) = watch::channel(node_address);
-        let task = tokio::spawn(accept(
+        let task = tokio::spawn(accept_connections(
             TcpListener::from_std(listener)?,
             port,
             receiver,
@@ -63,7 +63,7 @@ impl LocalhostProxy {
     }
 }
 
-async fn accept(
+async fn accept_connections(
     listener: TcpListener,
     port: u16,
     node_address: watch::Receiver<Ipv4Addr>,
@@ -85,7 +85,7 @@ async fn accept(
             }
         };
 
-        let Ok(permit) = CONNECTIONS.try_acquire() else {
+        let Ok(permit) = CONNECTION_PERMITS.try_acquire() else {
             if !has_warned {
                 has_warned = true;
                 warn!(
@@ -99,7 +99,7 @@ async fn accept(
             continue;
         };
         // Warn again only after the load has dropped to half of the limit.
-        if CONNECTIONS.available_permits() >= MAX_CONNECTIONS / 2 {
+        if CONNECTION_PERMITS.available_permits() >= MAX_CONNECTIONS / 2 {
             has_warned = false;
         }
 

@@ -104,6 +104,7 @@ pub struct PolicyEnforcer {
     local_pods: SharedInformer<Pod>,
     policies: SharedInformer<NetworkPolicy>,
     nodes: SharedInformer<Node>,
+    /// `None` while the cluster has no policy.
     peers: Mutex<Option<Arc<PeerCaches>>>,
     /// Policies that were reported for keeping the gateway from a port.
     blocking_gateway: Mutex<BTreeSet<(ObjectKey, u16)>>,
@@ -125,7 +126,8 @@ struct PeerCaches {
     _informers: InformerFactory,
 }
 
-/// Changes of the caches. An item is `None` unless it is from a watch of other pods.
+/// Changes of the caches. `Some` is a change from the watches of peers, which may be irrelevant for
+/// this node. `None` is any other change, which always causes a sync.
 type Changes = BoxStream<'static, Option<CacheChange<PodIdentity>>>;
 
 // === impl PolicyEnforcer ===
@@ -188,14 +190,14 @@ impl PolicyEnforcer {
     async fn prepare_pod(&self, pod: &LocalPod) -> Result<BTreeSet<IpAddr>, PolicyError> {
         let namespace = &*pod.key.namespace;
         with_timeout(async {
-            if self
+            let is_from_disk_cache = self
                 .local_pods
                 .find(&pod.key)
-                .is_some_and(|pod| pod.metadata.resource_version.is_none())
-            {
-                // The pod comes from the disk cache, whose policies are at least as recent. Without
-                // them, it waits.
-                let Some(peers) = self.peers().await else {
+                .is_some_and(|pod| pod.metadata.resource_version.is_none());
+            if is_from_disk_cache {
+                // The policies in the disk cache are at least as recent as the pod, so no request
+                // is needed. If they were not saved, the next call waits until they are listed.
+                let Some(peers) = self.synced_peer_caches().await else {
                     return Ok(BTreeSet::new());
                 };
                 return Ok(reserved_addresses(
@@ -222,7 +224,7 @@ impl PolicyEnforcer {
             .await;
 
             // If there is a policy, also wait for the current labels of the pod, and for its peers.
-            let Some(peers) = self.peers().await else {
+            let Some(peers) = self.synced_peer_caches().await else {
                 return Ok(BTreeSet::new());
             };
             if !listed.items.is_empty() {
@@ -235,9 +237,11 @@ impl PolicyEnforcer {
                     has_seen(cache.resource_version(), &latest)
                 })
                 .await;
-                let recent = self.scopes_of(namespace, &peers).into_iter();
-                let recent = recent.map(|scope| peers.other_pods.wait_until_recent(scope, &latest));
-                futures::future::try_join_all(recent)
+                let scopes = self.scopes_to_await(namespace, &peers);
+                let waits = scopes
+                    .into_iter()
+                    .map(|scope| peers.other_pods.wait_until_recent(scope, &latest));
+                futures::future::try_join_all(waits)
                     .await
                     .map_err(PolicyError::Read)?;
             }
@@ -251,11 +255,14 @@ impl PolicyEnforcer {
     }
 
     /// Returns the watched scopes that the policies of a namespace need.
-    fn scopes_of(&self, namespace: &str, peers: &PeerCaches) -> BTreeSet<IdentityScope> {
+    fn scopes_to_await(&self, namespace: &str, peers: &PeerCaches) -> BTreeSet<IdentityScope> {
         let policies = self.policies.store();
         let watched = identity_scopes(&self.inputs(&policies, Some(peers)));
-        let needed = policies.in_namespace(namespace).cloned().collect();
-        let needed = identity_scopes(&self.inputs(&needed, Some(peers)));
+        let namespace_policies = policies.in_namespace(namespace).cloned().collect();
+        let needed = identity_scopes(&self.inputs(&namespace_policies, Some(peers)));
+
+        // The needed scopes are not watched individually if one watch of all pods has replaced
+        // them.
         if needed.is_empty() || needed.is_subset(&watched) {
             needed
         } else {
@@ -320,7 +327,7 @@ impl PolicyEnforcer {
         let mut monitor =
             RulesetMonitor::open(self.config.netns.as_deref()).map_err(PolicyError::Open)?;
         // The stream is replaced together with the caches that it follows.
-        let mut peers = self.peers().await;
+        let mut peers = self.synced_peer_caches().await;
         let mut changes = self.changes(peers.as_deref());
         let mut gateway_endpoints = self.config.gateway_endpoints.clone();
 
@@ -328,7 +335,7 @@ impl PolicyEnforcer {
             // Drain all waiting changes. Tokio's cooperative budget would stop this after 128
             // changes, and the rules would be compiled once per batch.
             while let Some(Some(_)) = tokio::task::unconstrained(changes.next()).now_or_never() {}
-            let current = self.peers().await;
+            let current = self.synced_peer_caches().await;
             if current.as_ref().map(Arc::as_ptr) != peers.as_ref().map(Arc::as_ptr) {
                 peers = current;
                 changes = self.changes(peers.as_deref());
@@ -345,10 +352,10 @@ impl PolicyEnforcer {
             }
 
             tokio::select! {
-                Some(()) = self.next_relevant(&mut changes, peers.as_deref()) => {}
+                Some(()) = self.next_relevant_change(&mut changes, peers.as_deref()) => {}
                 () = self.outdated.notified() => {}
                 Ok(()) = gateway_endpoints.changed(), if peers.is_some() => {}
-                () = self.removed_by_others(&mut monitor) => {
+                () = self.wait_until_rules_lost(&mut monitor) => {
                     warn!(
                         "the rules of the NetworkPolicies were removed by another program, \
                          restoring them"
@@ -360,7 +367,11 @@ impl PolicyEnforcer {
 
     /// Waits for a change that can affect the rules of this node. Most pods of a large cluster
     /// cannot.
-    async fn next_relevant(&self, changes: &mut Changes, peers: Option<&PeerCaches>) -> Option<()> {
+    async fn next_relevant_change(
+        &self,
+        changes: &mut Changes,
+        peers: Option<&PeerCaches>,
+    ) -> Option<()> {
         loop {
             let Some(change @ (CacheChange::Applied { .. } | CacheChange::Deleted { .. })) =
                 changes.next().await?
@@ -368,7 +379,8 @@ impl PolicyEnforcer {
                 return Some(());
             };
 
-            // Any change of the other inputs causes a sync, which reads the cache with this pod.
+            // Skipping this pod is safe: if a later change makes it relevant, that change causes a
+            // sync, which finds the pod in the cache.
             let policies = self.policies.store();
             let name = &self.config.node_name;
             let own_node = self.nodes.find(&ObjectKey::cluster(name.as_str()));
@@ -418,7 +430,7 @@ impl PolicyEnforcer {
     }
 
     /// Waits until another program has removed or replaced the rules.
-    async fn removed_by_others(&self, monitor: &mut RulesetMonitor) {
+    async fn wait_until_rules_lost(&self, monitor: &mut RulesetMonitor) {
         loop {
             if let Err(error) = monitor.changed().await {
                 debug!(%error, "cannot monitor nftables; checking the rules after a delay");
@@ -433,7 +445,7 @@ impl PolicyEnforcer {
                 }
                 Ok(is_intact)
             };
-            match blocking(check).await {
+            match run_blocking(check).await {
                 Ok(true) => {}
                 Ok(false) => return,
                 Err(error) => warn!(
@@ -446,7 +458,7 @@ impl PolicyEnforcer {
 
     /// Returns the synced caches of the peers. Starts them for the first policy, and stops them
     /// after the last one.
-    async fn peers(&self) -> Option<Arc<PeerCaches>> {
+    async fn synced_peer_caches(&self) -> Option<Arc<PeerCaches>> {
         self.policies.synced().await;
         let (_, peers) = self.policies_and_peers();
         let peers = peers?;
@@ -524,8 +536,8 @@ impl PolicyEnforcer {
         }
     }
 
-    /// Writes the rules for the current caches. `added` are the addresses of a new sandbox.
-    async fn sync(&self, added: &[IpAddr]) -> Result<(), PolicyError> {
+    /// Writes the rules for the current caches. `new_addresses` are the addresses of a new sandbox.
+    async fn sync(&self, new_addresses: &[IpAddr]) -> Result<(), PolicyError> {
         let mut filters = self.filters.clone().lock_owned().await;
         self.policies.synced().await;
         let (policies, peers) = self.policies_and_peers();
@@ -553,8 +565,8 @@ impl PolicyEnforcer {
             }
         }
 
-        let reported = filters.iter().flat_map(PolicyFilter::oversized).collect();
-        let added = added.to_vec();
+        let already_reported = filters.iter().flat_map(PolicyFilter::oversized).collect();
+        let new_addresses = new_addresses.to_vec();
 
         let apply = move || {
             let mut result = Ok(());
@@ -562,17 +574,17 @@ impl PolicyEnforcer {
             let mut blocking_gateway = BTreeSet::new();
             // A failure in one family must not leave the other one open.
             for (filter, input) in filters.iter_mut().zip(&inputs) {
-                result = result.and(filter.apply(input, input.family().first(&added)));
+                result = result.and(filter.apply(input, input.family().first(&new_addresses)));
                 oversized.extend(filter.oversized());
                 blocking_gateway.extend(filter.blocking_gateway(input));
             }
             result.map(|()| (oversized, blocking_gateway))
         };
-        let (oversized, blocking_gateway) = blocking(apply).await?;
+        let (oversized, blocking_gateway) = run_blocking(apply).await?;
 
         self.report_blocked_gateway(&policies, &blocking_gateway);
         for policy in oversized
-            .difference(&reported)
+            .difference(&already_reported)
             .filter_map(|key| policies.get(key))
         {
             let message = format!(
@@ -591,8 +603,9 @@ impl PolicyEnforcer {
         policies: &Indexer<NetworkPolicy>,
         blocking: &BTreeSet<(ObjectKey, u16)>,
     ) {
-        let reported = std::mem::replace(&mut *self.blocking_gateway.lock(), blocking.clone());
-        for (key, port) in blocking.difference(&reported) {
+        let already_reported =
+            std::mem::replace(&mut *self.blocking_gateway.lock(), blocking.clone());
+        for (key, port) in blocking.difference(&already_reported) {
             let Some(policy) = policies.get(key) else {
                 continue;
             };
@@ -634,7 +647,7 @@ fn changes_gateway(change: &CacheChange<Node>) -> bool {
         .any(|family| GatewayNode::from_node(new, family) != GatewayNode::from_node(old, family))
 }
 
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, NetlinkError> + Send + 'static,
 ) -> Result<T, PolicyError> {
     // `work` does not panic, but a runtime that is shutting down drops it.

@@ -68,6 +68,7 @@ impl ClusterCidrs {
     }
 }
 
+/// Matches packets whose address is inside `network`, or outside it if `inside` is `false`.
 fn match_cidr(side: HeaderAddress, network: IpNet, inside: bool) -> Vec<NftExpr> {
     match_network(network, REGISTER, side, inside).into()
 }
@@ -101,19 +102,19 @@ pub fn apply(
     changes: &[RulesetChange],
 ) -> Result<(), NetlinkError> {
     let mut transaction = NftTransaction::new(family, TABLE);
-    if let Some((cidrs, additional)) = new_table {
-        recreate_table(&mut transaction, cidrs, additional);
+    if let Some((cidrs, additional_cidrs)) = new_table {
+        recreate_table(&mut transaction, cidrs, additional_cidrs);
     }
 
     // Put consecutive changes of the same kind into one message.
-    let kind = |change: &RulesetChange| {
+    let group_key = |change: &RulesetChange| {
         (
             std::mem::discriminant(change),
-            elements::set_of(entry(change)),
+            elements::set_of(changed_entry(change)),
         )
     };
-    for run in changes.chunk_by(|previous, next| kind(previous) == kind(next)) {
-        apply_run(&mut transaction, family, run);
+    for group in changes.chunk_by(|previous, next| group_key(previous) == group_key(next)) {
+        add_change_group(&mut transaction, family, group);
     }
     transaction.commit(socket)
 }
@@ -159,7 +160,11 @@ pub fn fingerprint(socket: &Socket, family: IpFamily) -> Result<Option<Fingerpri
 }
 
 /// Creates or replaces the table, with the fixed chains and empty maps.
-fn recreate_table(transaction: &mut NftTransaction, cidrs: &ClusterCidrs, additional: &[IpNet]) {
+fn recreate_table(
+    transaction: &mut NftTransaction,
+    cidrs: &ClusterCidrs,
+    additional_cidrs: &[IpNet],
+) {
     let family = cidrs.family();
 
     // Adding the table first lets the deletion succeed even if there was no table.
@@ -207,7 +212,7 @@ fn recreate_table(transaction: &mut NftTransaction, cidrs: &ClusterCidrs, additi
         ("output-refused", hooks::OUTPUT),
     ] {
         transaction.add_chain(name, Some(hooks::filter(hook)));
-        add_reject_chain(transaction, name, cidrs, additional);
+        add_service_cidr_rejects(transaction, name, cidrs, additional_cidrs);
     }
 }
 
@@ -246,7 +251,7 @@ pub fn install_egress(
             value: [bridge.as_bytes(), &[0]].concat(),
         },
     ];
-    egress.extend(egress_from(cidr));
+    egress.extend(masquerade_egress(cidr));
     transaction.add_rule("postrouting", &egress);
     transaction.commit(socket)
 }
@@ -297,7 +302,7 @@ fn add_dispatch_chain(
             into: None,
         },
     ];
-    let ping = vec![
+    let accept_icmp = vec![
         NftExpr::Protocol { register: REGISTER },
         NftExpr::Equal {
             register: REGISTER,
@@ -305,7 +310,7 @@ fn add_dispatch_chain(
         },
         NftExpr::Accept,
     ];
-    for rule in [ping].into_iter().chain(reject_rules()) {
+    for rule in [accept_icmp].into_iter().chain(reject_rules()) {
         transaction.add_rule(chain, &[&in_pool[..], &rule].concat());
     }
 
@@ -331,7 +336,7 @@ fn add_dispatch_chain(
 
 /// Returns the rule that sends queries to the port on which the DNS server of the node listens.
 fn redirect_dns(dns: IpAddr, protocol: Protocol) -> Vec<NftExpr> {
-    let port = REGISTER + address_registers(IpFamily::of(dns));
+    let port_register = REGISTER + address_registers(IpFamily::of(dns));
     let mut rule = match_address(Destination, dns);
     rule.extend(nftables::match_ports(
         protocol.number(),
@@ -343,12 +348,12 @@ fn redirect_dns(dns: IpAddr, protocol: Protocol) -> Vec<NftExpr> {
             value: address_bytes(dns),
         },
         NftExpr::Constant {
-            register: port,
+            register: port_register,
             value: DNS_LISTEN_PORT.to_be_bytes().to_vec(),
         },
         NftExpr::DestinationNat {
             address: REGISTER,
-            port,
+            port: port_register,
         },
     ]);
     rule
@@ -364,6 +369,7 @@ fn add_source_check(transaction: &mut NftTransaction, family: IpFamily) {
     let width = address_registers(family);
     let first = REGISTER + width + 2;
     let last = REGISTER + 2 * width + 2;
+    // Prefix lengths above 32 are invalid for IPv4, and are skipped.
     for network in (0..=128)
         .rev()
         .filter_map(|length| IpNet::new(family.unspecified(), length).ok())
@@ -409,7 +415,8 @@ fn add_masquerade(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
     ];
     transaction.add_rule("postrouting", &hairpin);
 
-    let remote = [
+    // Marked connections are masqueraded, unless their backend is on this node.
+    let masquerade_if_remote = [
         load_address(family, REGISTER, Destination),
         NftExpr::NotInSet {
             set: LOCAL_BACKENDS,
@@ -421,7 +428,7 @@ fn add_masquerade(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
     let marked = [
         nftables::match_mark(MASQUERADE_MARK),
         nftables::set_mark(MASQUERADE_MARK, false),
-        remote,
+        masquerade_if_remote,
     ];
     transaction.add_rule("postrouting", &marked.concat());
 
@@ -432,7 +439,7 @@ fn add_masquerade(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
     from_loopback.push(NftExpr::Masquerade);
     transaction.add_rule("postrouting", &from_loopback);
 
-    transaction.add_rule("postrouting", &egress_from(cidrs.pods));
+    transaction.add_rule("postrouting", &masquerade_egress(cidrs.pods));
 }
 
 /// Drops TCP packets of pods that conntrack considers invalid, such as those outside the window.
@@ -467,7 +474,7 @@ fn add_invalid_filter(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
 }
 
 /// Returns expressions that masquerade traffic which leaves a network.
-fn egress_from(network: IpNet) -> Vec<NftExpr> {
+fn masquerade_egress(network: IpNet) -> Vec<NftExpr> {
     let mut egress = match_cidr(Source, network, true);
     egress.extend(match_cidr(Destination, network, false));
     egress.push(NftExpr::Masquerade);
@@ -476,17 +483,18 @@ fn egress_from(network: IpNet) -> Vec<NftExpr> {
 
 /// Rejects packets that are still addressed to a service CIDR after DNAT. No Service has their
 /// port, and the client should not have to wait for a timeout.
-fn add_reject_chain(
+fn add_service_cidr_rejects(
     transaction: &mut NftTransaction,
     chain: &'static str,
     cidrs: &ClusterCidrs,
-    additional: &[IpNet],
+    additional_cidrs: &[IpNet],
 ) {
+    // The cluster DNS keeps its service IP after DNAT, so it is exempt.
     transaction.add_rule(
         chain,
         &[match_address(Destination, cidrs.dns), vec![NftExpr::Accept]].concat(),
     );
-    for range in std::iter::once(&cidrs.services).chain(additional) {
+    for range in std::iter::once(&cidrs.services).chain(additional_cidrs) {
         let service = match_cidr(Destination, *range, true);
         for rule in reject_rules() {
             transaction.add_rule(chain, &[&service[..], &rule].concat());
@@ -494,21 +502,25 @@ fn add_reject_chain(
     }
 }
 
-fn entry(change: &RulesetChange) -> &Entry {
+fn changed_entry(change: &RulesetChange) -> &Entry {
     let (RulesetChange::Add(entry) | RulesetChange::Remove(entry)) = change;
     entry
 }
 
 /// Adds consecutive changes of one kind to the transaction.
-fn apply_run(transaction: &mut NftTransaction, family: IpFamily, run: &[RulesetChange]) {
-    let Some(first) = run.first() else { return };
-    let (set, scope) = elements::set_of(entry(first));
+fn add_change_group(transaction: &mut NftTransaction, family: IpFamily, group: &[RulesetChange]) {
+    let Some(first) = group.first() else { return };
+    let (set, scope) = elements::set_of(changed_entry(first));
     let set = scope.name(set);
-    let elements = run.iter().map(|change| elements::element(entry(change)));
-    let chains = run.iter().filter_map(|change| match entry(change) {
-        Entry::Chain(_, chain) => Some(chain),
-        _ => None,
-    });
+    let elements = group
+        .iter()
+        .map(|change| elements::element(changed_entry(change)));
+    let chains = group
+        .iter()
+        .filter_map(|change| match changed_entry(change) {
+            Entry::Chain(_, chain) => Some(chain),
+            _ => None,
+        });
 
     // A chain must exist as long as an element refers to it.
     match first {

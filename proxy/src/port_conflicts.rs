@@ -51,13 +51,14 @@ pub fn warning_event(source: &Source, reason: &str, message: String) -> EventInf
 impl ConflictReporter {
     /// Reports new conflicts, and repeats the events of lasting conflicts before they expire.
     pub(crate) fn report(&mut self, conflicts: BTreeSet<Conflict>) {
-        let lost: Vec<String> = conflicts
+        let gateway_messages: Vec<String> = conflicts
             .iter()
             .filter(|conflict| conflict.affects_gateway)
             .map(Conflict::to_string)
             .collect();
-        self.lost_gateway_ports
-            .send_if_modified(|sent| std::mem::replace(sent, lost.clone()) != lost);
+        self.lost_gateway_ports.send_if_modified(|sent| {
+            std::mem::replace(sent, gateway_messages.clone()) != gateway_messages
+        });
 
         // Forget conflicts that are resolved, or due for another report.
         self.reported.retain(|conflict, reported_at| {

@@ -29,7 +29,7 @@ pub struct Proxier {
     ruleset: Ruleset,
     /// Whether the kernel has the rules of `ruleset`. At first it may still have the rules of a
     /// previous process.
-    in_sync: bool,
+    are_rules_installed: bool,
     /// Fingerprint of the table that this process has created.
     fingerprint: Option<Fingerprint>,
     /// UDP frontends whose stale conntrack entries still have to be deleted.
@@ -76,7 +76,7 @@ impl Proxier {
             cidrs,
             additional_ranges: Vec::new(),
             ruleset: Ruleset::default(),
-            in_sync: false,
+            are_rules_installed: false,
             fingerprint: None,
             stale_udp_frontends: BTreeSet::new(),
             unreachable_backends: BTreeSet::new(),
@@ -86,7 +86,9 @@ impl Proxier {
 
     /// Returns whether all rules are applied and all stale conntrack entries deleted.
     pub fn is_synced(&self) -> bool {
-        self.in_sync && self.stale_udp_frontends.is_empty() && self.unreachable_backends.is_empty()
+        self.are_rules_installed
+            && self.stale_udp_frontends.is_empty()
+            && self.unreachable_backends.is_empty()
     }
 
     /// Makes the next [`Proxier::apply`] forget the connection attempts that `backends` have not
@@ -103,7 +105,7 @@ impl Proxier {
     pub fn set_additional_ranges(&mut self, mut ranges: Vec<IpNet>) {
         ranges.retain(|range| self.cidrs.family().has(*range));
         if self.additional_ranges != ranges {
-            self.in_sync = false;
+            self.are_rules_installed = false;
         }
         self.additional_ranges = ranges;
     }
@@ -112,7 +114,7 @@ impl Proxier {
     /// reboot, they would otherwise be refused, or go to a DNS server of the host.
     pub(crate) async fn redirect_dns(&self) -> Result<(), NetlinkError> {
         let dns = self.cidrs.dns;
-        self.blocking(move |socket, _| nft_rules::create_for_dns(socket, dns))
+        self.run_blocking(move |socket, _| nft_rules::create_for_dns(socket, dns))
             .await
     }
 
@@ -123,7 +125,7 @@ impl Proxier {
     pub fn check_kernel_support(&self) -> BoxFuture<'_, Result<(), NetlinkError>> {
         Box::pin(async move {
             let cidrs = self.cidrs;
-            self.blocking(move |socket, _| nft_rules::check_kernel_support(socket, &cidrs))
+            self.run_blocking(move |socket, _| nft_rules::check_kernel_support(socket, &cidrs))
                 .await
         })
     }
@@ -135,9 +137,9 @@ impl Proxier {
     /// If the table cannot be read. A missing table is not an error.
     pub fn check(&mut self) -> BoxFuture<'_, Result<(), NetlinkError>> {
         Box::pin(async move {
-            let fingerprint = self.blocking(nft_rules::fingerprint).await?;
+            let fingerprint = self.run_blocking(nft_rules::fingerprint).await?;
             if fingerprint.is_none() || fingerprint != self.fingerprint {
-                self.in_sync = false;
+                self.are_rules_installed = false;
             }
             Ok(())
         })
@@ -155,17 +157,16 @@ impl Proxier {
         let mut changes = Vec::new();
         for (key, mut rules) in services {
             rules.retain(|frontend, _| self.cidrs.family().has(frontend.address));
-            let transaction = self.ruleset.set(&key, rules);
-            changes.extend(transaction.changes);
-            self.stale_udp_frontends
-                .extend(transaction.stale_udp_frontends);
+            let update = self.ruleset.set(&key, rules);
+            changes.extend(update.changes);
+            self.stale_udp_frontends.extend(update.stale_udp_frontends);
         }
 
         // If the state of the kernel is unknown, replace the whole table instead of sending
         // changes.
-        let is_new = !self.in_sync;
+        let replaces_table = !self.are_rules_installed;
         let mut new_table = None;
-        if is_new {
+        if replaces_table {
             new_table = Some((self.cidrs, self.additional_ranges.clone()));
             let rebuilt = self.ruleset.rebuild();
             changes = rebuilt.changes;
@@ -173,16 +174,17 @@ impl Proxier {
             self.stale_udp_frontends.insert(self.dns_frontend());
         }
 
-        if is_new || !changes.is_empty() {
-            self.in_sync = false;
-            self.blocking(move |socket, family| {
+        if replaces_table || !changes.is_empty() {
+            // The flag stays cleared if the write fails or is cancelled.
+            self.are_rules_installed = false;
+            self.run_blocking(move |socket, family| {
                 nft_rules::apply(socket, family, new_table.as_ref(), &changes)
             })
             .await?;
-            if is_new {
-                self.fingerprint = self.blocking(nft_rules::fingerprint).await?;
+            if replaces_table {
+                self.fingerprint = self.run_blocking(nft_rules::fingerprint).await?;
             }
-            self.in_sync = true;
+            self.are_rules_installed = true;
         }
 
         self.delete_stale_entries().await
@@ -193,24 +195,27 @@ impl Proxier {
     /// # Errors
     /// If the kernel refuses to delete the table.
     pub fn remove(&self) -> BoxFuture<'_, Result<(), NetlinkError>> {
-        Box::pin(self.blocking(nft_rules::remove))
+        Box::pin(self.run_blocking(nft_rules::remove))
     }
 
     async fn delete_stale_entries(&mut self) -> Result<(), NetlinkError> {
-        // An unanswered entry lasts two minutes. A later connection from the same port would follow
-        // it to the removed backend, and time out.
+        // Delete the unanswered entries of a fallback backend again when it finally leaves the
+        // rules. They last two minutes, and would lead a new connection from the same port to that
+        // backend.
         let removed = self
             .fallback_backends
             .iter()
             .filter(|address| !self.ruleset.has_backend(**address));
         self.unreachable_backends.extend(removed);
+
+        // Unreachable backends that are still in the rules become fallback backends.
         self.fallback_backends.extend(&self.unreachable_backends);
         self.fallback_backends
             .retain(|address| self.ruleset.has_backend(*address));
 
         if !self.unreachable_backends.is_empty() {
             let backends = self.unreachable_backends.clone();
-            self.blocking(move |socket, family| {
+            self.run_blocking(move |socket, family| {
                 conntrack::delete_unanswered_entries(socket, family, &backends)
             })
             .await?;
@@ -223,8 +228,8 @@ impl Proxier {
         let stale_udp_frontends = self.stale_udp_frontends.clone();
         let mut backends = self.ruleset.udp_backends();
 
-        // Without its entry, the response to a query that has waited for this process would come
-        // from the wrong port.
+        // List the node's DNS server as a backend, so that the entries of queued queries are kept.
+        // Without its entry, the response to such a query would come from the wrong port.
         let dns = Backend {
             address: self.cidrs.dns,
             port: DNS_LISTEN_PORT,
@@ -232,7 +237,7 @@ impl Proxier {
         };
         backends.insert(self.dns_frontend(), vec![dns]);
 
-        self.blocking(move |socket, family| {
+        self.run_blocking(move |socket, family| {
             conntrack::delete_stale_udp_entries(socket, family, &stale_udp_frontends, &backends)
         })
         .await?;
@@ -248,7 +253,7 @@ impl Proxier {
         }
     }
 
-    async fn blocking<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Socket, IpFamily) -> Result<T, NetlinkError> + Send + 'static,
     ) -> Result<T, NetlinkError> {

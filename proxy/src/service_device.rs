@@ -18,7 +18,8 @@ pub const DEVICE: &str = "orlop-services";
 const MAC: [u8; 6] = [0x0a, 0x58, 0, 0, 0, 1];
 
 /// Creates the device with the address `dns` and the route to `services`. Connections of the node
-/// itself get the source address `node`. Leaves the route alone if another program owns it.
+/// itself get the source address `source_address`. Leaves the route alone if another program owns
+/// it.
 ///
 /// # Errors
 /// If the kernel rejects the device, its address or the route.
@@ -26,7 +27,7 @@ pub async fn ensure_device(
     links: &Netlink,
     services: IpNet,
     dns: IpAddr,
-    node: Option<IpAddr>,
+    source_address: Option<IpAddr>,
 ) -> Result<(), NetError> {
     let device = match links.index_of(DEVICE).await? {
         Some(device) => device,
@@ -38,38 +39,38 @@ pub async fn ensure_device(
         .await?;
 
     // DNAT works with any route, so an existing route can stay. The agent reports the overlap.
-    let used = links.used_networks().await?;
-    if used
+    let routes = links.used_networks().await?;
+    if routes
         .iter()
         .any(|route| route.network == services && route.link.as_deref() != Some(DEVICE))
     {
         return Ok(());
     }
-    links.set_link_route(device, services, node).await
+    links.set_link_route(device, services, source_address).await
 }
 
 /// Routes to the additional ServiceCIDRs.
 pub struct AdditionalRoutes {
     links: Netlink,
     /// Destinations on the device that [`ensure_device`] has added.
-    fixed: Vec<IpNet>,
+    base_networks: Vec<IpNet>,
     /// Source address of each family.
-    node: Vec<IpAddr>,
+    node_addresses: Vec<IpAddr>,
     /// Ranges whose routes are set. `None`: unknown, a previous process may have left some.
     applied: Option<Vec<IpNet>>,
 }
 
 impl AdditionalRoutes {
     /// Takes the arguments of [`ensure_device`] for all families.
-    pub fn new(links: Netlink, cidrs: &[ClusterCidrs], node: Vec<IpAddr>) -> Self {
-        let fixed = cidrs
+    pub fn new(links: Netlink, cidrs: &[ClusterCidrs], node_addresses: Vec<IpAddr>) -> Self {
+        let base_networks = cidrs
             .iter()
             .flat_map(|cidrs| [cidrs.services, cidrs.dns.into()])
             .collect();
         Self {
             links,
-            fixed,
-            node,
+            base_networks,
+            node_addresses,
             applied: None,
         }
     }
@@ -102,11 +103,11 @@ impl AdditionalRoutes {
             if foreign_routes.iter().any(|route| route.network == range) {
                 continue;
             }
-            let source = IpFamily::of(range).first(&self.node);
+            let source = IpFamily::of(range).first(&self.node_addresses);
             self.links.set_link_route(device, range, source).await?;
         }
         for route in device_routes {
-            if !ranges.contains(&route.network) && !self.fixed.contains(&route.network) {
+            if !ranges.contains(&route.network) && !self.base_networks.contains(&route.network) {
                 self.links.delete_link_route(device, route.network).await?;
             }
         }

@@ -18,19 +18,22 @@ use tracing::debug;
 const NAMESPACE: &str = "kube-node-lease";
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Starts a task that publishes each revision sent to the returned sender, as soon as the `gateway`
-/// has reached it too. It exits when the sender is dropped.
+/// Starts a task that publishes each revision sent to the returned sender, as soon as the
+/// `gateway_revision` has reached it too. It exits when the sender is dropped.
 pub fn publish(
     client: Client,
     node_name: String,
-    mut gateway: watch::Receiver<u64>,
+    mut gateway_revision: watch::Receiver<u64>,
     node_count: impl Fn() -> usize + Send + 'static,
 ) -> watch::Sender<u64> {
-    let (sender, mut receiver) = watch::channel(0u64);
+    let (sender, mut proxy_revision) = watch::channel(0u64);
     tokio::spawn(async move {
         let mut published = 0;
         loop {
-            let revision = u64::min(*receiver.borrow_and_update(), *gateway.borrow_and_update());
+            let revision = u64::min(
+                *proxy_revision.borrow_and_update(),
+                *gateway_revision.borrow_and_update(),
+            );
             if is_due(revision, published, node_count()) {
                 let annotations = json!({SYNCED_REVISION_ANNOTATION: revision.to_string()});
                 let body = json!({"metadata": {"annotations": annotations}});
@@ -48,8 +51,8 @@ pub fn publish(
             let needs_retry = is_due(revision, published, node_count());
             tokio::select! {
                 () = tokio::time::sleep(RETRY_INTERVAL), if needs_retry => {}
-                changed = receiver.changed() => if changed.is_err() { return },
-                Ok(()) = gateway.changed() => {}
+                changed = proxy_revision.changed() => if changed.is_err() { return },
+                Ok(()) = gateway_revision.changed() => {}
             }
         }
     });
@@ -58,9 +61,9 @@ pub fn publish(
 
 /// Whether `revision` must be written after `published`, which is 0 at first.
 ///
-/// In a large cluster, only the first revision is written. It makes agents that still read the
-/// Leases wait for their timeout. Without any revision, they would assume that this node runs no
-/// proxy.
+/// In a large cluster, only the first revision is written. An agent that still reads the Leases
+/// then sees this node lag, and delays SIGTERM until its timeout. Without any revision, that agent
+/// would assume that this node runs no proxy, and would not wait for it.
 fn is_due(revision: u64, published: u64, node_count: usize) -> bool {
     revision != published && (published == 0 || publishes_synced_revisions(node_count))
 }

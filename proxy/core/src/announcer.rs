@@ -1,5 +1,5 @@
-//! Decides which node has an address of the pool, only from the ARP or NDP packets of the nodes'
-//! network.
+//! Elects the node that holds each address of the load balancer pool. The election uses only the
+//! ARP or NDP packets on the nodes' network.
 //!
 //! As in VRRP (RFC 9568), the node that has the address announces it regularly, and the others wait
 //! for its silence. As in address conflict detection (RFC 5227), a node takes the address only if
@@ -29,9 +29,9 @@ const MAX_SKEW_MS: u64 = 300;
 const PROBES: u8 = 2;
 /// Time to wait for the answer to a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
-/// Number of probes that are answered without any announcement, after which the host is reported.
-/// The address of a killed node expires earlier.
-const FOREIGN_ANSWERS: u32 = 5;
+/// A host that answers this many probes without ever announcing is not a node, and is reported as a
+/// conflict. A killed node also answers silently, but its address expires before this limit.
+const ANSWERS_BEFORE_CONFLICT: u32 = 5;
 
 /// MAC address.
 pub type Mac = [u8; 6];
@@ -78,7 +78,7 @@ struct Candidate {
     /// Delay that keeps the nodes from probing at the same time. See [`MAX_SKEW_MS`].
     skew: Duration,
     /// Number of answered probes since the last announcement of another host.
-    answers: u32,
+    answered_probes: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,7 +99,7 @@ impl Candidate {
             state: State::Standby(0),
             due: now + skew,
             skew,
-            answers: 0,
+            answered_probes: 0,
         }
     }
 }
@@ -148,11 +148,12 @@ impl Announcer {
                 self.actions.push((claim.address, Action::Withdraw));
             }
             State::Active => return,
-            State::Standby(_) if claim.is_announcement => candidate.answers = 0,
+            State::Standby(_) if claim.is_announcement => candidate.answered_probes = 0,
+            // No probe is outstanding, so this packet is not an answer.
             State::Standby(0) => {}
             State::Standby(_) => {
-                candidate.answers = candidate.answers.saturating_add(1);
-                if candidate.answers == FOREIGN_ANSWERS {
+                candidate.answered_probes = candidate.answered_probes.saturating_add(1);
+                if candidate.answered_probes == ANSWERS_BEFORE_CONFLICT {
                     self.actions
                         .push((claim.address, Action::ReportConflict(claim.sender)));
                 }
@@ -179,6 +180,8 @@ impl Announcer {
                 continue;
             }
 
+            // An active node made its last announcement one interval before `due`. The kernel has
+            // removed the address if that announcement is older than the address's lifetime.
             let has_expired = now + ANNOUNCE_INTERVAL >= candidate.due + ADDRESS_LIFETIME;
             let (state, delay, actions): (_, _, &[Action]) = match candidate.state {
                 // This process was suspended, and another node may have the address by now.

@@ -19,7 +19,8 @@ pub fn slice_key(slice: &EndpointSlice) -> Option<ObjectKey> {
     ))
 }
 
-/// Returns the Service of an EndpointSlice as `NAMESPACE/NAME`, if it has one.
+/// Returns the keys of an EndpointSlice in the index [`BY_SERVICE`]: `NAMESPACE/NAME` of its
+/// Service, or no key if the slice belongs to no Service.
 pub fn service_of(slice: &EndpointSlice) -> Vec<Arc<str>> {
     match slice_key(slice) {
         Some(key) => vec![format!("{}/{}", key.namespace, key.name).into()],

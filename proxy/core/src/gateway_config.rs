@@ -38,18 +38,19 @@ pub struct GatewayInputs {
     address: IpAddr,
     /// Fragments by the key of their Secret.
     fragments: BTreeMap<ObjectKey, Fragment>,
-    /// [`Record::ports_since`] of these Secrets.
+    /// For each Secret, pairs of a port and the Unix time since which its fragment has used the
+    /// port.
     ports_since: BTreeMap<ObjectKey, Vec<(u16, i64)>>,
     load_balancers: BTreeMap<ObjectKey, LoadBalancer>,
     /// Services that can be scaled to zero, by `NAMESPACE/NAME`.
     idle_services: BTreeMap<String, State>,
     app_services: AppServices,
-    /// Fragments for the load balancers, in the last configuration.
+    /// Generated fragments that relay IPv6 connections to load balancers, as of the last build.
     relays: Vec<Fragment>,
     /// Further addresses of the node, in the last configuration.
     other_addresses: OtherAddresses,
     /// Services that the configuration uses, as `NAMESPACE/NAME`.
-    services: BTreeSet<Arc<str>>,
+    routed_services: BTreeSet<Arc<str>>,
     revision: u64,
     is_outdated: bool,
 }
@@ -74,7 +75,7 @@ impl GatewayInputs {
             app_services: AppServices::default(),
             relays: Vec::new(),
             other_addresses: OtherAddresses::default(),
-            services: BTreeSet::new(),
+            routed_services: BTreeSet::new(),
             revision: 0,
             is_outdated: true,
         }
@@ -106,10 +107,10 @@ impl GatewayInputs {
                     .data
                     .as_ref()
                     .and_then(|data| data.get(fragment::SECRET_KEY));
+                let json = json.map(|json| json.0.as_slice()).unwrap_or_default();
                 let fragment =
-                    serde_json::from_slice(json.map(|json| json.0.as_slice()).unwrap_or_default());
-                self.fragments
-                    .insert(new.key(), fragment.map_err(|_| InvalidFragment(new.key()))?);
+                    serde_json::from_slice(json).map_err(|_| InvalidFragment(new.key()))?;
+                self.fragments.insert(new.key(), fragment);
 
                 let record = serde_json::from_str::<Record>(
                     new.annotation(RECORD_ANNOTATION).unwrap_or_default(),
@@ -187,7 +188,7 @@ impl GatewayInputs {
                 .max(slice.resource_version().parse().unwrap_or(0));
             self.is_outdated |= service_of(slice)
                 .iter()
-                .any(|service| self.services.contains(service));
+                .any(|service| self.routed_services.contains(service));
         }
     }
 
@@ -205,6 +206,8 @@ impl GatewayInputs {
                 .collect(),
             has_ipv6: node.host_addresses.iter().any(IpAddr::is_ipv6),
         };
+
+        // A node without load balancer addresses serves no load balancers, so it relays none.
         let load_balancers: Vec<&LoadBalancer> = if node.load_balancer_addresses.is_empty() {
             Vec::new()
         } else {
@@ -212,12 +215,12 @@ impl GatewayInputs {
         };
         self.relays = load_balancers
             .iter()
-            .filter_map(|balancer| balancer.relays(&self.other_addresses.served))
+            .filter_map(|balancer| balancer.relay_fragment(&self.other_addresses.served))
             .collect();
 
         // Remember which Services are in use, so that changes of other EndpointSlices are ignored.
         let fragments = self.fragments.values().chain(&self.relays);
-        self.services = fragments
+        self.routed_services = fragments
             .clone()
             .flat_map(|fragment| fragment.services.values())
             .map(|port| service_key(port).into())
@@ -225,13 +228,15 @@ impl GatewayInputs {
         self.is_outdated = false;
 
         // Combine the fragments, and resolve each Service port to its backends.
-        let holding = self.app_services.holding(&self.services, &slices_of);
+        let awaiting_pod = self
+            .app_services
+            .services_awaiting_pod(&self.routed_services, &slices_of);
         let mut config = fragment::combine(fragments.clone(), self.address, |port| {
             let key = service_key(port);
             let mut slices = slices_of(&key);
             if let Some(state) = self.idle_services.get(&key) {
                 slices = idle::usable_slices(state, slices);
-            } else if holding.contains(&key) {
+            } else if awaiting_pod.contains(&key) {
                 slices = without_terminating(slices);
             }
 
@@ -253,7 +258,7 @@ impl GatewayInputs {
                 service.awaits_pod = false;
             } else {
                 service.idle_service = None;
-                service.awaits_pod = service.endpoints.is_empty() && holding.contains(&key);
+                service.awaits_pod = service.endpoints.is_empty() && awaiting_pod.contains(&key);
             }
         }
         config.idle_services.clone_from(&self.idle_services);
@@ -263,12 +268,14 @@ impl GatewayInputs {
         config.listeners.retain(|listener| {
             let port = listener.address.port();
             !listener.address.ip().is_unspecified()
-                || !load_balancers.iter().any(|balancer| balancer.holds(port))
+                || !load_balancers
+                    .iter()
+                    .any(|balancer| balancer.holds_port(port))
         });
         addresses::add_listeners(&mut config, &self.other_addresses);
 
         config.unreachable_addresses = self
-            .services
+            .routed_services
             .iter()
             .flat_map(|service| slices_of(service))
             .flat_map(|slice| addresses_on(&slice, &node.unreachable_nodes))
@@ -307,6 +314,7 @@ impl GatewayInputs {
             }
 
             for host in &fragment.hosts {
+                // A floating address is not an address of the node, so it takes none of its ports.
                 if matches!(host.address, Address::Floating(_)) {
                     continue;
                 }

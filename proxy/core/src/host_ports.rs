@@ -25,7 +25,8 @@ pub fn build_host_port_rules(pod: &Pod) -> ServiceRules {
     pod_ips.extend(addresses(
         status.pod_ips.iter().flatten().map(|entry| &entry.ip),
     ));
-    // With `route_localnet`, a forged pod IP would expose servers on the node's loopback interface.
+    // Ignore loopback addresses. With the sysctl `route_localnet`, a forged pod IP of 127.0.0.1
+    // would expose the servers on the node's loopback interface through the host port.
     pod_ips.retain(|ip| !ip.is_loopback());
 
     for port in spec

@@ -1,8 +1,8 @@
 //! Remembers the DNS queries of pods, and finds the names that they could not resolve.
 //!
-//! A resolver tries a name with each search domain, and on its own. So most failed queries are
-//! steps of a lookup that succeeds. Only the search list tells them apart, and it is applied when
-//! the failures are read.
+//! A *lookup* is a series of queries: a resolver tries a name with each search domain, and then
+//! without any. Most failed queries are therefore steps of a lookup that succeeds. Grouping queries
+//! into lookups needs the pod's search domains, which are passed to [`RecentLookups::failed`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -21,6 +21,7 @@ const MAX_NAME_BYTES: usize = 253;
 /// Response code of a failed query, or `None` if the query returned an address.
 pub type Failure = Option<&'static str>;
 
+/// Recorded query. Its `key` is the queried name, and its `value` is the [`Failure`].
 type Query = Event<Box<str>, Failure>;
 
 /// Recent queries for addresses, by client. Times are seconds of a monotonic clock.
@@ -36,6 +37,7 @@ impl RecentLookups {
         failure: Failure,
         name: impl FnOnce() -> String,
     ) {
+        // A success matters only as the end of a lookup whose earlier queries have failed.
         if failure.is_none() && self.0.of(now, &client).all(|query| query.value.is_none()) {
             return;
         }
@@ -51,11 +53,11 @@ impl RecentLookups {
         self.0.forget(&client);
     }
 
-    /// Returns the names that a client with the domains `search` could not resolve, the most recent
-    /// first.
-    pub fn failed(&self, now: u64, client: IpAddr, search: &[String]) -> Vec<FailedLookup> {
+    /// Returns the names that a client with the domains `search_domains` could not resolve, the
+    /// most recent first.
+    pub fn failed(&self, now: u64, client: IpAddr, search_domains: &[String]) -> Vec<FailedLookup> {
         // The empty suffix stands for the query without a search domain.
-        let mut suffixes: Vec<String> = search
+        let mut suffixes: Vec<String> = search_domains
             .iter()
             .map(|domain| format!(".{}", normalize(domain)))
             .collect();
@@ -67,7 +69,7 @@ impl RecentLookups {
             .collect();
 
         let mut failed = Vec::new();
-        let mut seen = BTreeSet::new();
+        let mut reported_names = BTreeSet::new();
         for query in self.0.of(now, &client) {
             if query.value.is_none() {
                 continue;
@@ -77,7 +79,7 @@ impl RecentLookups {
             // it makes.
             let names = suffixes
                 .iter()
-                .filter_map(|end| query.key.strip_suffix(end.as_str()));
+                .filter_map(|suffix| query.key.strip_suffix(suffix.as_str()));
             let lookups: Vec<(&str, Vec<&Query>)> = names
                 .map(|name| (name, lookup_steps(name, &suffixes, &by_name)))
                 .collect();
@@ -94,7 +96,7 @@ impl RecentLookups {
                 .into_iter()
                 .max_by_key(|(name, steps)| (steps.len(), name.len()));
             if let Some((name, steps)) = likeliest
-                && seen.insert(name)
+                && reported_names.insert(name)
                 && let Some(step) = deciding_step(name, &steps)
             {
                 failed.push(FailedLookup {
@@ -123,7 +125,7 @@ fn lookup_steps<'a>(
 
 /// Returns the query that says why a lookup has failed. `None` if the resolver has not finished.
 fn deciding_step<'a>(name: &str, steps: &[&'a Query]) -> Option<&'a Query> {
-    // A single label is meant to be a Service, whatever the upstream servers say about it.
+    // A name without dots means a Service, so the query with the first search domain decides.
     if !name.contains('.') {
         return steps.first().copied();
     }

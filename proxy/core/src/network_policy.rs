@@ -169,7 +169,8 @@ pub fn compile(input: &PolicyInput) -> PolicyRuleset {
     };
 
     // Isolate each local pod in the directions of the policies that select it.
-    let mut selected: BTreeMap<(ObjectKey, Direction), Vec<AddressedPod<'_>>> = BTreeMap::new();
+    let mut pods_by_policy: BTreeMap<(ObjectKey, Direction), Vec<AddressedPod<'_>>> =
+        BTreeMap::new();
     for (address, local) in &input.local {
         let pod = input.identity(local);
         for policy in input.policies.in_namespace(&local.key.namespace) {
@@ -182,14 +183,14 @@ pub fn compile(input: &PolicyInput) -> PolicyRuleset {
                             .entry((direction, *address))
                             .or_default()
                             .push(chain);
-                        selected
+                        pods_by_policy
                             .entry((policy.key(), direction))
                             .or_default()
                             .push((*address, pod));
                     }
                     Some(_) => {}
-                    // Without its labels, the policy may select the pod, but cannot be assumed to
-                    // allow anything.
+                    // The pod's labels are unknown, so the policy may select it. Fail closed:
+                    // isolate the pod with an empty list of chains, which allows nothing.
                     None => ruleset
                         .isolated
                         .entry((direction, *address))
@@ -199,7 +200,7 @@ pub fn compile(input: &PolicyInput) -> PolicyRuleset {
             }
         }
     }
-    if selected.is_empty() {
+    if pods_by_policy.is_empty() {
         return ruleset;
     }
 
@@ -207,15 +208,15 @@ pub fn compile(input: &PolicyInput) -> PolicyRuleset {
     // allows nothing.
     let compiler = rules::RuleCompiler::new(input);
     let mut sizes = BTreeMap::<&str, usize>::new();
-    for ((key, direction), pods) in &selected {
+    for ((key, direction), pods) in &pods_by_policy {
         let Some(policy) = input.policies.get(key) else {
             continue;
         };
         let name = chain_name(policy, *direction);
-        let total = sizes.entry(policy.namespace()).or_default();
-        let sum = *total + rules::size(policy, *direction);
-        if sum <= MAX_SIZE_PER_NAMESPACE {
-            *total = sum;
+        let namespace_size = sizes.entry(policy.namespace()).or_default();
+        let size_with_policy = *namespace_size + rules::size(policy, *direction);
+        if size_with_policy <= MAX_SIZE_PER_NAMESPACE {
+            *namespace_size = size_with_policy;
             compiler.add_chain(&mut ruleset, name, policy, *direction, pods);
         } else {
             ruleset.chains.insert(name, Vec::new());
@@ -265,7 +266,7 @@ fn gateway_source(input: &PolicyInput) -> Option<GatewaySource> {
     let gateway = input.gateways.local?;
     let mut destinations = BTreeSet::new();
     // Pods that no policy has selected so far, by namespace.
-    let mut remaining = BTreeMap::<&str, Vec<&PodIdentity>>::new();
+    let mut unselected_pods = BTreeMap::<&str, Vec<&PodIdentity>>::new();
 
     for policy in input.policies.iter() {
         let has_ingress = directions(policy).any(|direction| direction == Direction::Ingress);
@@ -274,7 +275,7 @@ fn gateway_source(input: &PolicyInput) -> Option<GatewaySource> {
         }
 
         let namespace = policy.namespace();
-        let candidates = remaining
+        let candidates = unselected_pods
             .entry(namespace)
             .or_insert_with(|| input.pods.in_namespace(namespace).collect());
         let selector = policy
@@ -416,8 +417,10 @@ impl PolicyInput {
             .filter(|pod| pod.uid() == local.uid)
     }
 
-    /// Returns the pods that can be peers. A status is only a claim of the pod's node: it does not
-    /// count for the addresses of local pods, nor for addresses that no pod can have.
+    /// Returns the pods that can be peers, with their addresses.
+    ///
+    /// A remote pod's address comes from its status, which another node has written. That address
+    /// is ignored if it belongs to a local pod, or is outside the pod CIDR.
     fn addressed_pods(&self) -> impl Iterator<Item = AddressedPod<'_>> {
         let local = self
             .local

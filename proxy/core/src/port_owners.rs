@@ -1,9 +1,11 @@
 //! Decides who keeps a port of a node that host ports, load balancers and the gateway all want.
 //!
-//! A pod keeps its host port if it was created before any Service, Ingress or Gateway got the port.
-//! The controllers record that time, because an old object can be edited. Between a load balancer
-//! and the gateway, the load balancer controller has decided: a Service keeps the ports in its
-//! status.
+//! A pod keeps its host port if the pod was created before any Service, Ingress or Gateway was
+//! assigned that port. Controllers record the time of each assignment. The creation time of these
+//! objects would not do, because a port can be added to an old object.
+//!
+//! Conflicts between a load balancer and the gateway are decided by the load balancer controller:
+//! a Service keeps every port that its status lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -32,13 +34,13 @@ pub type GatewayPorts = BTreeMap<u16, BTreeSet<(i64, Source)>>;
 #[derive(Debug, Default)]
 pub struct PortOwners {
     gateway: GatewayPorts,
-    load_balancers: BTreeMap<ObjectKey, User>,
-    pods: BTreeMap<ObjectKey, User>,
+    load_balancers: BTreeMap<ObjectKey, PortUser>,
+    pods: BTreeMap<ObjectKey, PortUser>,
 }
 
 /// Object with the frontends that it wants.
 #[derive(Debug, PartialEq, Eq)]
-struct User {
+struct PortUser {
     source: Source,
     /// Frontends, with the Unix time since which the object has held each.
     frontends: BTreeMap<Frontend, i64>,
@@ -72,7 +74,11 @@ pub(crate) fn source_of<K: TypedObject>(object: &K) -> Source {
 }
 
 /// Replaces or removes a user. Returns whether it has changed.
-fn replace_user(users: &mut BTreeMap<ObjectKey, User>, key: ObjectKey, user: Option<User>) -> bool {
+fn replace_user(
+    users: &mut BTreeMap<ObjectKey, PortUser>,
+    key: ObjectKey,
+    user: Option<PortUser>,
+) -> bool {
     let has_changed = users.remove(&key) != user;
     if let Some(user) = user {
         users.insert(key, user);
@@ -117,7 +123,7 @@ impl PortOwners {
             let frontends = bound_frontends(service, node)
                 .into_iter()
                 .map(|frontend| (frontend, assigned_at(service, frontend)));
-            User::new(service, frontends)
+            PortUser::new(service, frontends)
         });
         replace_user(&mut self.load_balancers, key, user)
     }
@@ -127,7 +133,7 @@ impl PortOwners {
         let user = pod.and_then(|pod| {
             let created = pod.creation_timestamp().as_second();
             let frontends = build_host_port_rules(pod).into_keys();
-            User::new(pod, frontends.map(|frontend| (frontend, created)))
+            PortUser::new(pod, frontends.map(|frontend| (frontend, created)))
         });
         replace_user(&mut self.pods, key, user)
     }
@@ -205,6 +211,8 @@ impl PortOwners {
         }
     }
 
+    /// Returns the Services that compete with a host port, each with the Unix time of its
+    /// assignment.
     fn load_balancers_on(&self, host_port: Frontend) -> impl Iterator<Item = (i64, &Source)> {
         self.load_balancers.values().filter_map(move |user| {
             let (_, since) = user
@@ -215,6 +223,8 @@ impl PortOwners {
         })
     }
 
+    /// Returns the oldest Ingresses and Gateways on a frontend's port, each with the Unix time
+    /// since which it has used the port.
     fn gateway_users(&self, frontend: Frontend) -> impl Iterator<Item = (i64, &Source)> {
         let can_conflict = frontend.protocol == Protocol::Tcp && !frontend.address.is_loopback();
         let users = if can_conflict {
@@ -230,9 +240,10 @@ impl PortOwners {
     }
 }
 
-// === impl User ===
+// === impl PortUser ===
 
-impl User {
+impl PortUser {
+    /// Returns `None` if the object wants no frontend.
     fn new<K: TypedObject>(
         object: &K,
         frontends: impl Iterator<Item = (Frontend, i64)>,

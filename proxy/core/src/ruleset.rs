@@ -94,8 +94,8 @@ pub enum Entry {
     Frontend(Frontend, Clients, ChainId),
     /// Backend with this number.
     Backend(Frontend, Clients, u32, Backend),
-    /// ID of the backend with this number, for session affinity. Unlike the number, it never
-    /// changes.
+    /// Maps a backend's number (third field) to its ID for session affinity (fourth field). The
+    /// number can change when other backends are removed, but the ID is stable.
     AffinityId(Frontend, Clients, u32, u32),
     /// Backend with this ID.
     AffinityBackend(Frontend, Clients, u32, Backend),
@@ -140,7 +140,7 @@ pub struct Ruleset {
     /// only one of them gets it.
     wanted: BTreeMap<(Frontend, String), BackendPool>,
     /// Rules in the kernel. The index of a backend is its number.
-    pools: BTreeMap<Frontend, BackendPool>,
+    installed_pools: BTreeMap<Frontend, BackendPool>,
     /// Entries in the kernel, with the number of their uses.
     entries: BTreeMap<Entry, usize>,
     chain_ids: BTreeMap<Chain, ChainId>,
@@ -175,16 +175,16 @@ impl Ruleset {
         let mut released = Vec::new();
         let mut update = RulesetUpdate::default();
         for frontend in affected {
-            let old = self.pools.remove(&frontend);
+            let old = self.installed_pools.remove(&frontend);
             let new = self
-                .owner(frontend)
-                .map(|pool| with_indices_of(old.as_ref(), pool));
+                .winning_pool(frontend)
+                .map(|pool| keep_backend_numbers(old.as_ref(), pool));
             if old != new {
                 if let Some(pool) = &old {
-                    released.extend(self.entries(frontend, pool));
+                    released.extend(self.frontend_entries(frontend, pool));
                 }
                 if let Some(pool) = &new {
-                    acquired.extend(self.entries(frontend, pool));
+                    acquired.extend(self.frontend_entries(frontend, pool));
                 }
                 if frontend.protocol == Protocol::Udp
                     && may_have_stale_flows(old.as_ref(), new.as_ref())
@@ -193,7 +193,7 @@ impl Ruleset {
                 }
             }
             if let Some(pool) = new {
-                self.pools.insert(frontend, pool);
+                self.installed_pools.insert(frontend, pool);
             }
         }
 
@@ -229,13 +229,14 @@ impl Ruleset {
 
     /// Returns whether any frontend has a backend with this address.
     pub fn has_backend(&self, address: IpAddr) -> bool {
+        // Every backend has a hairpin entry, and that entry is keyed by the address alone.
         self.entries.contains_key(&Entry::Hairpin(address))
     }
 
     /// Returns the backends of all UDP frontends.
     pub fn udp_backends(&self) -> BTreeMap<Frontend, Vec<Backend>> {
         let mut backends = BTreeMap::new();
-        for (frontend, pool) in &self.pools {
+        for (frontend, pool) in &self.installed_pools {
             if frontend.protocol == Protocol::Udp {
                 backends.insert(
                     *frontend,
@@ -247,13 +248,14 @@ impl Ruleset {
     }
 
     /// Returns the backend pool of the service that owns a frontend.
-    fn owner(&self, frontend: Frontend) -> Option<&BackendPool> {
+    fn winning_pool(&self, frontend: Frontend) -> Option<&BackendPool> {
         let candidates = self
             .wanted
             .range((frontend, String::new())..)
             .take_while(|((wanted, _), _)| *wanted == frontend)
             .map(|(_, pool)| pool);
-        // `min_by_key` returns the first of several equal pools.
+        // Exclusive pools sort first, and host ports with `hostIP` last. Among equal pools,
+        // `min_by_key` returns the first, which has the lowest service key.
         candidates.min_by_key(|pool| (!pool.exclusive, pool.address_use == AddressUse::HostIp))
     }
 
@@ -289,7 +291,7 @@ impl Ruleset {
     }
 
     /// Returns the entries that a frontend needs.
-    fn entries(&mut self, frontend: Frontend, pool: &BackendPool) -> Vec<Entry> {
+    fn frontend_entries(&mut self, frontend: Frontend, pool: &BackendPool) -> Vec<Entry> {
         let clients = if pool.address_use == AddressUse::HostIp {
             Clients::HostIp
         } else {
@@ -344,6 +346,7 @@ impl Ruleset {
         } else if pool.internal_backends.is_empty() {
             Chain::Reject
         } else {
+            // Only other nodes have backends (`externalTrafficPolicy: Local`).
             Chain::Drop
         };
         let id = self.chain_id(chain);
@@ -415,7 +418,7 @@ fn may_have_stale_flows(old: Option<&BackendPool>, new: Option<&BackendPool>) ->
 }
 
 /// Returns `new` with its backends in an order that changes few numbers.
-fn with_indices_of(old: Option<&BackendPool>, new: &BackendPool) -> BackendPool {
+fn keep_backend_numbers(old: Option<&BackendPool>, new: &BackendPool) -> BackendPool {
     let Some(old) = old else { return new.clone() };
     BackendPool {
         backends: assign_indices(&old.backends, &new.backends),
@@ -437,10 +440,10 @@ fn assign_indices(old: &[Backend], new: &[Backend]) -> Vec<Backend> {
 
     // Fill the gaps with the backends that were added or have to move.
     let unchanged: BTreeSet<Backend> = slots.iter().flatten().copied().collect();
-    let mut others = new.difference(&unchanged).copied();
+    let mut unplaced = new.difference(&unchanged).copied();
     for slot in &mut slots {
         if slot.is_none() {
-            *slot = others.next();
+            *slot = unplaced.next();
         }
     }
     slots.into_iter().flatten().collect()

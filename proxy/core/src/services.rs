@@ -301,21 +301,21 @@ pub fn build_service_rules(
             };
             let port_name = port.name.as_deref().unwrap_or_default();
             let endpoints = PortEndpoints::new(port_name, family, &slices, node);
-            let external = external_pool(service, spec, &endpoints);
+            let external_backends = external_pool(service, spec, &endpoints);
 
             // Add a frontend for each external IP, load balancer address, node port and cluster IP.
             for address in addresses(spec.external_ips.iter().flatten()) {
                 if family.has(address) {
                     rules
                         .entry(frontend(address))
-                        .or_insert_with(|| external.clone());
+                        .or_insert_with(|| external_backends.clone());
                 }
             }
             rules.extend(load_balancer::rules(
                 service,
                 family,
                 (protocol, number),
-                &external,
+                &external_backends,
                 node,
             ));
             if let Some(port) = port.node_port.and_then(port_number) {
@@ -326,7 +326,7 @@ pub fn build_service_rules(
                 };
                 let pool = BackendPool {
                     exclusive: true,
-                    ..external
+                    ..external_backends
                 };
                 rules.insert(node_port, pool);
             }
@@ -381,18 +381,19 @@ fn cluster_ip_pool(
     spec: &ServiceSpec,
     endpoints: &PortEndpoints,
 ) -> BackendPool {
-    let is_local = spec.internal_traffic_policy.as_deref() == Some("Local");
-    let mut backends = if is_local {
+    let has_local_internal_policy = spec.internal_traffic_policy.as_deref() == Some("Local");
+    let mut backends = if has_local_internal_policy {
         endpoints.local()
     } else {
         endpoints.cluster_wide()
     };
 
-    // In Docker, a container is reachable before it is healthy, and its health check may depend on
+    // A Service with all ports imitates Docker, so it falls back to pods that are not ready. In
+    // Docker, a container is reachable before it is healthy, and its health check may depend on
     // that.
     if backends.is_empty() && has_all_ports(service) {
         backends = endpoints.not_terminating();
-        if is_local {
+        if has_local_internal_policy {
             backends.retain(|backend| backend.is_local);
         }
     }

@@ -89,7 +89,7 @@ pub enum LookupResult {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct ServiceRecords {
     /// Target of a Service of type ExternalName.
-    external: Option<String>,
+    external_name: Option<String>,
     addresses: BTreeSet<IpAddr>,
     /// Endpoint addresses of a headless service, by host name.
     hosts: BTreeMap<String, BTreeSet<IpAddr>>,
@@ -123,10 +123,11 @@ struct ReverseName {
 #[derive(Clone, Debug, Default)]
 pub struct ClusterZone {
     domain: String,
-    /// Each change clones the zone, so clones share their memory.
+    /// Records by namespace and name. The zone is cloned for each change, so the maps are
+    /// persistent: their clones share memory.
     services: OrdMap<(String, String), ServiceRecords>,
     /// Names of each address. An endpoint can belong to several services.
-    addresses: OrdMap<IpAddr, BTreeSet<ReverseName>>,
+    reverse_names: OrdMap<IpAddr, BTreeSet<ReverseName>>,
     /// Triples of namespace, alias and Service name. As in Docker, several Services can share an
     /// alias.
     aliases: OrdSet<(String, String, String)>,
@@ -190,7 +191,7 @@ impl ClusterZone {
         }
 
         let key = (namespace.to_owned(), name.to_owned());
-        let base = format!("{name}.{namespace}.svc.{}.", self.domain);
+        let service_fqdn = format!("{name}.{namespace}.svc.{}.", self.domain);
         let alias_key = |alias: &String| (namespace.to_owned(), alias.clone(), name.to_owned());
 
         // Remove the previous records, then add the current ones.
@@ -198,28 +199,28 @@ impl ClusterZone {
         for alias in &previous.aliases {
             self.aliases.remove(&alias_key(alias));
         }
-        for (address, name) in reverse_records(&previous, &base) {
-            let Some(names) = self.addresses.get_mut(&address) else {
+        for (address, name) in reverse_records(&previous, &service_fqdn) {
+            let Some(names) = self.reverse_names.get_mut(&address) else {
                 continue;
             };
             names.remove(&name);
             if names.is_empty() {
-                self.addresses.remove(&address);
+                self.reverse_names.remove(&address);
             }
         }
 
         let Some((service, slices)) = service else {
             return;
         };
-        let names = ServiceRecords {
+        let entry = ServiceRecords {
             aliases: dns_aliases(service),
             ..service_records(service, slices)
         };
-        self.aliases.extend(names.aliases.iter().map(alias_key));
-        for (address, name) in reverse_records(&names, &base) {
-            self.addresses.entry(address).or_default().insert(name);
+        self.aliases.extend(entry.aliases.iter().map(alias_key));
+        for (address, name) in reverse_records(&entry, &service_fqdn) {
+            self.reverse_names.entry(address).or_default().insert(name);
         }
-        self.services.insert(key, names);
+        self.services.insert(key, entry);
     }
 
     /// Records a pod of this node, which may ask for short names. `None` removes it.
@@ -228,8 +229,8 @@ impl ClusterZone {
             .set((namespace.to_owned(), name.to_owned()), pod);
     }
 
-    /// Like [`ClusterZone::answer`], but a pod that has asked for it also finds the names of its
-    /// namespace without a search domain.
+    /// Like [`ClusterZone::answer`], but also resolves short names such as `db` in the client's
+    /// namespace, if the client is a pod that has opted into Docker's DNS behaviour.
     pub fn answer_client(&self, client: IpAddr, name: &str, query_type: QueryType) -> LookupResult {
         let result = self.answer(name, query_type);
         if result != LookupResult::NotAuthoritative {
@@ -253,7 +254,7 @@ impl ClusterZone {
     pub fn answer(&self, name: &str, query_type: QueryType) -> LookupResult {
         let name = name.trim_end_matches('.').to_ascii_lowercase();
         if let Some(host) = self.custom.hosts.get(&name) {
-            return LookupResult::Records(addresses(host, query_type));
+            return LookupResult::Records(address_records(host, query_type));
         }
 
         if let Some(address) = parse_reverse_name(&name) {
@@ -263,7 +264,7 @@ impl ClusterZone {
         if name == self.domain {
             return LookupResult::Records(Vec::new());
         }
-        let Some(inner) = name
+        let Some(relative_name) = name
             .strip_suffix(&self.domain)
             .and_then(|prefix| prefix.strip_suffix('.'))
         else {
@@ -274,22 +275,26 @@ impl ClusterZone {
         }
 
         // Names in the cluster domain are matched from the last label to the first.
-        let labels: Vec<&str> = inner.split('.').rev().collect();
+        let labels: Vec<&str> = relative_name.split('.').rev().collect();
         match labels.as_slice() {
             ["dns-version"] if query_type == QueryType::Txt => {
                 LookupResult::Records(vec![Record::Txt("1.1.0".to_owned())])
             }
             ["dns-version" | "svc" | "pod" | ALIAS_SUBDOMAIN] => LookupResult::Records(Vec::new()),
-            ["svc" | ALIAS_SUBDOMAIN, namespace] => self.namespace(namespace),
-            ["svc", namespace, path @ ..] => self.in_namespace(namespace, path, query_type),
-            [ALIAS_SUBDOMAIN, namespace, path @ ..] => self.alias(namespace, path, query_type),
+            ["svc" | ALIAS_SUBDOMAIN, namespace] => self.look_up_namespace(namespace),
+            ["svc", namespace, reversed_labels @ ..] => {
+                self.look_up_in_namespace(namespace, reversed_labels, query_type)
+            }
+            [ALIAS_SUBDOMAIN, namespace, reversed_labels @ ..] => {
+                self.look_up_alias(namespace, reversed_labels, query_type)
+            }
             ["pod", _namespace, address] => look_up_pod(address, query_type),
             _ => LookupResult::NxDomain,
         }
     }
 
     fn reverse_lookup(&self, address: IpAddr, query_type: QueryType) -> LookupResult {
-        let records = if let Some(names) = self.addresses.get(&address) {
+        let records = if let Some(names) = self.reverse_names.get(&address) {
             ptr_records(names)
         } else if let Some(name) = self.custom.names.get(&address) {
             vec![Record::Ptr(format!("{name}."))]
@@ -305,7 +310,7 @@ impl ClusterZone {
     }
 
     /// Looks up the name of a namespace, which exists if the namespace has a Service.
-    fn namespace(&self, namespace: &str) -> LookupResult {
+    fn look_up_namespace(&self, namespace: &str) -> LookupResult {
         let first = (namespace.to_owned(), String::new());
         let has_service = self
             .services
@@ -321,19 +326,31 @@ impl ClusterZone {
 
     /// Looks up the labels of a name below a namespace, the last one first. The names of Services
     /// hide aliases.
-    fn in_namespace(&self, namespace: &str, path: &[&str], query_type: QueryType) -> LookupResult {
-        let [service, prefix @ ..] = path else {
+    fn look_up_in_namespace(
+        &self,
+        namespace: &str,
+        reversed_labels: &[&str],
+        query_type: QueryType,
+    ) -> LookupResult {
+        let [service, prefix @ ..] = reversed_labels else {
             return LookupResult::NxDomain;
         };
-        match self.service(namespace, service, prefix, query_type) {
-            LookupResult::NxDomain if prefix.is_empty() => self.alias(namespace, path, query_type),
+        match self.look_up_service(namespace, service, prefix, query_type) {
+            LookupResult::NxDomain if prefix.is_empty() => {
+                self.look_up_alias(namespace, reversed_labels, query_type)
+            }
             result => result,
         }
     }
 
     /// Looks up the labels of an alias, the last one first.
-    fn alias(&self, namespace: &str, path: &[&str], query_type: QueryType) -> LookupResult {
-        let labels: Vec<&str> = path.iter().rev().copied().collect();
+    fn look_up_alias(
+        &self,
+        namespace: &str,
+        reversed_labels: &[&str],
+        query_type: QueryType,
+    ) -> LookupResult {
+        let labels: Vec<&str> = reversed_labels.iter().rev().copied().collect();
         let alias = labels.join(".");
         let first = (namespace.to_owned(), alias.clone(), String::new());
 
@@ -344,7 +361,7 @@ impl ClusterZone {
                 break;
             }
             if let LookupResult::Records(records) =
-                self.service(namespace, service, &[], query_type)
+                self.look_up_service(namespace, service, &[], query_type)
             {
                 answers.push(records);
             }
@@ -359,7 +376,7 @@ impl ClusterZone {
 
     /// Looks up the name of a Service, or a name below it. `prefix` has the further labels, from
     /// right to left.
-    fn service(
+    fn look_up_service(
         &self,
         namespace: &str,
         service: &str,
@@ -367,22 +384,22 @@ impl ClusterZone {
         query_type: QueryType,
     ) -> LookupResult {
         let key = (namespace.to_owned(), service.to_owned());
-        let Some(names) = self.services.get(&key) else {
+        let Some(entry) = self.services.get(&key) else {
             return LookupResult::NxDomain;
         };
-        if names.headless && names.addresses.is_empty() {
+        if entry.headless && entry.addresses.is_empty() {
             return LookupResult::NxDomain;
         }
-        let base = format!("{service}.{namespace}.svc.{}.", self.domain);
+        let service_fqdn = format!("{service}.{namespace}.svc.{}.", self.domain);
 
         match prefix {
-            [] => LookupResult::Records(match (&names.external, query_type) {
+            [] => LookupResult::Records(match (&entry.external_name, query_type) {
                 (Some(name), _) => vec![Record::Cname(format!("{name}."))],
-                (None, QueryType::Srv) => srv_records(names, None, &base),
-                _ => addresses(&names.addresses, query_type),
+                (None, QueryType::Srv) => srv_records(entry, None, &service_fqdn),
+                _ => address_records(&entry.addresses, query_type),
             }),
             [protocol, port] if protocol.starts_with('_') && port.starts_with('_') => {
-                let records = srv_records(names, Some((port, protocol)), &base);
+                let records = srv_records(entry, Some((port, protocol)), &service_fqdn);
                 if records.is_empty() {
                     LookupResult::NxDomain
                 } else if query_type == QueryType::Srv {
@@ -393,16 +410,16 @@ impl ClusterZone {
             }
             // NXDOMAIN would say that the names below it do not exist either (RFC 8020).
             [protocol]
-                if names
+                if entry
                     .ports
                     .iter()
                     .any(|port| port.protocol_label == *protocol) =>
             {
                 LookupResult::Records(Vec::new())
             }
-            [host] => match names.hosts.get(*host) {
+            [host] => match entry.hosts.get(*host) {
                 Some(host_addresses) => {
-                    LookupResult::Records(addresses(host_addresses, query_type))
+                    LookupResult::Records(address_records(host_addresses, query_type))
                 }
                 None => LookupResult::NxDomain,
             },
@@ -415,26 +432,26 @@ fn service_records(
     service: &Service,
     slices: &mut dyn Iterator<Item = &EndpointSlice>,
 ) -> ServiceRecords {
-    let mut names = ServiceRecords::default();
+    let mut entry = ServiceRecords::default();
     let Some(spec) = &service.spec else {
-        return names;
+        return entry;
     };
     if spec.type_.as_deref() == Some("ExternalName") {
-        names.external = spec
+        entry.external_name = spec
             .external_name
             .as_ref()
             .map(|name| name.trim_end_matches('.').to_owned());
-        return names;
+        return entry;
     }
 
     // A Service with a cluster IP resolves to that address.
-    names.headless = spec.cluster_ip.as_deref() == Some("None");
-    if !names.headless {
+    entry.headless = spec.cluster_ip.as_deref() == Some("None");
+    if !entry.headless {
         let cluster_ips = spec.cluster_ips.iter().flatten().chain(&spec.cluster_ip);
-        names.addresses = cluster_ips.filter_map(|ip| ip.parse().ok()).collect();
+        entry.addresses = cluster_ips.filter_map(|ip| ip.parse().ok()).collect();
         for port in spec.ports.iter().flatten() {
             if let Ok(number) = u16::try_from(port.port) {
-                names.ports.insert(SrvPort {
+                entry.ports.insert(SrvPort {
                     name_label: port_label(port.name.as_deref()),
                     protocol_label: protocol_label(port.protocol.as_deref()),
                     number,
@@ -442,7 +459,7 @@ fn service_records(
                 });
             }
         }
-        return names;
+        return entry;
     }
 
     // A headless Service resolves to its ready endpoints, each of which also has a name of its own.
@@ -458,11 +475,11 @@ fn service_records(
                     .hostname
                     .clone()
                     .unwrap_or_else(|| address_host_name(address));
-                add_host(&mut names, host, address, slice);
+                add_host(&mut entry, host, address, slice);
             }
         }
     }
-    names
+    entry
 }
 
 /// Adds an endpoint of a headless Service, with the ports of its slice.
@@ -510,24 +527,24 @@ fn address_host_name(address: IpAddr) -> String {
     address.to_string().replace(['.', ':'], "-")
 }
 
-/// Returns the addresses of a service with their names. `base` is the name of the service.
-fn reverse_records(names: &ServiceRecords, base: &str) -> Vec<(IpAddr, ReverseName)> {
+/// Returns the addresses of a service with their names. `service_fqdn` is the name of the service.
+fn reverse_records(entry: &ServiceRecords, service_fqdn: &str) -> Vec<(IpAddr, ReverseName)> {
     let mut records = Vec::new();
-    for (host, addresses) in &names.hosts {
+    for (host, addresses) in &entry.hosts {
         for &address in addresses {
             let name = ReverseName {
                 is_generated: *host == address_host_name(address),
-                name: format!("{host}.{base}"),
+                name: format!("{host}.{service_fqdn}"),
             };
             records.push((address, name));
         }
     }
 
-    if !names.headless {
-        for &address in &names.addresses {
+    if !entry.headless {
+        for &address in &entry.addresses {
             let name = ReverseName {
                 is_generated: false,
-                name: base.to_owned(),
+                name: service_fqdn.to_owned(),
             };
             records.push((address, name));
         }
@@ -536,7 +553,7 @@ fn reverse_records(names: &ServiceRecords, base: &str) -> Vec<(IpAddr, ReverseNa
 }
 
 /// Returns the A or AAAA records that answer a query.
-fn addresses(addresses: &BTreeSet<IpAddr>, query_type: QueryType) -> Vec<Record> {
+fn address_records(addresses: &BTreeSet<IpAddr>, query_type: QueryType) -> Vec<Record> {
     let records = addresses
         .iter()
         .filter_map(|address| match (address, query_type) {
@@ -548,18 +565,22 @@ fn addresses(addresses: &BTreeSet<IpAddr>, query_type: QueryType) -> Vec<Record>
 }
 
 /// Returns the SRV records of the port with the given name and protocol labels, or of all ports.
-fn srv_records(names: &ServiceRecords, labels: Option<(&str, &str)>, base: &str) -> Vec<Record> {
+fn srv_records(
+    entry: &ServiceRecords,
+    labels: Option<(&str, &str)>,
+    service_fqdn: &str,
+) -> Vec<Record> {
     // The same port can be listed for several protocols, so the set removes duplicates.
     let mut records = BTreeSet::new();
-    for port in &names.ports {
+    for port in &entry.ports {
         if let Some((name, protocol)) = labels
             && (port.name_label != name || port.protocol_label != protocol)
         {
             continue;
         }
         let target = match &port.host {
-            Some(host) => format!("{host}.{base}"),
-            None => base.to_owned(),
+            Some(host) => format!("{host}.{service_fqdn}"),
+            None => service_fqdn.to_owned(),
         };
         records.insert(Record::Srv {
             port: port.number,
@@ -584,7 +605,9 @@ fn ptr_records(names: &BTreeSet<ReverseName>) -> Vec<Record> {
 fn look_up_pod(label: &str, query_type: QueryType) -> LookupResult {
     let ipv4 = label.replace('-', ".").parse().map(IpAddr::V4);
     match ipv4.or_else(|_| label.replace('-', ":").parse().map(IpAddr::V6)) {
-        Ok(address) => LookupResult::Records(addresses(&BTreeSet::from([address]), query_type)),
+        Ok(address) => {
+            LookupResult::Records(address_records(&BTreeSet::from([address]), query_type))
+        }
         Err(_) => LookupResult::NxDomain,
     }
 }

@@ -48,7 +48,7 @@ pub(super) struct Flags {
     pub(super) recursion_desired: bool,
     pub(super) authentic_data: bool,
     pub(super) checking_disabled: bool,
-    /// `None` without EDNS.
+    /// The DO bit, which asks for DNSSEC records. `None` if the query does not use EDNS.
     pub(super) dnssec_ok: Option<bool>,
 }
 
@@ -84,7 +84,8 @@ impl Forwarder {
             return Err(ResponseCode::Refused);
         };
 
-        // Probe servers that are down in the background, to notice when they recover.
+        // Probe servers that are down in the background, to notice when they recover. The first
+        // server needs no probe, because it receives the query itself.
         let preferred = servers.first().copied();
         let servers = self.health.lock().order(servers);
         for &server in servers.iter().skip(1) {
@@ -110,9 +111,12 @@ impl Forwarder {
             // cached.
             let is_nxdomain = message.metadata.response_code == ResponseCode::NXDomain;
             if Some(server) == preferred || !is_nxdomain {
-                self.cache
-                    .lock()
-                    .insert(&key, &bytes, lifetime(&message), self.started.elapsed());
+                self.cache.lock().insert(
+                    &key,
+                    &bytes,
+                    cache_ttl_seconds(&message),
+                    self.started.elapsed(),
+                );
             }
             reduce_ttls(&mut message, Duration::ZERO);
             return Ok(message);
@@ -215,8 +219,8 @@ impl Question {
 
 /// Returns the number of seconds for which a response may be cached. A negative response is cached
 /// only if it has an SOA record (RFC 2308).
-fn lifetime(message: &Message) -> u32 {
-    let negative = message
+fn cache_ttl_seconds(message: &Message) -> u32 {
+    let negative_ttl = message
         .authorities
         .iter()
         .find_map(|record| match &record.data {
@@ -224,8 +228,8 @@ fn lifetime(message: &Message) -> u32 {
             _ => None,
         });
     let is_cacheable = match message.metadata.response_code {
-        ResponseCode::NoError => !message.answers.is_empty() || negative.is_some(),
-        ResponseCode::NXDomain => negative.is_some(),
+        ResponseCode::NoError => !message.answers.is_empty() || negative_ttl.is_some(),
+        ResponseCode::NXDomain => negative_ttl.is_some(),
         _ => false,
     };
     if !is_cacheable || message.metadata.truncation {
@@ -238,12 +242,13 @@ fn lifetime(message: &Message) -> u32 {
         .chain(&message.authorities)
         .chain(&message.additionals);
     let shortest_ttl = records.map(|record| record.ttl).min().unwrap_or(0);
-    match negative {
+    match negative_ttl {
         Some(negative_ttl) => shortest_ttl.min(negative_ttl),
         None => shortest_ttl,
     }
 }
 
+/// Caps all TTLs at [`MAX_TTL_SECONDS`], and subtracts the time that the response was cached.
 fn reduce_ttls(message: &mut Message, age: Duration) {
     let age = u32::try_from(age.as_secs()).unwrap_or(u32::MAX);
     for record in message
@@ -267,9 +272,11 @@ fn decode_response(request: &Message, bytes: &[u8]) -> Option<Message> {
         message.metadata.response_code,
         ResponseCode::NoError | ResponseCode::NXDomain
     );
+    let question_matches =
+        message.queries == request.queries || (is_refusal && message.queries.is_empty());
     let is_response = message.metadata.id == request.metadata.id
         && message.metadata.message_type == MessageType::Response
-        && (message.queries == request.queries || is_refusal && message.queries.is_empty());
+        && question_matches;
     is_response.then_some(message)
 }
 
@@ -374,17 +381,17 @@ mod tests {
     #[test]
     fn failures_are_not_cached_and_missing_names_only_with_a_soa_record() {
         let mut message = response(question("a.example.").message());
-        assert_eq!(lifetime(&message), 300);
+        assert_eq!(cache_ttl_seconds(&message), 300);
         message.metadata.response_code = ResponseCode::ServFail;
-        assert_eq!(lifetime(&message), 0);
+        assert_eq!(cache_ttl_seconds(&message), 0);
         message.metadata.response_code = ResponseCode::NXDomain;
         message.answers.clear();
-        assert_eq!(lifetime(&message), 0);
+        assert_eq!(cache_ttl_seconds(&message), 0);
         let soa = SOA::new(Name::root(), Name::root(), 1, 1, 1, 1, 7);
         message
             .authorities
             .push(Record::from_rdata(Name::root(), 60, RData::SOA(soa)));
-        assert_eq!(lifetime(&message), 7);
+        assert_eq!(cache_ttl_seconds(&message), 7);
     }
 
     #[test]

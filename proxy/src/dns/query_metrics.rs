@@ -125,10 +125,10 @@ impl Query {
     }
 
     fn series(&self) -> QuerySeries {
-        let server = Labels::new([("server", "dns://:53"), ("view", ""), ("zone", ".")]);
-        let protocol = server.with("proto", if self.is_udp { "udp" } else { "tcp" });
+        let server_labels = Labels::new([("server", "dns://:53"), ("view", ""), ("zone", ".")]);
+        let protocol_labels = server_labels.with("proto", if self.is_udp { "udp" } else { "tcp" });
         // Family 1 is IPv4, on which the server listens.
-        let requests = protocol
+        let requests = protocol_labels
             .with("family", "1")
             .with("type", self.kind.map_or("other", Into::into));
         let plugin = if self.forwarded {
@@ -136,24 +136,24 @@ impl Query {
         } else {
             "kubernetes"
         };
-        let responses = server
+        let responses = server_labels
             .with("plugin", plugin)
             .with("rcode", code_name(self.code));
 
         QuerySeries {
             requests: METRICS.requests.get_or_create_owned(&requests),
             responses: METRICS.responses.get_or_create_owned(&responses),
-            duration: METRICS.durations.get_or_create_owned(&server),
-            size: METRICS.sizes.get_or_create_owned(&protocol),
+            duration: METRICS.durations.get_or_create_owned(&server_labels),
+            size: METRICS.sizes.get_or_create_owned(&protocol_labels),
         }
     }
 }
 
 impl ForwardSeries {
     fn new((server, code): &(SocketAddr, Option<&str>)) -> Self {
-        let to = Labels::new([("to", &server.to_string())]);
+        let server_labels = Labels::new([("to", &server.to_string())]);
         let responses = code.map(|code| {
-            let labels = to.with("rcode", code);
+            let labels = server_labels.with("rcode", code);
             let duration = METRICS
                 .forward_durations
                 .get_or_create_owned(&labels.with("proxy_name", "forward"));
@@ -163,7 +163,7 @@ impl ForwardSeries {
             )
         });
         ForwardSeries {
-            requests: METRICS.forward_requests.get_or_create_owned(&to),
+            requests: METRICS.forward_requests.get_or_create_owned(&server_labels),
             responses,
         }
     }

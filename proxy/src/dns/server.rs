@@ -31,10 +31,10 @@ use super::{Activity, DnsHandler};
 const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of connections of all clients.
 const MAX_TCP_CONNECTIONS: usize = 500;
-/// Time to wait after `accept` has failed, for example for lack of file descriptors.
+/// Time to wait after `serve_tcp` has failed, for example for lack of file descriptors.
 const ACCEPT_ERROR_DELAY: Duration = Duration::from_millis(100);
-/// Space for the queries that arrive while no process reads them: about 10,000. It takes memory
-/// only then.
+/// Size of the UDP receive buffer. It holds about 10,000 queries while no process reads the socket.
+/// The kernel allocates memory only for the queries that are waiting.
 const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
 const TCP_SEND_BUFFER_BYTES: usize = 32 << 10;
 const TCP_BACKLOG: i32 = 4096;
@@ -144,16 +144,16 @@ impl DnsServer {
         let sockets = sockets.to_vec();
         let stop = CancellationToken::new();
         let stopped = stop.clone();
-        let (report, started) = std::sync::mpsc::channel();
+        let (startup_sender, startup_result) = std::sync::mpsc::channel();
         let serve = move || {
             // Sending cannot fail, because the caller waits for the report.
             match DnsRuntime::new(sockets) {
                 Ok(DnsRuntime { runtime, udp, tcp }) => {
-                    let _ = report.send(Ok(()));
-                    runtime.block_on(answer(udp, tcp, handler, stopped));
+                    let _ = startup_sender.send(Ok(()));
+                    runtime.block_on(serve_queries(udp, tcp, handler, stopped));
                 }
                 Err(error) => {
-                    let _ = report.send(Err(error));
+                    let _ = startup_sender.send(Err(error));
                 }
             }
         };
@@ -161,7 +161,7 @@ impl DnsServer {
         let thread = std::thread::Builder::new()
             .name("dns".to_owned())
             .spawn(serve)?;
-        started.recv().map_err(io::Error::other)??;
+        startup_result.recv().map_err(io::Error::other)??;
         Ok(Self {
             stop,
             thread: Some(thread),
@@ -180,13 +180,13 @@ impl Drop for DnsServer {
 }
 
 /// Answers queries from the time at which the zone is complete until `stop`.
-async fn answer(
+async fn serve_queries(
     udp: Vec<tokio::net::UdpSocket>,
     tcp: Vec<tokio::net::TcpListener>,
     handler: DnsHandler,
     stop: CancellationToken,
 ) {
-    let zone_synced = timeout(ZONE_TIMEOUT, synced(&handler.zone));
+    let zone_synced = timeout(ZONE_TIMEOUT, wait_until_synced(&handler.zone));
     match stop.run_until_cancelled(zone_synced).await {
         None => return,
         Some(Ok(())) => {}
@@ -201,16 +201,19 @@ async fn answer(
     let limit = Limit::new(MAX_TCP_CONNECTIONS);
     let accept_loops = tcp
         .iter()
-        .map(|listener| accept(listener, &handler, &limit));
+        .map(|listener| serve_tcp(listener, &handler, &limit));
     stop.run_until_cancelled(join_all(accept_loops)).await;
 
-    if timeout(DRAIN_TIMEOUT, idle(&activity)).await.is_err() {
+    if timeout(DRAIN_TIMEOUT, wait_until_idle(&activity))
+        .await
+        .is_err()
+    {
         debug!("stopping with unanswered DNS queries; their clients will ask again");
     }
 }
 
 /// Serves TCP without hickory's server, which cannot limit the number of connections.
-async fn accept(listener: &tokio::net::TcpListener, handler: &DnsHandler, limit: &Limit) {
+async fn serve_tcp(listener: &tokio::net::TcpListener, handler: &DnsHandler, limit: &Limit) {
     loop {
         let (mut stream, client) = match listener.accept().await {
             Ok(connection) => connection,
@@ -251,15 +254,17 @@ async fn answer_query(
     timeout(TCP_IDLE_TIMEOUT, write_message(stream, &response)).await?
 }
 
-async fn synced(zone: &Arc<ArcSwap<ClusterZone>>) {
+async fn wait_until_synced(zone: &Arc<ArcSwap<ClusterZone>>) {
     while !zone.load().is_synced() {
         sleep(ZONE_POLL_INTERVAL).await;
     }
 }
 
 /// Waits for a moment in which every query that was read has been answered.
-async fn idle(activity: &Activity) {
+async fn wait_until_idle(activity: &Activity) {
     loop {
+        // Read the answers before the sleep, so that a match also means that no query has arrived
+        // during the sleep.
         let answered = activity.answered.load(Ordering::Relaxed);
         sleep(Duration::from_millis(1)).await;
         if activity.received.load(Ordering::Relaxed) == answered {

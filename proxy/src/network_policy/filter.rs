@@ -46,15 +46,15 @@ impl PolicyFilter {
         })
     }
 
-    /// Puts the policies in force. `added` is the address of a new pod, which must not inherit the
-    /// connections of a former one.
+    /// Puts the policies in force. `new_pod_address` is the address of a new pod, which must not
+    /// inherit the connections of a former one.
     ///
     /// # Errors
     /// If the kernel rejects a change. The next call then writes all rules again.
     pub fn apply(
         &mut self,
         input: &PolicyInput,
-        added: Option<IpAddr>,
+        new_pod_address: Option<IpAddr>,
     ) -> Result<(), NetlinkError> {
         let wanted = compile(input);
         if !input.policies.is_empty() {
@@ -62,11 +62,11 @@ impl PolicyFilter {
                 self.stale_addresses
                     .extend(departed_peers(installed, input));
             }
-            if let Some(address) = added {
+            if let Some(address) = new_pod_address {
                 self.stale_addresses.insert(address);
             }
         }
-        if added.is_some() {
+        if new_pod_address.is_some() {
             // A new pod can need the same rules as its predecessor. Nothing is written then, so a
             // lost table would go unnoticed without this check.
             self.check()?;

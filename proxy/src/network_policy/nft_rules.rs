@@ -34,7 +34,8 @@ use crate::nft_rules::{Scope, frontend_key};
 const TABLE: &str = "orlop-policy";
 /// Copy of the table that filters while the table is replaced.
 const STANDBY_TABLE: &str = "orlop-policy-standby";
-/// Base chains with their hook numbers. The input hook gets the packets of pods to their own node.
+/// Name, hook and direction of each base chain. Packets from a pod to its own node pass the input
+/// hook, so that hook checks egress.
 const BASE_CHAINS: [(&str, u32, Direction); 4] = [
     ("input-egress", INPUT, Direction::Egress),
     ("forward-egress", FORWARD, Direction::Egress),
@@ -74,7 +75,7 @@ const DROP_SECONDS: u32 = 300;
 /// If the kernel rejects a transaction.
 pub fn replace(socket: &Socket, dns: IpAddr, ruleset: &PolicyRuleset) -> Result<(), NetlinkError> {
     let family = IpFamily::of(dns);
-    let write = |table| {
+    let write_table = |table| {
         nftables::replace_owned_table(socket, table_family(family), table, |transaction| {
             add_base_chains(transaction, family, dns);
             add_changes(transaction, family, &PolicyRuleset::default(), ruleset);
@@ -85,9 +86,9 @@ pub fn replace(socket: &Socket, dns: IpAddr, ruleset: &PolicyRuleset) -> Result<
     // the new hooks before they have rules, and the old hooks after they have lost theirs. The
     // standby table filters such packets.
     if nftables::has_table(socket, table_family(family), TABLE)? {
-        write(STANDBY_TABLE)?;
+        write_table(STANDBY_TABLE)?;
     }
-    write(TABLE)?;
+    write_table(TABLE)?;
     nftables::remove_table_if_present(socket, table_family(family), STANDBY_TABLE)
 }
 
@@ -188,18 +189,18 @@ fn add_base_chains(transaction: &mut NftTransaction, family: IpFamily, dns: IpAd
         &[to_dns, go_to_pod_chain(family, Direction::Egress)].concat(),
     );
 
-    for (name, number, direction) in BASE_CHAINS {
-        transaction.add_chain(name, Some(hooks::filter(number)));
+    for (name, hook, direction) in BASE_CHAINS {
+        transaction.add_chain(name, Some(hooks::filter(hook)));
         transaction.add_rule(name, &nftables::accept_established());
-        if family == IpFamily::V6 && number == INPUT {
+        if family == IpFamily::V6 && hook == INPUT {
             transaction.add_rule(name, &accept_neighbour_discovery());
         }
-        if number == INPUT {
+        if hook == INPUT {
             // The chain `DNS_EGRESS` has checked these packets.
             let destination = NftExpr::OriginalDestination { register: REGISTER };
             transaction.add_rule(name, &[destination, is_dns.clone(), NftExpr::Accept]);
         }
-        if number == OUTPUT {
+        if hook == OUTPUT {
             let mut jump = from_gateway().to_vec();
             jump.push(NftExpr::Jump(FROM_GATEWAY.to_owned()));
             transaction.add_rule(name, &jump);
@@ -239,7 +240,7 @@ fn add_changes(
         }
         reset_chain(transaction, name, old.chains.contains_key(name));
         for rule in rules {
-            transaction.add_rule(name, &expressions(family, rule));
+            transaction.add_rule(name, &allow_expressions(family, rule));
         }
     }
 
@@ -252,19 +253,19 @@ fn add_changes(
         let (direction, ip) = *pod;
         let name = pod_chain(pod);
         // The element of an isolated pod is never replaced: a packet that finds none would pass.
-        let is_isolated = old.isolated.contains_key(pod);
-        if !is_isolated {
+        let was_isolated = old.isolated.contains_key(pod);
+        if !was_isolated {
             let key = [Field::Address, Field::Protocol, Field::Port];
             transaction.add_set(&drop_set(pod), &key, MapType::Recorded(MAX_DROPS));
         }
 
-        reset_chain(transaction, &name, is_isolated);
+        reset_chain(transaction, &name, was_isolated);
         let own_address = AllowRule {
             direction,
             peer: PeerMatch::Address(ip),
             port: PortMatch::Any,
         };
-        transaction.add_rule(&name, &expressions(family, &own_address));
+        transaction.add_rule(&name, &allow_expressions(family, &own_address));
         for policy in policies {
             transaction.add_rule(&name, &[NftExpr::Jump(policy.clone())]);
         }
@@ -273,7 +274,7 @@ fn add_changes(
         // full.
         transaction.add_rule(&name, &record_drop(pod));
         transaction.add_rule(&name, &[NftExpr::Drop]);
-        if !is_isolated {
+        if !was_isolated {
             transaction.add_elements(direction.name(), std::iter::once(pod_element(pod)));
         }
     }
@@ -394,6 +395,7 @@ fn from_gateway() -> [NftExpr; 2] {
     ]
 }
 
+/// Leaves an empty chain with this name, by flushing or creating it.
 fn reset_chain(transaction: &mut NftTransaction, name: &str, exists: bool) {
     if exists {
         transaction.flush_chain(name)
@@ -402,6 +404,7 @@ fn reset_chain(transaction: &mut NftTransaction, name: &str, exists: bool) {
     }
 }
 
+/// Creates a set if it has no `old` version, and writes the elements that differ.
 fn write_set(transaction: &mut NftTransaction, name: &str, old: Option<&Set>, new: &Set) {
     match (old, new) {
         (Some(_), _) => {}
@@ -485,9 +488,9 @@ fn pod_element(pod: &(Direction, IpAddr)) -> Element {
     (address_bytes(address), ElementValue::Goto(pod_chain(pod)))
 }
 
-fn expressions(family: IpFamily, rule: &AllowRule) -> Vec<NftExpr> {
+fn allow_expressions(family: IpFamily, rule: &AllowRule) -> Vec<NftExpr> {
     let peer = load_peer(family, rule.direction);
-    let mut list = match &rule.peer {
+    let mut expressions = match &rule.peer {
         PeerMatch::Any => Vec::new(),
         PeerMatch::LocalGateway => from_gateway().into(),
         PeerMatch::Address(ip) => {
@@ -512,17 +515,17 @@ fn expressions(family: IpFamily, rule: &AllowRule) -> Vec<NftExpr> {
     match &rule.port {
         PortMatch::Any => {}
         PortMatch::Range(protocol, ports) => {
-            list.extend(nftables::match_ports(protocol.number(), ports.clone()))
+            expressions.extend(nftables::match_ports(protocol.number(), ports.clone()))
         }
         PortMatch::Set(set) => {
-            list.extend(frontend_key(family, REGISTER, Scope::default()));
-            list.push(NftExpr::Lookup {
+            expressions.extend(frontend_key(family, REGISTER, Scope::default()));
+            expressions.push(NftExpr::Lookup {
                 set: set.clone(),
                 key: REGISTER,
                 into: None,
             });
         }
     }
-    list.push(NftExpr::Accept);
-    list
+    expressions.push(NftExpr::Accept);
+    expressions
 }

@@ -33,9 +33,9 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of such requests at the same time.
 const PARALLEL_LOOKUPS: usize = 16;
-/// Key of all scopes in the disk cache. It equals the key of an informer of all identities, so it
-/// replaces the entry of earlier versions.
-const ENTRY: &str = "podidentities networking.orlop.dev   ";
+/// Key under which the pods of all scopes are saved. Earlier releases saved an informer of all
+/// identities under this exact key, trailing spaces included, so their entry is overwritten.
+const DISK_CACHE_KEY: &str = "podidentities networking.orlop.dev   ";
 
 type Pods = Indexer<PodIdentity>;
 
@@ -89,7 +89,7 @@ impl PeerWatches {
     }
 
     /// Starts the missing watches, and waits until they are listed or no server is available.
-    async fn listed(&self, scopes: &BTreeSet<IdentityScope>, has_deadline: bool) {
+    async fn wait_until_listed(&self, scopes: &BTreeSet<IdentityScope>, has_deadline: bool) {
         let watches: Vec<_> = scopes.iter().map(|scope| self.watch(scope)).collect();
         for watch in watches {
             tokio::select! {
@@ -167,9 +167,9 @@ impl PeerWatches {
     /// Returns `local_pods` together with the pods of `scopes`, and ends all other watches. Calls
     /// must not overlap.
     ///
-    /// A peer that is missing in the result counts as deleted, and loses its connections. So the
-    /// result has a pod once more after its scope has ended, or after it has left the scope with a
-    /// change of its labels.
+    /// The caller treats a peer that is missing from the result as deleted, and ends its
+    /// connections. A pod that still exists therefore appears in one more result after its scope
+    /// has ended, or after new labels have taken it out of the scope.
     pub async fn read(
         &self,
         scopes: &BTreeSet<IdentityScope>,
@@ -178,19 +178,19 @@ impl PeerWatches {
     ) -> Pods {
         // The first result has no deadline, because it replaces the rules of the previous process.
         let last = self.last_read.lock().clone();
-        self.listed(scopes, last.is_some()).await;
+        self.wait_until_listed(scopes, last.is_some()).await;
 
         // Until all scopes are listed, the disk cache stands in for the missing pods.
-        let mut listed = self.watches.lock().clone();
-        listed.retain(|_, watch| watch.pods.is_synced());
-        let mut stores: BTreeMap<_, _> = listed
+        let mut synced_watches = self.watches.lock().clone();
+        synced_watches.retain(|_, watch| watch.pods.is_synced());
+        let mut stores: BTreeMap<_, _> = synced_watches
             .iter()
             .map(|(scope, watch)| (scope, watch.pods.store()))
             .collect();
         let is_complete = scopes.iter().all(|scope| stores.contains_key(scope));
         let mut last = match last {
             None if !is_complete => LastRead {
-                saved: self.load().await,
+                saved: self.load_from_disk().await,
                 labelled: Vec::new(),
             },
             last => last.unwrap_or_default(),
@@ -207,26 +207,29 @@ impl PeerWatches {
         let missing = missing
             .filter(|pod| pods.get(&pod.key()).is_none() && is_peer(pod))
             .collect();
-        let relabelled = self.look_up(missing).await;
+        let relabelled = self.fetch_existing_pods(missing).await;
         for pod in relabelled.iter().cloned() {
             pods.insert(pod.key(), Arc::new(pod));
         }
 
-        // Former scopes and saved pods can have the peers of a scope that is not listed yet.
+        // End the watches of former scopes, but only once all current scopes are listed. Until
+        // then, a former scope may be the only source of a peer.
         let is_needed = |scope: &IdentityScope| {
-            scopes.contains(scope) || !is_complete && listed.contains_key(scope)
+            scopes.contains(scope) || (!is_complete && synced_watches.contains_key(scope))
         };
         self.watches.lock().retain(|scope, _| is_needed(scope));
+
+        // Remember the pods that can leave their scope through a change of labels.
         stores.retain(|scope, _| is_needed(scope) && matches!(scope, IdentityScope::Labels(_)));
         // A pod that is still a peer is about to arrive in another watch.
         let arriving = relabelled.into_iter().filter(&is_peer).collect();
         last.labelled = stores.into_values().chain([arriving]).collect();
 
-        let has_saved_pods = is_complete && !last.saved.is_empty();
+        let drops_saved_pods = is_complete && !last.saved.is_empty();
         if is_complete {
             last.saved = Pods::default();
         }
-        if has_saved_pods || !listed.keys().all(is_needed) {
+        if drops_saved_pods || !synced_watches.keys().all(is_needed) {
             // Ask for a result without the pods that are no longer watched. This cannot fail,
             // because `self` owns the receiver.
             let _ = self.sender.unbounded_send(CacheChange::Synced);
@@ -235,7 +238,7 @@ impl PeerWatches {
 
         if let Some(cache) = &self.disk_cache {
             let pods = pods.clone();
-            cache.save(ENTRY, Priority::Normal, move || {
+            cache.save(DISK_CACHE_KEY, Priority::Normal, move || {
                 encode_list(pods.iter().map(serde_json::to_vec))
             });
         }
@@ -244,7 +247,7 @@ impl PeerWatches {
 
     /// Returns the pods that still exist. A watch cannot tell, because it reports a pod that no
     /// longer matches as deleted.
-    async fn look_up(&self, pods: Vec<Arc<PodIdentity>>) -> Vec<PodIdentity> {
+    async fn fetch_existing_pods(&self, pods: Vec<Arc<PodIdentity>>) -> Vec<PodIdentity> {
         let deadline = Instant::now() + LOOKUP_TIMEOUT;
         let look_up = |pod: Arc<PodIdentity>| async move {
             let params = ListParams::all().fields(format!("metadata.name={}", pod.name()));
@@ -272,11 +275,11 @@ impl PeerWatches {
     }
 
     /// Returns the pods of the disk cache. Without them, the rules allow no pods of other nodes.
-    async fn load(&self) -> Pods {
+    async fn load_from_disk(&self) -> Pods {
         let Some(cache) = &self.disk_cache else {
             return Pods::default();
         };
-        let Some(list) = cache.load(ENTRY).await else {
+        let Some(list) = cache.load(DISK_CACHE_KEY).await else {
             return Pods::default();
         };
         match serde_json::from_slice::<BTreeMap<String, Vec<PodIdentity>>>(&list) {

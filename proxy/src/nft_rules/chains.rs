@@ -13,8 +13,11 @@ use super::elements::{
     AFFINITY, AFFINITY_BACKENDS, AFFINITY_IDS, BACKENDS, CHAINS, Scope, chain_name,
 };
 
-/// Registers of a rule. The client's address, the frontend and an ID are consecutive, so that
-/// neighbours form the longer keys. With IPv6, they and a backend fill all 16 registers.
+/// Layout of the 32-bit registers of a rule: `[client address][frontend key][value]`.
+///
+/// A lookup reads its key from consecutive registers. This order allows both of the keys
+/// `client + frontend` and `frontend + value`. With IPv6, a backend fills the rest of the 16
+/// registers.
 struct Registers {
     /// Beginning of the frontend's key.
     frontend: u32,
@@ -43,15 +46,18 @@ impl Registers {
     fn load_id(&self, load: NftExpr) -> [NftExpr; 5] {
         [
             load,
+            // Save the packet's mark.
             NftExpr::LoadMark {
                 register: self.value + 1,
             },
+            // Copy the ID to the mark and back.
             NftExpr::StoreMark {
                 register: self.value,
             },
             NftExpr::LoadMark {
                 register: self.value,
             },
+            // Restore the saved mark.
             NftExpr::StoreMark {
                 register: self.value + 1,
             },
@@ -68,6 +74,7 @@ pub fn frontend_key(family: IpFamily, first: u32, scope: Scope) -> Vec<NftExpr> 
         first + address_registers(family)
     };
     let protocol = NftExpr::Protocol { register };
+    // TCP, UDP and SCTP all have the destination port in bytes 2 and 3.
     let port = NftExpr::TransportHeader {
         register: register + 1,
         offset: 2,
@@ -140,7 +147,7 @@ fn selection_rules(family: IpFamily, selector: &Selector) -> Vec<Vec<NftExpr>> {
 
     // The rules below are assembled from these steps.
     let key = frontend_key(family, frontend, scope);
-    let pick = registers.load_id(NftExpr::Random {
+    let pick_random_number = registers.load_id(NftExpr::Random {
         register: value,
         modulus: selector.size,
     });
@@ -149,7 +156,7 @@ fn selection_rules(family: IpFamily, selector: &Selector) -> Vec<Vec<NftExpr>> {
         key,
         into: Some(into),
     };
-    let find_in = |map: &str| [lookup(map, frontend, value + 1)];
+    let find_backend_in = |map: &str| [lookup(map, frontend, value + 1)];
     let address = value + 1;
     let translate = [match selector.key {
         FrontendKey::Address => NftExpr::DestinationAddressNat { address },
@@ -177,29 +184,51 @@ fn selection_rules(family: IpFamily, selector: &Selector) -> Vec<Vec<NftExpr>> {
             value,
             timeout_seconds,
         };
-        let connect = [&find_in(AFFINITY_BACKENDS)[..], &[remember], &translate].concat();
+        let remember_and_translate = [
+            &find_backend_in(AFFINITY_BACKENDS)[..],
+            &[remember],
+            &translate,
+        ]
+        .concat();
 
         // A known client returns to its backend.
         rules.push(
             [
                 &key[..],
                 &registers.load_id(lookup(AFFINITY, client, value)),
-                &connect,
+                &remember_and_translate,
             ]
             .concat(),
         );
 
         // The client is new, or its backend was removed. If the map is full, the last rule applies.
-        let forget = [NftExpr::DeleteElement {
+        let forget_client = [NftExpr::DeleteElement {
             set,
             key: client,
             value,
         }];
         let find_id = registers.load_id(lookup(AFFINITY_IDS, frontend, value));
-        rules.push([&key[..], &pick, &find_id, &forget, &connect].concat());
+        rules.push(
+            [
+                &key[..],
+                &pick_random_number,
+                &find_id,
+                &forget_client,
+                &remember_and_translate,
+            ]
+            .concat(),
+        );
     }
 
     // Without affinity, pick a backend at random.
-    rules.push([&key[..], &pick, &find_in(BACKENDS), &translate].concat());
+    rules.push(
+        [
+            &key[..],
+            &pick_random_number,
+            &find_backend_in(BACKENDS),
+            &translate,
+        ]
+        .concat(),
+    );
     rules
 }

@@ -84,7 +84,7 @@ fn key_suffix(key: FrontendKey) -> &'static str {
 /// Adds all sets and maps, without elements.
 pub fn add_sets(transaction: &mut NftTransaction) {
     const FRONTEND: &[Field] = &[Address, Protocol, Port];
-    let id = MapType::Data(&[Mark]);
+    let id_map = MapType::Data(&[Mark]);
 
     for scope in [
         Scope::new(FrontendKey::AddressAndPort, Clients::All),
@@ -106,18 +106,18 @@ pub fn add_sets(transaction: &mut NftTransaction) {
         let with_client = [&[Address], frontend].concat();
         let with_id = [frontend, &[Mark]].concat();
 
-        transaction.add_set(&scope.name(FRONTENDS), frontend, id);
+        transaction.add_set(&scope.name(FRONTENDS), frontend, id_map);
         transaction.add_set(&scope.name(BACKENDS), &with_id, backend);
         transaction.add_set(
             &scope.name(AFFINITY),
             &with_client,
             MapType::Dynamic(&[Mark]),
         );
-        transaction.add_set(&scope.name(AFFINITY_IDS), &with_id, id);
+        transaction.add_set(&scope.name(AFFINITY_IDS), &with_id, id_map);
         transaction.add_set(&scope.name(AFFINITY_BACKENDS), &with_id, backend);
     }
 
-    transaction.add_set(HOST_PORTS, FRONTEND, id);
+    transaction.add_set(HOST_PORTS, FRONTEND, id_map);
     transaction.add_set(CHAINS, &[Mark], MapType::Verdict);
     transaction.add_set(HAIRPINS, &[Address, Address], MapType::Set);
     transaction.add_set(LOCAL_BACKENDS, &[Address], MapType::Set);

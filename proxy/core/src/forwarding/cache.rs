@@ -25,15 +25,18 @@ pub struct ResponseCache {
 #[derive(Debug)]
 struct Entry {
     response: Box<[u8]>,
-    stored: Duration,
-    expires: Duration,
+    stored_at: Duration,
+    expires_at: Duration,
 }
 
 impl ResponseCache {
     /// Returns a response that has not expired, with its age.
     pub fn get(&self, key: &str, now: Duration) -> Option<(&[u8], Duration)> {
-        let entry = self.entries.get(key).filter(|entry| now < entry.expires)?;
-        Some((&entry.response, now.saturating_sub(entry.stored)))
+        let entry = self
+            .entries
+            .get(key)
+            .filter(|entry| now < entry.expires_at)?;
+        Some((&entry.response, now.saturating_sub(entry.stored_at)))
     }
 
     /// Stores a response. Removes the oldest entries if they have expired, or for lack of space.
@@ -42,12 +45,12 @@ impl ResponseCache {
             return;
         }
 
-        let expires = now + Duration::from_secs(ttl_seconds.min(MAX_TTL_SECONDS).into());
+        let expires_at = now + Duration::from_secs(ttl_seconds.min(MAX_TTL_SECONDS).into());
         let key = Arc::<str>::from(key);
         let entry = Entry {
             response: response.into(),
-            stored: now,
-            expires,
+            stored_at: now,
+            expires_at,
         };
 
         self.bytes += entry.bytes(&key);

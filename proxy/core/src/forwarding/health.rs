@@ -15,18 +15,18 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Recent failures of each server that was queried.
 #[derive(Debug, Default)]
-pub struct ServerHealth(BTreeMap<SocketAddr, Failures>);
+pub struct ServerHealth(BTreeMap<SocketAddr, ServerState>);
 
 #[derive(Debug, Default)]
-struct Failures {
-    count: u32,
+struct ServerState {
+    consecutive_failures: u32,
     last_response: Duration,
     next_probe: Duration,
 }
 
-impl Failures {
+impl ServerState {
     fn is_down(&self) -> bool {
-        self.count >= MAX_FAILURES
+        self.consecutive_failures >= MAX_FAILURES
     }
 }
 
@@ -34,21 +34,21 @@ impl ServerHealth {
     /// Returns the servers in the order in which a query tries them. Servers that are down come
     /// last.
     pub fn order(&self, mut servers: Vec<SocketAddr>) -> Vec<SocketAddr> {
-        servers.sort_by_key(|server| self.0.get(server).is_some_and(Failures::is_down));
+        servers.sort_by_key(|server| self.0.get(server).is_some_and(ServerState::is_down));
         servers
     }
 
     /// Returns `true` if a server is down and due for a probe, and schedules the next probe. A
     /// probe is a copy of a query, for whose response no client waits.
     pub fn take_probe(&mut self, server: SocketAddr, now: Duration) -> bool {
-        let Some(failures) = self.0.get_mut(&server) else {
+        let Some(state) = self.0.get_mut(&server) else {
             return false;
         };
-        if !failures.is_down() || now < failures.next_probe {
+        if !state.is_down() || now < state.next_probe {
             return false;
         }
 
-        failures.next_probe = now + PROBE_INTERVAL;
+        state.next_probe = now + PROBE_INTERVAL;
         true
     }
 
@@ -56,20 +56,20 @@ impl ServerHealth {
     pub fn record_response(&mut self, server: SocketAddr, now: Duration) {
         self.0.insert(
             server,
-            Failures {
+            ServerState {
                 last_response: now,
-                ..Failures::default()
+                ..ServerState::default()
             },
         );
     }
 
-    /// Records that a server did not respond to the query that was sent at `sent`. The failure does
-    /// not count if the server has answered another query since, because then only this name is
-    /// slow.
-    pub fn record_failure(&mut self, server: SocketAddr, sent: Duration) {
-        let failures = self.0.entry(server).or_default();
-        if failures.last_response <= sent {
-            failures.count = failures.count.saturating_add(1);
+    /// Records that a server did not respond to the query that was sent at `sent_at`. The failure
+    /// does not count if the server has answered another query since, because then only this name
+    /// is slow.
+    pub fn record_failure(&mut self, server: SocketAddr, sent_at: Duration) {
+        let state = self.0.entry(server).or_default();
+        if state.last_response <= sent_at {
+            state.consecutive_failures = state.consecutive_failures.saturating_add(1);
         }
     }
 }

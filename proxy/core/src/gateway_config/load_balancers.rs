@@ -57,13 +57,13 @@ impl LoadBalancer {
         })
     }
 
-    pub(super) fn holds(&self, port: u16) -> bool {
+    pub(super) fn holds_port(&self, port: u16) -> bool {
         self.ports.iter().any(|(held, _)| *held == port)
     }
 
     /// Returns the fragment that relays the ports on each IPv6 address in `addresses`, or `None` if
     /// there is nothing to relay.
-    pub(super) fn relays(&self, addresses: &BTreeSet<IpAddr>) -> Option<Fragment> {
+    pub(super) fn relay_fragment(&self, addresses: &BTreeSet<IpAddr>) -> Option<Fragment> {
         if !self.may_relay || !addresses.iter().any(IpAddr::is_ipv6) {
             return None;
         }
@@ -82,7 +82,7 @@ impl LoadBalancer {
             let key = format!("{kind}/{namespace}/{name}:{port}");
 
             // Listen on each address.
-            let mut ids = Vec::new();
+            let mut host_ids = Vec::new();
             for ip in addresses.iter().filter(|ip| ip.is_ipv6()) {
                 let id = format!("{key}@{ip}");
                 let tcp = VirtualHost::new("", model::Protocol::Tcp(Vec::new()));
@@ -96,7 +96,7 @@ impl LoadBalancer {
                     port: *port,
                     host,
                 });
-                ids.push(id);
+                host_ids.push(id);
             }
 
             // Route the connections of these listeners to the Service port.
@@ -111,7 +111,7 @@ impl LoadBalancer {
                 backends,
             };
             fragment.attachments.push(Attachment {
-                hosts: ids,
+                hosts: host_ids,
                 stream_routes: vec![route],
                 ..Attachment::default()
             });

@@ -1,8 +1,8 @@
 //! Finds the Services whose requests wait for the next pod when they have no endpoint
 //! (docs/adr/058-scale-to-zero.md).
 //!
-//! These are the Services of Apps. That is known before a pod is deleted, so no request arrives too
-//! early to be held.
+//! All Services of Apps qualify. The gateway knows them before any pod is deleted, so it can hold
+//! even the first request that arrives after the deletion.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -53,7 +53,7 @@ impl AppServices {
     }
 
     /// Returns the Services in `routed` whose requests are held while there is no endpoint.
-    pub(super) fn holding(
+    pub(super) fn services_awaiting_pod(
         &mut self,
         routed: &BTreeSet<Arc<str>>,
         slices_of: &dyn Fn(&str) -> Vec<Arc<EndpointSlice>>,
@@ -61,13 +61,13 @@ impl AppServices {
         self.0
             .retain(|name, service| !service.is_deleted || routed.contains(name.as_str()));
 
-        let mut holding = BTreeSet::new();
+        let mut awaiting_pod = BTreeSet::new();
         for (name, service) in &mut self.0 {
             if routed.contains(name.as_str()) && service.expects_pod(&slices_of(name.as_str())) {
-                holding.insert(name.clone());
+                awaiting_pod.insert(name.clone());
             }
         }
-        holding
+        awaiting_pod
     }
 }
 

@@ -93,17 +93,29 @@ impl GatewayNode {
     /// Whether IP blocks contain an address of the gateway: its identity, or one from which the
     /// node itself connects.
     pub(super) fn is_in(&self, ranges: &[RangeInclusive<IpAddr>]) -> bool {
-        let addresses = [Some(self.identity()), nth(self.pod_cidr, 1), self.address];
+        let addresses = [
+            Some(self.identity()),
+            self.pod_network_address(),
+            self.address,
+        ];
         addresses
             .iter()
             .flatten()
             .any(|address| contains(ranges, address))
     }
 
-    /// Whether IP blocks allow the gateway, but may lack the address from which its node connects.
-    /// That depends on whether the packets go through a tunnel.
+    /// Returns the node's own address in its pod CIDR.
+    fn pod_network_address(&self) -> Option<IpAddr> {
+        nth(self.pod_cidr, 1)
+    }
+
+    /// Whether the gateway needs source NAT to its identity in order to pass these IP blocks.
+    ///
+    /// Without NAT, its packets come from one of two addresses of the node, depending on whether
+    /// they go through a tunnel. NAT is needed if the blocks allow the gateway, but not both
+    /// addresses.
     pub(super) fn needs_identity_for(&self, ranges: &[RangeInclusive<IpAddr>]) -> bool {
-        let sources = [nth(self.pod_cidr, 1), self.address];
+        let sources = [self.pod_network_address(), self.address];
         let allows_all_sources = sources
             .iter()
             .all(|source| source.is_some_and(|address| contains(ranges, &address)));

@@ -46,13 +46,14 @@ fn to_address(family: IpFamily, bits: u128) -> IpAddr {
 }
 
 /// Returns the gaps between the exceptions of a block. A gap is empty if it ends before it starts.
+/// Returns `None` if any CIDR of the block is invalid or of the other family.
 fn without_exceptions(family: IpFamily, block: &IPBlock) -> Option<Vec<Bounds>> {
-    let (mut start, end) = parse(family, &block.cidr)?;
+    let (mut start, end) = cidr_bounds(family, &block.cidr)?;
     let mut exceptions: Vec<_> = block
         .except
         .iter()
         .flatten()
-        .map(|cidr| parse(family, cidr))
+        .map(|cidr| cidr_bounds(family, cidr))
         .collect::<Option<_>>()?;
     exceptions.sort_unstable();
 
@@ -71,7 +72,7 @@ fn without_exceptions(family: IpFamily, block: &IPBlock) -> Option<Vec<Bounds>> 
 }
 
 /// Returns the bounds of a CIDR, or `None` if it is invalid or of the other family.
-fn parse(family: IpFamily, cidr: &str) -> Option<Bounds> {
+fn cidr_bounds(family: IpFamily, cidr: &str) -> Option<Bounds> {
     let cidr: IpNet = cidr.parse().ok()?;
     if !family.has(cidr) {
         return None;

@@ -71,13 +71,14 @@ impl<'a> RuleCompiler<'a> {
         let mut chain = Vec::new();
         for (index, rule) in rules(policy, direction).iter().enumerate() {
             let mut add_set = |kind: &str, set: Set| {
+                // Sets of ranges cannot be updated, so each version of the policy gets new names.
                 let set_name = format!("{name}-{}-{index}-{kind}", policy.resource_version());
                 ruleset.sets.insert(set_name.clone(), set);
                 set_name
             };
 
             // Collect the conditions for peers: selected pods, gateways and IP blocks.
-            let peer_pods = select(self.input, rule, &self.pods);
+            let peer_pods = select_peer_pods(self.input, rule, &self.pods);
             let mut peers = Vec::new();
             if rule.peers.is_empty() {
                 peers.push(PeerMatch::Any);
@@ -86,9 +87,9 @@ impl<'a> RuleCompiler<'a> {
                 let addresses = peer_pods.iter().map(|(address, _)| *address).collect();
                 peers.push(PeerMatch::Set(add_set("pods", Set::Pods(addresses))));
             }
-            let ranges = rule.ranges(self.input.family());
+            let ranges = rule.ip_ranges(self.input.family());
             if direction == Direction::Ingress {
-                let (is_local_allowed, remote) = self.gateways(rule, &ranges);
+                let (is_local_allowed, remote) = self.allowed_gateways(rule, &ranges);
                 if is_local_allowed {
                     peers.push(PeerMatch::LocalGateway);
                 }
@@ -108,12 +109,14 @@ impl<'a> RuleCompiler<'a> {
             }
             if rule.has_named_port() {
                 // A name refers to a port of the destination.
-                let named = match direction {
-                    Direction::Ingress => rule.resolve_names(selected.iter()),
-                    Direction::Egress if has_only_pods => rule.resolve_names(peer_pods.iter()),
-                    Direction::Egress => rule.resolve_names(self.pods.values().flatten()),
+                let named_ports = match direction {
+                    Direction::Ingress => rule.resolve_named_ports(selected.iter()),
+                    Direction::Egress if has_only_pods => {
+                        rule.resolve_named_ports(peer_pods.iter())
+                    }
+                    Direction::Egress => rule.resolve_named_ports(self.pods.values().flatten()),
                 };
-                ports.push(PortMatch::Set(add_set("ports", Set::Ports(named))));
+                ports.push(PortMatch::Set(add_set("ports", Set::Ports(named_ports))));
             }
 
             // Allow each combination of a peer and a port.
@@ -133,7 +136,7 @@ impl<'a> RuleCompiler<'a> {
 
     /// Returns whether an ingress rule allows the gateway of this node, and the identities of the
     /// others that it allows.
-    fn gateways(
+    fn allowed_gateways(
         &self,
         rule: &PolicyRule<'_>,
         ranges: &[RangeInclusive<IpAddr>],
@@ -157,11 +160,11 @@ impl<'a> RuleCompiler<'a> {
     /// not become reachable.
     fn dns_rules(&self, rule: &PolicyRule<'_>) -> Vec<AllowRule> {
         let dns = PodsByNamespace::from([(DNS_NAMESPACE, vec![(self.input.dns, &self.dns_pod)])]);
-        if !rule.peers.is_empty() && select(self.input, rule, &dns).is_empty() {
+        if !rule.peers.is_empty() && select_peer_pods(self.input, rule, &dns).is_empty() {
             return Vec::new();
         }
 
-        let named_ports = rule.resolve_names(dns.values().flatten());
+        let named_ports = rule.resolve_named_ports(dns.values().flatten());
         let mut dns_rules = Vec::new();
         for protocol in [Protocol::Udp, Protocol::Tcp] {
             let is_allowed = rule.ports.is_empty()
@@ -182,7 +185,7 @@ impl<'a> RuleCompiler<'a> {
 // === impl PolicyRule ===
 
 impl PolicyRule<'_> {
-    fn ranges(&self, family: IpFamily) -> Vec<RangeInclusive<IpAddr>> {
+    fn ip_ranges(&self, family: IpFamily) -> Vec<RangeInclusive<IpAddr>> {
         ip_blocks::ranges(
             family,
             self.peers.iter().filter_map(|peer| peer.ip_block.as_ref()),
@@ -210,7 +213,7 @@ impl PolicyRule<'_> {
     }
 
     /// Returns the ports of `pods` that this rule lists by name.
-    fn resolve_names<'p>(
+    fn resolve_named_ports<'p>(
         &self,
         pods: impl Iterator<Item = &'p AddressedPod<'p>>,
     ) -> BTreeSet<(IpAddr, Protocol, u16)> {
@@ -229,7 +232,7 @@ impl PolicyRule<'_> {
 }
 
 /// Returns the pods that match the selectors of any peer of a rule.
-fn select<'p>(
+fn select_peer_pods<'p>(
     input: &PolicyInput,
     rule: &PolicyRule<'_>,
     pods: &PodsByNamespace<'p>,
@@ -275,11 +278,13 @@ pub fn refers_to(
         }
 
         for rule in rules(policy, direction) {
-            if !select(input, &rule, &pods).is_empty() {
+            if !select_peer_pods(input, &rule, &pods).is_empty() {
                 return true;
             }
+            // A named port of an egress rule can resolve to a port of a pod that no selector
+            // matches.
             if direction == Direction::Egress
-                && !rule.resolve_names(pods.values().flatten()).is_empty()
+                && !rule.resolve_named_ports(pods.values().flatten()).is_empty()
             {
                 return true;
             }
@@ -292,7 +297,8 @@ pub fn refers_to(
 pub fn needs_identity(input: &PolicyInput, policy: &NetworkPolicy, gateway: &GatewayNode) -> bool {
     size(policy, Direction::Ingress) <= MAX_SIZE_PER_NAMESPACE
         && rules(policy, Direction::Ingress).iter().any(|rule| {
-            selects_gateway(input, rule) || gateway.needs_identity_for(&rule.ranges(input.family()))
+            selects_gateway(input, rule)
+                || gateway.needs_identity_for(&rule.ip_ranges(input.family()))
         })
 }
 
@@ -307,11 +313,12 @@ fn selects_gateway(input: &PolicyInput, rule: &PolicyRule<'_>) -> bool {
         },
         spec: PodIdentityFields::default(),
     };
+    // Selectors ignore addresses, so any address will do.
     let pods = PodsByNamespace::from([(
         GATEWAY_NAMESPACE,
         vec![(input.family().unspecified(), &pod)],
     )]);
-    !select(input, rule, &pods).is_empty()
+    !select_peer_pods(input, rule, &pods).is_empty()
 }
 
 /// Returns the number of rules, selectors and ports of a policy. IP blocks are cheap, and not

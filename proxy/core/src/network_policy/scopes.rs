@@ -61,10 +61,11 @@ fn scopes_of_filter(input: &PolicyInput) -> BTreeSet<IdentityScope> {
 
         for direction in directions(policy) {
             for rule in rules(policy, direction) {
-                // Without a selector, a name can refer to a port of any pod.
-                let has_any_pod =
+                // Resolving a named port of an unrestricted destination needs the ports of all
+                // pods.
+                let can_reach_any_pod =
                     rule.peers.is_empty() || rule.peers.iter().any(|peer| peer.ip_block.is_some());
-                if direction == Direction::Egress && has_any_pod && rule.has_named_port() {
+                if direction == Direction::Egress && can_reach_any_pod && rule.has_named_port() {
                     scopes.insert(IdentityScope::All);
                 }
                 for peer in rule.peers {
@@ -93,28 +94,32 @@ fn scopes_of_peer(
     namespace: &str,
     peer: &NetworkPolicyPeer,
 ) -> Vec<IdentityScope> {
-    let Some(selector) = &peer.namespace_selector else {
+    let Some(namespace_selector) = &peer.namespace_selector else {
         return vec![IdentityScope::Namespace(namespace.to_owned())];
     };
-    let selector = label_selector(Some(selector));
+    let namespace_selector = label_selector(Some(namespace_selector));
     let namespaces: Vec<_> = input
         .namespaces
         .iter()
-        .filter(|namespace| selector.matches(&namespace.metadata.labels))
+        .filter(|namespace| namespace_selector.matches(&namespace.metadata.labels))
         .map(|namespace| IdentityScope::Namespace(namespace.name().to_owned()))
         .collect();
 
     // One watch with the pod selector can replace the watches of many namespaces.
-    let labels = peer
+    let pod_selector = peer
         .pod_selector
         .as_ref()
         .map(|selector| label_selector(Some(selector)).to_string())
-        .filter(|labels| !labels.is_empty() && labels.len() <= MAX_SELECTOR_BYTES);
-    match labels {
-        Some(labels) if selector.is_everything() || namespaces.len() > MAX_NAMESPACES_PER_PEER => {
-            vec![IdentityScope::Labels(labels)]
+        .filter(|pod_selector| {
+            !pod_selector.is_empty() && pod_selector.len() <= MAX_SELECTOR_BYTES
+        });
+    match pod_selector {
+        Some(pod_selector)
+            if namespace_selector.is_everything() || namespaces.len() > MAX_NAMESPACES_PER_PEER =>
+        {
+            vec![IdentityScope::Labels(pod_selector)]
         }
-        None if selector.is_everything() => vec![IdentityScope::All],
+        None if namespace_selector.is_everything() => vec![IdentityScope::All],
         _ => namespaces,
     }
 }

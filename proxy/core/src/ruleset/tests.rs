@@ -81,7 +81,7 @@ impl Kernel {
         let mut fresh = Ruleset::default();
         let needed: BTreeSet<_> = pools
             .iter()
-            .flat_map(|(frontend, pool)| fresh.entries(*frontend, pool))
+            .flat_map(|(frontend, pool)| fresh.frontend_entries(*frontend, pool))
             .collect();
         assert_eq!(self.entries.len(), needed.len());
     }

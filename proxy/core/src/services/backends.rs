@@ -22,16 +22,16 @@ impl<'a> PortEndpoints<'a> {
         slices: &[&'a EndpointSlice],
         node: &'a LocalNode,
     ) -> Self {
-        Self::collect(|slice| target_port(port_name, slice), family, slices, node)
+        Self::from_slices(|slice| target_port(port_name, slice), family, slices, node)
     }
 
     /// Collects all endpoints in one family, with [`ANY_PORT`].
     pub fn any_port(family: IpFamily, slices: &[&'a EndpointSlice], node: &'a LocalNode) -> Self {
-        Self::collect(|_| Some(ANY_PORT), family, slices, node)
+        Self::from_slices(|_| Some(ANY_PORT), family, slices, node)
     }
 
-    fn collect(
-        port: impl Fn(&EndpointSlice) -> Option<u16>,
+    fn from_slices(
+        port_of_slice: impl Fn(&EndpointSlice) -> Option<u16>,
         family: IpFamily,
         slices: &[&'a EndpointSlice],
         node: &'a LocalNode,
@@ -39,7 +39,7 @@ impl<'a> PortEndpoints<'a> {
         let mut endpoints = Vec::new();
         for slice in slices {
             if slice.address_type == family.name()
-                && let Some(number) = port(slice)
+                && let Some(number) = port_of_slice(slice)
             {
                 for endpoint in slice.endpoints.iter().flatten() {
                     endpoints.push((endpoint, number));
@@ -56,11 +56,14 @@ impl<'a> PortEndpoints<'a> {
 
     /// Returns the backends for the traffic policy `Local`.
     pub fn local(&self) -> Vec<Backend> {
-        let ready = self.select(|endpoint| is_on(endpoint, self.node) && is_ready(endpoint));
+        let ready =
+            self.backends_where(|endpoint| is_on(endpoint, self.node) && is_ready(endpoint));
         if !ready.is_empty() {
             return ready;
         }
-        self.select(|endpoint| is_on(endpoint, self.node) && is_serving_while_terminating(endpoint))
+        self.backends_where(|endpoint| {
+            is_on(endpoint, self.node) && is_serving_while_terminating(endpoint)
+        })
     }
 
     /// Returns the backends for the traffic policy `Cluster`. Endpoints on unreachable nodes count
@@ -79,7 +82,7 @@ impl<'a> PortEndpoints<'a> {
 
     /// Returns the backends that are not terminating, whether they are ready or not.
     pub fn not_terminating(&self) -> Vec<Backend> {
-        self.select(|endpoint| !is_terminating(endpoint))
+        self.backends_where(|endpoint| !is_terminating(endpoint))
     }
 
     /// Returns the first group of backends that is not empty: hinted for this node, hinted for its
@@ -90,16 +93,17 @@ impl<'a> PortEndpoints<'a> {
             backends = self.hinted(|hints| is_hinted_for_zone(hints, self.node));
         }
         if backends.is_empty() {
-            backends = self.select(is_ready);
+            backends = self.backends_where(is_ready);
         }
         if backends.is_empty() {
-            backends = self.select(is_serving_while_terminating);
+            backends = self.backends_where(is_serving_while_terminating);
         }
         backends
     }
 
-    /// Returns the ready backends whose hints match. `matches` returns `None` for a missing hint.
-    /// Then no hint counts, because the hints are just being added or removed (KEP-2433).
+    /// Returns the ready backends whose topology hints match. `matches` returns `None` for a
+    /// missing hint. If any ready endpoint lacks its hint, the result is empty, because the hints
+    /// are just being added or removed (KEP-2433).
     fn hinted(&self, matches: impl Fn(&EndpointHints) -> Option<bool>) -> Vec<Backend> {
         let hint = |endpoint: &Endpoint| matches(endpoint.hints.as_ref()?);
         if self
@@ -109,10 +113,10 @@ impl<'a> PortEndpoints<'a> {
         {
             return Vec::new();
         }
-        self.select(|endpoint| is_ready(endpoint) && hint(endpoint) == Some(true))
+        self.backends_where(|endpoint| is_ready(endpoint) && hint(endpoint) == Some(true))
     }
 
-    fn select(&self, matches: impl Fn(&Endpoint) -> bool) -> Vec<Backend> {
+    fn backends_where(&self, matches: impl Fn(&Endpoint) -> bool) -> Vec<Backend> {
         // An endpoint can be in several slices, so the map removes duplicates.
         let mut backends = BTreeMap::new();
         for (endpoint, port) in &self.endpoints {

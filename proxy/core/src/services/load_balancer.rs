@@ -37,7 +37,7 @@ pub(super) fn closed_pool_ports(service: &Service) -> ServiceRules {
             ..BackendPool::default()
         };
         for address in virtual_addresses(service) {
-            for (protocol, port) in ports(service) {
+            for (protocol, port) in held_ports(service) {
                 let frontend = Frontend {
                     address,
                     protocol,
@@ -61,15 +61,16 @@ pub(super) fn rules(
 ) -> ServiceRules {
     let source = AddressSource::of(service);
     let is_assigned =
-        source.is_none() || ports(service).any(|assigned| assigned == (protocol, port));
+        source.is_none() || held_ports(service).any(|assigned| assigned == (protocol, port));
     if !is_load_balancer(service) || !is_assigned {
         return ServiceRules::new();
     }
 
-    let (addresses, pool) = match (source, is_gateway(service)) {
-        (Some(AddressSource::Nodes), true) => return ServiceRules::new(),
-        (Some(AddressSource::Nodes), false) => (node_addresses(service, node), external.clone()),
-        (Some(AddressSource::Pool), true) => {
+    let (addresses, pool) = match source {
+        // The gateway binds these ports itself, so they need no rules.
+        Some(AddressSource::Nodes) if is_gateway(service) => return ServiceRules::new(),
+        Some(AddressSource::Nodes) => (node_addresses(service, node), external.clone()),
+        Some(AddressSource::Pool) if is_gateway(service) => {
             // Accept only ports on which the gateway listens. Any user can label a Service as a
             // Gateway's, and could otherwise reach any program that listens on all addresses.
             let mut addresses = virtual_addresses(service);
@@ -84,14 +85,14 @@ pub(super) fn rules(
                 },
             )
         }
-        (Some(AddressSource::Pool), false) => (
+        Some(AddressSource::Pool) => (
             virtual_addresses(service),
             BackendPool {
                 address_use: AddressUse::Pool,
                 ..external.clone()
             },
         ),
-        (None, _) => (virtual_addresses(service), external.clone()),
+        None => (virtual_addresses(service), external.clone()),
     };
 
     let mut rules = ServiceRules::new();
@@ -131,6 +132,7 @@ fn node_addresses(service: &Service, node: &LocalNode) -> Vec<IpAddr> {
     )
 }
 
+/// Returns `true` if the gateway listens on this socket, or if its sockets are unknown.
 fn gateway_may_listen(node: &LocalNode, address: IpAddr, port: u16) -> bool {
     node.gateway_sockets
         .as_ref()
@@ -153,7 +155,7 @@ fn in_families(service: &Service, addresses: impl Iterator<Item = IpAddr>) -> Ve
         .collect()
 }
 
-fn ports(service: &Service) -> impl Iterator<Item = (Protocol, u16)> {
+fn held_ports(service: &Service) -> impl Iterator<Item = (Protocol, u16)> {
     assigned_ports(service).filter_map(|(protocol, port)| {
         let protocol = Protocol::parse(Some(protocol))?;
         Some((protocol, port_number(port)?))
@@ -162,12 +164,12 @@ fn ports(service: &Service) -> impl Iterator<Item = (Protocol, u16)> {
 
 /// Returns the networks that may connect to a load balancer; `None` if all may.
 pub(crate) fn admitted_networks(service: &Service) -> Option<Vec<IpNet>> {
-    let field = service
+    let spec_ranges = service
         .spec
         .as_ref()?
         .load_balancer_source_ranges
         .as_deref();
-    addresses::source_ranges(field, service.annotation(SOURCE_RANGES_ANNOTATION))
+    addresses::source_ranges(spec_ranges, service.annotation(SOURCE_RANGES_ANNOTATION))
 }
 
 /// Returns the networks that may connect to an address. Ranges that are invalid or of the other
@@ -210,7 +212,7 @@ pub fn bound_frontends(service: &Service, node: &LocalNode) -> Vec<Frontend> {
 pub(crate) fn ports_on_nodes(service: &Service) -> Vec<(Protocol, u16)> {
     let is_on_nodes = AddressSource::of(service) == Some(AddressSource::Nodes);
     if is_on_nodes && is_load_balancer(service) && !is_gateway(service) {
-        ports(service).collect()
+        held_ports(service).collect()
     } else {
         Vec::new()
     }

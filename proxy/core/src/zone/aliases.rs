@@ -23,23 +23,23 @@ pub const ALIAS_SUBDOMAIN: &str = "dns-aliases";
 /// Maximum number of aliases of a Service.
 pub const MAX_DNS_ALIASES: usize = 64;
 /// Maximum length of a DNS name.
-const MAX_NAME: usize = 253;
+const MAX_NAME_BYTES: usize = 253;
 
 /// Returns the first [`MAX_DNS_ALIASES`] aliases of a Service, in lower case.
 pub fn dns_aliases(service: &Service) -> BTreeSet<String> {
-    let names = listed(service).take(MAX_DNS_ALIASES);
+    let names = annotated_aliases(service).take(MAX_DNS_ALIASES);
     names
-        .filter(|name| name.len() <= MAX_NAME)
+        .filter(|name| name.len() <= MAX_NAME_BYTES)
         .map(str::to_ascii_lowercase)
         .collect()
 }
 
 /// Returns the first alias of a Service that is ignored because it has too many.
 pub fn first_excess_alias(service: &Service) -> Option<&str> {
-    listed(service).nth(MAX_DNS_ALIASES)
+    annotated_aliases(service).nth(MAX_DNS_ALIASES)
 }
 
-fn listed(service: &Service) -> impl Iterator<Item = &str> {
+fn annotated_aliases(service: &Service) -> impl Iterator<Item = &str> {
     let names = service
         .annotation(DNS_ALIASES)
         .unwrap_or_default()

@@ -45,10 +45,10 @@ pub struct CustomRecords {
 }
 
 impl CustomRecords {
-    /// Reads the annotations. `domain` is the cluster domain.
-    pub(super) fn parse(service: &Service, domain: &str) -> CustomRecords {
+    /// Reads the annotations. `cluster_domain` is the cluster domain.
+    pub(super) fn parse(service: &Service, cluster_domain: &str) -> CustomRecords {
         let mut records = CustomRecords::default();
-        let own_addresses: Vec<IpAddr> = cluster_ips(service).collect();
+        let cluster_dns_ips: Vec<IpAddr> = cluster_ips(service).collect();
         for annotation in [HOSTS, STUB_DOMAINS] {
             for line in service.annotation(annotation).unwrap_or_default().lines() {
                 let without_comment = line.split('#').next().unwrap_or_default();
@@ -58,9 +58,9 @@ impl CustomRecords {
                 };
 
                 let result = if annotation == HOSTS {
-                    records.add_host(first, rest, domain)
+                    records.add_host(first, rest, cluster_domain)
                 } else {
-                    records.add_stub_domain(first, rest, domain, &own_addresses)
+                    records.add_stub_domain(first, rest, cluster_domain, &cluster_dns_ips)
                 };
                 if let Err(reason) = result {
                     records.problems.push(format!(
@@ -85,11 +85,16 @@ impl CustomRecords {
         }
     }
 
-    fn add_host(&mut self, address: &str, names: &[&str], domain: &str) -> Result<(), LineError> {
+    fn add_host(
+        &mut self,
+        address: &str,
+        names: &[&str],
+        cluster_domain: &str,
+    ) -> Result<(), LineError> {
         let address: IpAddr = address.parse().map_err(|_| LineError::InvalidAddress)?;
         let names = names
             .iter()
-            .map(|name| parse_name(name, domain))
+            .map(|name| parse_name(name, cluster_domain))
             .collect::<Result<Vec<_>, _>>()?;
         let first = names.first().ok_or(LineError::MissingName)?;
 
@@ -104,10 +109,10 @@ impl CustomRecords {
         &mut self,
         name: &str,
         servers: &[&str],
-        domain: &str,
-        own_addresses: &[IpAddr],
+        cluster_domain: &str,
+        cluster_dns_ips: &[IpAddr],
     ) -> Result<(), LineError> {
-        let name = parse_name(name, domain)?;
+        let name = parse_name(name, cluster_domain)?;
         let servers = servers
             .iter()
             .map(|server| parse_server(server))
@@ -117,7 +122,7 @@ impl CustomRecords {
         }
         if servers
             .iter()
-            .any(|server| own_addresses.contains(&server.ip()))
+            .any(|server| cluster_dns_ips.contains(&server.ip()))
         {
             return Err(LineError::ForwardingLoop);
         }
@@ -135,13 +140,13 @@ fn parse_server(text: &str) -> Result<SocketAddr, LineError> {
     }
 }
 
-/// Normalizes a name, which must be outside the cluster `domain`.
-fn parse_name(text: &str, domain: &str) -> Result<String, LineError> {
+/// Normalizes a name, which must be outside the cluster `cluster_domain`.
+fn parse_name(text: &str, cluster_domain: &str) -> Result<String, LineError> {
     let name = text.trim_end_matches('.').to_ascii_lowercase();
     if !name.split('.').all(is_label) {
         return Err(LineError::InvalidName);
     }
-    if let Some(prefix) = name.strip_suffix(domain)
+    if let Some(prefix) = name.strip_suffix(cluster_domain)
         && (prefix.is_empty() || prefix.ends_with('.'))
     {
         return Err(LineError::InClusterDomain);
