@@ -132,7 +132,7 @@ impl RequestSender {
         if let Err(error) = &result {
             tracing::info!(pod = %request.pod.key, %error, "binding failed");
         }
-        self.finish(RequestResult::Bind(request, result));
+        self.report_result(RequestResult::Bind(request, result));
     }
 
     /// Binds a pod. Retries while the result is unknown, until the scheduler exits.
@@ -144,12 +144,12 @@ impl RequestSender {
             };
 
             tracing::debug!(%error, "bind request failed; checking whether the pod may be bound");
-            let mut next = attempt.failed(&error);
-            if next == BindOutcome::Read {
-                next = attempt.read(self.read_pod(&request.pod.key).await.as_ref());
+            let mut outcome = attempt.failed(&error);
+            if outcome == BindOutcome::Read {
+                outcome = attempt.read(self.read_pod(&request.pod.key).await.as_ref());
             }
 
-            match next {
+            match outcome {
                 BindOutcome::Bound => return Ok(()),
                 BindOutcome::Read | BindOutcome::Fail => return Err(error),
                 BindOutcome::RetryAfter(delay) => tokio::select! {
@@ -166,7 +166,7 @@ impl RequestSender {
         if let Err(error) = &result {
             tracing::info!(pod = %request.pod.key, %error, "binding failed");
         }
-        self.finish(RequestResult::Volume(request, result));
+        self.report_result(RequestResult::Volume(request, result));
     }
 
     async fn reserve_claims(self: Arc<Self>, mut request: Box<ClaimsRequest>) {
@@ -178,7 +178,7 @@ impl RequestSender {
             &mut request.reservations,
         )
         .await;
-        self.finish(RequestResult::Claims(request, result.map_err(Into::into)));
+        self.report_result(RequestResult::Claims(request, result.map_err(Into::into)));
     }
 
     async fn delete_victim(self: Arc<Self>, deletion: Box<VictimDeletion>) {
@@ -248,7 +248,7 @@ impl RequestSender {
         self.client.get::<Pod>(key.namespace_opt(), &key.name).await
     }
 
-    fn finish(&self, result: RequestResult) {
+    fn report_result(&self, result: RequestResult) {
         // An error means that the scheduler has exited.
         let _ = self.results.send(result);
     }

@@ -142,10 +142,10 @@ async fn write_pod_status(
     extended: &ExtendedClaim,
 ) -> Result<(), ReserveError> {
     for _ in 0..MAX_PATCHES {
-        let live = read_pending(client, pod)
+        let current_pod = read_pending(client, pod)
             .await?
             .ok_or(ReserveError::NotPending)?;
-        let stored = live
+        let stored = current_pod
             .status
             .as_ref()
             .and_then(|status| status.extended_resource_claim_status.as_ref());
@@ -154,7 +154,7 @@ async fn write_pod_status(
         }
 
         let body = json!({
-            "metadata": {"uid": pod.uid, "resourceVersion": live.resource_version()},
+            "metadata": {"uid": pod.uid, "resourceVersion": current_pod.resource_version()},
             "status": {"extendedResourceClaimStatus": extended.status},
         });
         let patch = Patch::new(PatchType::Merge, body).with_subresource("status");
@@ -174,18 +174,19 @@ async fn write_pod_status(
 
 /// Patches a claim until it is allocated and reserved for the pod.
 async fn reserve(client: &Client, reservation: &mut Reservation) -> Result<(), ReserveError> {
-    let mut claim = read(client, &reservation.claim).await?;
+    let mut claim = read_claim(client, &reservation.claim).await?;
     for _ in 0..MAX_PATCHES {
         let Some(patch) = reservation.next_patch(&claim)? else {
             return Ok(());
         };
-        claim = match write(client, patch).await {
+        claim = match patch_claim(client, patch).await {
             Ok(written) => written,
             Err(error) if error.is_conflict() => {
                 tracing::debug!(%error, claim = %reservation.claim, "conflict; reading again");
-                read(client, &reservation.claim).await?
+                read_claim(client, &reservation.claim).await?
             }
             Err(error) => {
+                // The patch may have been applied, also if only its response was unreadable.
                 if error.is_outcome_unknown() || matches!(error, ClientError::Decode(_)) {
                     reservation.outcome_unknown(&claim);
                 }
@@ -210,7 +211,7 @@ pub(crate) async fn deallocate(
 ) -> Result<(), ClientError> {
     if read_pending(client, pod).await?.is_some() {
         for patch in patches {
-            write(client, patch).await?;
+            patch_claim(client, patch).await?;
         }
     }
     Ok(())
@@ -228,9 +229,9 @@ pub(crate) async fn delete_stale(
     }
 
     for key in claims {
-        let claim = read(client, &key).await?;
+        let claim = read_claim(client, &key).await?;
         if let Some(patch) = ClaimPatch::deallocation(&claim, &pod.uid) {
-            write(client, patch).await?;
+            patch_claim(client, patch).await?;
         }
         client
             .delete::<ResourceClaim>(key.namespace_opt(), &key.name, &DeleteOptions::default())
@@ -241,22 +242,22 @@ pub(crate) async fn delete_stale(
 
 /// Returns a pod as the API server has it; `None` if it was bound or replaced.
 async fn read_pending(client: &Client, pod: &PodInfo) -> Result<Option<Pod>, ClientError> {
-    let live = client
+    let current_pod = client
         .get::<Pod>(pod.key.namespace_opt(), &pod.key.name)
         .await?;
-    if live.uid() != pod.uid || node_name(&live).is_some() {
+    if current_pod.uid() != pod.uid || node_name(&current_pod).is_some() {
         return Ok(None);
     }
-    Ok(Some(live))
+    Ok(Some(current_pod))
 }
 
-async fn read(client: &Client, key: &ObjectKey) -> Result<ResourceClaim, ClientError> {
+async fn read_claim(client: &Client, key: &ObjectKey) -> Result<ResourceClaim, ClientError> {
     client
         .get::<ResourceClaim>(key.namespace_opt(), &key.name)
         .await
 }
 
-async fn write(client: &Client, patch: ClaimPatch) -> Result<ResourceClaim, ClientError> {
+async fn patch_claim(client: &Client, patch: ClaimPatch) -> Result<ResourceClaim, ClientError> {
     let ClaimPatch {
         claim,
         is_status,

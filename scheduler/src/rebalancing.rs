@@ -29,7 +29,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Rebalancer with its informers and its requests in flight.
 pub(crate) struct Rebalancing {
-    core: Rebalancer,
+    rebalancer: Rebalancer,
     client: Client,
     recorder: EventRecorder,
     pods: SharedInformer<PackedPod>,
@@ -42,15 +42,15 @@ pub(crate) struct Rebalancing {
 // === impl Rebalancing ===
 
 impl Rebalancing {
-    /// Creates a rebalancer. It does not wait for the informer of ReplicaSets: without its
-    /// ReplicaSet, a pod stays.
+    /// Creates a rebalancer. It need not wait until the ReplicaSets are listed, because a pod whose
+    /// ReplicaSet is unknown is never moved.
     pub(crate) fn new(
         client: Client,
         recorder: EventRecorder,
         informers: &InformerFactory,
     ) -> Self {
         Self {
-            core: Rebalancer::new(DEFAULT_SCHEDULER_NAME),
+            rebalancer: Rebalancer::new(DEFAULT_SCHEDULER_NAME),
             client,
             recorder,
             pods: informers.packed_pods(),
@@ -63,7 +63,7 @@ impl Rebalancing {
 
     /// Returns when [`Self::poll`] must be called.
     pub(crate) fn poll_timeout(&self) -> MonotonicTime {
-        self.core.poll_timeout()
+        self.rebalancer.poll_timeout()
     }
 
     /// Runs one step of the rebalancer. Does not wait for requests.
@@ -77,7 +77,7 @@ impl Rebalancing {
                 tracing::debug!(%error, "reading the usage of pods was aborted; assuming no data");
                 Value::Null
             });
-            self.core.set_pod_usage(&list, now.moment);
+            self.rebalancer.set_pod_usage(&list, now.moment);
         }
 
         let pods = || self.pods.store().iter_shared().collect::<Vec<_>>();
@@ -90,7 +90,7 @@ impl Rebalancing {
             now,
         };
 
-        for action in scheduler.poll_rebalancer(&mut self.core, &input, rng) {
+        for action in scheduler.poll_rebalancer(&mut self.rebalancer, &input, rng) {
             let client = self.client.clone();
             let recorder = self.recorder.clone();
             match action {

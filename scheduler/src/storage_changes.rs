@@ -22,13 +22,13 @@ impl StorageChanges {
     /// Starts the informers, and waits until they are synced.
     pub(crate) async fn subscribe(informers: &InformerFactory) -> Self {
         let streams = tokio::join!(
-            synced(informers, StorageObject::Volume),
-            synced(informers, StorageObject::Claim),
-            synced(informers, StorageObject::Class),
-            synced(informers, StorageObject::Driver),
-            synced(informers, StorageObject::CsiNode),
-            synced(informers, StorageObject::Capacity),
-            synced(informers, StorageObject::Attachment),
+            subscribe_when_synced(informers, StorageObject::Volume),
+            subscribe_when_synced(informers, StorageObject::Claim),
+            subscribe_when_synced(informers, StorageObject::Class),
+            subscribe_when_synced(informers, StorageObject::Driver),
+            subscribe_when_synced(informers, StorageObject::CsiNode),
+            subscribe_when_synced(informers, StorageObject::Capacity),
+            subscribe_when_synced(informers, StorageObject::Attachment),
         );
         Self(streams.into())
     }
@@ -49,7 +49,7 @@ impl StorageChanges {
 }
 
 /// Starts the informer of a kind, and returns its changes once it is synced.
-async fn synced<K: TypedObject>(
+async fn subscribe_when_synced<K: TypedObject>(
     informers: &InformerFactory,
     variant: fn(Arc<K>) -> StorageObject,
 ) -> BoxStream<'static, StorageChange> {

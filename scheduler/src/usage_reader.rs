@@ -10,9 +10,9 @@ use tokio::task::{JoinError, JoinSet};
 
 /// Minimum time between two requests. Nodes send one heartbeat per second.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
-/// Age of the last request from which the scheduler waits for a fresh response. Until then, it
-/// continues with the previous result.
-const WAIT_AFTER: Duration = Duration::from_secs(3);
+/// If the previous request is at least this old, the scheduler waits for the new response.
+/// Otherwise it continues with the previous measurements.
+const STALE_AFTER: Duration = Duration::from_secs(3);
 /// Maximum time for which a request delays scheduling. A later response is used for later pods.
 const MAX_WAIT: Duration = Duration::from_millis(200);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -54,9 +54,9 @@ impl UsageReader {
         }
 
         self.requested_at = Some(now);
-        self.request.spawn(read(self.client.clone()));
+        self.request.spawn(read_heartbeats(self.client.clone()));
 
-        if elapsed >= WAIT_AFTER {
+        if elapsed >= STALE_AFTER {
             match tokio::time::timeout(MAX_WAIT, self.request.join_next()).await {
                 Ok(Some(result)) => set_usage(scheduler, result, now),
                 Ok(None) => {}
@@ -85,7 +85,7 @@ fn set_usage(
 
 /// Returns the heartbeats. After an error the list is empty, so that pods are placed by their
 /// requests alone.
-async fn read(client: Client) -> Vec<NodeHeartbeat> {
+async fn read_heartbeats(client: Client) -> Vec<NodeHeartbeat> {
     let error = match tokio::time::timeout(REQUEST_TIMEOUT, client.node_heartbeats()).await {
         Ok(Ok(heartbeats)) => return heartbeats,
         Ok(Err(error)) => error.to_string(),

@@ -131,14 +131,15 @@ impl SchedulerCache {
     /// schedulable.
     pub fn set_pod(&mut self, info: Arc<PodInfo>) -> ClusterEvents {
         let previous_nomination = self.nominations.remove(&info.key);
-        let released = if previous_nomination.is_some() {
+        // If the nomination is not restored below, the room that it reserved becomes free.
+        let nomination_events = if previous_nomination.is_some() {
             ClusterEvents::POD_REMOVED
         } else {
             ClusterEvents::none()
         };
         let changes = self.update_placement(Arc::clone(&info));
         if info.terminating || info.finished || info.node.is_some() {
-            return changes.with(released);
+            return changes.with(nomination_events);
         }
 
         // The pod is pending. A nomination in the cache is more recent than the pod's status.
@@ -149,7 +150,7 @@ impl SchedulerCache {
         } else if info.nominated_node.is_some() && !self.cluster.pods.contains_key(&info.key) {
             info.nominated_node.clone()
         } else {
-            return changes.with(released);
+            return changes.with(nomination_events);
         };
         self.nominations
             .insert(info.key.clone(), Nomination { pod: info, node });
@@ -231,7 +232,7 @@ impl SchedulerCache {
 
     /// Updates all counts and cached results that the decision for this pod needs.
     pub(crate) fn prepare(&mut self, pod: &PodInfo) {
-        plugins::request_counts(&mut self.cluster, pod);
+        plugins::prepare_cluster(&mut self.cluster, pod);
         self.node_fits
             .refresh(&pod.equivalence_class, &self.cluster);
     }

@@ -42,7 +42,7 @@ pub(crate) struct ClusterState {
     /// Slot index of each existing node.
     pub(crate) names: BTreeMap<Arc<str>, usize>,
     /// Indexes of deleted nodes.
-    free: Vec<usize>,
+    free_slots: Vec<usize>,
     pub(crate) pods: BTreeMap<ObjectKey, PlacedPod>,
     /// Placed pods whose node does not exist (yet), by node name.
     pods_without_node: BTreeMap<Arc<str>, BTreeSet<ObjectKey>>,
@@ -134,7 +134,8 @@ impl ClusterState {
 
         let changes = node_changes(old, &info);
         if old.images != info.images {
-            self.images.change(index, &old.images, &info.images);
+            self.images
+                .replace_node_images(index, &old.images, &info.images);
         }
         if old.labels != info.labels {
             self.topologies.set(index, Some(&info.labels));
@@ -180,9 +181,9 @@ impl ClusterState {
 
         let old = std::mem::take(&mut self.slots[index]);
         self.images
-            .change(index, &old.info.images, &BTreeMap::new());
+            .replace_node_images(index, &old.info.images, &BTreeMap::new());
         self.topologies.set(index, None);
-        self.free.push(index);
+        self.free_slots.push(index);
         NodeEvent {
             node: name,
             changes: ClusterEvents::NODE_REMOVED,
@@ -190,12 +191,13 @@ impl ClusterState {
     }
 
     fn add_node(&mut self, info: NodeInfo) {
-        let index = self.free.pop().unwrap_or_else(|| {
+        let index = self.free_slots.pop().unwrap_or_else(|| {
             self.slots.push(NodeState::default());
             self.slots.len() - 1
         });
         self.version += 1;
-        self.images.change(index, &BTreeMap::new(), &info.images);
+        self.images
+            .replace_node_images(index, &BTreeMap::new(), &info.images);
         self.topologies.set(index, Some(&info.labels));
 
         let name = Arc::clone(&info.name);
@@ -305,13 +307,13 @@ impl ClusterState {
         self.counts.update(pod, index, -1, &self.namespaces);
     }
 
-    /// Counts the pods per node that match a selector, from now on.
-    pub(crate) fn count_pods(&mut self, pods: &Arc<PodSelector>) {
+    /// Starts to maintain the number of pods on each node that match a selector.
+    pub(crate) fn track_selector(&mut self, pods: &Arc<PodSelector>) {
         self.counts.ensure(pods, &self.namespaces);
     }
 
-    /// Numbers the domains of a topology, from now on.
-    pub(crate) fn number_domains(&mut self, topology: &Arc<str>) {
+    /// Starts to maintain the domain of each node for a topology key, such as its zone.
+    pub(crate) fn track_topology(&mut self, topology: &Arc<str>) {
         self.topologies.ensure(topology, &self.slots);
     }
 }
@@ -369,7 +371,12 @@ impl NodeState {
 // === impl ImageStates ===
 
 impl ImageStates {
-    fn change(&mut self, index: usize, old: &BTreeMap<String, i64>, new: &BTreeMap<String, i64>) {
+    fn replace_node_images(
+        &mut self,
+        index: usize,
+        old: &BTreeMap<String, i64>,
+        new: &BTreeMap<String, i64>,
+    ) {
         for (name, size) in new {
             if old.get(name) != Some(size) {
                 let nodes = self.sizes.entry(name.clone()).or_default();

@@ -32,7 +32,7 @@ use client_core::reflector::CacheChange;
 use k8s_openapi::api::resource::v1::{DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice};
 use serde_json::Value;
 
-pub(crate) use self::decision::DeviceDecision;
+pub(crate) use self::decision::{DeviceDecision, RanksByNode};
 pub use self::extended::ExtendedClaim;
 use self::inventory::Inventory;
 pub(crate) use self::reasons::CLAIM_UNAVAILABLE;
@@ -40,7 +40,7 @@ pub use self::reservation::{ClaimPatch, Reservation, ReservationError};
 use crate::pod::PodInfo;
 
 /// Number of kinds in [`DeviceChange`].
-const KINDS: usize = 4;
+const KIND_COUNT: usize = 4;
 
 /// Change of an object of Dynamic Resource Allocation.
 pub enum DeviceChange {
@@ -69,11 +69,11 @@ pub enum DeviceEvent {
 #[derive(Debug, Default)]
 pub(crate) struct DeviceCache {
     /// Kinds that have been listed.
-    synced: BTreeSet<&'static str>,
+    synced_kinds: BTreeSet<&'static str>,
     /// All claims, including claims for extended resources that are still being created. These have
     /// no UID until the watch reports them.
     claims: BTreeMap<ObjectKey, CachedClaim>,
-    /// Revision of the last repeated list of claims.
+    /// Revision at which the informer last listed all claims again, or 0 if it never had to.
     relisted_at: u64,
     slices: BTreeMap<ObjectKey, Arc<Value>>,
     classes: BTreeMap<ObjectKey, Arc<Value>>,
@@ -83,10 +83,10 @@ pub(crate) struct DeviceCache {
     /// Devices of the slices; `None` after a change, until a decision needs them.
     inventory: Option<Inventory>,
     /// Reservations of assumed pods that are not being written yet, by pod.
-    unwritten: BTreeMap<ObjectKey, Vec<Reservation>>,
+    unwritten_reservations: BTreeMap<ObjectKey, Vec<Reservation>>,
     /// Writes for the extended resources of the same pods.
     pub(crate) unwritten_extended: BTreeMap<ObjectKey, ExtendedClaim>,
-    /// Result for the pod that was prepared last, if it has claims.
+    /// Result of the last call of [`DeviceCache::decide`], or `None` if that pod uses no claims.
     pub(crate) decision: Option<DeviceDecision>,
 }
 
@@ -153,7 +153,7 @@ impl DeviceCache {
                     .retain(|_, claim| !claim.will_never_be_seen(revision));
             }
             DeviceChange::Claim(CacheChange::Synced) => {
-                self.synced.insert("claims");
+                self.synced_kinds.insert("claims");
             }
             DeviceChange::Class(change) => {
                 apply_change(&mut self.classes, change);
@@ -176,13 +176,13 @@ impl DeviceCache {
 
     fn record_sync<K>(&mut self, kind: &'static str, change: &CacheChange<K>) {
         if matches!(change, CacheChange::Synced) {
-            self.synced.insert(kind);
+            self.synced_kinds.insert(kind);
         }
     }
 
     /// Returns whether the first list of every kind is complete.
     fn is_synced(&self) -> bool {
-        self.synced.len() == KINDS
+        self.synced_kinds.len() == KIND_COUNT
     }
 
     fn set_claim(&mut self, object: &Arc<ResourceClaim>) -> DeviceEvent {
@@ -198,7 +198,7 @@ impl DeviceCache {
         let mut has_released = false;
         if let Some(old) = self.claims.remove(&key) {
             has_released = !old.allocation.is_null() && old.allocation != claim.allocation;
-            if may_be_same(old.object.uid(), object.uid()) {
+            if may_be_same_claim(old.object.uid(), object.uid()) {
                 claim.assumed = old.assumed;
             }
         }
@@ -214,7 +214,7 @@ impl DeviceCache {
 
     /// Returns the reservations of an assumed pod. Pass each to [`DeviceCache::finish`] afterwards.
     pub(crate) fn take_reservations(&mut self, pod: &ObjectKey) -> Vec<Reservation> {
-        self.unwritten.remove(pod).unwrap_or_default()
+        self.unwritten_reservations.remove(pod).unwrap_or_default()
     }
 
     /// Ends a reservation, whether or not it was written. Returns whether devices have become free.
@@ -222,7 +222,8 @@ impl DeviceCache {
         let Some(claim) = self.claims.get_mut(&reservation.claim) else {
             return false;
         };
-        if !reservation.allocates || !may_be_same(claim.object.uid(), &reservation.claim_uid) {
+        if !reservation.allocates || !may_be_same_claim(claim.object.uid(), &reservation.claim_uid)
+        {
             return false;
         }
 
@@ -294,7 +295,7 @@ impl AssumedAllocation {
 
 /// Returns whether two UIDs can belong to the same claim. The UID is empty while a claim is being
 /// created.
-fn may_be_same(left: &str, right: &str) -> bool {
+fn may_be_same_claim(left: &str, right: &str) -> bool {
     left == right || left.is_empty() || right.is_empty()
 }
 

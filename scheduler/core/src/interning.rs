@@ -22,7 +22,7 @@ pub(crate) struct SharedParts {
 /// Values in use, by the hash of their key.
 #[derive(Debug)]
 struct Interner<T> {
-    known: BTreeMap<u64, Weak<T>>,
+    by_hash: BTreeMap<u64, Weak<T>>,
     /// Number of values at which unused values are removed.
     sweep_at: usize,
 }
@@ -61,7 +61,7 @@ impl SharedParts {
 impl<T> Default for Interner<T> {
     fn default() -> Self {
         Self {
-            known: BTreeMap::new(),
+            by_hash: BTreeMap::new(),
             sweep_at: 0,
         }
     }
@@ -75,7 +75,7 @@ impl<T> Interner<T> {
         let hash = hasher.finish();
 
         // Hashes can collide, so compare the keys too.
-        if let Some(known) = self.known.get(&hash).and_then(Weak::upgrade)
+        if let Some(known) = self.by_hash.get(&hash).and_then(Weak::upgrade)
             && key(&known) == key(value)
         {
             *value = known;
@@ -83,11 +83,11 @@ impl<T> Interner<T> {
         }
 
         // Sweep whenever the map has doubled, which keeps the amortized cost constant.
-        if self.known.len() >= self.sweep_at.max(MIN_SWEEP_SIZE) {
-            self.known.retain(|_, value| value.strong_count() > 0);
-            self.sweep_at = self.known.len() * 2;
+        if self.by_hash.len() >= self.sweep_at.max(MIN_SWEEP_SIZE) {
+            self.by_hash.retain(|_, value| value.strong_count() > 0);
+            self.sweep_at = self.by_hash.len() * 2;
         }
-        self.known.insert(hash, Arc::downgrade(value));
+        self.by_hash.insert(hash, Arc::downgrade(value));
     }
 }
 
@@ -126,7 +126,7 @@ mod tests {
                     .all(|address| !addresses.contains(address))
             );
         }
-        assert!(parts.classes.known.len() <= MIN_SWEEP_SIZE);
+        assert!(parts.classes.by_hash.len() <= MIN_SWEEP_SIZE);
         assert_eq!(replica(&mut parts, 0).1, addresses);
         assert!(
             size_of_val(&first) <= 496,

@@ -1,9 +1,10 @@
 //! Plugins that filter and score nodes, named like in kube-scheduler.
 //! <https://kubernetes.io/docs/reference/scheduling/config/#scheduling-plugins>
 //!
-//! A decision calls the methods of [`Plugin`] in this order:
+//! A *decision* is one attempt to find a node for one pod. It calls the methods of [`Plugin`] in
+//! this order:
 //!
-//! 1. `request_counts` and `evaluate` bring the cached data up to date.
+//! 1. `prepare_cluster` and `evaluate` bring the cached data up to date.
 //! 2. `check_pod` can reject the pod without looking at any node.
 //! 3. `pre_filter` computes the state for this decision, with which `filter` checks each node.
 //! 4. `score` and `add_scores` rank the nodes that fit.
@@ -55,8 +56,9 @@ pub(crate) trait Plugin {
         (Self::Cached::default(), None)
     }
 
-    /// Requests counts of pods and domains of nodes, which the cache then updates with each change.
-    fn request_counts(_: &mut ClusterState, _: &PodInfo) {}
+    /// Stores the data that the later steps read in the cluster state, such as counts of matching
+    /// pods. This is the only step that may change the cluster state.
+    fn prepare_cluster(_: &mut ClusterState, _: &PodInfo) {}
 
     /// Returns the reason why the pod fits on no node at all.
     fn check_pod(_: &ClusterState, _: &PodInfo) -> Option<Reason> {
@@ -153,9 +155,9 @@ macro_rules! plugins {
             }
         }
 
-        /// Requests the counts that the decision for this pod needs.
-        pub(crate) fn request_counts(cluster: &mut ClusterState, pod: &PodInfo) {
-            $($module::$plugin::request_counts(cluster, pod);)+
+        /// Lets each plugin prepare the cluster state for this pod's decision.
+        pub(crate) fn prepare_cluster(cluster: &mut ClusterState, pod: &PodInfo) {
+            $($module::$plugin::prepare_cluster(cluster, pod);)+
         }
 
         /// Returns the first reason why the pod fits on no node at all.

@@ -176,10 +176,10 @@ impl PodInfo {
                 .clone()
                 .unwrap_or_else(|| "default-scheduler".to_owned()),
             requests: PodRequests::read(pod),
-            ports: ports(spec),
+            ports: distinct_host_ports(spec),
             lan_parents: network_annotation(pod, PARENTS),
             lan_addresses: network_annotation(pod, ADDRESSES),
-            claims: claims(pod),
+            claims: distinct_claims(pod),
             device_claims: pod_device_claims(pod)
                 .map(|claim| DeviceClaimUse {
                     entry: claim.entry.to_owned(),
@@ -217,7 +217,7 @@ impl PodInfo {
     }
 }
 
-fn ports(spec: &PodSpec) -> Vec<HostPort> {
+fn distinct_host_ports(spec: &PodSpec) -> Vec<HostPort> {
     let mut ports: Vec<HostPort> = component::host_ports(spec).collect();
     ports.sort();
     ports.dedup();
@@ -239,7 +239,7 @@ fn network_annotation(pod: &Pod, annotation: &str) -> Box<[String]> {
         .collect()
 }
 
-fn claims(pod: &Pod) -> Vec<ClaimUse> {
+fn distinct_claims(pod: &Pod) -> Vec<ClaimUse> {
     let mut claims: Vec<ClaimUse> = pod_claims(pod)
         .map(|claim| ClaimUse {
             key: ObjectKey::new(Object::namespace(pod), &*claim.name),

@@ -84,7 +84,7 @@ impl SchedulerCache {
     ) -> Result<Preemption, NoPreemption> {
         self.prepare(pod);
         // Count the pods that are being replaced, as the last attempt of `schedule` did.
-        let copy = self.counting_leaving_pods(pod);
+        let copy = self.copy_counting_leaving_pods(pod);
         let preemptor: &PodInfo = copy.as_ref().unwrap_or(pod.as_ref());
 
         // Keep waiting if an earlier preemption will make enough room. Otherwise start again.
@@ -173,6 +173,7 @@ impl SchedulerCache {
         {
             return None;
         }
+        // Do not delete pods for a preemptor whose volumes may then fail for lack of space.
         let volumes = PodVolumes::new(&self.cluster.storage, pod);
         if !volumes.certainly_fit(&self.cluster.slots[index].info) {
             return None;
@@ -244,7 +245,7 @@ fn exceed_budgets(pods: &[Arc<PodInfo>], budgets: &[Budget]) -> Vec<bool> {
     for budget in budgets {
         let mut disruptions_left = budget.disruptions_allowed();
         for (index, pod) in pods.iter().enumerate() {
-            if !budget.counts(pod) {
+            if !budget.covers(pod) {
                 continue;
             }
             if disruptions_left > 0 {
@@ -303,7 +304,7 @@ impl<'a> Budget<'a> {
         }
     }
 
-    fn counts(&self, pod: &PodInfo) -> bool {
+    fn covers(&self, pod: &PodInfo) -> bool {
         !pod.terminating
             && *pod.key.namespace == *self.object.namespace()
             && self.selector.matches(&*pod.labels)

@@ -40,11 +40,11 @@ pub struct SchedulingQueue {
     unschedulable: BTreeSet<(MonotonicTime, ObjectKey)>,
     /// Superset of the changes that unschedulable pods wait for. Other changes need not look at
     /// each pod.
-    awaited: ClusterEvents,
+    awaited_events: ClusterEvents,
     /// Number of pods in the state `Gated`.
     gated: usize,
     /// Number of arrivals so far.
-    sequence: u64,
+    arrival_count: u64,
 }
 
 /// Scheduling attempts of a pod, for metrics.
@@ -113,7 +113,7 @@ impl SchedulingQueue {
             }
         };
 
-        let changed = may_become_schedulable(&entry.pod, &pod);
+        let may_fit_now = may_become_schedulable(&entry.pod, &pod);
         let state = entry.state;
         if state == QueueState::Active && entry.pod.priority != pod.priority {
             // The priority is part of the key in `active`, so take the pod out while it changes.
@@ -131,7 +131,7 @@ impl SchedulingQueue {
                 entry.attempts.queued_at = now;
                 self.move_to(&key, QueueState::Active);
             }
-            QueueState::Unschedulable(_) if changed => self.requeue(&key, now),
+            QueueState::Unschedulable(_) if may_fit_now => self.requeue(&key, now),
             _ => {}
         }
     }
@@ -141,10 +141,10 @@ impl SchedulingQueue {
         let key = pod.key.clone();
         self.remove(&key);
 
-        self.sequence += 1;
+        self.arrival_count += 1;
         let entry = QueuedPodInfo {
             pod,
-            arrival: self.sequence,
+            arrival: self.arrival_count,
             failures: 0,
             attempts: SchedulingAttempts {
                 count: 0,
@@ -161,7 +161,7 @@ impl SchedulingQueue {
 
     /// Removes a pod, because it was deleted or has a node.
     pub fn remove(&mut self, key: &ObjectKey) {
-        // A pod in flight is in none of the sets.
+        // Take the pod out of the set for its state. `InFlight` is the state that has no set.
         self.move_to(key, QueueState::InFlight);
         self.entries.remove(key);
     }
@@ -169,7 +169,7 @@ impl SchedulingQueue {
     /// Returns the next pod to schedule. Report its result with `bound`, `failed` or
     /// `unschedulable`.
     pub fn pop(&mut self, now: MonotonicTime) -> Option<Arc<PodInfo>> {
-        self.advance(now);
+        self.requeue_due_pods(now);
         let (_, _, key) = self.active.first()?.clone();
         self.move_to(&key, QueueState::InFlight);
 
@@ -188,16 +188,16 @@ impl SchedulingQueue {
         resolved_by: ClusterEvents,
         now: MonotonicTime,
     ) {
-        if let Some(entry) = self.in_flight(key, uid) {
+        if let Some(entry) = self.in_flight_entry(key, uid) {
             entry.fail(resolved_by, now);
-            self.awaited = self.awaited.with(resolved_by);
+            self.awaited_events = self.awaited_events.with(resolved_by);
             self.move_to(key, QueueState::Unschedulable(now));
         }
     }
 
     /// Records that binding the pod failed. It is retried after a backoff.
     pub fn failed(&mut self, key: &ObjectKey, uid: &str, now: MonotonicTime) {
-        if let Some(entry) = self.in_flight(key, uid) {
+        if let Some(entry) = self.in_flight_entry(key, uid) {
             entry.fail(ClusterEvents::all(), now);
             self.move_to(key, QueueState::Backoff);
         }
@@ -205,7 +205,7 @@ impl SchedulingQueue {
 
     /// Records that the pod was bound.
     pub fn bound(&mut self, key: &ObjectKey, uid: &str) {
-        if self.in_flight(key, uid).is_some() {
+        if self.in_flight_entry(key, uid).is_some() {
             self.remove(key);
         }
     }
@@ -218,28 +218,27 @@ impl SchedulingQueue {
         now: MonotonicTime,
         mut hint: impl FnMut(&PodInfo, ClusterEvents) -> bool,
     ) {
-        if !self.awaited.intersects(changes) {
+        if !self.awaited_events.intersects(changes) {
             return;
         }
 
-        // Rebuild `awaited` from the pods that stay unschedulable.
-        self.awaited = ClusterEvents::none();
+        // Rebuild `awaited_events` from the pods that stay unschedulable.
+        self.awaited_events = ClusterEvents::none();
         let mut requeued = Vec::new();
         for (_, key) in &self.unschedulable {
             let Some(entry) = self.entries.get_mut(key) else {
                 continue;
             };
             if entry.resolved_by.intersects(changes) {
-                if entry.resolved_by.intersects(ClusterEvents::FIRST_NODE)
-                    || hint(&entry.pod, entry.resolved_by)
-                {
+                let waits_for_first_node = entry.resolved_by.intersects(ClusterEvents::FIRST_NODE);
+                if waits_for_first_node || hint(&entry.pod, entry.resolved_by) {
                     requeued.push(key.clone());
                     continue;
                 }
                 // The pod may now fail for a different reason, so any change of a node can help it.
                 entry.resolved_by = entry.resolved_by.with(ClusterEvents::SINGLE_NODE);
             }
-            self.awaited = self.awaited.with(entry.resolved_by);
+            self.awaited_events = self.awaited_events.with(entry.resolved_by);
         }
 
         for key in requeued {
@@ -250,11 +249,11 @@ impl SchedulingQueue {
     /// Returns when the next waiting pod must be requeued.
     pub fn poll_timeout(&self) -> Option<MonotonicTime> {
         let backoff = self.backoff.first().map(|(at, _)| *at);
-        let flush = self
+        let periodic_retry = self
             .unschedulable
             .first()
             .map(|(since, _)| since.saturating_add(MAX_UNSCHEDULABLE_DURATION));
-        [backoff, flush].into_iter().flatten().min()
+        [backoff, periodic_retry].into_iter().flatten().min()
     }
 
     /// Returns the number of active pods, pods in backoff, and unschedulable pods.
@@ -281,14 +280,14 @@ impl SchedulingQueue {
         !self.active.is_empty()
     }
 
-    fn in_flight(&mut self, key: &ObjectKey, uid: &str) -> Option<&mut QueuedPodInfo> {
+    fn in_flight_entry(&mut self, key: &ObjectKey, uid: &str) -> Option<&mut QueuedPodInfo> {
         self.entries
             .get_mut(key)
             .filter(|entry| entry.state == QueueState::InFlight && entry.pod.uid == uid)
     }
 
     /// Requeues the pods whose waiting time has ended.
-    fn advance(&mut self, now: MonotonicTime) {
+    fn requeue_due_pods(&mut self, now: MonotonicTime) {
         while let Some((not_before, key)) = self.backoff.first()
             && *not_before <= now
         {
@@ -321,11 +320,11 @@ impl SchedulingQueue {
         let Some(entry) = self.entries.get_mut(key) else {
             return;
         };
-        let order = (Reverse(entry.pod.priority), entry.arrival, key.clone());
+        let active_key = (Reverse(entry.pod.priority), entry.arrival, key.clone());
 
         match entry.state {
             QueueState::Active => {
-                self.active.remove(&order);
+                self.active.remove(&active_key);
             }
             QueueState::Backoff => {
                 self.backoff.remove(&(entry.not_before, key.clone()));
@@ -340,7 +339,7 @@ impl SchedulingQueue {
         entry.state = state;
         match state {
             QueueState::Active => {
-                self.active.insert(order);
+                self.active.insert(active_key);
             }
             QueueState::Backoff => {
                 self.backoff.insert((entry.not_before, key.clone()));

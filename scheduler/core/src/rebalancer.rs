@@ -141,12 +141,12 @@ impl Rebalancer {
         }
 
         // Load the workloads that are being moved, and the candidates for a search.
-        let moving = self
+        let moving_sets = self
             .moves
             .in_progress()
-            .map(|pod_move| pod_move.set.as_str())
+            .map(|pod_move| pod_move.replica_set_uid.as_str())
             .collect();
-        let overloaded: BTreeSet<_> = cache
+        let pods_on_overloaded_nodes: BTreeSet<_> = cache
             .cluster
             .slots
             .iter()
@@ -154,8 +154,12 @@ impl Rebalancer {
             .flat_map(|node| &node.pods)
             .map(|pod| &pod.key)
             .collect();
-        let workloads =
-            workloads::select(input, &moving, is_search_due.then_some(&overloaded), rng);
+        let workloads = workloads::select(
+            input,
+            &moving_sets,
+            is_search_due.then_some(&pods_on_overloaded_nodes),
+            rng,
+        );
 
         // Continue the moves in progress. The end of a move may allow the next move at once.
         let previous_count = self.moves.in_progress().count();

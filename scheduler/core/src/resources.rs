@@ -92,6 +92,8 @@ impl PodRequests {
         let cpu = Quantity::from_milli(DEFAULT_MILLI_CPU, QuantityFormat::DecimalSi);
         let memory = Quantity::from_value(DEFAULT_MEMORY_BYTES, QuantityFormat::BinarySi);
         let mut defaults = ResourceList::from([("cpu", cpu), ("memory", memory)]);
+        // With pod-level resources, a default applies only to a resource that is not requested at
+        // all.
         if !resources.pod_level.is_empty() {
             defaults.retain(|name, _| !exact.contains_key(name));
         }

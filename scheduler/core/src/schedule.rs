@@ -76,7 +76,7 @@ impl SchedulerCache {
 
         let (result, diagnosis) = self.select_node(pod, target, rng);
         if result == ScheduleResult::Unschedulable
-            && let Some(pod) = self.counting_leaving_pods(pod)
+            && let Some(pod) = self.copy_counting_leaving_pods(pod)
         {
             return self.select_node(&pod, target, rng);
         }
@@ -88,13 +88,13 @@ impl SchedulerCache {
     ///
     /// Normally these pods do not count, which sends a replacement to the domain that they leave.
     /// The copy is for a second attempt, in case that domain has no room.
-    pub(crate) fn counting_leaving_pods(&self, pod: &PodInfo) -> Option<PodInfo> {
+    pub(crate) fn copy_counting_leaving_pods(&self, pod: &PodInfo) -> Option<PodInfo> {
         let counts = &self.cluster.counts;
         let namespaces = &self.cluster.namespaces;
         for spread in pod.spread.iter().filter(|spread| spread.required) {
             let mut surging = counts.surging(&spread.term.pods, pod.created, namespaces);
             if pod.replaces_lost_pod || surging.next().is_some() {
-                return Some(replacing_none(pod));
+                return Some(copy_as_non_replacement(pod));
             }
         }
         None
@@ -111,7 +111,7 @@ impl SchedulerCache {
             nodes: self.node_count(),
             ..Diagnosis::default()
         };
-        let reserved = self.reserved_nodes(pod);
+        let blocked_nodes = self.nodes_blocked_by_nominees(pod);
         let cycle = self.cycle(pod);
         let plugins = PluginStates::pre_filter(&cycle);
 
@@ -127,7 +127,7 @@ impl SchedulerCache {
         } else {
             preferred.unwrap_or_else(|| rng.random_range(0..cycle.nodes.len()))
         };
-        let feasible = find_feasible_nodes(&cycle, &plugins, first, &reserved, &mut diagnosis);
+        let feasible = find_feasible_nodes(&cycle, &plugins, first, &blocked_nodes, &mut diagnosis);
         diagnosis.feasible = feasible.len();
 
         // The preferred node wins if the pod fits there. Scores are needed only to choose among
@@ -162,7 +162,7 @@ impl SchedulerCache {
             return None;
         }
 
-        plugins::request_counts(&mut self.cluster, pod);
+        plugins::prepare_cluster(&mut self.cluster, pod);
         let cycle = SchedulingCycle {
             node_fits: &[],
             ..self.cycle(pod)
@@ -201,7 +201,7 @@ impl SchedulerCache {
         self.prepare(pod);
         let nodes = self.reasons_by_node(pod);
         if !nodes.values().any(Vec::is_empty)
-            && let Some(pod) = self.counting_leaving_pods(pod)
+            && let Some(pod) = self.copy_counting_leaving_pods(pod)
         {
             return Ok(self.reasons_by_node(&pod));
         }
@@ -209,7 +209,7 @@ impl SchedulerCache {
     }
 
     fn reasons_by_node(&mut self, pod: &PodInfo) -> BTreeMap<Arc<str>, Vec<Reason>> {
-        let mut reserved = self.reserved_nodes(pod);
+        let mut blocked_nodes = self.nodes_blocked_by_nominees(pod);
         let cycle = self.cycle(pod);
         let plugins = PluginStates::pre_filter(&cycle);
 
@@ -217,7 +217,7 @@ impl SchedulerCache {
         for (name, &index) in &self.cluster.names {
             let mut reasons = plugins.all_reasons(&cycle, &cycle.candidate(index));
             if reasons.is_empty() {
-                reasons = reserved.remove(&index).unwrap_or_default();
+                reasons = blocked_nodes.remove(&index).unwrap_or_default();
             }
             nodes.insert(Arc::clone(name), reasons);
         }
@@ -325,7 +325,7 @@ impl SchedulerCache {
     fn unbound_copy(&self, key: &ObjectKey) -> Option<PodInfo> {
         Some(PodInfo {
             node: None,
-            ..replacing_none(&self.cluster.pods.get(key)?.info)
+            ..copy_as_non_replacement(&self.cluster.pods.get(key)?.info)
         })
     }
 
@@ -351,16 +351,16 @@ impl SchedulerCache {
     }
 
     /// Returns the nominated nodes of other pods on which the pod does not fit, with the reasons.
-    fn reserved_nodes(&mut self, pod: &PodInfo) -> BTreeMap<usize, Vec<Reason>> {
+    fn nodes_blocked_by_nominees(&mut self, pod: &PodInfo) -> BTreeMap<usize, Vec<Reason>> {
         let nodes: BTreeSet<usize> = self.nominated_pods(pod).map(|(index, _)| index).collect();
-        let mut reserved = BTreeMap::new();
+        let mut blocked_nodes = BTreeMap::new();
         for index in nodes {
             let reasons = self.check_node(pod, index);
             if !reasons.is_empty() {
-                reserved.insert(index, reasons);
+                blocked_nodes.insert(index, reasons);
             }
         }
-        reserved
+        blocked_nodes
     }
 
     /// Returns the reasons why a pod does not fit on a node. Call [`SchedulerCache::prepare`]
@@ -382,7 +382,7 @@ impl SchedulerCache {
         // Check again with the nominated pods on the node.
         for nominee in &nominated {
             for term in &nominee.affinity.anti_affinity {
-                self.cluster.number_domains(&term.topology);
+                self.cluster.track_topology(&term.topology);
             }
             self.cluster.add_usage(nominee, index);
         }
@@ -411,8 +411,8 @@ impl SchedulerCache {
     /// Returns whether a change of this node may make a pod schedulable that waits for
     /// `resolved_by`. Checks this node only.
     pub fn queueing_hint(&self, node: &str, pod: &PodInfo, resolved_by: ClusterEvents) -> bool {
-        // A pod that waits for the removal of a node has constraints relative to other pods. A
-        // change of this node can then make it fit elsewhere, so checking this node is not enough.
+        // `NODE_REMOVED` marks rules that span several nodes, such as pod affinity. With these, a
+        // change of this node can make the pod fit elsewhere, so checking this node is not enough.
         if resolved_by.intersects(ClusterEvents::NODE_REMOVED) {
             return true;
         }
@@ -426,6 +426,7 @@ impl SchedulerCache {
         }
 
         let candidate = Candidate {
+            // The states for a queueing hint have no per-node data, so the index is not used.
             index: 0,
             node,
             cached: &fit.cached,
@@ -445,9 +446,10 @@ impl SchedulerCache {
 }
 
 /// Returns a copy that replaces no pod, so that all pods count for its spread constraints.
-fn replacing_none(pod: &PodInfo) -> PodInfo {
+fn copy_as_non_replacement(pod: &PodInfo) -> PodInfo {
     PodInfo {
-        // No request for a replacement lasts beyond this time.
+        // Requests for replacements are ignored if they expire before the pod's creation time. With
+        // this time, all of them are ignored.
         created: i64::MAX,
         replaces_lost_pod: false,
         ..pod.clone()
@@ -478,7 +480,7 @@ fn find_feasible_nodes<'a>(
     cycle: &SchedulingCycle<'a>,
     plugins: &PluginStates<'_>,
     first: usize,
-    reserved: &BTreeMap<usize, Vec<Reason>>,
+    blocked_nodes: &BTreeMap<usize, Vec<Reason>>,
     diagnosis: &mut Diagnosis,
 ) -> Vec<Candidate<'a>> {
     let count = cycle.nodes.len();
@@ -504,7 +506,7 @@ fn find_feasible_nodes<'a>(
         if let Some(reason) = &cycle.node_fits[index].reason {
             diagnosis.count(reason);
         } else if plugins.filter(cycle.pod, &candidate, |reason| diagnosis.count(reason)) {
-            match reserved.get(&index) {
+            match blocked_nodes.get(&index) {
                 Some(reasons) => {
                     for reason in reasons {
                         diagnosis.count(reason);

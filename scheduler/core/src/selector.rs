@@ -14,8 +14,8 @@ pub type Labels = BTreeMap<String, String>;
 /// Namespaces of an affinity term.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NamespaceSelector {
-    named: BTreeSet<String>,
-    selected: Option<LabelSelector>,
+    names: BTreeSet<String>,
+    by_labels: Option<LabelSelector>,
 }
 
 /// Selector for pods that match all conditions. Equal selectors have equal ids.
@@ -43,41 +43,41 @@ impl NamespaceSelector {
     /// Selects a single namespace.
     pub fn only(namespace: &str) -> Self {
         Self {
-            named: BTreeSet::from([namespace.to_owned()]),
-            selected: None,
+            names: BTreeSet::from([namespace.to_owned()]),
+            by_labels: None,
         }
     }
 
     /// Compiles the namespaces of an affinity term. Without names and selector, it is the pod's own
     /// namespace.
     pub fn read(
-        named: Option<&Vec<String>>,
-        selected: Option<&meta::LabelSelector>,
+        names: Option<&Vec<String>>,
+        by_labels: Option<&meta::LabelSelector>,
         pod_namespace: &str,
     ) -> Self {
-        let named: BTreeSet<String> = named.into_iter().flatten().cloned().collect();
-        if named.is_empty() && selected.is_none() {
+        let names: BTreeSet<String> = names.into_iter().flatten().cloned().collect();
+        if names.is_empty() && by_labels.is_none() {
             return Self::only(pod_namespace);
         }
         Self {
-            named,
-            selected: selected.map(|selector| label_selector(Some(selector))),
+            names,
+            by_labels: by_labels.map(|selector| label_selector(Some(selector))),
         }
     }
 
     /// Returns the namespace, if only one can match.
-    fn single(&self) -> Option<&str> {
-        if self.named.len() != 1 || self.selected.is_some() {
+    fn only_namespace(&self) -> Option<&str> {
+        if self.names.len() != 1 || self.by_labels.is_some() {
             return None;
         }
-        self.named.first().map(String::as_str)
+        self.names.first().map(String::as_str)
     }
 
     fn contains(&self, namespace: &str, namespace_labels: &BTreeMap<String, Labels>) -> bool {
-        if self.named.contains(namespace) {
+        if self.names.contains(namespace) {
             return true;
         }
-        let Some(selector) = &self.selected else {
+        let Some(selector) = &self.by_labels else {
             return false;
         };
         selector.matches(namespace_labels.get(namespace).unwrap_or(&Labels::new()))
@@ -98,13 +98,13 @@ impl PodSelector {
             id.push('+');
         }
         for (namespaces, selector) in &conditions {
-            for name in &namespaces.named {
+            for name in &namespaces.names {
                 id.push_str(name);
                 id.push(',');
             }
-            if let Some(selected) = &namespaces.selected {
+            if let Some(by_labels) = &namespaces.by_labels {
                 id.push('~');
-                write_id(selected, &mut id);
+                write_id(by_labels, &mut id);
             }
             id.push('|');
             write_id(selector, &mut id);
@@ -134,7 +134,7 @@ impl PodSelector {
     pub(crate) fn only_namespace(&self) -> Option<&str> {
         self.conditions
             .iter()
-            .find_map(|(namespaces, _)| namespaces.single())
+            .find_map(|(namespaces, _)| namespaces.only_namespace())
     }
 
     /// Returns the labels that every matching pod must have, as namespace, key and value. Returns
@@ -152,7 +152,7 @@ impl PodSelector {
     pub fn selects_namespaces(&self) -> bool {
         self.conditions
             .iter()
-            .any(|(namespaces, _)| namespaces.selected.is_some())
+            .any(|(namespaces, _)| namespaces.by_labels.is_some())
     }
 }
 

@@ -86,8 +86,9 @@ impl SchedulerCache {
         event
     }
 
-    /// Returns the patches that deallocate unused claims which keep an unschedulable pod from nodes
-    /// that have room.
+    /// Returns patches that deallocate the claims of an unschedulable pod, if their allocations
+    /// were the reason for rejecting a node. The next attempt can then allocate devices on that
+    /// node.
     pub fn deallocations(&self, pod: &PodInfo, diagnosis: &Diagnosis) -> Vec<ClaimPatch> {
         if diagnosis
             .reasons

@@ -16,7 +16,7 @@ const MAX_CLASSES: usize = 256;
 pub(crate) struct EquivalenceCache {
     classes: BTreeMap<Arc<str>, CachedClass>,
     /// Counter of uses, which orders the classes for eviction.
-    clock: u64,
+    use_counter: u64,
 }
 
 #[derive(Debug, Default)]
@@ -35,13 +35,13 @@ impl EquivalenceCache {
         let slots = &cluster.slots;
         let version = cluster.version;
         let id = &class.node_rules_id;
-        self.clock += 1;
+        self.use_counter += 1;
         if !self.classes.contains_key(id) && self.classes.len() >= MAX_CLASSES {
             self.evict_least_recently_used();
         }
 
         let cached = self.classes.entry(Arc::clone(id)).or_default();
-        cached.last_used = self.clock;
+        cached.last_used = self.use_counter;
         if cached.cluster_version == version {
             return;
         }

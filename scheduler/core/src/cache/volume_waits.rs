@@ -1,7 +1,8 @@
 //! Pods that have a node, but are bound to it only when their claims are bound.
 //!
 //! The scheduler reserves existing volumes for these claims, or tells their provisioners the node.
-//! The binder does the rest. Meanwhile the pod is assumed, so its resources stay reserved.
+//! The PersistentVolume binder then binds them. Meanwhile the pod is *assumed*: the cache
+//! counts it on its node, so its resources stay reserved.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -134,6 +135,7 @@ impl SchedulerCache {
                     annotations.insert(SELECTED_NODE.into(), node.to_string());
                     claims.push(claim);
                 }
+                // The volume is reserved already, or its provisioning has begun.
                 _ => {}
             }
         }
@@ -176,9 +178,9 @@ impl SchedulerCache {
 
     /// Returns the pods whose wait has ended. Call it after changes of the cache.
     pub fn poll_volume_waits(&mut self, now: MonotonicTime) -> Vec<VolumeWaitResult> {
-        let mut ended = Vec::new();
+        let mut finished_waits = Vec::new();
         if self.volume_waits.next_check.is_none_or(|at| at > now) {
-            return ended;
+            return finished_waits;
         }
 
         let mut waits = std::mem::take(&mut self.volume_waits.pods);
@@ -189,7 +191,7 @@ impl SchedulerCache {
                 Ok(false) => Err(VolumeWaitError(WaitFailure::TimedOut)),
                 Err(failure) => Err(VolumeWaitError(failure)),
             };
-            ended.push(VolumeWaitResult {
+            finished_waits.push(VolumeWaitResult {
                 pod: Arc::clone(&wait.pod),
                 node: Arc::clone(&wait.node),
                 result,
@@ -202,7 +204,7 @@ impl SchedulerCache {
             pods: waits,
             next_check,
         };
-        ended
+        finished_waits
     }
 
     /// Returns whether all claims of a pod are bound, or why the pod cannot run on the node any
@@ -218,8 +220,8 @@ impl SchedulerCache {
         let labels = &slot.info.labels;
 
         let mut are_bound = true;
-        for used in &pod.claims {
-            let claim = usable_claim(&self.cluster.storage, pod, used)?;
+        for claim_use in &pod.claims {
+            let claim = usable_claim(&self.cluster.storage, pod, claim_use)?;
             let is_in_progress = bound_volume_name(claim).is_some()
                 || selected_node(claim) == Some(node)
                 || self.cluster.storage.reserved_for(claim).next().is_some();
@@ -248,6 +250,7 @@ impl VolumeWaits {
         self.next_check = if self.pods.is_empty() {
             None
         } else {
+            // A time in the past is always due.
             Some(MonotonicTime::ZERO)
         };
     }

@@ -34,7 +34,7 @@ pub(crate) struct PodCounts {
     /// Number of pods by priority.
     priorities: BTreeMap<i32, i32>,
     /// Counter of uses, which orders the selectors for eviction.
-    clock: u64,
+    use_counter: u64,
 }
 
 /// Identity of an affinity term. The replicas of a workload have equal terms.
@@ -48,7 +48,7 @@ struct TermId {
 /// Number of pods that match a selector.
 #[derive(Debug)]
 struct SelectorCount {
-    pods: Arc<PodSelector>,
+    selector: Arc<PodSelector>,
     per_node: NodeCounts,
     bucket: Bucket,
     /// Time of the last use, for the LRU eviction.
@@ -84,11 +84,14 @@ impl PodCounts {
         namespaces: &BTreeMap<String, Labels>,
     ) {
         self.groups.update(pod, index, delta);
-        if pod.surge_until > 0 && delta > 0 {
-            self.surging
-                .insert(pod.key.clone(), (Arc::clone(pod), index));
-        } else if pod.surge_until > 0 {
-            self.surging.remove(&pod.key);
+        let has_replacement_request = pod.surge_until > 0;
+        if has_replacement_request {
+            if delta > 0 {
+                self.surging
+                    .insert(pod.key.clone(), (Arc::clone(pod), index));
+            } else {
+                self.surging.remove(&pod.key);
+            }
         }
 
         let with_priority = self.priorities.entry(pod.priority).or_default();
@@ -99,7 +102,7 @@ impl PodCounts {
 
         for id in self.matching_index.candidates(pod) {
             if let Some(count) = self.matching.get_mut(id)
-                && selects(&count.pods, pod, namespaces)
+                && selects(&count.selector, pod, namespaces)
             {
                 count.per_node.add(index, delta);
             }
@@ -108,7 +111,7 @@ impl PodCounts {
         for term in &pod.affinity.anti_affinity {
             self.update_term(term, TermEffect::Forbids, index, delta);
         }
-        // A required affinity also counts as a preference of weight 1 in the other direction.
+        // A placed pod that requires certain neighbours also attracts such pods, with the weight 1.
         for term in &pod.affinity.affinity {
             self.update_term(term, TermEffect::Weighs(1), index, delta);
         }
@@ -144,12 +147,12 @@ impl PodCounts {
     /// Counts the pods that match a selector, unless they are already counted.
     pub(super) fn ensure(
         &mut self,
-        pods: &Arc<PodSelector>,
+        selector: &Arc<PodSelector>,
         namespaces: &BTreeMap<String, Labels>,
     ) {
-        self.clock += 1;
-        if let Some(count) = self.matching.get_mut(&pods.id) {
-            count.last_used = self.clock;
+        self.use_counter += 1;
+        if let Some(count) = self.matching.get_mut(&selector.id) {
+            count.last_used = self.use_counter;
             return;
         }
         if self.matching.len() >= MAX_SELECTORS {
@@ -159,29 +162,31 @@ impl PodCounts {
 
         // Count the pods that are placed already. `update` counts all later changes.
         let mut per_node = NodeCounts::default();
-        for (pod, counts) in self.groups.in_namespace(pods.only_namespace()) {
-            if selects(pods, pod, namespaces) {
+        for (pod, counts) in self.groups.in_namespace(selector.only_namespace()) {
+            if selects(selector, pod, namespaces) {
                 for &(index, count) in counts.as_slice() {
                     per_node.add(index, count);
                 }
             }
         }
 
-        let bucket = self.matching_index.insert(pods, Arc::clone(&pods.id));
+        let bucket = self
+            .matching_index
+            .insert(selector, Arc::clone(&selector.id));
         let count = SelectorCount {
-            pods: Arc::clone(pods),
+            selector: Arc::clone(selector),
             per_node,
             bucket,
-            last_used: self.clock,
+            last_used: self.use_counter,
         };
-        self.matching.insert(Arc::clone(&pods.id), count);
+        self.matching.insert(Arc::clone(&selector.id), count);
     }
 
     /// Returns pairs of a node index and the number of matching pods there. Call [`Self::ensure`]
     /// first.
-    pub(crate) fn matching(&self, pods: &PodSelector) -> &[(usize, i32)] {
+    pub(crate) fn matching(&self, selector: &PodSelector) -> &[(usize, i32)] {
         self.matching
-            .get(&pods.id)
+            .get(&selector.id)
             .map(|count| count.per_node.as_slice())
             .unwrap_or_default()
     }
@@ -190,13 +195,13 @@ impl PodCounts {
     /// in seconds since 1970.
     pub(crate) fn surging<'a>(
         &'a self,
-        pods: &'a PodSelector,
+        selector: &'a PodSelector,
         time: i64,
         namespaces: &'a BTreeMap<String, Labels>,
     ) -> impl Iterator<Item = usize> {
         self.surging
             .values()
-            .filter(move |(pod, _)| pod.surge_until > time && selects(pods, pod, namespaces))
+            .filter(move |(pod, _)| pod.surge_until > time && selects(selector, pod, namespaces))
             .map(|(_, index)| *index)
     }
 
@@ -225,7 +230,7 @@ impl PodCounts {
 
     /// Drops all counts that depend on namespace labels. They are counted again when needed.
     pub(crate) fn clear_namespace_selectors(&mut self) {
-        self.remove_selectors(|count| count.pods.selects_namespaces());
+        self.remove_selectors(|count| count.selector.selects_namespaces());
     }
 
     fn remove_selectors(&mut self, is_removed: impl Fn(&SelectorCount) -> bool) {

@@ -27,8 +27,8 @@ impl<Id> Default for SelectorIndex<Id> {
 }
 
 impl<Id: Ord> SelectorIndex<Id> {
-    /// Adds a selector under the required label with the fewest selectors so far, because many
-    /// workloads can share a label.
+    /// Adds a selector, and returns its bucket. Of the labels that the selector requires, the label
+    /// with the smallest bucket is used, so that a label which many workloads share is avoided.
     pub(super) fn insert(&mut self, selector: &PodSelector, id: Id) -> Bucket {
         let hashes = selector
             .required_labels()

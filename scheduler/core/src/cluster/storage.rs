@@ -63,7 +63,7 @@ pub(crate) struct StorageCache {
     /// Name of the attached volume, by node and by the name of the attachment.
     attachments: BTreeMap<(String, String), String>,
     /// Number of placed pods that use each claim.
-    users: BTreeMap<ObjectKey, usize>,
+    pods_per_claim: BTreeMap<ObjectKey, usize>,
 }
 
 /// State of an object, and the state that it will have after a write of the scheduler.
@@ -120,7 +120,9 @@ impl StorageChange {
         let uses = |key: ObjectKey| pod.claims.iter().any(|claim| claim.key == key);
         match &self.object {
             StorageObject::Claim(claim) => uses(claim.key()),
+            // A volume can help if it is free, or reserved for a claim of this pod.
             StorageObject::Volume(volume) => claim_key(volume).is_none_or(uses),
+            // A deleted attachment no longer counts against the volume limit of its node.
             StorageObject::Attachment(_) => self.is_deleted,
             StorageObject::Class(_)
             | StorageObject::Driver(_)
@@ -130,7 +132,7 @@ impl StorageChange {
     }
 
     /// Inserts the value, or removes the key if the object was deleted.
-    fn store<K: Ord, V>(&self, map: &mut BTreeMap<K, V>, key: K, value: V) {
+    fn apply_to<K: Ord, V>(&self, map: &mut BTreeMap<K, V>, key: K, value: V) {
         if self.is_deleted {
             map.remove(&key);
         } else {
@@ -145,23 +147,23 @@ impl StorageCache {
     pub(crate) fn apply(&mut self, change: &StorageChange) {
         match &change.object {
             StorageObject::Claim(claim) => {
-                change.store(&mut self.claims, claim.key(), Assumable::new(claim.clone()));
+                change.apply_to(&mut self.claims, claim.key(), Assumable::new(claim.clone()));
             }
             StorageObject::Volume(volume) => self.update_volume(volume.name(), |volumes| {
                 let info = VolumeInfo::new(volume.clone());
-                change.store(volumes, volume.name().to_owned(), Assumable::new(info));
+                change.apply_to(volumes, volume.name().to_owned(), Assumable::new(info));
             }),
             StorageObject::Class(class) => {
-                change.store(&mut self.classes, class.name().to_owned(), class.clone());
+                change.apply_to(&mut self.classes, class.name().to_owned(), class.clone());
             }
             StorageObject::Driver(driver) => {
-                change.store(&mut self.drivers, driver.name().to_owned(), driver.clone());
+                change.apply_to(&mut self.drivers, driver.name().to_owned(), driver.clone());
             }
             StorageObject::CsiNode(node) => {
-                change.store(&mut self.csi_nodes, node.name().to_owned(), node.clone());
+                change.apply_to(&mut self.csi_nodes, node.name().to_owned(), node.clone());
             }
             StorageObject::Capacity(capacity) => {
-                change.store(
+                change.apply_to(
                     &mut self.capacities,
                     capacity.key(),
                     Capacity::new(capacity),
@@ -175,7 +177,7 @@ impl StorageCache {
                     .persistent_volume_name
                     .clone()
                     .unwrap_or_default();
-                change.store(&mut self.attachments, key, volume);
+                change.apply_to(&mut self.attachments, key, volume);
             }
         }
     }
@@ -231,21 +233,21 @@ impl StorageCache {
 
     /// Returns whether a placed pod uses a claim.
     pub(crate) fn is_used(&self, claim: &ObjectKey) -> bool {
-        self.users.contains_key(claim)
+        self.pods_per_claim.contains_key(claim)
     }
 
     pub(super) fn add_user(&mut self, pod: &PodInfo) {
         for claim in &pod.claims {
-            *self.users.entry(claim.key.clone()).or_default() += 1;
+            *self.pods_per_claim.entry(claim.key.clone()).or_default() += 1;
         }
     }
 
     pub(super) fn remove_user(&mut self, pod: &PodInfo) {
         for claim in &pod.claims {
-            if let Some(count) = self.users.remove(&claim.key)
+            if let Some(count) = self.pods_per_claim.remove(&claim.key)
                 && count > 1
             {
-                self.users.insert(claim.key.clone(), count - 1);
+                self.pods_per_claim.insert(claim.key.clone(), count - 1);
             }
         }
     }

@@ -18,7 +18,7 @@ const SPARE_DOMAINS: usize = 64;
 /// Cache of the topologies in use.
 #[derive(Debug, Default)]
 pub(crate) struct TopologyCache {
-    known: BTreeMap<Arc<str>, TopologyDomains>,
+    by_key: BTreeMap<Arc<str>, TopologyDomains>,
 }
 
 /// Domains of one topology key.
@@ -36,7 +36,7 @@ pub(crate) struct TopologyDomains {
 impl TopologyCache {
     /// Numbers the domains of a topology, unless they are cached.
     pub(super) fn ensure(&mut self, key: &Arc<str>, slots: &[NodeState]) {
-        if self.known.contains_key(key) {
+        if self.by_key.contains_key(key) {
             return;
         }
 
@@ -47,22 +47,22 @@ impl TopologyCache {
         for (index, slot) in slots.iter().enumerate() {
             topology.set(index, slot.live.then_some(&slot.info.labels));
         }
-        self.known.insert(Arc::clone(key), topology);
+        self.by_key.insert(Arc::clone(key), topology);
     }
 
     /// Updates the labels of a node; `None` if it was deleted.
     pub(super) fn set(&mut self, index: usize, labels: Option<&Labels>) {
         // Domains are never renumbered. Drop a topology when most of its domains are unused; it is
         // rebuilt when needed.
-        self.known
+        self.by_key
             .retain(|_, topology| topology.size() <= 2 * topology.by_slot.len() + SPARE_DOMAINS);
-        for topology in self.known.values_mut() {
+        for topology in self.by_key.values_mut() {
             topology.set(index, labels);
         }
     }
 
     pub(crate) fn get(&self, key: &str) -> Option<&TopologyDomains> {
-        self.known.get(key)
+        self.by_key.get(key)
     }
 }
 

@@ -94,8 +94,8 @@ impl ClusterState {
         }
 
         // Stop estimating the pods whose delay has passed.
-        let due = deadlines.started.partition_point(|(at, _)| *at <= now);
-        for (_, key) in deadlines.started.drain(..due) {
+        let due_count = deadlines.started.partition_point(|(at, _)| *at <= now);
+        for (_, key) in deadlines.started.drain(..due_count) {
             let Some(placed) = self.pods.get_mut(&key) else {
                 continue;
             };
@@ -132,20 +132,20 @@ impl NodeState {
     /// `None` without a fresh measurement.
     pub(crate) fn estimated_utilization(&self) -> Option<Utilization> {
         let measured = self.measured?;
-        let pods = &self.unmeasured;
+        let unmeasured = &self.unmeasured;
         let Utilization { cpu, memory } = self.utilization(NodeUsage {
             cpu_millis: measured
                 .cpu_millis
-                .saturating_add_signed(pods.cpu_requests.max(0)),
+                .saturating_add_signed(unmeasured.cpu_requests.max(0)),
             memory_bytes: measured
                 .memory_bytes
-                .saturating_add_signed(pods.memory_requests.max(0)),
+                .saturating_add_signed(unmeasured.memory_requests.max(0)),
         });
 
-        let extra = pods.count * PERCENT_PER_POD;
+        let per_pod_percent = unmeasured.count * PERCENT_PER_POD;
         Some(Utilization {
-            cpu: cpu + extra,
-            memory: memory + extra,
+            cpu: cpu + per_pod_percent,
+            memory: memory + per_pod_percent,
         })
     }
 

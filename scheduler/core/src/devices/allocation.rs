@@ -105,7 +105,7 @@ fn config(spec: &Value, choices: &[Choice<'_>]) -> Vec<Value> {
         if items(&entry["requests"]).is_empty()
             || choices
                 .iter()
-                .any(|choice| choice.request.is_named_by(entry, choice.alternative))
+                .any(|choice| choice.request.is_in_scope_of(entry, choice.alternative))
         {
             let mut entry = entry.clone();
             entry["source"] = "FromClaim".into();

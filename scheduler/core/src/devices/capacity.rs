@@ -37,7 +37,8 @@ pub(super) fn consumption(capacity: &Value, requested: Option<Quantity>) -> Opti
     let step = amount(&range["step"]).unwrap_or_default().milli_value();
     if step > 0 {
         let excess = (rounded - min).milli_value() % step;
-        rounded += Quantity::from_milli((step - excess) % step, rounded.format());
+        let to_next_step = (step - excess) % step;
+        rounded += Quantity::from_milli(to_next_step, rounded.format());
     }
 
     match amount(&range["max"]) {

@@ -30,9 +30,17 @@ const MAX_STEPS: usize = 1_000_000;
 /// Number of search steps that a node gets at least.
 const MIN_STEPS_PER_NODE: usize = 2_000;
 
-/// Result of the search for each node index: the rank of the allocation (lower is better), or the
-/// reason why there is no allocation. The outer error rules out all nodes.
-pub(crate) type DeviceDecision = Result<BTreeMap<usize, Result<usize, Reason>>, Reason>;
+/// Index of a node in the scheduler's cache.
+type NodeIndex = usize;
+
+/// Distance of an allocation from the pod's first choices in `firstAvailable`. The best rank is 0.
+type Rank = usize;
+
+/// For each searched node, the rank of its allocation, or the reason why it has no allocation.
+pub(crate) type RanksByNode = BTreeMap<NodeIndex, Result<Rank, Reason>>;
+
+/// Result of the search for a pod's devices. The error rules out all nodes.
+pub(crate) type DeviceDecision = Result<RanksByNode, Reason>;
 
 /// Claims of one pod, and the state to allocate them.
 struct Allocator<'a> {
@@ -56,13 +64,13 @@ impl DeviceCache {
     ) {
         self.decision = None;
         if pod.may_use_claims() {
-            self.decision = Some(self.rank_all(pod, nodes));
+            self.decision = Some(self.search_all_nodes(pod, nodes));
         }
     }
 
     /// Nodes with different device plugins need different claims for extended resources, so each
     /// group is searched separately. Nodes on which the pod needs no claim are left out.
-    fn rank_all<'n>(
+    fn search_all_nodes<'n>(
         &mut self,
         pod: &PodInfo,
         nodes: impl Iterator<Item = (usize, &'n NodeInfo)>,
@@ -80,9 +88,10 @@ impl DeviceCache {
 
         let mut by_node = BTreeMap::new();
         for (resources, nodes) in groups {
+            // This claim is only searched for and never created, so it needs no name.
             if let Some((claim, _)) = self.extended_claim(pod, &resources, "") {
                 // A claim that is too large does not keep the pod from nodes with a device plugin.
-                match self.rank(pod, Some(&claim), &nodes) {
+                match self.search_nodes(pod, Some(&claim), &nodes) {
                     Ok(ranks) => by_node.extend(ranks),
                     Err(reason) => {
                         for (index, _) in &nodes {
@@ -91,13 +100,13 @@ impl DeviceCache {
                     }
                 }
             } else if has_claims {
-                by_node.extend(self.rank(pod, None, &nodes)?);
+                by_node.extend(self.search_nodes(pod, None, &nodes)?);
             }
         }
         Ok(by_node)
     }
 
-    fn rank(
+    fn search_nodes(
         &mut self,
         pod: &PodInfo,
         extended: Option<&CachedClaim>,
@@ -206,7 +215,8 @@ impl DeviceCache {
                 settled_at: 0,
             });
         }
-        self.unwritten.insert(pod.key.clone(), reservations);
+        self.unwritten_reservations
+            .insert(pod.key.clone(), reservations);
     }
 
     /// Returns patches that deallocate the claims which tie a pod to some nodes, unless another pod
@@ -227,11 +237,11 @@ impl DeviceCache {
         }
 
         let mut claims = BTreeMap::new();
-        for used in &pod.device_claims {
-            let name = used
+        for claim_use in &pod.device_claims {
+            let name = claim_use
                 .claim
                 .as_deref()
-                .ok_or_else(|| NOT_GENERATED.violated_for(used.entry.as_str()))?;
+                .ok_or_else(|| NOT_GENERATED.violated_for(claim_use.entry.as_str()))?;
             let key = ObjectKey::new(&*pod.key.namespace, name);
             let claim = self
                 .claims
@@ -241,7 +251,7 @@ impl DeviceCache {
             if claim.object.is_terminating() {
                 return Err(CLAIM_DELETED.violated_for(name));
             }
-            if used.is_generated && !claim.object.is_controlled_by(&pod.uid) {
+            if claim_use.is_generated && !claim.object.is_controlled_by(&pod.uid) {
                 return Err(CLAIM_NOT_OWNED.violated_for(name));
             }
             if !accepts_consumer(&claim.object) && !is_reserved_for(&claim.object, &pod.uid) {
@@ -264,12 +274,12 @@ impl DeviceCache {
             .inventory
             .take()
             .unwrap_or_else(|| Inventory::new(&self.slices, &self.taint_rules));
-        let mut matcher = Matcher::new(std::mem::take(&mut inventory.selected));
+        let mut matcher = Matcher::new(std::mem::take(&mut inventory.selector_results));
 
         let allocator = Allocator::new(self, &inventory, pod, extended);
         let result = allocator.and_then(|mut allocator| run(&mut allocator, &mut matcher));
 
-        inventory.selected = matcher.into_results();
+        inventory.selector_results = matcher.into_results();
         self.inventory = Some(inventory);
         result
     }
@@ -316,9 +326,11 @@ impl<'a> Allocator<'a> {
         })
     }
 
-    /// Searches the devices of a node, and converts the solution. A selector that fails on any node
-    /// is the outer error: as in Kubernetes, such a pod is not scheduled at all, so that the
-    /// mistake is noticed.
+    /// Searches the devices of a node, and passes the solution to `convert`.
+    ///
+    /// The inner error rejects only this node. The outer error, such as a failed CEL selector,
+    /// rejects all nodes: as in Kubernetes, such a pod is not scheduled at all, so that the mistake
+    /// is noticed.
     fn solve<T>(
         &mut self,
         matcher: &mut Matcher<'a>,
@@ -332,15 +344,19 @@ impl<'a> Allocator<'a> {
 
         // Find the devices that match each alternative of each request.
         let devices = self.inventory.devices_of(node);
-        let unusable = self.inventory.unusable_pool(node);
+        let unusable_pool = self.inventory.unusable_pool(node);
         matcher.skipped_binding_conditions = false;
         let mut matches: Vec<Vec<Vec<Match>>> = Vec::new();
         for request in &self.requests {
             let mut request_matches = Vec::new();
             for alternative in &request.alternatives {
                 // A request for all devices cannot be satisfied while a pool is incomplete.
-                let is_known = alternative.count.is_some() || unusable.is_none();
-                let devices = if is_known { devices.as_slice() } else { &[] };
+                let is_decidable = alternative.count.is_some() || unusable_pool.is_none();
+                let devices = if is_decidable {
+                    devices.as_slice()
+                } else {
+                    &[]
+                };
                 request_matches.push(matcher.matches(alternative, self.inventory, devices)?);
             }
             matches.push(request_matches);
@@ -354,7 +370,7 @@ impl<'a> Allocator<'a> {
             &mut self.usage,
             steps,
         );
-        let result = match (outcome, unusable) {
+        let result = match (outcome, unusable_pool) {
             (Ok(Some(solution)), _) => Ok(convert(&solution)),
             (Err(LimitExceeded), _) => Err(SEARCH_LIMIT.violated()),
             (Ok(None), Some(pool)) => Err(POOL_UNUSABLE.violated_for(pool)),

@@ -207,7 +207,7 @@ fn share_devices<'a>(
     };
 
     let mut counts = Vec::new();
-    let mut lacking = Vec::new();
+    let mut shortfalls = Vec::new();
     for (index, request) in requests.iter().copied().enumerate() {
         if !request.is_init {
             add_mapping(request, &request.name);
@@ -223,18 +223,19 @@ fn share_devices<'a>(
             }
         }
         if missing > 0 {
-            lacking.push((request, missing));
+            shortfalls.push((request, missing));
         }
     }
 
     // Init containers run one at a time, so the largest shortfall covers all of them.
-    if let Some((largest, missing)) = lacking
+    // Unlike `max_by_key`, this picks the first of several equal shortfalls.
+    if let Some((largest, missing)) = shortfalls
         .iter()
         .copied()
         .min_by_key(|(_, missing)| Reverse(*missing))
     {
         counts.push((largest.name.as_str(), missing));
-        for (request, _) in lacking {
+        for (request, _) in shortfalls {
             add_mapping(request, &largest.name);
         }
     }

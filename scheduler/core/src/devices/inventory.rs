@@ -30,20 +30,21 @@ pub(super) struct Inventory {
     /// Total of each shared counter, and of each capacity of a device.
     pub(super) limits: Vec<Quantity>,
     /// Results of selectors by expression and device.
-    pub(super) selected: BTreeMap<String, BTreeMap<usize, bool>>,
+    pub(super) selector_results: BTreeMap<String, BTreeMap<usize, bool>>,
     /// Device index by driver, pool and device name.
     by_id: BTreeMap<[String; 3], usize>,
     by_node: BTreeMap<String, Vec<usize>>,
     /// Devices that are not local to one node.
-    attached: Vec<usize>,
-    /// Nodes of pools that offer nothing, and why.
-    unusable: Vec<(NodeSelection, String)>,
+    non_local_devices: Vec<usize>,
+    /// For each slice of an incomplete or invalid pool: its nodes, and a message for the user.
+    unusable_pools: Vec<(NodeSelection, String)>,
 }
 
 /// Device in a slice.
 #[derive(Debug)]
 pub(super) struct Device {
     slice: Arc<Value>,
+    /// Index of the device in `spec.devices` of the slice.
     position: usize,
     nodes: NodeSelection,
     /// Taints of the slice and of rules that prevent scheduling.
@@ -104,7 +105,7 @@ impl Inventory {
                     for slice in slices {
                         let nodes = NodeSelection::read(&slice["spec"]);
                         let message = format!("{driver}/{pool} {defect}");
-                        inventory.unusable.push((nodes, message));
+                        inventory.unusable_pools.push((nodes, message));
                     }
                 }
             }
@@ -113,16 +114,16 @@ impl Inventory {
     }
 
     fn add_pool(&mut self, slices: &[&Arc<Value>], rules: &BTreeMap<ObjectKey, Arc<Value>>) {
-        let mut indexes = BTreeMap::new();
+        let mut limit_by_counter = BTreeMap::new();
         for (name, total) in shared_counters(slices) {
-            indexes.insert(name, self.limits.len());
+            limit_by_counter.insert(name, self.limits.len());
             self.limits.push(total);
         }
 
         for slice in slices {
             for (position, json) in items(&slice["spec"]["devices"]).iter().enumerate() {
                 let counters = consumed_counters(json)
-                    .filter_map(|(name, used)| Some((*indexes.get(&name)?, used)));
+                    .filter_map(|(name, used)| Some((*limit_by_counter.get(&name)?, used)));
                 let mut device = Device {
                     slice: Arc::clone(slice),
                     position,
@@ -147,7 +148,7 @@ impl Inventory {
         let index = self.devices.len();
         match &device.nodes {
             NodeSelection::Name(node) => self.by_node.entry(node.clone()).or_default().push(index),
-            _ => self.attached.push(index),
+            _ => self.non_local_devices.push(index),
         }
         self.by_id.insert(device_key(device.id()), index);
         self.devices.push(device);
@@ -156,7 +157,7 @@ impl Inventory {
     /// Returns the indexes of the devices that a node can use.
     pub(super) fn devices_of(&self, node: &NodeInfo) -> Vec<usize> {
         let mut devices = self.by_node.get(&*node.name).cloned().unwrap_or_default();
-        for &index in &self.attached {
+        for &index in &self.non_local_devices {
             if self.devices[index].nodes.contains(node) {
                 devices.push(index);
             }
@@ -166,7 +167,7 @@ impl Inventory {
 
     /// Returns a pool of a node that is incomplete or invalid, with the reason.
     pub(super) fn unusable_pool(&self, node: &NodeInfo) -> Option<&str> {
-        self.unusable
+        self.unusable_pools
             .iter()
             .find(|(nodes, _)| nodes.contains(node))
             .map(|(_, message)| message.as_str())
@@ -191,7 +192,7 @@ impl Inventory {
             let device = &self.devices[index];
             let mut consumed = Amounts::new();
             for (limit, name, _) in device.capacities() {
-                if let Some(value) = device.member(&result["consumedCapacity"], name)
+                if let Some(value) = device.qualified_entry(&result["consumedCapacity"], name)
                     && let Some(quantity) = amount(value)
                 {
                     consumed.push((limit, quantity));
@@ -318,7 +319,7 @@ impl Device {
 
     /// Looks up an attribute or capacity in `map`. A name without a domain belongs to the device's
     /// driver, so `memory` equals `DRIVER/memory`.
-    pub(super) fn member<'a>(&self, map: &'a Value, name: &str) -> Option<&'a Value> {
+    pub(super) fn qualified_entry<'a>(&self, map: &'a Value, name: &str) -> Option<&'a Value> {
         let driver = self.id().driver;
         let wanted = qualify(name, driver);
         entries(map)

@@ -15,7 +15,8 @@ use super::inventory::{Amounts, Device, Inventory};
 use super::reasons::{CLASS_MISSING, SEARCH_LIMIT, SELECTOR_FAILED, TOO_MANY_DEVICES};
 use crate::diagnosis::Reason;
 
-/// Maximum CEL cost of one decision. Results are cached, so the next attempt gets further.
+/// Maximum CEL cost of one scheduling attempt. An attempt that exceeds it fails, but its results
+/// stay cached, so the next attempt evaluates further devices.
 const MAX_COST: u64 = 10_000_000;
 /// Cost of preparing one evaluation.
 const EVALUATION_COST: u64 = 200;
@@ -55,7 +56,7 @@ pub(super) struct Match {
 pub(super) struct Matcher<'a> {
     programs: BTreeMap<&'a str, DeviceSelector>,
     /// Results by expression and device.
-    selected: BTreeMap<String, BTreeMap<usize, bool>>,
+    selector_results: BTreeMap<String, BTreeMap<usize, bool>>,
     cost: u64,
     /// Whether a matching device was left out because it has binding conditions.
     pub(super) skipped_binding_conditions: bool,
@@ -110,7 +111,7 @@ impl<'a> Request<'a> {
 
     /// Whether a constraint or configuration of the claim applies to an alternative of this
     /// request.
-    pub(super) fn is_named_by(&self, entry: &Value, alternative: &Alternative<'_>) -> bool {
+    pub(super) fn is_in_scope_of(&self, entry: &Value, alternative: &Alternative<'_>) -> bool {
         let names = items(&entry["requests"]);
         names.is_empty()
             || names
@@ -145,7 +146,7 @@ impl Alternative<'_> {
     fn consumed(&self, device: &Device) -> Option<Amounts> {
         let requests = &self.json["capacity"]["requests"];
         for (name, requested) in entries(requests) {
-            let capacity = device.member(&device.json()["capacity"], name)?;
+            let capacity = device.qualified_entry(&device.json()["capacity"], name)?;
             if amount(requested)? > amount(&capacity["value"])? {
                 return None;
             }
@@ -156,7 +157,7 @@ impl Alternative<'_> {
         let mut consumed = Amounts::new();
         if device.is_shareable() {
             for (limit, name, capacity) in device.capacities() {
-                let requested = device.member(requests, name).and_then(amount);
+                let requested = device.qualified_entry(requests, name).and_then(amount);
                 consumed.push((limit, consumption(capacity, requested)?));
             }
         }
@@ -167,13 +168,13 @@ impl Alternative<'_> {
 // === impl Matcher ===
 
 impl<'a> Matcher<'a> {
-    pub(super) fn new(mut selected: BTreeMap<String, BTreeMap<usize, bool>>) -> Self {
-        if selected.len() > MAX_CACHED_EXPRESSIONS {
-            selected.clear();
+    pub(super) fn new(mut selector_results: BTreeMap<String, BTreeMap<usize, bool>>) -> Self {
+        if selector_results.len() > MAX_CACHED_EXPRESSIONS {
+            selector_results.clear();
         }
         Self {
             programs: BTreeMap::new(),
-            selected,
+            selector_results,
             cost: 0,
             skipped_binding_conditions: false,
         }
@@ -181,7 +182,7 @@ impl<'a> Matcher<'a> {
 
     /// Returns the results of selectors, for the next decision.
     pub(super) fn into_results(self) -> BTreeMap<String, BTreeMap<usize, bool>> {
-        self.selected
+        self.selector_results
     }
 
     /// Returns the devices that satisfy an alternative. If the alternative asks for all matching
@@ -235,7 +236,7 @@ impl<'a> Matcher<'a> {
             self.spend(1)?;
 
             let cached = self
-                .selected
+                .selector_results
                 .get(expression)
                 .and_then(|results| results.get(&index))
                 .copied();
@@ -290,7 +291,7 @@ impl<'a> Matcher<'a> {
             ))
         })?;
 
-        self.selected
+        self.selector_results
             .entry(expression.to_owned())
             .or_default()
             .insert(index, is_selected);

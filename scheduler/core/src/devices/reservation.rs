@@ -19,7 +19,7 @@ pub struct Reservation {
     pub(super) consumer: ResourceClaimConsumerReference,
     /// Allocation for which the pod's node was selected.
     pub(super) allocation: Value,
-    /// Whether the allocation is assumed, so that it may be written.
+    /// Whether this reservation may write `allocation`. If `false`, the claim was allocated before.
     pub(super) allocates: bool,
     /// First revision of the claim that shows the result of all patches so far.
     pub(super) settled_at: u64,
@@ -99,11 +99,11 @@ impl Reservation {
         let json = json_of(claim);
         let revision = claim.revision().unwrap_or(0);
         self.settled_at = self.settled_at.max(revision);
-        let stored = &json["status"]["allocation"];
-        let is_expected = if stored.is_null() {
+        let stored_allocation = &json["status"]["allocation"];
+        let is_expected = if stored_allocation.is_null() {
             self.allocates
         } else {
-            has_same_devices(stored, &self.allocation)
+            has_same_devices(stored_allocation, &self.allocation)
         };
         if !is_expected {
             return Err(ReservationError::AllocationChanged);
@@ -116,7 +116,7 @@ impl Reservation {
         }
 
         // An unallocated claim needs its finalizer first. The next call then patches the status.
-        let is_status = !stored.is_null() || claim.has_finalizer(FINALIZER);
+        let is_status = !stored_allocation.is_null() || claim.has_finalizer(FINALIZER);
         let mut body = if is_status {
             json!({"status": {"reservedFor": [self.consumer]}})
         } else {
@@ -124,8 +124,9 @@ impl Reservation {
         };
         body["metadata"]["uid"] = self.claim_uid.as_str().into();
 
-        // Pods that only add themselves need no revision, so they do not conflict with each other.
-        if is_status && stored.is_null() {
+        // Writing the allocation requires an unchanged claim. A patch that only adds a consumer has
+        // no such precondition, so that pods which share a claim do not conflict.
+        if is_status && stored_allocation.is_null() {
             body["metadata"]["resourceVersion"] = claim.resource_version().into();
             body["status"]["allocation"] = self.allocation.clone();
         }

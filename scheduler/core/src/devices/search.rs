@@ -79,7 +79,7 @@ impl<'a, 'u> Search<'a, 'u> {
             rank: search.solution.rank,
         };
         while !search.solution.choices.is_empty() {
-            search.undo();
+            search.pop_choice();
         }
 
         let is_satisfied = result?;
@@ -104,12 +104,12 @@ impl<'a, 'u> Search<'a, 'u> {
         true
     }
 
-    /// Chooses devices for the request at `position` and for all later requests. Returns `false` if
-    /// that is impossible with the choices so far.
-    fn satisfy(&mut self, position: usize) -> Result<bool, LimitExceeded> {
+    /// Chooses devices for the request at `request_index` and for all later requests. Returns
+    /// `false` if that is impossible with the choices so far.
+    fn satisfy(&mut self, request_index: usize) -> Result<bool, LimitExceeded> {
         let requests = self.requests;
         let matches = self.matches;
-        let Some(request) = requests.get(position) else {
+        let Some(request) = requests.get(request_index) else {
             return Ok(true);
         };
 
@@ -118,7 +118,7 @@ impl<'a, 'u> Search<'a, 'u> {
         let room = claim_room.min(pod_room);
 
         for (rank, alternative) in request.alternatives.iter().enumerate() {
-            let matches = &matches[position][rank];
+            let matches = &matches[request_index][rank];
             self.spend(1 + matches.len())?;
 
             let count = needed_devices(alternative, matches);
@@ -131,7 +131,7 @@ impl<'a, 'u> Search<'a, 'u> {
                     matched,
                 })
                 .collect();
-            if count <= room && self.choose(position, &options, count)? {
+            if count <= room && self.choose(request_index, &options, count)? {
                 self.solution.rank += rank;
                 return Ok(true);
             }
@@ -143,12 +143,12 @@ impl<'a, 'u> Search<'a, 'u> {
     /// twice.
     fn choose(
         &mut self,
-        position: usize,
+        request_index: usize,
         options: &[Choice<'a>],
         count: usize,
     ) -> Result<bool, LimitExceeded> {
         if count == 0 {
-            return self.satisfy(position + 1);
+            return self.satisfy(request_index + 1);
         }
 
         for (index, choice) in options.iter().enumerate() {
@@ -158,15 +158,16 @@ impl<'a, 'u> Search<'a, 'u> {
             }
 
             let constraints = items(&choice.request.claim_spec["constraints"]).len();
+            // Each constraint compares this device with the earlier choices.
             self.spend(1 + constraints * self.solution.choices.len())?;
             if !self.is_compatible(choice) {
                 continue;
             }
 
-            if self.take(*choice) && self.choose(position, later_options, count - 1)? {
+            if self.push_choice(*choice) && self.choose(request_index, later_options, count - 1)? {
                 return Ok(true);
             }
-            self.undo();
+            self.pop_choice();
         }
         Ok(false)
     }
@@ -212,7 +213,10 @@ impl<'a, 'u> Search<'a, 'u> {
     }
 
     fn meets_constraint(&self, choice: &Choice<'a>, constraint: &Value) -> bool {
-        if !choice.request.is_named_by(constraint, choice.alternative) {
+        if !choice
+            .request
+            .is_in_scope_of(constraint, choice.alternative)
+        {
             return true;
         }
 
@@ -228,7 +232,11 @@ impl<'a, 'u> Search<'a, 'u> {
 
         let mut earlier_values = self
             .choices_for(choice.request.claim)
-            .filter(|earlier| earlier.request.is_named_by(constraint, earlier.alternative))
+            .filter(|earlier| {
+                earlier
+                    .request
+                    .is_in_scope_of(constraint, earlier.alternative)
+            })
             .map(|earlier| self.attribute(earlier, name));
         if must_match {
             earlier_values.all(|earlier| earlier == Some(value))
@@ -239,12 +247,12 @@ impl<'a, 'u> Search<'a, 'u> {
 
     fn attribute(&self, choice: &Choice<'a>, name: &str) -> Option<&Value> {
         let device = &self.inventory.devices[choice.matched.device];
-        device.member(&device.json()["attributes"], name)
+        device.qualified_entry(&device.json()["attributes"], name)
     }
 
     /// Adds a choice, and returns whether counters and capacities suffice for it. The choice is
-    /// added either way, until [`Self::undo`].
-    fn take(&mut self, choice: Choice<'a>) -> bool {
+    /// added either way, until [`Self::pop_choice`].
+    fn push_choice(&mut self, choice: Choice<'a>) -> bool {
         self.solution.choices.push(choice);
         if choice.alternative.is_admin() {
             return true;
@@ -261,7 +269,7 @@ impl<'a, 'u> Search<'a, 'u> {
     }
 
     /// Removes the last choice.
-    fn undo(&mut self) {
+    fn pop_choice(&mut self) {
         if let Some(choice) = self.solution.choices.pop()
             && !choice.alternative.is_admin()
         {

@@ -1,10 +1,9 @@
 //! DynamicResources: the ResourceClaims of a pod must be allocated for its node, or the node must
 //! have devices for them. Prefers nodes that satisfy earlier alternatives of `firstAvailable`.
 
-use std::collections::BTreeMap;
-
 use super::{Candidate, Plugin, SchedulingCycle};
 use crate::cluster::ClusterState;
+use crate::devices::RanksByNode;
 use crate::diagnosis::Reason;
 use crate::pod::PodInfo;
 use crate::score::add_relative_to_range;
@@ -15,12 +14,14 @@ pub(crate) struct DynamicResources;
 impl Plugin for DynamicResources {
     const WEIGHT: i64 = 2;
     type Cached = ();
-    /// Rank of the allocation by node, or why there is none. `None` for a pod without claims.
-    type State<'a> = Option<&'a BTreeMap<usize, Result<usize, Reason>>>;
+    /// Result of the search for devices, or `None` for a pod without claims.
+    type State<'a> = Option<&'a RanksByNode>;
 
-    /// Searches once per decision, because the result does not depend on the pods that preemption
-    /// removes.
-    fn request_counts(cluster: &mut ClusterState, pod: &PodInfo) {
+    /// Searches the nodes that match the pod's node affinity for devices, and stores the result.
+    ///
+    /// The search is not part of `pre_filter`, which preemption repeats for each set of victims.
+    /// Removing pods frees no devices, so the result would be the same each time.
+    fn prepare_cluster(cluster: &mut ClusterState, pod: &PodInfo) {
         let required = &pod.equivalence_class.required;
         let nodes = cluster
             .slots
@@ -51,6 +52,8 @@ impl Plugin for DynamicResources {
         node: &Candidate<'_>,
         reject: &mut impl FnMut(&Reason),
     ) {
+        // A node without an entry was not searched. Either the pod needs no claim there, or the
+        // NodeAffinity plugin rejects the node.
         if let Some(by_node) = by_node
             && let Some(Err(reason)) = by_node.get(&node.index)
         {

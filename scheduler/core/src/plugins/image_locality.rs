@@ -33,7 +33,7 @@ impl Plugin for ImageLocality {
         }
 
         let node_count = at_least_one(cycle.cluster.names.len());
-        let max = MAX_IMAGE_BYTES.saturating_mul(at_least_one(images.len()));
+        let max_bytes = MAX_IMAGE_BYTES.saturating_mul(at_least_one(images.len()));
         for (total, node) in totals.iter_mut().zip(nodes) {
             // Scale the score by the share of nodes that have the image, to avoid packing all pods
             // onto the first node that pulled it.
@@ -45,8 +45,9 @@ impl Plugin for ImageLocality {
                 }
             }
 
-            let bytes = bytes.clamp(MIN_IMAGE_BYTES, max);
-            *total += Self::WEIGHT * 100 * (bytes - MIN_IMAGE_BYTES) / (max - MIN_IMAGE_BYTES);
+            let bytes = bytes.clamp(MIN_IMAGE_BYTES, max_bytes);
+            *total +=
+                Self::WEIGHT * 100 * (bytes - MIN_IMAGE_BYTES) / (max_bytes - MIN_IMAGE_BYTES);
         }
     }
 }

@@ -42,11 +42,11 @@ pub(crate) struct AffinityState<'a> {
     required: Vec<DomainSums<'a>>,
     /// No existing pod matches the required affinity terms, but this pod matches them itself: it
     /// may be the first of its group.
-    is_first: bool,
+    is_first_of_group: bool,
     /// Per required anti-affinity term: the number of matching pods.
     forbidden: Vec<DomainSums<'a>>,
     /// Number of placed pods whose required anti-affinity matches this pod, by topology key.
-    excluded: BTreeMap<&'a str, DomainSums<'a>>,
+    forbidden_by_placed_pods: BTreeMap<&'a str, DomainSums<'a>>,
     /// Sum of the preferences, by topology key.
     weights: BTreeMap<&'a str, DomainSums<'a>>,
 }
@@ -67,7 +67,7 @@ impl Plugin for InterPodAffinity {
     type Cached = ();
     type State<'a> = AffinityState<'a>;
 
-    fn request_counts(cluster: &mut ClusterState, pod: &PodInfo) {
+    fn prepare_cluster(cluster: &mut ClusterState, pod: &PodInfo) {
         let PodAffinity {
             affinity,
             affinity_all,
@@ -78,14 +78,14 @@ impl Plugin for InterPodAffinity {
             .iter()
             .chain(preferred.iter().map(|(_, term)| term))
         {
-            cluster.count_pods(&term.pods);
-            cluster.number_domains(&term.topology);
+            cluster.track_selector(&term.pods);
+            cluster.track_topology(&term.topology);
         }
         if let Some(selector) = affinity_all {
-            cluster.count_pods(selector);
+            cluster.track_selector(selector);
         }
         for term in affinity {
-            cluster.number_domains(&term.topology);
+            cluster.track_topology(&term.topology);
         }
 
         // The terms of placed pods are always counted, but their topologies may not be cached.
@@ -94,7 +94,7 @@ impl Plugin for InterPodAffinity {
             .map(|(_, placed)| Arc::clone(&placed.term.topology))
             .collect();
         for topology in &topologies {
-            cluster.number_domains(topology);
+            cluster.track_topology(topology);
         }
     }
 
@@ -115,7 +115,7 @@ impl Plugin for InterPodAffinity {
                 .iter()
                 .filter_map(|term| DomainSums::count(cluster, term, selector, &AFFINITY))
                 .collect();
-            state.is_first = state.required.iter().all(DomainSums::is_zero)
+            state.is_first_of_group = state.required.iter().all(DomainSums::is_zero)
                 && selector.matches(&pod.key.namespace, &pod.labels, &cluster.namespaces);
         }
         state.forbidden = anti_affinity
@@ -140,7 +140,13 @@ impl Plugin for InterPodAffinity {
                 TermEffect::Weighs(weight) => {
                     add_counts(&mut state.weights, term, topology, counts, weight)
                 }
-                TermEffect::Forbids => add_counts(&mut state.excluded, term, topology, counts, 1),
+                TermEffect::Forbids => add_counts(
+                    &mut state.forbidden_by_placed_pods,
+                    term,
+                    topology,
+                    counts,
+                    1,
+                ),
             }
         }
         state
@@ -154,15 +160,20 @@ impl Plugin for InterPodAffinity {
     ) {
         let index = candidate.index;
         for term in &state.required {
-            if term.topology.domain(index) == NO_DOMAIN || (!state.is_first && term.sum(index) <= 0)
-            {
+            let lacks_label = term.topology.domain(index) == NO_DOMAIN;
+            let lacks_pods = !state.is_first_of_group && term.at_node(index) <= 0;
+            if lacks_label || lacks_pods {
                 reject(&term.reason);
                 return;
             }
         }
 
-        for term in state.forbidden.iter().chain(state.excluded.values()) {
-            if term.sum(index) > 0 {
+        for term in state
+            .forbidden
+            .iter()
+            .chain(state.forbidden_by_placed_pods.values())
+        {
+            if term.at_node(index) > 0 {
                 reject(&term.reason);
                 return;
             }
@@ -180,7 +191,7 @@ impl Plugin for InterPodAffinity {
                 state
                     .weights
                     .values()
-                    .map(|term| term.sum(node.index))
+                    .map(|term| term.at_node(node.index))
                     .sum()
             });
         }
@@ -200,6 +211,7 @@ fn add_counts<'a>(
         .or_insert_with(|| DomainSums {
             topology,
             sums: vec![0; topology.size()],
+            // Only anti-affinity uses the reason. Preferences never reject a node.
             reason: EXISTING_ANTI_AFFINITY.violated_for(Arc::clone(&term.topology)),
         });
     topology.add_to(&mut domains.sums, per_node, factor);
@@ -228,7 +240,7 @@ impl<'a> DomainSums<'a> {
     }
 
     /// Returns the sum for the domain of a node; 0 if it has none.
-    fn sum(&self, index: usize) -> i64 {
+    fn at_node(&self, index: usize) -> i64 {
         let domain = usize::try_from(self.topology.domain(index)).unwrap_or(usize::MAX);
         self.sums.get(domain).copied().unwrap_or(0)
     }

@@ -41,7 +41,8 @@ pub(crate) struct NodeResourcesFit;
 
 impl Plugin for NodeResourcesFit {
     type Cached = ();
-    /// Tells which extended resources are left to DynamicResources.
+    /// Device cache, which knows the extended resources that a DeviceClass provides. The
+    /// DynamicResources plugin checks these, so this plugin skips them. With `None`, it skips none.
     type State<'a> = Option<&'a DeviceCache>;
 
     fn pre_filter<'a>(cycle: &SchedulingCycle<'a>) -> Self::State<'a> {

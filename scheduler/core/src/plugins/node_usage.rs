@@ -12,14 +12,14 @@ use crate::cluster::Utilization;
 const TOLERATED_DIFFERENCE: i64 = 20;
 /// Difference in utilization that has [`BUSY_PENALTY`].
 const BUSY_DIFFERENCE: i64 = 40;
-/// Penalty that, times the weight, exceeds what default spreading (200) and LeastAllocated (100)
-/// can give an empty node.
+/// Penalty of a clearly busier node. Weighted, it costs 350 points. That outweighs the most that a
+/// node can gain from default spreading (200) and from having few requests (100).
 const BUSY_PENALTY: i64 = 70;
 /// Memory utilization up to which a node counts as empty, in percent. The operating system of a
 /// small host uses that much.
 const BASE_MEMORY: i64 = 25;
-/// Weight for pods with preferred spread constraints or a preferred pod affinity, which have the
-/// weight 2.
+/// Weight for pods with preferred spread constraints or a preferred pod affinity. It is below the
+/// weight 2 of those plugins, so that the pod's explicit preferences win.
 const WEIGHT_WITH_PREFERENCES: i64 = 1;
 
 /// Plugin that scores nodes by their measured usage.
@@ -40,7 +40,7 @@ impl Plugin for NodeUsage {
             return;
         };
         keep_node_preferences(nodes, &mut penalties);
-        keep_second_node(cycle, nodes, &mut penalties);
+        avoid_single_node_workload(cycle, nodes, &mut penalties);
 
         let weight = if cycle.pod.prefers_domains() {
             WEIGHT_WITH_PREFERENCES
@@ -87,12 +87,14 @@ fn penalties(nodes: &[Candidate<'_>]) -> Option<Vec<i64>> {
 /// slowly from there.
 fn penalty(usage: Utilization, baseline: Utilization) -> i64 {
     let difference = i64::max(usage.cpu - baseline.cpu, usage.memory - baseline.memory);
-    ramp(
+    let steep_part = ramp(
         difference,
         TOLERATED_DIFFERENCE,
         BUSY_DIFFERENCE,
         BUSY_PENALTY,
-    ) + ramp(difference, BUSY_DIFFERENCE, 100, 100 - BUSY_PENALTY)
+    );
+    let slow_part = ramp(difference, BUSY_DIFFERENCE, 100, 100 - BUSY_PENALTY);
+    steep_part + slow_part
 }
 
 /// Rises linearly from 0 to `height` while `value` goes from `start` to `end`.
@@ -107,28 +109,33 @@ fn keep_node_preferences(nodes: &[Candidate<'_>], penalties: &mut [i64]) {
         return;
     };
 
-    let mut floor = 0;
+    let mut min_penalty = 0;
     for (node, penalty) in nodes.iter().zip(penalties.iter()) {
         if preference_rank(node) == best_rank {
-            floor = i64::max(floor, *penalty);
+            min_penalty = i64::max(min_penalty, *penalty);
         }
     }
     for (node, penalty) in nodes.iter().zip(penalties) {
         if preference_rank(node) != best_rank {
-            *penalty = floor.max(*penalty);
+            *penalty = min_penalty.max(*penalty);
         }
     }
 }
 
 /// Ranks a node higher for fewer `PreferNoSchedule` taints, and then for its node affinity.
 fn preference_rank(node: &Candidate<'_>) -> (i64, i64) {
-    let taints = node.cached.taint_toleration.discourage;
+    let taints = node.cached.taint_toleration.soft_taints;
     (-taints, node.cached.node_affinity.preference)
 }
 
-/// Keeps a node that has all replicas of a workload from gaining over the next best node, so that
-/// the workload survives the loss of a node.
-fn keep_second_node(cycle: &SchedulingCycle<'_>, nodes: &[Candidate<'_>], penalties: &mut [i64]) {
+/// If one node runs all replicas of the pod's workload, raises its penalty to the lowest penalty of
+/// the other nodes. Spreading then picks a second node, so the workload survives the loss of a
+/// node.
+fn avoid_single_node_workload(
+    cycle: &SchedulingCycle<'_>,
+    nodes: &[Candidate<'_>],
+    penalties: &mut [i64],
+) {
     let Some(spread) = cycle.pod.spread.iter().find(|spread| spread.is_default) else {
         return;
     };
@@ -142,6 +149,6 @@ fn keep_second_node(cycle: &SchedulingCycle<'_>, nodes: &[Candidate<'_>], penalt
     let other_penalties = penalties[..position]
         .iter()
         .chain(&penalties[position + 1..]);
-    let floor = other_penalties.copied().min().unwrap_or(0);
-    penalties[position] = floor.max(penalties[position]);
+    let min_penalty = other_penalties.copied().min().unwrap_or(0);
+    penalties[position] = min_penalty.max(penalties[position]);
 }

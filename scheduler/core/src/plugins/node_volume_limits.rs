@@ -64,7 +64,7 @@ impl Plugin for NodeVolumeLimits {
             None => &[],
         };
 
-        for (driver, needed) in by_driver {
+        for (driver, pod_handles) in by_driver {
             let Some(installed) = installed_drivers.iter().find(|entry| entry.name == *driver)
             else {
                 if let Some(csi_driver) = storage.drivers.get(*driver)
@@ -75,6 +75,8 @@ impl Plugin for NodeVolumeLimits {
                 }
                 continue;
             };
+
+            // A driver that reports no count has no limit.
             let count = installed
                 .allocatable
                 .as_ref()
@@ -84,9 +86,9 @@ impl Plugin for NodeVolumeLimits {
             };
 
             // Volumes that are on the node already do not count again.
-            let present = handles_on_node(storage, node, driver);
-            let added = needed.difference(&present).count();
-            if added > 0 && present.len() + added > limit {
+            let node_handles = handles_on_node(storage, node, driver);
+            let added = pod_handles.difference(&node_handles).count();
+            if added > 0 && node_handles.len() + added > limit {
                 reject(&TOO_MANY.violated());
                 return;
             }
@@ -102,7 +104,7 @@ fn handles_on_node<'a>(
     driver: &str,
 ) -> BTreeSet<&'a str> {
     let used = node.pods.iter().flat_map(|pod| volumes_of(storage, pod));
-    let attached = storage.attached_to(&node.info.name).filter_map(id_of);
+    let attached = storage.attached_to(&node.info.name).filter_map(volume_id);
     used.chain(attached)
         .filter(|(volume_driver, _)| *volume_driver == driver)
         .map(|(_, handle)| handle)
@@ -113,15 +115,15 @@ fn volumes_of<'a>(
     storage: &'a StorageCache,
     pod: &'a PodInfo,
 ) -> impl Iterator<Item = VolumeId<'a>> {
-    pod.claims.iter().filter_map(|used| {
-        let claim = storage.claim(&used.key)?;
+    pod.claims.iter().filter_map(|claim_use| {
+        let claim = storage.claim(&claim_use.key)?;
         match storage.volume_of(claim) {
-            Some(volume) => id_of(volume),
+            Some(volume) => volume_id(volume),
             None => Some((&*storage.class_of(claim)?.provisioner, claim.uid())),
         }
     })
 }
 
-fn id_of(volume: &VolumeInfo) -> Option<VolumeId<'_>> {
+fn volume_id(volume: &VolumeInfo) -> Option<VolumeId<'_>> {
     csi_source(&volume.object).map(|source| (&*source.driver, &*source.volume_handle))
 }

@@ -41,7 +41,7 @@ struct DomainCounts<'a> {
     topology: &'a TopologyDomains,
     counts: Vec<i64>,
     /// Domains with at least one eligible node. Empty for a preferred constraint.
-    present: Vec<bool>,
+    has_eligible_node: Vec<bool>,
 }
 
 /// Required constraint.
@@ -74,10 +74,10 @@ impl Plugin for PodTopologySpread {
     type Cached = ();
     type State<'a> = Vec<RequiredSpread<'a>>;
 
-    fn request_counts(cluster: &mut ClusterState, pod: &PodInfo) {
+    fn prepare_cluster(cluster: &mut ClusterState, pod: &PodInfo) {
         for spread in &pod.spread {
-            cluster.count_pods(&spread.term.pods);
-            cluster.number_domains(&spread.term.topology);
+            cluster.track_selector(&spread.term.pods);
+            cluster.track_topology(&spread.term.topology);
         }
     }
 
@@ -89,7 +89,7 @@ impl Plugin for PodTopologySpread {
                 RequiredSpread {
                     too_many: TOO_MANY_IN_DOMAIN.violated_for(Arc::clone(topology)),
                     no_label: NO_TOPOLOGY_LABEL.violated_for(Arc::clone(topology)),
-                    min: domains.fewest().map_or(0, |(_, count)| count),
+                    min: domains.emptiest_domain().map_or(0, |(_, count)| count),
                     domains,
                 }
             });
@@ -159,8 +159,9 @@ pub(crate) fn exceeded_spread(cycle: &SchedulingCycle<'_>) -> Option<ExceededSpr
     count_pods(cycle, |spread| spread.required)
         .into_iter()
         .find_map(|domains| {
-            let (fullest_domain, max) = domains.eligible().max_by_key(|(_, count)| *count)?;
-            let fewest = domains.fewest();
+            let (fullest_domain, max) =
+                domains.eligible_domains().max_by_key(|(_, count)| *count)?;
+            let fewest = domains.emptiest_domain();
             let min = fewest.map_or(0, |(_, count)| count);
             if max - min <= domains.spread.max_skew {
                 return None;
@@ -194,7 +195,7 @@ fn count_pods<'a>(
                 spread,
                 topology,
                 counts: vec![0; topology.size()],
-                present: Vec::new(),
+                has_eligible_node: Vec::new(),
             });
         }
     }
@@ -207,7 +208,7 @@ fn count_pods<'a>(
         spread,
         topology,
         counts,
-        present,
+        has_eligible_node,
     } in &mut constraints
     {
         let pods = cycle.cluster.counts.matching(&spread.term.pods);
@@ -230,10 +231,12 @@ fn count_pods<'a>(
 
         // The minimum of a required constraint includes eligible domains without pods.
         if spread.required {
-            *present = vec![false; topology.size()];
+            *has_eligible_node = vec![false; topology.size()];
             for index in 0..cycle.nodes.len() {
-                if let Some(present) = domain_entry(present, eligible_domain(index)) {
-                    *present = true;
+                if let Some(has_eligible_node) =
+                    domain_entry(has_eligible_node, eligible_domain(index))
+                {
+                    *has_eligible_node = true;
                 }
             }
             subtract_leaving_pods(cycle, spread, eligible_domain, counts);
@@ -256,7 +259,7 @@ fn is_eligible(
     if spread.honor_affinity && !fit.cached.node_affinity.is_selected {
         return false;
     }
-    if spread.honor_taints && fit.cached.taint_toleration.forbid {
+    if spread.honor_taints && fit.cached.taint_toleration.has_hard_taint {
         return false;
     }
     other_topologies
@@ -268,9 +271,10 @@ fn is_eligible(
 /// replacements would go to all domains alike, and the domain that they leave would end with too
 /// few pods.
 ///
-/// They still count in a domain without a node for the pod. No replacement could be scheduled
-/// otherwise. If its nodes only lack room, `SchedulerCache::schedule` makes a second attempt in
-/// which they count.
+/// Nothing is subtracted in a domain where no node accepts the pod, such as a cordoned zone. That
+/// domain would lower the minimum, and the skew would then rule out all other domains too. If its
+/// nodes only lack room, `SchedulerCache::schedule` makes a second attempt without this
+/// subtraction.
 fn subtract_leaving_pods(
     cycle: &SchedulingCycle<'_>,
     spread: &SpreadConstraint,
@@ -326,6 +330,7 @@ fn raw_score(constraints: &[(DomainCounts<'_>, f64)], index: usize) -> Option<i6
             return None;
         }
         let count = i32::try_from(domains.count(index)).unwrap_or(i32::MAX);
+        // The same offset is added for every node, so a larger `maxSkew` weakens the differences.
         let skew = i32::try_from(domains.spread.max_skew - 1).unwrap_or(i32::MAX);
         sum += f64::from(count) * weight + f64::from(skew);
     }
@@ -350,26 +355,26 @@ impl<'a> DomainCounts<'a> {
 
     /// Returns the domains of a required constraint that have an eligible node, each with its
     /// number of pods.
-    fn eligible(&self) -> impl Iterator<Item = (usize, i64)> {
-        (0..self.present.len())
-            .filter(|domain| self.present[*domain])
+    fn eligible_domains(&self) -> impl Iterator<Item = (usize, i64)> {
+        (0..self.has_eligible_node.len())
+            .filter(|domain| self.has_eligible_node[*domain])
             .map(|domain| (domain, self.counts[domain]))
     }
 
     /// Returns the eligible domain with the fewest pods; `None` if there are fewer than
     /// `minDomains`.
-    fn fewest(&self) -> Option<(usize, i64)> {
+    fn emptiest_domain(&self) -> Option<(usize, i64)> {
         if let Some(min_domains) = self.spread.min_domains {
-            let domains = i64::try_from(self.eligible().count()).unwrap_or(i64::MAX);
+            let domains = i64::try_from(self.eligible_domains().count()).unwrap_or(i64::MAX);
             if domains < min_domains {
                 return None;
             }
         }
-        self.eligible().min_by_key(|(_, count)| *count)
+        self.eligible_domains().min_by_key(|(_, count)| *count)
     }
 
-    /// Adds the weight of a preferred constraint. It depends on the number of domains with nodes
-    /// that fit.
+    /// Pairs a preferred constraint with its weight, `ln(domains + 2)` as in kube-scheduler. Only
+    /// the domains of `nodes` count.
     fn with_weight(self, nodes: &[Candidate<'_>]) -> (DomainCounts<'a>, f64) {
         let mut seen = vec![false; self.topology.size()];
         let mut domains = 0_u32;

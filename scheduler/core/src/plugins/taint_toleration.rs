@@ -21,9 +21,9 @@ pub(crate) struct TaintToleration;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct UntoleratedTaints {
     /// Whether any of these taints has the effect NoSchedule or NoExecute.
-    pub(crate) forbid: bool,
+    pub(crate) has_hard_taint: bool,
     /// Number of these taints with the effect PreferNoSchedule.
-    pub(crate) discourage: i64,
+    pub(crate) soft_taints: i64,
 }
 
 impl Plugin for TaintToleration {
@@ -36,10 +36,10 @@ impl Plugin for TaintToleration {
         let mut reason = None;
         for taint in node.taints.iter().filter(|taint| !class.tolerates(taint)) {
             if taint.effect == PREFER_NO_SCHEDULE {
-                untolerated.discourage += 1;
-            } else if !untolerated.forbid {
+                untolerated.soft_taints += 1;
+            } else if !untolerated.has_hard_taint {
                 // The message names only the first taint.
-                untolerated.forbid = true;
+                untolerated.has_hard_taint = true;
                 let subject = format!("{{{}: {}}}", taint.key, taint.value);
                 reason = Some(UNTOLERATED.violated_for(subject));
             }
@@ -49,7 +49,7 @@ impl Plugin for TaintToleration {
 
     /// Scores nodes higher if they have fewer taints with the effect PreferNoSchedule.
     fn add_scores((): &(), _: &SchedulingCycle<'_>, nodes: &[Candidate<'_>], totals: &mut [i64]) {
-        let count = |node: &Candidate<'_>| node.cached.taint_toleration.discourage;
+        let count = |node: &Candidate<'_>| node.cached.taint_toleration.soft_taints;
         let max = nodes.iter().map(count).max().unwrap_or(0);
         for (total, node) in totals.iter_mut().zip(nodes) {
             let score = if max == 0 {

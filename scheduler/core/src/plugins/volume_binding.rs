@@ -62,7 +62,7 @@ pub(crate) struct VolumeBinding;
 pub(crate) struct PodVolumes<'a> {
     /// Volumes that the node must reach: the volumes of bound claims, and of the claims that
     /// unbound claims name in [`SAME_NODE_AS`]. `None` stands for a volume that does not exist.
-    bound: Vec<Option<&'a VolumeInfo>>,
+    must_reach: Vec<Option<&'a VolumeInfo>>,
     /// Nodes for which the claims in [`SAME_NODE_AS`] are being provisioned.
     peer_nodes: Vec<&'a str>,
     /// Unbound claims. The smallest comes first, so that it does not take the only volume that is
@@ -125,7 +125,7 @@ impl Plugin for VolumeBinding {
                 let message = format!("waiting for the volume of persistentvolumeclaim {name:?}");
                 return Some(UNUSABLE_CLAIM.violated_for(message));
             }
-            if bound_volume_name(claim).is_none() && !is_delayed(storage, claim) {
+            if bound_volume_name(claim).is_none() && !has_delayed_binding(storage, claim) {
                 let message = "pod has unbound immediate PersistentVolumeClaims";
                 return Some(UNUSABLE_CLAIM.violated_for(message));
             }
@@ -158,7 +158,7 @@ impl Plugin for VolumeBinding {
         nodes: &[Candidate<'_>],
         totals: &mut [i64],
     ) {
-        for volume in volumes.bound.iter().flatten() {
+        for volume in volumes.must_reach.iter().flatten() {
             if is_shared(&volume.object)
                 && let Some(name) = node_of(&volume.object)
                 && let Some(position) = nodes
@@ -198,18 +198,18 @@ fn mean_percent_free(assignments: &[Assignment<'_>]) -> i64 {
 pub(crate) fn usable_claim<'a>(
     storage: &'a StorageCache,
     pod: &PodInfo,
-    used: &ClaimUse,
+    claim_use: &ClaimUse,
 ) -> Result<&'a PersistentVolumeClaim, UnusableClaim> {
-    let name = || used.key.name.to_string();
-    match storage.claim(&used.key) {
-        None if used.is_ephemeral => Err(UnusableClaim::NotCreated(name())),
+    let name = || claim_use.key.name.to_string();
+    match storage.claim(&claim_use.key) {
+        None if claim_use.is_ephemeral => Err(UnusableClaim::NotCreated(name())),
         None => Err(UnusableClaim::NotFound(name())),
         Some(claim) if claim_phase(claim) == "Lost" => Err(UnusableClaim::Lost {
             claim: name(),
             volume: volume_name(claim).unwrap_or_default().to_owned(),
         }),
         Some(claim) if claim.is_terminating() => Err(UnusableClaim::Terminating(name())),
-        Some(claim) if used.is_ephemeral && !claim.is_controlled_by(&pod.uid) => {
+        Some(claim) if claim_use.is_ephemeral && !claim.is_controlled_by(&pod.uid) => {
             Err(UnusableClaim::Foreign {
                 pod: pod.key.clone(),
                 claim: name(),
@@ -220,7 +220,7 @@ pub(crate) fn usable_claim<'a>(
 }
 
 /// Returns whether the scheduler decides about the volume of an unbound claim.
-fn is_delayed(storage: &StorageCache, claim: &PersistentVolumeClaim) -> bool {
+fn has_delayed_binding(storage: &StorageCache, claim: &PersistentVolumeClaim) -> bool {
     volume_name(claim).is_none()
         && storage
             .class_of(claim)
@@ -248,10 +248,10 @@ impl<'a> PodVolumes<'a> {
         for claim in pod
             .claims
             .iter()
-            .filter_map(|used| storage.claim(&used.key))
+            .filter_map(|claim_use| storage.claim(&claim_use.key))
         {
             match bound_volume_name(claim) {
-                Some(name) => volumes.bound.push(storage.volume(name)),
+                Some(name) => volumes.must_reach.push(storage.volume(name)),
                 None => volumes.unbound.push(UnboundClaim::new(storage, claim)),
             }
         }
@@ -270,7 +270,7 @@ impl<'a> PodVolumes<'a> {
                 continue;
             };
             if let Some(volume) = bound_volume_name(peer) {
-                volumes.bound.push(storage.volume(volume));
+                volumes.must_reach.push(storage.volume(volume));
             } else if let Some(node) = selected_node(peer) {
                 volumes.peer_nodes.push(node);
             }
@@ -282,7 +282,7 @@ impl<'a> PodVolumes<'a> {
     /// violates.
     pub(crate) fn assign(&self, node: &NodeInfo) -> Result<Vec<Assignment<'a>>, &'static Rule> {
         let is_reachable = |volume: &VolumeInfo| volume.affinity.matches(&node.name, &node.labels);
-        for volume in &self.bound {
+        for volume in &self.must_reach {
             let Some(volume) = volume else {
                 return Err(&MISSING_VOLUME);
             };
@@ -314,7 +314,7 @@ impl<'a> PodVolumes<'a> {
                 .find(|volume| is_reachable(volume) && !is_taken(volume));
             let capacity = match volume {
                 Some(volume) => Some(capacity_bytes(&volume.object)),
-                None => unbound.provision_on(node)?,
+                None => unbound.check_provisioning(node)?,
             };
             assignments.push(Assignment {
                 claim: unbound.claim,
@@ -339,19 +339,19 @@ impl<'a> PodVolumes<'a> {
 
     /// Returns whether a node has space for the local volumes that would be provisioned there.
     fn local_fit(&self, assignments: &[Assignment<'a>], node: &NodeInfo) -> Fit {
-        let mut local = self
+        let mut local_claims = self
             .unbound
             .iter()
             .zip(assignments)
             .filter(|(_, assignment)| assignment.volume.is_none())
             .filter_map(|(unbound, _)| Some((unbound.claim, unbound.local_class()?)))
             .peekable();
-        if local.peek().is_none() {
+        if local_claims.peek().is_none() {
             return Fit::Yes;
         }
 
         match node.local_space {
-            Some(space) => local_space::fit(local, space),
+            Some(space) => local_space::fit(local_claims, space),
             // A new node has not reported its space yet.
             None => Fit::Uncertain,
         }
@@ -363,7 +363,8 @@ impl<'a> PodVolumes<'a> {
 impl<'a> UnboundClaim<'a> {
     fn new(storage: &'a StorageCache, claim: &'a PersistentVolumeClaim) -> Self {
         let satisfies = |volume: &&VolumeInfo| check_match(&volume.object, claim).is_ok();
-        // The binder takes the first reserved volume, whatever the scheduler does.
+        // The PersistentVolume binder binds a claim to the first volume that is reserved for
+        // it, so that volume is the only option.
         if let Some(reserved) = storage.reserved_for(claim).find(satisfies) {
             return Self {
                 claim,
@@ -374,6 +375,7 @@ impl<'a> UnboundClaim<'a> {
             };
         }
 
+        // Provisioners such as `kubernetes.io/no-provisioner` create no volumes.
         let class = storage
             .class_of(claim)
             .filter(|class| !class.provisioner.starts_with("kubernetes.io/"));
@@ -413,7 +415,7 @@ impl<'a> UnboundClaim<'a> {
 
     /// Checks that a volume can be provisioned for a node. Returns the free bytes there, if the
     /// driver reports them.
-    fn provision_on(&self, node: &NodeInfo) -> Result<Option<i64>, &'static Rule> {
+    fn check_provisioning(&self, node: &NodeInfo) -> Result<Option<i64>, &'static Rule> {
         let Some(class) = self.class else {
             return Err(&NO_VOLUME);
         };
@@ -439,8 +441,8 @@ impl<'a> UnboundClaim<'a> {
         if let Some(space) = node.local_space
             && self.local_class().is_some()
         {
-            // The request is added, so that the score also orders nodes whose disks are smaller
-            // than a thin volume.
+            // A thin volume can be larger than the free space, which would give all such nodes the
+            // score 0. Adding the request keeps nodes with more free space ahead.
             return Ok(Some(
                 requested_bytes(self.claim).saturating_add_unsigned(space.available_bytes),
             ));

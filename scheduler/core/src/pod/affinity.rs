@@ -12,8 +12,8 @@ use crate::selector::{AffinityTerm, Labels, NamespaceSelector, PodSelector, with
 /// Affinity of a pod to other pods.
 #[derive(Clone, Debug, Default)]
 pub struct PodAffinity {
-    /// Required affinity terms. Each has its own topology, but a pod only counts if it matches all
-    /// terms.
+    /// Required affinity terms. Each term has its own topology. A placed pod satisfies a term only
+    /// if it matches the selectors of all terms, which `affinity_all` combines.
     pub affinity: Vec<AffinityTerm>,
     /// Selector for pods that match all required affinity terms.
     pub affinity_all: Option<Arc<PodSelector>>,
@@ -41,7 +41,7 @@ impl PodAffinity {
                 compiled.affinity = terms.iter().map(compile).collect();
                 let conditions = terms
                     .iter()
-                    .map(|term| condition(term, namespace, labels))
+                    .map(|term| term_selectors(term, namespace, labels))
                     .collect();
                 compiled.affinity_all = Some(Arc::new(PodSelector::new(conditions, false)));
             }
@@ -74,7 +74,7 @@ impl PodAffinity {
 }
 
 fn compile_term(term: &PodAffinityTerm, namespace: &str, labels: &Labels) -> AffinityTerm {
-    let conditions = vec![condition(term, namespace, labels)];
+    let conditions = vec![term_selectors(term, namespace, labels)];
     AffinityTerm {
         pods: Arc::new(PodSelector::new(conditions, false)),
         topology: Arc::from(term.topology_key.as_str()),
@@ -82,7 +82,7 @@ fn compile_term(term: &PodAffinityTerm, namespace: &str, labels: &Labels) -> Aff
 }
 
 /// Returns what a term selects. `namespace` and `labels` belong to the pod that has the term.
-fn condition(
+fn term_selectors(
     term: &PodAffinityTerm,
     namespace: &str,
     labels: &Labels,

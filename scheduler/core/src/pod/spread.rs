@@ -112,7 +112,9 @@ impl SpreadConstraint {
 
 /// Returns the term that counts the matching pods of a namespace, except for terminating pods.
 fn term(namespace: &str, selector: LabelSelector, topology: &str) -> AffinityTerm {
-    let pods = PodSelector::new(vec![(NamespaceSelector::only(namespace), selector)], true);
+    let conditions = vec![(NamespaceSelector::only(namespace), selector)];
+    let exclude_terminating = true;
+    let pods = PodSelector::new(conditions, exclude_terminating);
     AffinityTerm {
         pods: Arc::new(pods),
         topology: Arc::from(topology),

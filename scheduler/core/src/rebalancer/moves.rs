@@ -25,8 +25,8 @@ const MAX_MOVES: usize = 8;
 const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum duration of a move.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(600);
-/// Time for which a replacement is requested. It ends the move if the scheduler loses its
-/// leadership.
+/// Time for which a replacement is requested. It exceeds [`MOVE_TIMEOUT`], so a request expires
+/// only if the move is never cancelled, for example because the scheduler has lost its leadership.
 const SURGE_DURATION: Duration = Duration::from_secs(660);
 /// Time after an eviction for which the usage of the nodes may not show the move.
 const TERMINATION_DURATION: Duration = Duration::from_secs(40);
@@ -50,11 +50,11 @@ pub(super) struct Move {
     /// Node of the replacement, once it is bound.
     pub(super) target: Option<String>,
     /// UID of the ReplicaSet.
-    pub(super) set: String,
+    pub(super) replica_set_uid: String,
     /// Desired number of replicas at the start.
     replicas: usize,
     /// UIDs of the ReplicaSet's pods at the start.
-    siblings: BTreeSet<String>,
+    initial_pod_uids: BTreeSet<String>,
     /// UID of the replacement.
     replacement: Option<String>,
     is_evicting: bool,
@@ -104,13 +104,13 @@ impl Moves {
         self.in_progress().all(|pod_move| pod_move.target.is_some())
     }
 
-    /// Returns whether a workload may have another move: apart from replacements, it has its size
-    /// and is ready.
+    /// Returns whether a workload may start another move. Not counting the replacements of moves in
+    /// progress, it must have exactly its desired number of pods, and all of them must be ready.
     pub(super) fn allows(&self, workload: &Workload) -> bool {
         let uid = workload.set.uid();
         let moves: Vec<&Move> = self
             .in_progress()
-            .filter(|pod_move| pod_move.set == uid)
+            .filter(|pod_move| pod_move.replica_set_uid == uid)
             .collect();
         if moves.len() >= workload.max_moves() || self.backoffs.contains_key(uid) {
             return false;
@@ -149,9 +149,9 @@ impl Moves {
             pod: Arc::clone(pod),
             usage,
             target: None,
-            set: workload.set.uid().to_owned(),
+            replica_set_uid: workload.set.uid().to_owned(),
             replicas: workload.replicas(),
-            siblings: workload
+            initial_pod_uids: workload
                 .pods
                 .iter()
                 .map(|pod| pod.uid().to_owned())
@@ -199,7 +199,7 @@ impl Moves {
                 Step::Cancel(reason) => reason,
                 Step::Fail(reason) => {
                     self.backoffs
-                        .insert(pod_move.set.clone(), now.moment + BACKOFF);
+                        .insert(pod_move.replica_set_uid.clone(), now.moment + BACKOFF);
                     reason
                 }
             };
@@ -222,7 +222,7 @@ impl Move {
     /// Returns the current state of the moved pod and its workload, or `None` if the pod is no
     /// longer active.
     fn find_pod<'w>(&self, workloads: &'w Workloads<'_>) -> Option<(&'w Workload, &'w Arc<Pod>)> {
-        let workload = workloads.get(self.set.as_str())?;
+        let workload = workloads.get(self.replica_set_uid.as_str())?;
         let pod = workload
             .pods
             .iter()
@@ -249,7 +249,7 @@ impl Move {
             .iter()
             .find(|replica| match &self.replacement {
                 Some(uid) => replica.uid() == uid.as_str(),
-                None => !self.siblings.contains(replica.uid()),
+                None => !self.initial_pod_uids.contains(replica.uid()),
             });
         if replacement.is_none() && self.replacement.is_some() {
             return Step::Fail("its replacement was deleted or has failed");

@@ -76,13 +76,13 @@ impl Search<'_> {
             // There must be a reason to move. Recent moves may have resolved an overload already.
             let evens_out =
                 self.nodes.has_joined(&target, now) && self.evens_out(cache, &candidate, &target);
-            let overload = if candidate.is_overloaded {
+            let overload_percent = if candidate.is_overloaded {
                 self.projected_utilization(cache, source, NodeUsage::default())
                     .filter(|percent| *percent >= NORMAL_UTILIZATION)
             } else {
                 None
             };
-            if !evens_out && overload.is_none() {
+            if !evens_out && overload_percent.is_none() {
                 continue;
             }
 
@@ -96,7 +96,7 @@ impl Search<'_> {
             // Without measurements of both the pod and the target, a move could just shift the
             // overload.
             let is_measured = target_utilization.is_some() && pod_usage.contains_key(&key);
-            if overload.is_some() && !is_measured {
+            if overload_percent.is_some() && !is_measured {
                 continue;
             }
 
@@ -109,7 +109,7 @@ impl Search<'_> {
                 continue;
             }
 
-            let reason = match overload {
+            let reason = match overload_percent {
                 Some(percent) => {
                     format!("{source} stays overloaded ({percent}% of its CPU or memory)")
                 }
@@ -118,7 +118,7 @@ impl Search<'_> {
             let message = format!("Moving the pod from {source} to {target}: {reason}");
             let selected = Candidate {
                 message,
-                is_overloaded: overload.is_some(),
+                is_overloaded: overload_percent.is_some(),
                 ..candidate
             };
             return SearchResult::Found(selected, target);
@@ -172,14 +172,14 @@ impl Search<'_> {
             .retain(|candidate| workloads::is_within_budget(candidate.pod, self.input.budgets));
 
         candidates.sort_by_cached_key(|candidate| {
-            let relief = match cache.cluster.node(candidate.source) {
+            let freed_percent = match cache.cluster.node(candidate.source) {
                 Some(source) if candidate.is_overloaded => {
                     Some(source.utilization(candidate.usage).highest())
                 }
                 _ => None,
             };
             let pod_counts = self.pod_counts(cache, candidate.workload, candidate.source);
-            Reverse((relief, pod_counts))
+            Reverse((freed_percent, pod_counts))
         });
         candidates
     }
@@ -189,7 +189,12 @@ impl Search<'_> {
     fn evens_out(&self, cache: &SchedulerCache, candidate: &Candidate<'_>, target: &str) -> bool {
         let (replicas, pods) = self.pod_counts(cache, candidate.workload, candidate.source);
         let (target_replicas, target_pods) = self.pod_counts(cache, candidate.workload, target);
-        replicas > target_replicas + 1 || (replicas > target_replicas && pods > target_pods + 1)
+
+        // A move changes a difference by 2, so a difference of 1 would only be reversed.
+        let improves_replicas = replicas > target_replicas + 1;
+        let keeps_replicas_even = replicas > target_replicas;
+        let improves_pods = pods > target_pods + 1;
+        improves_replicas || (keeps_replicas_even && improves_pods)
     }
 
     /// Returns the number of a workload's pods and of all pods on a node, after the moves in

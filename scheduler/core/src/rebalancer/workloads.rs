@@ -71,12 +71,12 @@ pub(super) fn select<'a>(
     }
 
     let mut workloads = Workloads::new();
-    let mut unpacked = 0;
+    let mut unpacked_pods = 0;
     for (set, pods) in groups {
-        // Skip ReplicaSets without pods. Most ReplicaSets are such earlier revisions.
-        let is_sampled = unpacked < MAX_SEARCHED_PODS && !pods.is_empty();
+        // Skip ReplicaSets without pods, such as the many old revisions of Deployments.
+        let is_sampled = unpacked_pods < MAX_SEARCHED_PODS && !pods.is_empty();
         if is_sampled || moving.contains(set.uid()) {
-            unpacked += pods.len();
+            unpacked_pods += pods.len();
             let pods = pods
                 .into_iter()
                 .map(PackedPod::unpack)
@@ -114,6 +114,8 @@ impl Workload {
         let is_pinned = template
             .and_then(|spec| spec.node_name.as_deref())
             .is_some_and(|name| !name.is_empty());
+        // The Deployment records its own size here. During a rollout, the ReplicaSet's size
+        // differs.
         let desired = self
             .set
             .annotation(DESIRED_REPLICAS)
@@ -141,25 +143,25 @@ pub(super) fn is_movable(pod: &Pod) -> bool {
 
 /// Returns whether a pod could be drained: its budget allows an eviction now, or with one more pod.
 pub(super) fn is_within_budget(pod: &Pod, budgets: &[Arc<PodDisruptionBudget>]) -> bool {
-    let mut selecting = budgets.iter().filter(|budget| {
+    let mut matching_budgets = budgets.iter().filter(|budget| {
         let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
         budget.namespace() == pod.namespace()
             && label_selector(selector).matches(&pod.metadata.labels)
     });
-    let Some(budget) = selecting.next() else {
+    let Some(budget) = matching_budgets.next() else {
         return true;
     };
     // The API server refuses to evict a pod with several budgets.
-    if selecting.next().is_some() {
+    if matching_budgets.next().is_some() {
         return false;
     }
 
     let (Some(spec), Some(status)) = (&budget.spec, &budget.status) else {
         return false;
     };
-    let needs_one_more =
+    let is_exactly_at_minimum =
         spec.min_available == Some(IntOrString::Int(status.current_healthy.unwrap_or(0)));
-    status.disruptions_allowed.unwrap_or(0) > 0 || needs_one_more
+    status.disruptions_allowed.unwrap_or(0) > 0 || is_exactly_at_minimum
 }
 
 #[cfg(test)]

@@ -28,11 +28,11 @@ impl Scheduler {
     ) {
         self.cache.assume(&pod, &node);
         if let Err(reason) = self.cache.assume_devices(&pod, &node, rng) {
-            return self.fail(pod, &node, reason.to_string(), now);
+            return self.fail_attempt(pod, &node, reason.to_string(), now);
         }
 
         let Some(patches) = self.cache.assume_volumes(&pod, &node, now) else {
-            return self.bind(pod, node);
+            return self.reserve_claims_or_bind(pod, node);
         };
         for patch in patches {
             let request = VolumeRequest {
@@ -47,8 +47,8 @@ impl Scheduler {
     pub(super) fn end_volume_waits(&mut self, now: MonotonicTime) {
         for VolumeWaitResult { pod, node, result } in self.cache.poll_volume_waits(now) {
             match result {
-                Ok(()) => self.bind(pod, node),
-                Err(error) => self.fail(pod, &node, error.to_string(), now),
+                Ok(()) => self.reserve_claims_or_bind(pod, node),
+                Err(error) => self.fail_attempt(pod, &node, error.to_string(), now),
             }
         }
     }
@@ -76,8 +76,8 @@ impl Scheduler {
                 self.requeue_for_devices(&event, now);
 
                 match result {
-                    Ok(()) => self.bind(pod, node),
-                    Err(error) => self.fail(pod, &node, error.to_string(), now),
+                    Ok(()) => self.reserve_claims_or_bind(pod, node),
+                    Err(error) => self.fail_attempt(pod, &node, error.to_string(), now),
                 }
             }
         }
@@ -110,14 +110,14 @@ impl Scheduler {
                     result: AttemptResult::Error,
                     attempts,
                 });
-                self.retry(&pod, &node, now);
+                self.forget_and_requeue(&pod, &node, now);
                 self.report_request_error(pod, &error);
             }
         }
     }
 
     /// Binds a pod, or first reserves its ResourceClaims.
-    fn bind(&mut self, pod: Arc<PodInfo>, node: Arc<str>) {
+    fn reserve_claims_or_bind(&mut self, pod: Arc<PodInfo>, node: Arc<str>) {
         let reservations = self.cache.take_reservations(&pod);
         let extended = self.cache.take_extended_claim(&pod);
 
@@ -145,20 +145,20 @@ impl Scheduler {
     }
 
     /// Reports why an assumed pod cannot be bound, and returns it to the queue.
-    fn fail(&mut self, pod: Arc<PodInfo>, node: &str, message: String, now: MonotonicTime) {
+    fn fail_attempt(&mut self, pod: Arc<PodInfo>, node: &str, message: String, now: MonotonicTime) {
         let attempts = self.queue.attempts(&pod.key);
         self.actions.push_back(SchedulerAction::RecordAttempt {
             result: AttemptResult::Error,
             attempts,
         });
 
-        self.retry(&pod, node, now);
+        self.forget_and_requeue(&pod, node, now);
         let event = PodEvent::failed_scheduling(pod, message);
         self.actions.push_back(SchedulerAction::RecordEvent(event));
     }
 
     /// Frees the node of an assumed pod that was not bound, and returns the pod to the queue.
-    fn retry(&mut self, pod: &PodInfo, node: &str, now: MonotonicTime) {
+    fn forget_and_requeue(&mut self, pod: &PodInfo, node: &str, now: MonotonicTime) {
         let changes = self.cache.forget(&pod.key, &pod.uid);
         self.requeue(changes, Some(node), now);
         self.queue.failed(&pod.key, &pod.uid, now);

@@ -33,18 +33,18 @@ impl Scheduler {
 
         // The nominations of other schedulers are known only from the pod's status, so the status
         // overrides the cache.
-        let node = self.cache.node_of(&info.key).cloned();
-        let is_outdated = is_pending
+        let previous_node = self.cache.node_of(&info.key).cloned();
+        let has_stale_nomination = is_pending
             && !is_responsible
             && self.cache.nominated_node(&info.key) != info.nominated_node.as_ref();
-        let released = if is_outdated {
+        let released = if has_stale_nomination {
             self.cache.remove_pod(&info.key)
         } else {
             ClusterEvents::none()
         };
 
         let changes = self.cache.set_pod(info).with(released);
-        self.requeue(changes, node.as_deref(), now);
+        self.requeue(changes, previous_node.as_deref(), now);
     }
 
     pub(super) fn remove_pod(&mut self, key: &ObjectKey, now: MonotonicTime) {

@@ -23,7 +23,7 @@ impl Scheduler {
         let Some(pod) = self.queue.pop(now.moment) else {
             return false;
         };
-        let nominated = self.cache.nominated_node(&pod.key).cloned();
+        let previous_nomination = self.cache.nominated_node(&pod.key).cloned();
 
         let (result, diagnosis) = self.cache.schedule(&pod, &mut rng);
         match result {
@@ -32,8 +32,14 @@ impl Scheduler {
         }
 
         // Other pods may fit into the room that was reserved for this one.
-        if nominated.is_some() && self.cache.nominated_node(&pod.key) != nominated.as_ref() {
-            self.requeue(ClusterEvents::POD_REMOVED, nominated.as_deref(), now.moment);
+        if previous_nomination.is_some()
+            && self.cache.nominated_node(&pod.key) != previous_nomination.as_ref()
+        {
+            self.requeue(
+                ClusterEvents::POD_REMOVED,
+                previous_nomination.as_deref(),
+                now.moment,
+            );
         }
         true
     }
@@ -63,7 +69,8 @@ impl Scheduler {
         };
         self.report_unschedulable(pod, message);
 
-        // A nominated node will have room for the pod, and its claims are allocated for that node.
+        // Free the claims that tie the pod to full nodes. A pod with a nominated node keeps its
+        // claims, because it will use them there once the victims are gone.
         let patches = self.cache.deallocations(pod, diagnosis);
         if !patches.is_empty() && self.cache.nominated_node(&pod.key).is_none() {
             self.actions.push_back(SchedulerAction::DeallocateClaims {
@@ -100,7 +107,8 @@ impl Scheduler {
         match result {
             Ok(preemption) => {
                 self.delete_victims(pod, &preemption, now);
-                // The next attempt repeats deletions that have failed.
+                // Retry after a backoff instead of waiting for a cluster change, so that the next
+                // attempt can repeat deletions that have failed.
                 self.queue.failed(&pod.key, &pod.uid, now.moment);
                 Ok(())
             }
