@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use backup_core::manifest::ClusterId;
 use backup_core::retention::{self, Retention, Verdict};
 use rustic_core::{LimitOption, PruneOptions};
-use tracing::warn;
+use tracing::{debug, warn};
 
 use super::{CLUSTER_DIR, REPAIR_ADVICE, Repository, Verifier, from_rustic, tree_of};
 
@@ -84,7 +84,7 @@ impl Repository {
     ) -> Result<T> {
         // If there is no space for the reserve, there may still be enough for a backup.
         if let Err(error) = self.backend.fill_reserve() {
-            warn!(%error, "cannot write the reserve; trying the backup without it");
+            debug!(%error, "cannot write the reserve; trying the backup without it");
         }
         let refused = match write(self) {
             Err(error) if self.check_writes().is_err() => error,
@@ -106,7 +106,7 @@ impl Repository {
         // Other programs may need the space that the attempt has taken.
         if let Err(error) = self.free_space() {
             warn!(
-                ?error,
+                error = format!("{error:#}"),
                 "leaving the space of the failed attempt to the next backup"
             );
         }
@@ -215,7 +215,7 @@ impl Repository {
         let Err(error) = run(default_repack) else {
             return Ok(());
         };
-        warn!(%error, "cannot prune; deleting the reserve and the unused packs first");
+        debug!(%error, "cannot prune; deleting the reserve and the unused packs first");
         self.backend.release_reserve()?;
         run(no_repack)?;
 

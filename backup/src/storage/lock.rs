@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use backup_core::lock::{Access, Conflicts, Observer, RENEW_INTERVAL, STALE_AFTER};
 use bytes::Bytes;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use super::{OWN_DIR, Storage};
 
@@ -35,7 +35,7 @@ fn renew_until_dropped(storage: &dyn Storage, path: &str, dropped: &mpsc::Receiv
             break;
         }
         if let Err(error) = storage.write(&renewal, Bytes::new()) {
-            warn!(%error, path, "cannot renew the lock; trying again at the next interval");
+            debug!(%error, path, "cannot renew the lock; trying again at the next interval");
             continue;
         }
         if let Some(replaced) = previous.replace(renewal) {
@@ -51,7 +51,7 @@ fn renew_until_dropped(storage: &dyn Storage, path: &str, dropped: &mpsc::Receiv
 
 fn delete_lock_file(storage: &dyn Storage, path: &str) {
     if let Err(error) = storage.delete(path) {
-        warn!(%error, path, "cannot delete a lock file; it will be removed as stale");
+        debug!(%error, path, "cannot delete a lock file; it will be removed as stale");
     }
 }
 
