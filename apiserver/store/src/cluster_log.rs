@@ -51,10 +51,10 @@ impl ClusterLog {
             info!(target: "orlop::membership", member, name, address, learner, "{message}");
         };
 
-        let is_start = self.members.iter().next().is_none();
+        let is_first_update = self.members.iter().next().is_none();
         for (id, member) in members.iter() {
             match self.members.get(id) {
-                None if is_start => log(id, member, "member of the cluster"),
+                None if is_first_update => log(id, member, "member of the cluster"),
                 None => log(id, member, "member added"),
                 Some(known) if known != member => log(id, member, "member updated"),
                 Some(_) => {}

@@ -241,6 +241,7 @@ impl MembershipError {
             ConfChangeRequest::Promote(id)
             | ConfChangeRequest::Remove(id)
             | ConfChangeRequest::TransferLeader(id) => *id,
+            // A new member has no id yet. Adding can only time out, and that error names no id.
             ConfChangeRequest::Add(_) => 0,
         };
         match error {

@@ -1,5 +1,5 @@
-//! Connections to other members: TCP with fast detection of dead peers, TLS of the caller, and the
-//! protocol by ALPN.
+//! Opens TLS connections to other members. The user of the store supplies the certificates, and
+//! ALPN selects between a Raft message stream and gRPC. Short TCP timeouts detect dead peers.
 
 use std::io;
 use std::os::fd::AsFd as _;

@@ -34,10 +34,10 @@ pub(crate) struct DirectFile {
     /// End of the part that has been written, with data or zeros.
     filled: u64,
     /// File offset of the start of `buffer`: the next block to write.
-    base: u64,
+    buffer_offset: u64,
     buffer: AlignedBuffer,
     /// Whether all of `buffer` is durable.
-    durable: bool,
+    is_synced: bool,
 }
 
 /// Memory buffer that is aligned to the block size.
@@ -76,9 +76,9 @@ impl DirectFile {
             file: direct,
             capacity,
             filled,
-            base: 0,
+            buffer_offset: 0,
             buffer: AlignedBuffer::default(),
-            durable: true,
+            is_synced: true,
         }))
     }
 
@@ -86,25 +86,30 @@ impl DirectFile {
     pub(crate) fn append(&mut self, data: &[u8]) {
         self.buffer.extend(data);
         if !data.is_empty() {
-            self.durable = false;
+            self.is_synced = false;
         }
     }
 
     /// Writes the buffered data durably.
     pub(crate) fn sync(&mut self) -> io::Result<()> {
-        if self.durable {
+        if self.is_synced {
             return Ok(());
         }
 
-        let end = self.base + self.buffer.padded_blocks().len() as u64;
+        let end = self.buffer_offset + self.buffer.padded_blocks().len() as u64;
         if end > self.filled {
             self.zero_fill_after(end)?;
         }
 
         let blocks = IoSlice::new(self.buffer.padded_blocks());
-        write_all(&self.file, &mut [blocks], self.base, ReadWriteFlags::DSYNC)?;
-        self.base += self.buffer.remove_full_blocks() as u64;
-        self.durable = true;
+        write_all(
+            &self.file,
+            &mut [blocks],
+            self.buffer_offset,
+            ReadWriteFlags::DSYNC,
+        )?;
+        self.buffer_offset += self.buffer.remove_full_blocks() as u64;
+        self.is_synced = true;
         Ok(())
     }
 

@@ -66,6 +66,7 @@ struct StoreThread {
     member: u64,
     dir: PathBuf,
     replica: Replica,
+    /// Connections to the other members; `None` if the store was opened without a connector.
     peers: Option<PeerClients>,
     members: Arc<ArcSwap<Membership>>,
     addresses: Arc<PeerAddresses>,
@@ -75,12 +76,15 @@ struct StoreThread {
     closing: Option<Shutdown>,
     shared_state: Arc<SharedState>,
     requests: UnboundedSender<StoreRequest>,
+    /// Callers that wait for a write, by request id.
     writers: HashMap<u64, oneshot::Sender<Result<TxnOutcome, CommitError>>>,
+    /// Callers that wait for a linearizable read, by request id.
     readers: HashMap<u64, oneshot::Sender<Result<(), ReadError>>>,
     completions: CompletionSender,
     next_request_id: u64,
     jobs: Vec<JoinHandle<()>>,
-    /// When the next values are packed.
+    /// When to compress the next values in memory ([`Replica::pack_values`]); `None` if there is
+    /// nothing to pack until more is written.
     pack_at: Option<Instant>,
 }
 
@@ -120,27 +124,27 @@ impl StoreThread {
     ) -> Result<Vec<oneshot::Sender<()>>, ReplicaFailure> {
         let mut timer = WakeupTimer::new();
         loop {
-            let first = self.wait(inbox, &mut timer).await;
+            let first = self.next_request(inbox, &mut timer).await;
             let mut batch = self.drain_requests(first, inbox);
             let now = now_ms();
             let began = Instant::now();
             let rekey = std::mem::take(&mut batch.rekey);
 
             // Alternate between executing outputs and syncing, until nothing is left to sync.
-            let mut progress = self.begin_batch(batch, now).map(|()| true);
+            let mut may_need_sync = self.begin_batch(batch, now).map(|()| true);
             loop {
                 // Also deliver the outputs of a replica that has failed: they are valid.
                 let outputs = self.replica.take_outputs();
-                if self.run_outputs(outputs, now) {
+                let has_messages = self.run_outputs(outputs, now);
+                if has_messages {
                     // Send messages before this thread blocks on the disk, so that the other
                     // members write at the same time.
                     yield_now().await;
                 }
-                let may_have_more = progress?;
-                if !may_have_more {
+                if !may_need_sync? {
                     break;
                 }
-                progress = self.replica.sync(now);
+                may_need_sync = self.replica.sync(now);
             }
 
             self.finish_batch(began.elapsed(), rekey, now)?;
@@ -173,7 +177,8 @@ impl StoreThread {
                 if node.is_leader()
                     && let Some(transferee) = node.transferee_candidate()
                 {
-                    // The response is not needed: `may_close` checks the leader.
+                    // Request ids start at 1, so no caller receives the response for id 0.
+                    // `may_close` checks the leader instead.
                     batch.events.push(RaftEvent::Change {
                         request_id: 0,
                         change: ConfChangeRequest::TransferLeader(transferee),
@@ -213,11 +218,12 @@ impl StoreThread {
     /// writes are in flight.
     fn may_close(&self) -> bool {
         let node = self.replica.node();
-        (!node.is_leader() || node.transferee_candidate().is_none()) && self.writers.is_empty()
+        let awaits_transfer = node.is_leader() && node.transferee_candidate().is_some();
+        !awaits_transfer && self.writers.is_empty()
     }
 
     /// Waits for the next request. Returns `None` when the node needs a tick.
-    async fn wait(
+    async fn next_request(
         &mut self,
         inbox: &mut UnboundedReceiver<StoreRequest>,
         timer: &mut WakeupTimer,
@@ -246,7 +252,7 @@ impl StoreThread {
             tokio::select! {
                 biased;
                 request = inbox.recv() => return Some(request.unwrap_or_else(close_request)),
-                () = timer.fired() => if self.is_due() {
+                () = timer.fired() => if self.is_tick_due() {
                     return None;
                 },
             }
@@ -292,7 +298,7 @@ impl StoreThread {
             self.add_request(request, &mut batch);
         }
 
-        if timer_fired || self.is_due() {
+        if timer_fired || self.is_tick_due() {
             batch.events.push(RaftEvent::Tick);
         }
 
@@ -309,14 +315,13 @@ impl StoreThread {
     }
 
     /// Returns whether the node needs a tick now. Also true after the clock was set back.
-    fn is_due(&self) -> bool {
+    fn is_tick_due(&self) -> bool {
         let now = now_ms();
-        let is_too_late =
-            |due_ms: i64| self.peers.is_some() && due_ms > now + TICK_MS.cast_signed();
-        self.replica
-            .node()
-            .poll_timeout()
-            .is_some_and(|due_ms| due_ms <= now || is_too_late(due_ms))
+        let Some(due_ms) = self.replica.node().poll_timeout() else {
+            return false;
+        };
+        let is_beyond_next_tick = self.peers.is_some() && due_ms > now + TICK_MS.cast_signed();
+        due_ms <= now || is_beyond_next_tick
     }
 
     fn add_request(&mut self, request: StoreRequest, batch: &mut RequestBatch) {

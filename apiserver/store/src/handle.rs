@@ -31,8 +31,8 @@ use crate::shared_state::{Observer, SharedState};
 use crate::store_request::StoreRequest;
 use crate::{CommitError, OpenError, Options, ReadError, RekeyError, Role};
 
-/// Delay before a member's status is checked again: a learner must then have what was applied
-/// before.
+/// Delay between two checks of the members' status. It gives a busy member time to respond, and a
+/// learner time to reach the index that the leader had at the first check.
 const STATUS_RECHECK_DELAY: Duration = Duration::from_millis(500);
 
 /// Handle of the store. Clones refer to the same store, which closes when the last clone is
@@ -368,8 +368,9 @@ impl Store {
         }
     }
 
-    /// Sets the function that answers [`Self::reports`] of other members. It must not keep this
-    /// store alive.
+    /// Sets the function that produces this member's *report*: bytes that the store does not
+    /// interpret, and that other members fetch with [`Self::reports`]. The function must not hold a
+    /// `Store`, or dropping the other handles would never close the store.
     pub fn set_reporter(&self, reporter: Reporter) {
         self.inner.service.set_reporter(reporter);
     }
@@ -379,21 +380,23 @@ impl Store {
     pub fn reports(&self) -> BoxFuture<'_, Vec<Option<Bytes>>> {
         Box::pin(async {
             let Some(view) = self.member_view().await else {
+                // The members are unknown. An empty list would claim that no report is missing.
                 return vec![None];
             };
 
             let peers = view.peer_ids().into_iter();
-            let requests = peers.map(|id| self.ask(id, StatusRequest { with_report: true }));
+            let requests =
+                peers.map(|id| self.request_status(id, StatusRequest { with_report: true }));
             let replies = futures::future::join_all(requests).await;
             replies.into_iter().map(|reply| reply?.report).collect()
         })
     }
 
     async fn fetch_status(&self, id: u64) -> Option<StatusResponse> {
-        self.ask(id, StatusRequest::default()).await
+        self.request_status(id, StatusRequest::default()).await
     }
 
-    async fn ask(&self, id: u64, request: StatusRequest) -> Option<StatusResponse> {
+    async fn request_status(&self, id: u64, request: StatusRequest) -> Option<StatusResponse> {
         let connector = self.inner.connector.as_ref()?;
         peer_client::fetch_status(
             connector,

@@ -71,6 +71,7 @@ impl PeerAddresses {
         }
 
         if let Some((last, _)) = self.reached.lock().get(&member) {
+            // `false` sorts first, and the other addresses keep their order.
             candidates.sort_by_key(|address| address != last);
         }
         candidates

@@ -89,7 +89,7 @@ struct PeerConnection {
 struct SendQueue {
     /// Encoded messages.
     frames: Mutex<Vec<u8>>,
-    filled: Notify,
+    changed: Notify,
     closed: AtomicBool,
 }
 
@@ -144,7 +144,9 @@ impl PeerClients {
                 .connections
                 .entry(message.to)
                 .or_insert_with(|| PeerConnection::start(context.clone(), message.to));
-            if !connection.queue.put(&message) && last_unreachable != Some(message.to) {
+            let is_queued = connection.queue.put(&message);
+            // Report consecutive losses for the same member only once.
+            if !is_queued && last_unreachable != Some(message.to) {
                 tracing::debug!(member = message.to, "cannot queue a message; dropping it");
                 last_unreachable = Some(message.to);
                 self.context
@@ -223,7 +225,7 @@ impl PeerConnection {
 impl Drop for PeerConnection {
     fn drop(&mut self) {
         self.queue.closed.store(true, Ordering::Release);
-        self.queue.filled.notify_one();
+        self.queue.changed.notify_one();
     }
 }
 
@@ -238,7 +240,7 @@ impl SendQueue {
         }
         // A message that cannot be encoded counts as lost.
         let put = framing::put(&mut frames, |out| message.write_to_vec(out));
-        self.filled.notify_one();
+        self.changed.notify_one();
         put.is_ok()
     }
 
@@ -254,7 +256,7 @@ impl SendQueue {
             if !into.is_empty() {
                 return true;
             }
-            self.filled.notified().await;
+            self.changed.notified().await;
         }
     }
 }

@@ -30,7 +30,14 @@ use crate::store_request::StoreRequest;
 /// Received snapshot chunks that wait for the disk.
 const MAX_QUEUED_CHUNKS: usize = 4;
 
-/// Function that returns the report of this member.
+/// Message to the thread that writes a snapshot.
+enum SnapshotPart {
+    Chunk(Bytes),
+    /// The sender has finished the snapshot.
+    End,
+}
+
+/// Function that returns this member's answer to [`Store::reports`](crate::Store::reports).
 pub type Reporter = Box<dyn Fn() -> Bytes + Send + Sync>;
 
 /// gRPC service for other members, from [`Store::peer_service`](crate::Store::peer_service).
@@ -110,7 +117,10 @@ impl PeerService {
     }
 
     pub(crate) fn send_request(&self, request: StoreRequest) -> Result<(), Status> {
-        self.inner.requests.send(request).map_err(|_| closed())
+        self.inner
+            .requests
+            .send(request)
+            .map_err(|_| store_closed_error())
     }
 
     /// Decodes a message. Checks that it is addressed to this member, and that the caller sent it.
@@ -162,10 +172,10 @@ impl PeerService {
         });
     }
 
-    async fn receiver(&self, version: u32) -> Result<SnapshotReceiver, Status> {
+    async fn create_snapshot_receiver(&self, version: u32) -> Result<SnapshotReceiver, Status> {
         let (reply, response) = oneshot::channel();
         self.send_request(StoreRequest::ReceiveSnapshot { version, reply })?;
-        let receiver = response.await.map_err(|_| closed())?;
+        let receiver = response.await.map_err(|_| store_closed_error())?;
         receiver.map_err(|error| Status::failed_precondition(error.to_string()))
     }
 }
@@ -175,7 +185,7 @@ pub(crate) fn is_removal(status: &Status) -> bool {
     status.code() == Code::FailedPrecondition
 }
 
-fn closed() -> Status {
+fn store_closed_error() -> Status {
     Status::unavailable("the store is closed")
 }
 
@@ -208,7 +218,7 @@ impl RaftPeer for PeerService {
 
         // A blocking thread writes the chunks while this task receives them.
         let (chunks, chunk_receiver) = mpsc::channel(MAX_QUEUED_CHUNKS);
-        let receiver = self.receiver(header.version).await?;
+        let receiver = self.create_snapshot_receiver(header.version).await?;
         let writing = tokio::task::spawn_blocking(move || write_chunks(receiver, chunk_receiver));
         let mut next = Some(first);
         while let Some(chunk) = next {
@@ -216,14 +226,14 @@ impl RaftPeer for PeerService {
                 return Err(Status::data_loss("snapshot chunk has a wrong checksum"));
             }
             // An error means that the writer has failed. Its result has the reason.
-            if chunks.send(Some(chunk.data)).await.is_err() {
+            if chunks.send(SnapshotPart::Chunk(chunk.data)).await.is_err() {
                 break;
             }
             next = stream.message().await?;
         }
 
         // Mark the end. Without it, the writer treats the snapshot as incomplete.
-        let _ = chunks.send(None).await;
+        let _ = chunks.send(SnapshotPart::End).await;
         let result = writing
             .await
             .map_err(|error| Status::internal(error.to_string()))?;
@@ -244,7 +254,7 @@ impl RaftPeer for PeerService {
         self.authenticate(&call)?;
         let (reply, response) = oneshot::channel();
         self.send_request(StoreRequest::Status { reply })?;
-        let view = response.await.map_err(|_| closed())?;
+        let view = response.await.map_err(|_| store_closed_error())?;
 
         let mut report = None;
         if call.get_ref().with_report
@@ -256,16 +266,15 @@ impl RaftPeer for PeerService {
     }
 }
 
-/// Writes the chunks to disk until it receives `None`, the end marker. Returns `None` if the
-/// channel closes without that marker.
+/// Writes a snapshot to disk. Returns `None` if the channel closes before [`SnapshotPart::End`].
 fn write_chunks(
     mut receiver: SnapshotReceiver,
-    mut chunks: mpsc::Receiver<Option<Bytes>>,
+    mut chunks: mpsc::Receiver<SnapshotPart>,
 ) -> Result<Option<ReceivedSnapshot>, CheckpointError> {
     loop {
         match chunks.blocking_recv() {
-            Some(Some(chunk)) => receiver.push(&chunk)?,
-            Some(None) => return receiver.finish().map(Some),
+            Some(SnapshotPart::Chunk(chunk)) => receiver.push(&chunk)?,
+            Some(SnapshotPart::End) => return receiver.finish().map(Some),
             None => return Ok(None),
         }
     }

@@ -58,7 +58,7 @@ struct RealReader {
 impl RealDisk {
     /// Opens and locks a directory. Creates it if it does not exist.
     pub(crate) fn open(dir: &Path) -> Result<(Self, DirLock), OpenError> {
-        let failed = |source| OpenError::Directory {
+        let directory_error = |source| OpenError::Directory {
             dir: dir.to_owned(),
             source,
         };
@@ -66,11 +66,11 @@ impl RealDisk {
             .recursive(true)
             .mode(0o700)
             .create(dir)
-            .map_err(failed)?;
+            .map_err(directory_error)?;
 
         let mut options = OpenOptions::new();
         options.create(true).truncate(false).write(true).mode(0o600);
-        let file = options.open(dir.join(LOCK)).map_err(failed)?;
+        let file = options.open(dir.join(LOCK)).map_err(directory_error)?;
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {}
             Err(Errno::WOULDBLOCK) => {
@@ -78,10 +78,10 @@ impl RealDisk {
                     dir: dir.to_owned(),
                 });
             }
-            Err(error) => return Err(failed(error.into())),
+            Err(error) => return Err(directory_error(error.into())),
         }
 
-        let handle = File::open(dir).map_err(failed)?;
+        let handle = File::open(dir).map_err(directory_error)?;
         let disk = Self {
             dir: dir.to_owned(),
             handle,
@@ -92,15 +92,15 @@ impl RealDisk {
 
     /// Reserves up to `bytes` of the disk, for use when the disk is full.
     pub(crate) fn keep_spare_space(&mut self, bytes: u64) -> Result<(), OpenError> {
-        let failed = |source| OpenError::Directory {
+        let directory_error = |source| OpenError::Directory {
             dir: self.dir.clone(),
             source,
         };
-        self.spare = Arc::new(SpareSpace::open(&self.dir, bytes).map_err(failed)?);
+        self.spare = Arc::new(SpareSpace::open(&self.dir, bytes).map_err(directory_error)?);
         Ok(())
     }
 
-    fn file(&self, file: WriteMode, name: &str) -> Box<dyn DiskFile> {
+    fn wrap_file(&self, file: WriteMode, name: &str) -> Box<dyn DiskFile> {
         Box::new(RealFile {
             file,
             name: name.to_owned(),
@@ -138,8 +138,9 @@ impl Disk for RealDisk {
             .mode(0o600)
             .open(&path)
             .map_err(disk_error("create", name))?;
+        // Only log segments reserve space, and only they are written with direct I/O.
         if reserve == 0 {
-            return Ok(self.file(WriteMode::Cached(file), name));
+            return Ok(self.wrap_file(WriteMode::Cached(file), name));
         }
 
         let capacity = reserve.next_multiple_of(BLOCK as u64);
@@ -147,10 +148,10 @@ impl Disk for RealDisk {
             .spare
             .retry(Purpose::Log, || preallocate(&mut file, capacity));
         match reserved.and_then(|filled| DirectFile::open(&path, capacity, filled)) {
-            Ok(Some(direct)) => Ok(self.file(WriteMode::Direct(direct), name)),
+            Ok(Some(direct)) => Ok(self.wrap_file(WriteMode::Direct(direct), name)),
             Ok(None) => {
                 debug!(name, "direct I/O is not supported; using the page cache");
-                Ok(self.file(WriteMode::Cached(file), name))
+                Ok(self.wrap_file(WriteMode::Cached(file), name))
             }
             Err(error) => {
                 // Delete the file, so that the next attempt can create it.
@@ -242,6 +243,7 @@ fn preallocate(file: &mut File, bytes: u64) -> io::Result<u64> {
     Ok(bytes)
 }
 
+/// Returns a function for `map_err` that converts the I/O error of an operation on a file.
 fn disk_error(operation: &'static str, name: &str) -> impl FnOnce(io::Error) -> DiskError {
     let name = name.to_owned();
     move |error| match error.kind() {

@@ -15,7 +15,7 @@ use tracing::{debug, warn};
 
 /// Name of the file.
 pub(crate) const NAME: &str = "spare";
-/// The file takes at most this fraction of its disk.
+/// The size of the disk is divided by this number to get the maximum size of the file.
 const DISK_FRACTION: u64 = 16;
 /// Amount by which the file grows and shrinks.
 const STEP_BYTES: u64 = 2 << 20;

@@ -67,7 +67,7 @@ impl BackupEncoder {
         key: [u8; 32],
         seed: [u8; 32],
     ) -> Result<BackupEncoder, BackupError> {
-        let keys = keys(key);
+        let keys = key_set(key);
         let mut rng = ChaCha20Rng::from_seed(seed);
         let (header, cipher) = keys.create(MAGIC, VERSION, 0, &mut rng)?;
 
@@ -106,7 +106,7 @@ pub fn read(
     mut file: impl Read + Seek + Send,
     key: [u8; 32],
 ) -> Result<(Vec<u8>, CheckpointData), BackupError> {
-    let keys = keys(key);
+    let keys = key_set(key);
     let mut head = [0; HEADER_LEN];
     file.read_exact(&mut head)
         .map_err(|_| BackupError::Truncated)?;
@@ -131,7 +131,7 @@ pub fn read(
     Ok((metadata, checkpoint))
 }
 
-fn keys(key: [u8; 32]) -> EncryptionKeys {
+fn key_set(key: [u8; 32]) -> EncryptionKeys {
     EncryptionKeys::new(EncryptionKey::new(KEY_ID, key), Vec::new())
 }
 

@@ -40,11 +40,11 @@ pub const VERSION: u32 = 2;
 pub const MIN_VERSION: u32 = 2;
 
 /// A chunk ends when it has at least this size.
-const BLOCK: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 /// Size of the length and the checksum at the start of each block.
 const BLOCK_HEADER_LEN: usize = 8;
 /// Bytes written between two syncs.
-const SYNC_EVERY: usize = 4 << 20;
+const SYNC_INTERVAL_BYTES: usize = 4 << 20;
 
 /// Contents of a checkpoint: the state and the Raft membership at one log index. Cheap to create
 /// and to clone.
@@ -160,7 +160,7 @@ impl CheckpointEncoder {
     /// # Errors
     /// Returns an error if encryption fails.
     pub fn next_block(&mut self) -> Result<Option<Vec<u8>>, CryptError> {
-        let start = self.encryptor.start();
+        let start = self.encryptor.new_block_buffer();
         let chunk_offset = start.len();
         match self.chunks.next_chunk(start) {
             Some(block) => Ok(Some(self.encryptor.seal(block, chunk_offset)?)),
@@ -188,8 +188,8 @@ impl BlockEncryptor {
 
     /// Returns a buffer with the bytes before the next chunk: the file header, if this is the first
     /// block, and room for length and checksum.
-    fn start(&self) -> Vec<u8> {
-        let mut start = Vec::with_capacity(BLOCK + 4096);
+    fn new_block_buffer(&self) -> Vec<u8> {
+        let mut start = Vec::with_capacity(CHUNK_BYTES + 4096);
         if self.block == 0 {
             start.extend_from_slice(&self.header.encode());
         }
@@ -197,8 +197,8 @@ impl BlockEncryptor {
         start
     }
 
-    /// Encrypts the chunk at `chunk_offset` in a buffer from [`Self::start`], and fills in the
-    /// length and the checksum.
+    /// Encrypts the chunk at `chunk_offset` in a buffer from [`Self::new_block_buffer`], and fills
+    /// in the length and the checksum.
     fn seal(&mut self, mut block: Vec<u8>, chunk_offset: usize) -> Result<Vec<u8>, CryptError> {
         let tag = self
             .cipher
@@ -257,7 +257,7 @@ fn write_blocks(
         file.append(&block)?;
         // Sync often, so that the syncs of the write-ahead log never wait behind a large sync.
         unsynced += block.len();
-        if unsynced >= SYNC_EVERY {
+        if unsynced >= SYNC_INTERVAL_BYTES {
             file.sync()?;
             unsynced = 0;
         }

@@ -42,7 +42,8 @@ impl Delta {
         })
     }
 
-    /// Restores the value, or returns `None` if the delta was made from another base.
+    /// Restores the value. `base` must be the value that the delta was made from. With another
+    /// base, the result is wrong or `None`.
     pub(crate) fn apply(&self, base: &[u8]) -> Option<Bytes> {
         decompress_with_dict(&self.block, self.length as usize, base)
             .ok()

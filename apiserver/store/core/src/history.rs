@@ -87,7 +87,7 @@ enum StoredEvent {
 #[derive(Clone, Debug)]
 struct DeltaEvent {
     key: Bytes,
-    written: NewValue,
+    new_value: NewValue,
     previous_meta: PreviousMeta,
     /// Delta from the new to the previous value.
     delta: Delta,
@@ -271,7 +271,7 @@ impl EventSlice {
         let rebuilt = self.stored.iter().map(|(_, stored)| match stored {
             StoredEvent::Created { key, .. } => unpacked_len(key),
             StoredEvent::CreatedThenReplaced { .. } | StoredEvent::Full(_) => 0,
-            StoredEvent::Packed(packed) => match &packed.written {
+            StoredEvent::Packed(packed) => match &packed.new_value {
                 NewValue::Inline(value) => value.len(),
                 NewValue::Live { length } => *length,
                 NewValue::InNextEvent => live.get(&packed.key).map_or(0, KeyValue::value_len),
@@ -299,7 +299,7 @@ impl EventSlice {
                 continue;
             }
 
-            let event = stored.event(*revision, live, &mut replaced);
+            let event = stored.rebuild(*revision, live, &mut replaced);
             if let (Some(revision), Some(previous)) = (replaced_revision, event.previous()) {
                 replaced.insert(revision, previous.clone());
             }
@@ -326,7 +326,7 @@ impl EventSlice {
 
 impl StoredEvent {
     fn new(event: &Arc<KvEvent>) -> Self {
-        let (written, previous, is_deletion) = match &event.change {
+        let (new_value, previous, is_deletion) = match &event.change {
             KvChange::Put {
                 value,
                 previous: Some(previous),
@@ -348,20 +348,20 @@ impl StoredEvent {
         };
 
         let (Some(previous_meta), Some(delta)) =
-            (event.previous_meta, Delta::diff(previous, written))
+            (event.previous_meta, Delta::diff(previous, new_value))
         else {
             return Self::Full(event.clone());
         };
-        let written = if is_deletion {
-            NewValue::Inline(written.clone())
+        let new_value = if is_deletion {
+            NewValue::Inline(new_value.clone())
         } else {
             NewValue::Live {
-                length: written.len(),
+                length: new_value.len(),
             }
         };
         Self::Packed(Arc::new(DeltaEvent {
             key: event.key.clone(),
-            written,
+            new_value,
             previous_meta,
             delta,
             is_deletion,
@@ -385,19 +385,19 @@ impl StoredEvent {
         }
     }
 
-    /// Returns the size in bytes. Values shared with the live state count too, because they can be
-    /// dropped from there.
+    /// Returns the size that counts against the limit, in bytes. It includes a value that is still
+    /// live, because the history has to hold that value once its key is deleted.
     fn size(&self) -> usize {
         match self {
             Self::Created { key, length } => *length as usize + key.len() + KvEvent::OVERHEAD,
             Self::CreatedThenReplaced { key } => key.len() + KvEvent::OVERHEAD,
             Self::Packed(packed) => {
-                let written = match &packed.written {
+                let new_value = match &packed.new_value {
                     NewValue::Inline(value) => value.len(),
                     NewValue::Live { length } => *length,
                     NewValue::InNextEvent => 0,
                 };
-                written + packed.delta.size() + packed.key.len() + KvEvent::OVERHEAD
+                new_value + packed.delta.size() + packed.key.len() + KvEvent::OVERHEAD
             }
             Self::Full(event) => event.size(),
         }
@@ -408,13 +408,13 @@ impl StoredEvent {
         match self {
             Self::Created { key, .. } => *self = Self::CreatedThenReplaced { key: key.clone() },
             Self::CreatedThenReplaced { .. } | Self::Full(_) => {}
-            Self::Packed(packed) => Arc::make_mut(packed).written = NewValue::InNextEvent,
+            Self::Packed(packed) => Arc::make_mut(packed).new_value = NewValue::InNextEvent,
         }
     }
 
     /// Rebuilds the event. `replaced` has the previous values of later events, by the revision that
     /// wrote them; the value of this event is removed from it.
-    fn event(
+    fn rebuild(
         &self,
         revision: u64,
         live: &Snapshot,
@@ -440,21 +440,21 @@ impl StoredEvent {
                 previous: None,
             },
             Self::Packed(packed) => {
-                let written = match &packed.written {
+                let new_value = match &packed.new_value {
                     NewValue::Inline(value) => value.clone(),
                     NewValue::Live { .. } => live_value(),
                     NewValue::InNextEvent => take_value(),
                 };
-                let previous = packed.delta.apply(&written).unwrap_or_default();
+                let previous = packed.delta.apply(&new_value).unwrap_or_default();
                 previous_meta = Some(packed.previous_meta);
                 if packed.is_deletion {
                     KvChange::Delete {
-                        final_value: written,
+                        final_value: new_value,
                         previous,
                     }
                 } else {
                     KvChange::Put {
-                        value: written,
+                        value: new_value,
                         previous: Some(previous),
                     }
                 }

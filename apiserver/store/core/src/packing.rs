@@ -85,7 +85,7 @@ impl Packer {
 
     /// Returns the entry, packed if its value is similar to the previous value.
     pub(crate) fn pack(&mut self, entry: KeyValue) -> KeyValue {
-        let entry = match self.packed(&entry) {
+        let entry = match self.try_pack(&entry) {
             Some(packed) => entry.with_stored(packed),
             None => entry,
         };
@@ -101,10 +101,11 @@ impl Packer {
     }
 
     /// Returns the packed form of a value, or `None` if the value should stay as it is.
-    fn packed(&self, entry: &KeyValue) -> Option<StoredValue> {
+    fn try_pack(&self, entry: &KeyValue) -> Option<StoredValue> {
         let value = entry.stored();
         let previous = self.previous.as_ref()?;
-        // A value may become the last user of its base, which therefore must not be much larger.
+        // A packed value keeps its base in memory even after the key of the base is deleted. So
+        // reject a base that is much larger than the value.
         if value.is_packed()
             || value.len() < MIN_VALUE_BYTES
             || previous.base().len() > 2 * value.len()

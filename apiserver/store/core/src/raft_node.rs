@@ -213,7 +213,7 @@ impl RaftNode {
         };
 
         if node.state.members().was_removed(settings.member) {
-            node.fail(REMOVED_MESSAGE.into());
+            node.halt(REMOVED_MESSAGE.into());
             return Ok(node);
         }
 
@@ -247,11 +247,11 @@ impl RaftNode {
             RaftEvent::Change { request_id, change } => {
                 self.conf_changes.enqueue(request_id, change, self.tick)
             }
-            RaftEvent::Persisted { number } => self.persisted(number),
+            RaftEvent::Persisted { number } => self.on_persisted(number),
             RaftEvent::Message(message) => self.step(*message),
             RaftEvent::InstallSnapshot { message, received } => self.install(*message, received),
-            RaftEvent::SnapshotSent { member, ok } => self.snapshot_sent(member, ok),
-            RaftEvent::Unreachable { member } => self.unreachable(member),
+            RaftEvent::SnapshotSent { member, ok } => self.on_snapshot_sent(member, ok),
+            RaftEvent::Unreachable { member } => self.on_unreachable(member),
             RaftEvent::Removed => self.halt_removed(),
             RaftEvent::RoundTripTime { millis } => self.set_round_trip_time(millis),
             RaftEvent::SlowDisk => self.on_slow_disk(),
@@ -302,6 +302,7 @@ impl RaftNode {
             self.maybe_notify_commit();
         }
 
+        // Each step below can give Raft new output, which is collected before the next step.
         self.process_ready();
         self.propose_waiting();
         self.send_read_index();
@@ -400,15 +401,15 @@ impl RaftNode {
             && members.learners_next.is_empty()
     }
 
-    fn fail(&mut self, reason: String) {
+    fn halt(&mut self, reason: String) {
         self.actions.push_back(RaftAction::Halt { reason });
         self.halted = true;
     }
 
     fn halt_removed(&mut self) {
         self.conf_changes
-            .removed(self.settings.member, &mut self.actions);
-        self.fail(REMOVED_MESSAGE.into());
+            .on_removed(self.settings.member, &mut self.actions);
+        self.halt(REMOVED_MESSAGE.into());
     }
 
     /// Handles a message from another member.
@@ -419,11 +420,13 @@ impl RaftNode {
         match message.get_msg_type() {
             // Snapshots arrive as [`RaftEvent::InstallSnapshot`].
             MessageType::MsgSnapshot => return,
+            // The commit index in a heartbeat never exceeds what this member has acknowledged. So
+            // this member has lost entries, unless the heartbeat is from an outdated leader.
             MessageType::MsgHeartbeat if message.commit > self.raft.raft.raft_log.last_index() => {
                 if message.term >= self.term() {
                     let last = self.raft.raft.raft_log.last_index();
                     let commit = message.commit;
-                    self.fail(format!(
+                    self.halt(format!(
                         "this member lost acknowledged log entries: the log ends at {last}, but \
                          {commit} is committed. Remove it from the cluster, rename its data \
                          directory, which may have local volumes, and join again"
@@ -469,7 +472,7 @@ impl RaftNode {
         }
     }
 
-    fn snapshot_sent(&mut self, member: u64, ok: bool) {
+    fn on_snapshot_sent(&mut self, member: u64, ok: bool) {
         self.flush_before_resend();
         let status = if ok {
             SnapshotStatus::Finish
@@ -485,7 +488,7 @@ impl RaftNode {
     /// Handles a lost connection. If the leader is unreachable, it has probably crashed, so start
     /// an election before the full timeout. If it has not, this does no harm: the pre-vote does not
     /// increase the term.
-    fn unreachable(&mut self, member: u64) {
+    fn on_unreachable(&mut self, member: u64) {
         self.flush_before_resend();
         self.raft.report_unreachable(member);
         self.leader_state.learner_checks.remove(&member);
@@ -541,8 +544,8 @@ impl RaftNode {
             .max(replay::max_log_bytes(data_bytes));
         let is_due = self.log_bytes >= min_log_bytes.max(self.checkpoint.retry_at_bytes);
         let is_empty = self.state.applied().index == 0;
-        if self.halted || is_empty || self.checkpoint.running || !(is_due || self.checkpoint.wanted)
-        {
+        let is_needed = is_due || self.checkpoint.wanted;
+        if self.halted || is_empty || self.checkpoint.running || !is_needed {
             return;
         }
 

@@ -29,8 +29,8 @@ use segment_file::SegmentFile;
 pub const INITIAL_POSITION: LogPosition = LogPosition { index: 1, term: 1 };
 
 /// What to do if the end of the log is lost.
-const LOST_END: &str = "Starting without it would lose acknowledged writes. Put the file back, \
-     remove this member and join it again, or restore a backup. If there is neither, \
+const LOST_END_ADVICE: &str = "Starting without it would lose acknowledged writes. Put the file \
+     back, remove this member and join it again, or restore a backup. If there is neither, \
      `orlop member recover --force-new-cluster` continues with what is left";
 
 /// How to initialize an empty disk. Ignored if the disk has data.
@@ -91,13 +91,13 @@ pub enum RecoveryError {
         source: SegmentError,
     },
     /// A log segment was deleted.
-    #[error("{file} is missing. {how}", how = LOST_END)]
+    #[error("{file} is missing. {how}", how = LOST_END_ADVICE)]
     Missing {
         /// File name.
         file: String,
     },
     /// A log segment is shorter than it was.
-    #[error("{file} was truncated from {expected} to {len} bytes. {how}", how = LOST_END)]
+    #[error("{file} was truncated from {expected} to {len} bytes. {how}", how = LOST_END_ADVICE)]
     Truncated {
         /// File name.
         file: String,
@@ -132,7 +132,7 @@ pub enum RecoveryError {
     #[error(
         "committed log entries are missing: the log ends at {last}, {committed} is committed. \
          {how}",
-        how = LOST_END
+        how = LOST_END_ADVICE
     )]
     Short {
         /// Last log index.
@@ -532,7 +532,10 @@ impl LogLoader {
             names.segments.iter(),
             |number| {
                 let is_listed = log.manifest.iter().any(|listed| listed.number == *number);
-                segment_file::read(disk, keys, *number, is_newest(number) && !is_listed)
+                // A segment is listed before its first record, so only the newest, unlisted segment
+                // can be left over from an interrupted creation.
+                let may_be_unused = is_newest(number) && !is_listed;
+                segment_file::read(disk, keys, *number, may_be_unused)
             },
         );
         for (number, segment_file) in names.segments.iter().zip(files) {
@@ -614,7 +617,7 @@ impl LogLoader {
         };
 
         self.uses_retired_key |= uses_retired_key;
-        self.join(disk, number, first_entry_index(&scanned))?;
+        self.check_continuity(disk, number, first_entry_index(&scanned))?;
         if scanned.torn && !is_newest {
             let source = SegmentError::Damaged {
                 offset: scanned.end,
@@ -682,7 +685,7 @@ impl LogLoader {
 
     /// Checks that a segment follows the previous segment. Gaps are allowed in the part that the
     /// checkpoint covers: its deletion was interrupted, and is completed here.
-    fn join(
+    fn check_continuity(
         &mut self,
         disk: &dyn Disk,
         number: u64,

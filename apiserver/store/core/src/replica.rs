@@ -22,7 +22,8 @@ use crate::txn::Txn;
 use crate::wal::{Wal, WalError};
 use crate::wal_segment;
 
-/// Number of segments at which a checkpoint is written, even if they are small.
+/// Number of segments from which a checkpoint is written at startup, even if the log is small.
+/// Each start begins a new segment, so restarts would otherwise accumulate files.
 const MAX_SEGMENTS: usize = 64;
 /// Number of log entries whose overhead is included when space is reserved for a record.
 const RESERVED_ENTRIES: usize = 16;
@@ -37,7 +38,7 @@ pub struct Replica {
     /// Indexes of the checkpoints on disk.
     checkpoints: Vec<u64>,
     /// Number of the newest sync that the node waits for.
-    unsynced: Option<u64>,
+    pending_sync: Option<u64>,
     outputs: Vec<ReplicaOutput>,
 }
 
@@ -208,7 +209,7 @@ impl Replica {
             keys,
             rng,
             checkpoints,
-            unsynced: None,
+            pending_sync: None,
             outputs: Vec::new(),
         };
 
@@ -309,7 +310,7 @@ impl Replica {
     /// # Errors
     /// Returns an error if the log cannot be synced or the node halts. The error is fatal.
     pub fn sync(&mut self, now_ms: i64) -> Result<bool, ReplicaFailure> {
-        let Some(number) = self.unsynced.take() else {
+        let Some(number) = self.pending_sync.take() else {
             return Ok(false);
         };
         self.wal.sync()?;
@@ -403,7 +404,7 @@ impl Replica {
         while let Some(action) = self.node.poll_action() {
             match action {
                 RaftAction::Append(record) => self.wal.append(&record)?,
-                RaftAction::Sync { number } => self.unsynced = Some(number),
+                RaftAction::Sync { number } => self.pending_sync = Some(number),
                 RaftAction::Send(messages) => self.outputs.push(ReplicaOutput::Send(messages)),
                 RaftAction::SendSnapshot {
                     message,

@@ -217,11 +217,7 @@ impl Snapshot {
         from: &[u8],
         to: &[u8],
     ) -> impl Iterator<Item = (&'a Bytes, &'a KeyValue)> + use<'a> {
-        let upper = if from < to {
-            Bound::Excluded(to)
-        } else {
-            Bound::Excluded(from)
-        };
+        let upper = Bound::Excluded(to.max(from));
         self.objects
             .range::<_, [u8]>((Bound::Included(from), upper))
     }
@@ -239,7 +235,7 @@ impl Snapshot {
 
     /// Returns clones of this snapshot's key and entry if they equal the arguments, so that both
     /// snapshots share the memory. Otherwise returns the arguments.
-    pub(crate) fn shared(&self, key: Bytes, entry: KeyValue) -> (Bytes, KeyValue) {
+    pub(crate) fn reuse_if_equal(&self, key: Bytes, entry: KeyValue) -> (Bytes, KeyValue) {
         match self.objects.get_key_value(&key[..]) {
             Some((own_key, own_entry)) if *own_entry == entry => {
                 (own_key.clone(), own_entry.clone())

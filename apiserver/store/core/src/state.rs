@@ -358,6 +358,7 @@ impl StateMachine {
         if let Some(expiry_ms) = previous.as_ref().and_then(KeyValue::expires_at_ms) {
             self.expiries.remove(&(expiry_ms, key.clone()));
         }
+        // `KeyValue` stores "never" as `i64::MAX`, so such a key must not be listed as expiring.
         if let Some(expiry_ms) = expires_at_ms.filter(|expiry_ms| *expiry_ms != i64::MAX) {
             self.expiries.insert((expiry_ms, key.clone()));
         }

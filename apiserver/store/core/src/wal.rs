@@ -181,6 +181,7 @@ impl Wal {
         if let Some(state) = &record.hard_state {
             self.hard_state = state.clone();
         }
+        // There is always an active segment here: either it had room, or `roll` has created it.
         let Some(active) = &mut self.active else {
             return Ok(());
         };

@@ -125,7 +125,7 @@ pub fn encode_record(
     out[start..][LENGTH_FIELD].copy_from_slice(&len.to_le_bytes());
 
     let (head, text) = out.split_at_mut(body);
-    let tag = cipher.seal(offset, &context(&head[start..]), text)?;
+    let tag = cipher.seal(offset, &authenticated_data(&head[start..]), text)?;
     out.extend_from_slice(&tag);
 
     let crc = crc32fast::hash(&out[start + CHECKED_FROM..]);
@@ -162,7 +162,7 @@ pub fn scan(mut data: Vec<u8>, cipher: &FileCipher) -> Result<SegmentContents, S
             });
         }
 
-        let context = context(&data[position..position + RECORD_HEADER]);
+        let context = authenticated_data(&data[position..position + RECORD_HEADER]);
         let sealed = &mut data[body..body + len];
         let opened = cipher.open(offset, &context, sealed);
         let text_len = opened.map_err(|source| SegmentError::Crypt { offset, source })?;
@@ -257,7 +257,7 @@ fn is_valid_record(data: &[u8], position: usize) -> bool {
 }
 
 /// Returns the authenticated, unencrypted part of a record: the header without the checksum.
-fn context(header: &[u8]) -> [u8; 20] {
+fn authenticated_data(header: &[u8]) -> [u8; 20] {
     let mut context = [0; 20];
     context[..8].copy_from_slice(&header[..8]);
     context[8..].copy_from_slice(&header[CHECKED_FROM..RECORD_HEADER]);

@@ -76,11 +76,11 @@ pub(crate) fn start(options: Options) -> Result<StoreHandles, OpenError> {
 
     // The history starts before the first replayed event, so that watches can resume.
     let outputs = replica.take_outputs();
-    let first_revision = outputs.iter().find_map(|output| match output {
+    let revision_before_events = outputs.iter().find_map(|output| match output {
         ReplicaOutput::Publish(batch) => Some(batch.events.first()?.revision - 1),
         _ => None,
     });
-    let start_revision = first_revision.unwrap_or(replica.snapshot().revision());
+    let start_revision = revision_before_events.unwrap_or(replica.snapshot().revision());
     let history = EventHistory::new(start_revision, options.history);
     let shared_state = Arc::new(SharedState::new(replica.snapshot().clone(), history));
 

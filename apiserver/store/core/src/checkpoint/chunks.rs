@@ -6,7 +6,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use raft::eraftpb::ConfState;
 
-use super::{BLOCK, CheckpointData};
+use super::{CHUNK_BYTES, CheckpointData};
 use crate::codec::{ByteReader, ByteWriter, DecodeError};
 use crate::membership::Membership;
 use crate::snapshot::{KeyValue, Snapshot};
@@ -81,11 +81,12 @@ impl ChunkEncoder {
         for (key, entry) in objects.range::<_, [u8]>((from, Bound::Unbounded)) {
             out.bytes(key);
             out.varint(entry.mod_revision);
+            // The creation is stored as a distance from the last write.
             out.varint(entry.mod_revision - entry.create_revision);
             out.optional(entry.expires_at_ms().map(|ms| ms as u64));
             out.optional(entry.revision_offset().map(u64::from));
             out.bytes(&entry.value());
-            if out.len() - start_len >= BLOCK {
+            if out.len() - start_len >= CHUNK_BYTES {
                 self.stage = Stage::Objects {
                     last_key: Some(key.clone()),
                 };
@@ -208,6 +209,7 @@ pub(super) fn read_objects(
 
     // A single remaining byte can only be the end marker.
     while input.left() > 1 {
+        // Copy keys and values, because a slice would keep the whole chunk in memory.
         let key = Bytes::copy_from_slice(&input.bytes()?);
         let revision = input.varint()?;
         let created = revision

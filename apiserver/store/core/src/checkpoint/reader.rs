@@ -18,7 +18,7 @@ use crate::snapshot::{KeyValue, Snapshot};
 use crate::state::LogPosition;
 
 /// Larger block lengths count as damage.
-const BLOCK_LIMIT: usize = 64 << 20;
+const MAX_BLOCK_BYTES: usize = 64 << 20;
 /// A run of consecutive blocks, which one thread decodes, ends when it has at least this size.
 pub(super) const RUN_BYTES: u64 = 4 << 20;
 
@@ -87,10 +87,10 @@ pub(super) fn read_sharing(
     current: &Snapshot,
     executor: &dyn Executor,
 ) -> Result<(FileHeader, CheckpointData), CheckpointError> {
-    let load_run = |offset: u64| {
+    let converter_for_run = |offset: u64| {
         let mut packer = Packer::default();
         move |key: Bytes, entry: KeyValue| {
-            let (key, mut entry) = current.shared(key, entry);
+            let (key, mut entry) = current.reuse_if_equal(key, entry);
             // Small stores are not packed, and neither is the start of a large store.
             if offset >= MIN_STORE_BYTES {
                 entry = packer.pack(entry);
@@ -103,7 +103,7 @@ pub(super) fn read_sharing(
         header,
         meta,
         blocks,
-    } = decode_file(reader, keys, executor, load_run)?;
+    } = decode_file(reader, keys, executor, converter_for_run)?;
 
     let data_bytes = blocks.iter().map(|block| block.data_bytes).sum();
     let objects = blocks.into_iter().flat_map(|block| block.objects).collect();
@@ -125,17 +125,18 @@ pub fn verify(
     reader: &mut dyn DiskReader,
     keys: &EncryptionKeys,
 ) -> Result<LogPosition, CheckpointError> {
-    let file = decode_file(reader, keys, &Sequential, |_| |_: Bytes, _: KeyValue| ())?;
+    let discard_object = |_: Bytes, _: KeyValue| ();
+    let file = decode_file(reader, keys, &Sequential, |_offset| discard_object)?;
     Ok(file.meta.checkpoint.applied)
 }
 
-/// Decodes and verifies a file. `load_run` receives the offset of each run of blocks, and returns
-/// the function that converts the objects of that run, in key order.
+/// Decodes and verifies a file. `converter_for_run` receives the offset of each run of blocks, and
+/// returns the function that converts the objects of that run, in key order.
 fn decode_file<T: Send, F: FnMut(Bytes, KeyValue) -> T>(
     reader: &mut dyn DiskReader,
     keys: &EncryptionKeys,
     executor: &dyn Executor,
-    load_run: impl Fn(u64) -> F + Sync,
+    converter_for_run: impl Fn(u64) -> F + Sync,
 ) -> Result<DecodedFile<T>, CheckpointError> {
     let mut head = [0; HEADER_LEN];
     let len = read_up_to(reader, &mut head)?;
@@ -166,7 +167,7 @@ fn decode_file<T: Send, F: FnMut(Bytes, KeyValue) -> T>(
 
     let runs = std::iter::from_fn(|| file.next_run());
     let decoded = executor::map(executor, max_threads, runs, |(offset, run)| {
-        let mut load = load_run(offset);
+        let mut load = converter_for_run(offset);
         run.into_iter()
             .map(|block| block?.decode(&cipher, &mut load))
             .collect::<Vec<_>>()
@@ -251,7 +252,7 @@ impl BlockReader<'_> {
         }
 
         let len = le_u32(&head) as usize;
-        if !(TAG_LEN..=BLOCK_LIMIT).contains(&len) {
+        if !(TAG_LEN..=MAX_BLOCK_BYTES).contains(&len) {
             return Err(CheckpointError::Damaged {
                 block: number,
                 reason: "invalid block length",

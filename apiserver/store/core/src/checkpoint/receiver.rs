@@ -7,7 +7,9 @@ use bytes::Bytes;
 use rand_chacha::ChaCha20Rng;
 
 use super::reader::read_sharing;
-use super::{BlockEncryptor, CheckpointData, CheckpointError, SYNC_EVERY, VERSION, chunks};
+use super::{
+    BlockEncryptor, CheckpointData, CheckpointError, SYNC_INTERVAL_BYTES, VERSION, chunks,
+};
 use crate::crypt::{CryptError, EncryptionKeys};
 use crate::disk::{Disk, DiskFile};
 use crate::executor::Sequential;
@@ -21,7 +23,7 @@ pub struct SnapshotReceiver {
     /// Current state of this member. Equal objects share its memory.
     current: Snapshot,
     /// File that is being written; `None` before the first chunk. It is deleted on drop.
-    writing: Option<PartialCheckpoint>,
+    partial: Option<PartialCheckpoint>,
 }
 
 struct PartialCheckpoint {
@@ -67,7 +69,7 @@ impl SnapshotReceiver {
             keys,
             rng,
             current,
-            writing: None,
+            partial: None,
         })
     }
 
@@ -76,8 +78,8 @@ impl SnapshotReceiver {
     /// # Errors
     /// Returns an error if the file cannot be written, or the first chunk is not valid metadata.
     pub fn push(&mut self, chunk: &Bytes) -> Result<(), CheckpointError> {
-        if let Some(writing) = &mut self.writing {
-            return writing.append(chunk);
+        if let Some(partial) = &mut self.partial {
+            return partial.append(chunk);
         }
 
         // The first chunk holds the metadata, whose log index names the file.
@@ -89,13 +91,13 @@ impl SnapshotReceiver {
         }
         let file = self.disk.create(&name, 0)?;
         let encryptor = BlockEncryptor::new(index, VERSION, &self.keys, &mut self.rng)?;
-        let writing = self.writing.insert(PartialCheckpoint {
+        let partial = self.partial.insert(PartialCheckpoint {
             name,
             file,
             encryptor,
             unsynced: 0,
         });
-        writing.append(&metadata)
+        partial.append(&metadata)
     }
 
     /// Syncs and verifies the snapshot.
@@ -104,20 +106,20 @@ impl SnapshotReceiver {
     /// Returns an error if the snapshot is incomplete or corrupt, or the disk fails. The file is
     /// then deleted.
     pub fn finish(mut self) -> Result<ReceivedSnapshot, CheckpointError> {
-        let Some(writing) = &mut self.writing else {
+        let Some(partial) = &mut self.partial else {
             return Err(CheckpointError::Damaged {
                 block: 0,
                 reason: "empty snapshot",
             });
         };
 
-        writing.file.sync()?;
-        let name = writing.name.clone();
+        partial.file.sync()?;
+        let name = partial.name.clone();
         let mut reader = self.disk.open(&name)?;
         let (_, checkpoint) = read_sharing(&mut *reader, &self.keys, &self.current, &Sequential)?;
 
         // The file is complete, so `drop` must not delete it.
-        self.writing = None;
+        self.partial = None;
         Ok(ReceivedSnapshot {
             file: name,
             checkpoint: Box::new(checkpoint),
@@ -127,9 +129,9 @@ impl SnapshotReceiver {
 
 impl Drop for SnapshotReceiver {
     fn drop(&mut self) {
-        if let Some(writing) = self.writing.take() {
+        if let Some(partial) = self.partial.take() {
             // Delete the incomplete file. If this fails, the next start does it.
-            let _ = self.disk.remove(&writing.name);
+            let _ = self.disk.remove(&partial.name);
         }
     }
 }
@@ -138,7 +140,7 @@ impl Drop for SnapshotReceiver {
 
 impl PartialCheckpoint {
     fn append(&mut self, chunk: &[u8]) -> Result<(), CheckpointError> {
-        let mut block = self.encryptor.start();
+        let mut block = self.encryptor.new_block_buffer();
         let chunk_offset = block.len();
         block.extend_from_slice(chunk);
         let block = self.encryptor.seal(block, chunk_offset)?;
@@ -146,7 +148,7 @@ impl PartialCheckpoint {
 
         // Sync often, so that the syncs of the write-ahead log never wait behind a large sync.
         self.unsynced += block.len();
-        if self.unsynced >= SYNC_EVERY {
+        if self.unsynced >= SYNC_INTERVAL_BYTES {
             self.file.sync()?;
             self.unsynced = 0;
         }

@@ -80,7 +80,7 @@ fn load(disk: &SimDisk, keys: &EncryptionKeys) -> Result<CheckpointData, Checkpo
 
 #[test]
 fn write_read_round_trip() {
-    for (objects, size) in [(0, 0), (1, 10), (1000, 1000), (2, BLOCK * 2)] {
+    for (objects, size) in [(0, 0), (1, 10), (1000, 1000), (2, CHUNK_BYTES * 2)] {
         let (disk, checkpoint) = written(objects, size);
         let found = load(&disk, &keys(1, 1)).unwrap();
         assert_eq!(
@@ -121,8 +121,8 @@ fn detects_every_flipped_bit_and_truncation() {
 
 #[test]
 fn reports_the_first_damage_of_a_file_with_several_runs() {
-    let blocks = reader::RUN_BYTES / BLOCK as u64 + 1;
-    let (disk, _) = written(blocks as usize, BLOCK);
+    let blocks = reader::RUN_BYTES / CHUNK_BYTES as u64 + 1;
+    let (disk, _) = written(blocks as usize, CHUNK_BYTES);
     let file = disk.content(&name(42)).unwrap();
     let check = |content: &[u8], block, reason| {
         let found = read(
@@ -135,7 +135,7 @@ fn reports_the_first_damage_of_a_file_with_several_runs() {
     // The last block has no object: length, checksum, two markers and the tag.
     let mut without_end = file[..file.len() - 8 - 2 - crate::crypt::TAG_LEN].to_vec();
     check(&without_end, blocks + 1, "file is truncated");
-    without_end[BLOCK / 2] ^= 1;
+    without_end[CHUNK_BYTES / 2] ^= 1;
     check(&without_end, 1, "checksum mismatch");
     check(
         &[&file[..], &[0]].concat(),

@@ -44,14 +44,14 @@ impl StoredEvent {
         match self {
             Self::Created { .. } | Self::CreatedThenReplaced { .. } => None,
             Self::Packed(packed) => {
-                let written = match &packed.written {
+                let new_value = match &packed.new_value {
                     NewValue::Inline(value) => value.clone(),
                     NewValue::Live { .. } | NewValue::InNextEvent => {
                         snapshot.get(&packed.key)?.value()
                     }
                 };
                 // Cannot fail: the delta was made from this value.
-                let previous = packed.delta.apply(&written).unwrap_or_default();
+                let previous = packed.delta.apply(&new_value).unwrap_or_default();
                 Some(KeyValue::from_previous(previous, packed.previous_meta))
             }
             Self::Full(event) => Some(KeyValue::from_previous(

@@ -62,17 +62,19 @@ impl RaftNode {
                 term: entry.term,
             };
             let result = match entry.entry_type {
+                // A new leader appends an empty entry.
                 EntryType::EntryNormal if entry.data.is_empty() => Ok(()),
                 EntryType::EntryNormal => self.apply_command(&entry, &mut batch),
                 EntryType::EntryConfChange => self.apply_change(&entry),
                 EntryType::EntryConfChangeV2 => Err(ApplyError::JointConsensus),
             };
             if let Err(reason) = result {
-                self.fail(format!("cannot apply log entry {}: {reason}", entry.index));
+                self.halt(format!("cannot apply log entry {}: {reason}", entry.index));
                 return;
             }
 
             self.state.advance(applied);
+            // After a restart, only the end of the log publishes its events, to bound the memory.
             if entry.index <= self.last_unpublished_index {
                 batch.events.clear();
             }

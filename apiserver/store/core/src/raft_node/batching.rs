@@ -84,7 +84,7 @@ impl RaftNode {
 
     pub(super) fn propose(&mut self, sequence: u64, data: Bytes) {
         if !self.propose_data(data) {
-            self.proposals.dropped(sequence);
+            self.proposals.on_dropped(sequence);
         }
     }
 
@@ -92,6 +92,7 @@ impl RaftNode {
     pub(super) fn propose_once(&mut self, requests: Vec<RaftRequest>) {
         let (_, data) = self.proposals.encode_untracked(requests);
         self.propose_data(data);
+        // These requests come from the cluster itself, so their commit is announced at once.
         self.batcher.notify_now |= self.is_leader();
     }
 
@@ -205,9 +206,10 @@ impl RaftNode {
         } else {
             0
         };
-        let latest = self.now_ms + delay_ms;
-        // If the clock was set back, do not wait longer.
-        let notify_at_ms = latest.min(*self.batcher.commit_notify_at_ms.get_or_insert(latest));
+        let latest_ms = self.now_ms + delay_ms;
+        let scheduled_ms = *self.batcher.commit_notify_at_ms.get_or_insert(latest_ms);
+        // If the clock was set back, wait no longer than one delay.
+        let notify_at_ms = scheduled_ms.min(latest_ms);
         if is_urgent || self.now_ms >= notify_at_ms {
             self.batcher.commit_notify_at_ms = None;
             self.raft.raft.bcast_append();

@@ -20,7 +20,7 @@ const LEAVE_TICKS: u64 = 40;
 #[derive(Debug, Default)]
 pub(super) struct ConfChangeQueue {
     queue: VecDeque<PendingConfChange>,
-    next: u64,
+    last_number: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -29,7 +29,7 @@ struct PendingConfChange {
     number: u64,
     change: ConfChangeRequest,
     /// Tick of the request.
-    since: u64,
+    requested_at: u64,
     /// Tick of the last proposal.
     proposed: Option<u64>,
     /// Proposed id of a new member.
@@ -51,13 +51,13 @@ enum ConfChangeStep {
 
 impl ConfChangeQueue {
     pub(super) fn enqueue(&mut self, request_id: u64, change: ConfChangeRequest, tick: u64) {
-        self.next += 1;
-        let number = self.next;
+        self.last_number += 1;
+        let number = self.last_number;
         let pending = PendingConfChange {
             request_id,
             number,
             change,
-            since: tick,
+            requested_at: tick,
             proposed: None,
             id: None,
             added: false,
@@ -78,7 +78,7 @@ impl ConfChangeQueue {
 
     /// Retries changes whose proposal may be lost, and rejects the changes requested before
     /// `oldest_tick`.
-    pub(super) fn pass_tick(
+    pub(super) fn handle_timeouts(
         &mut self,
         tick: u64,
         oldest_tick: u64,
@@ -86,7 +86,7 @@ impl ConfChangeQueue {
     ) {
         while let Some(pending) = self
             .queue
-            .pop_front_if(|pending| pending.since < oldest_tick)
+            .pop_front_if(|pending| pending.requested_at < oldest_tick)
         {
             let result = Err(ConfChangeError::TimedOut);
             actions.push_back(RaftAction::ConfChangeDone {
@@ -105,7 +105,7 @@ impl ConfChangeQueue {
     }
 
     /// Completes requests to remove this member. Called when it was removed.
-    pub(super) fn removed(&mut self, member: u64, actions: &mut VecDeque<RaftAction>) {
+    pub(super) fn on_removed(&mut self, member: u64, actions: &mut VecDeque<RaftAction>) {
         for pending in &self.queue {
             if pending.change != ConfChangeRequest::Remove(member) {
                 continue;
@@ -153,6 +153,7 @@ impl RaftNode {
                         result,
                     });
                 }
+                // Any other step waits for a leader, and for the result of the previous attempt.
                 _ if pending.proposed.is_some() || self.leader().is_none() => return,
                 ConfChangeStep::Wait => return,
                 ConfChangeStep::Transfer(to) => {
@@ -280,6 +281,7 @@ impl RaftNode {
             self.raft.mut_store().conf_state = conf_state;
             match kind {
                 ConfChangeType::AddLearnerNode => self.state.members.set(id, context.member),
+                // `AddNode` promotes a learner, which is already a member.
                 ConfChangeType::AddNode => {}
                 ConfChangeType::RemoveNode => self.state.members.remove(id),
             }

@@ -18,7 +18,7 @@ pub(super) struct EntryCache {
     entries: VecDeque<Entry>,
     bytes: usize,
     /// Position of the last entry that was dropped.
-    truncated: LogPosition,
+    last_dropped: LogPosition,
     /// Position of the applied state; `None` while entries are being applied.
     applied: Option<LogPosition>,
     pub(super) hard_state: HardState,
@@ -29,22 +29,22 @@ pub(super) struct EntryCache {
 
 impl EntryCache {
     pub(super) fn new(
-        truncated: LogPosition,
+        last_dropped: LogPosition,
         hard_state: HardState,
         conf_state: ConfState,
         entries: Vec<Entry>,
     ) -> Self {
         let bytes = entries.iter().map(size).sum();
         // A joining member has no state yet that it could send as a snapshot.
-        let applied = if truncated.index > 0 {
-            Some(truncated)
+        let applied = if last_dropped.index > 0 {
+            Some(last_dropped)
         } else {
             None
         };
         Self {
             entries: entries.into(),
             bytes,
-            truncated,
+            last_dropped,
             applied,
             hard_state,
             conf_state,
@@ -65,7 +65,7 @@ impl EntryCache {
     pub(super) fn restore(&mut self, applied: LogPosition, conf_state: ConfState) {
         self.entries.clear();
         self.bytes = 0;
-        self.truncated = applied;
+        self.last_dropped = applied;
         self.applied = Some(applied);
         self.conf_state = conf_state;
     }
@@ -89,7 +89,7 @@ impl EntryCache {
                 break;
             };
             self.bytes -= size(&entry);
-            self.truncated = LogPosition {
+            self.last_dropped = LogPosition {
                 index: entry.index,
                 term: entry.term,
             };
@@ -99,16 +99,17 @@ impl EntryCache {
     /// Returns the approximate size of the entries after `index`.
     pub(super) fn bytes_after(&self, index: u64) -> usize {
         let count = self.last().saturating_sub(index) as usize;
+        // Multiply the average size of an entry, instead of visiting all entries.
         self.bytes / self.entries.len().max(1) * count
     }
 
     /// Returns the position in `entries` of the entry with this log index.
     fn offset(&self, index: u64) -> usize {
-        index.saturating_sub(self.truncated.index + 1) as usize
+        index.saturating_sub(self.last_dropped.index + 1) as usize
     }
 
     fn last(&self) -> u64 {
-        self.truncated.index + self.entries.len() as u64
+        self.last_dropped.index + self.entries.len() as u64
     }
 }
 
@@ -131,7 +132,7 @@ impl Storage for EntryCache {
         max_size: impl Into<Option<u64>>,
         _context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
-        if low <= self.truncated.index {
+        if low <= self.last_dropped.index {
             return Err(StorageError::Compacted.into());
         }
         if high > self.last() + 1 {
@@ -148,10 +149,10 @@ impl Storage for EntryCache {
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        if index == self.truncated.index {
-            return Ok(self.truncated.term);
+        if index == self.last_dropped.index {
+            return Ok(self.last_dropped.term);
         }
-        if index < self.truncated.index {
+        if index < self.last_dropped.index {
             return Err(StorageError::Compacted.into());
         }
         let entry = self.entries.get(self.offset(index));
@@ -161,7 +162,7 @@ impl Storage for EntryCache {
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.truncated.index + 1)
+        Ok(self.last_dropped.index + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {

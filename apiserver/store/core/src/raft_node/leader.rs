@@ -73,7 +73,7 @@ pub(super) struct SnapshotProgress {
     /// The member needs the log entries after this index.
     needs_after: u64,
     /// Tick of the last progress; `None` while the snapshot has not arrived.
-    advanced: Option<u64>,
+    advanced_at: Option<u64>,
 }
 
 // === impl SnapshotProgress ===
@@ -83,20 +83,22 @@ impl SnapshotProgress {
     pub(super) fn new(index: u64) -> Self {
         Self {
             needs_after: index,
-            advanced: None,
+            advanced_at: None,
         }
     }
 
-    /// Updates the progress. Returns `false` if no log entries need to be kept especially for this
-    /// member: it makes no progress any more, or `is_near` says that the normal limit is enough.
+    /// Records the member's match index, and returns whether extra log entries must be kept for it.
+    /// That ends when the member is stuck, or when `is_near` returns that the entries after its
+    /// index fit within the normal limit.
     fn needs_log(&mut self, matched: u64, tick: u64, is_near: impl Fn(u64) -> bool) -> bool {
-        if matched > self.needs_after || (matched == self.needs_after && self.advanced.is_none()) {
+        let has_just_arrived = matched == self.needs_after && self.advanced_at.is_none();
+        if matched > self.needs_after || has_just_arrived {
             *self = Self {
                 needs_after: matched,
-                advanced: Some(tick),
+                advanced_at: Some(tick),
             };
         }
-        self.advanced.is_none_or(|advanced_at| {
+        self.advanced_at.is_none_or(|advanced_at| {
             tick < advanced_at + STUCK_TICKS && !is_near(self.needs_after)
         })
     }
@@ -233,7 +235,9 @@ impl RaftNode {
         let Some((transferee, term)) = self.overload.transferee_vote else {
             return;
         };
-        if self.term() > term || (self.term() == term && self.leader().is_some()) {
+        let is_election_over =
+            self.term() > term || (self.term() == term && self.leader().is_some());
+        if is_election_over {
             self.overload.transferee_vote = None;
             let is_elected = self.leader() == Some(transferee) && self.term() == term;
             if is_elected {
@@ -305,11 +309,12 @@ impl RaftNode {
             .transfers
             .values()
             .map(|transfer| transfer.needs_after);
-        let floor = needed_after.min().unwrap_or(u64::MAX);
+        let last_unneeded_index = needed_after.min().unwrap_or(u64::MAX);
 
         let snapshot_keep = self.settings.snapshot_log_bytes;
         let log = self.raft.mut_store();
-        log.trim(applied_index.min(floor), keep_bytes);
+        log.trim(applied_index.min(last_unneeded_index), keep_bytes);
+        // Beyond the larger limit, also drop entries that a transfer still needs.
         log.trim(applied_index, snapshot_keep.max(keep_bytes));
     }
 }
@@ -335,7 +340,7 @@ mod tests {
             transfer,
             SnapshotProgress {
                 needs_after: 600,
-                advanced: Some(5100)
+                advanced_at: Some(5100)
             }
         );
         assert!(transfer.needs_log(600, 5100 + STUCK_TICKS - 1, is_near));

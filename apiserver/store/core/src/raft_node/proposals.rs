@@ -142,7 +142,7 @@ impl ProposalTracker {
 
     /// Records that Raft rejected a proposal immediately. If it was the first attempt, no other
     /// member has received the command.
-    pub(super) fn dropped(&mut self, sequence: u64) {
+    pub(super) fn on_dropped(&mut self, sequence: u64) {
         if let Some(proposal) = self.inflight.get_mut(&sequence)
             && proposal
                 .proposed
@@ -153,7 +153,7 @@ impl ProposalTracker {
     }
 
     /// Returns all commands in flight, to propose them to a new leader.
-    pub(super) fn all_inflight(&mut self, tick: u64) -> Vec<(u64, Bytes)> {
+    pub(super) fn retry_all(&mut self, tick: u64) -> Vec<(u64, Bytes)> {
         self.inflight
             .iter_mut()
             .map(|(sequence, proposal)| (*sequence, proposal.propose(tick)))
@@ -321,7 +321,7 @@ mod tests {
         let mut proposals = proposals(2);
         proposals.next_proposal(5);
         proposals.next_proposal(5);
-        proposals.dropped(2);
+        proposals.on_dropped(2);
         let not_leader = RequestError::NotLeader { leader: None };
         assert!(proposals.waiting_bytes() > BATCH_BYTES);
         assert_eq!(
@@ -335,8 +335,8 @@ mod tests {
     fn rejected_retry_keeps_result_unknown() {
         let mut proposals = proposals(1);
         proposals.next_proposal(5);
-        assert_eq!(proposals.all_inflight(6).len(), 1);
-        proposals.dropped(1);
+        assert_eq!(proposals.retry_all(6).len(), 1);
+        proposals.on_dropped(1);
         assert_eq!(
             proposals.take_timed_out(1, None),
             [(0, RequestError::Unknown)]

@@ -33,7 +33,7 @@ pub(super) struct DeferredAppends {
 fn merge_or_push(held: &mut Vec<Message>, message: Message) {
     let previous = held.iter_mut().rfind(|previous| previous.to == message.to);
     match previous {
-        Some(previous) if continues(previous, &message) => {
+        Some(previous) if can_merge(previous, &message) => {
             previous.entries.extend(message.entries);
             previous.commit = previous.commit.max(message.commit);
         }
@@ -47,7 +47,7 @@ pub(super) fn entry_bytes(message: &Message) -> usize {
 }
 
 /// Returns whether `message` starts where `previous` ends, and both together are within the limits.
-fn continues(previous: &Message, message: &Message) -> bool {
+fn can_merge(previous: &Message, message: &Message) -> bool {
     let previous_end = previous.entries.last().map(|last| (last.index, last.term));
     previous.term == message.term
         && previous_end == Some((message.index, message.log_term))

@@ -80,7 +80,7 @@ impl ReadIndexQueue {
 
     /// Drops the request in flight if it was sent before `tick`. Its reads get a new request with
     /// another number, so a late response cannot be mistaken for the response to the new request.
-    pub(super) fn retry(&mut self, tick: u64) {
+    pub(super) fn retry_if_sent_before(&mut self, tick: u64) {
         if let Some(inflight) = self.inflight.take_if(|inflight| inflight.sent_at < tick) {
             self.waiting.extend(inflight.readers);
             self.recent_responders.clear();
@@ -96,13 +96,14 @@ impl ReadIndexQueue {
         }
     }
 
+    /// Retries the request in flight if it has had no response for [`RETRY_TICKS`].
     pub(super) fn expire_inflight(&mut self, tick: u64) {
-        self.retry(tick.saturating_sub(RETRY_TICKS));
+        self.retry_if_sent_before(tick.saturating_sub(RETRY_TICKS));
     }
 
     /// Records the read index for the reads in flight, if one of the responses belongs to their
     /// request.
-    pub(super) fn confirmed(&mut self, states: Vec<ReadState>) {
+    pub(super) fn record_confirmations(&mut self, states: Vec<ReadState>) {
         for state in states {
             // Compare the complete context: an earlier incarnation used the same numbers.
             let context = ReadIndexContext::decode(&state.request_ctx);

@@ -75,7 +75,7 @@ impl RaftNode {
 
             // Votes and acknowledgements promise durability, so they wait for the pending sync.
             let mut messages = ready.take_persisted_messages();
-            messages.retain(|message| self.is_new_ack(message));
+            messages.retain(|message| self.should_send(message));
             if let Some(number) = self.pending_sync {
                 let after_sync: Vec<_> = messages
                     .extract_if(.., |message| requires_sync(message))
@@ -89,7 +89,7 @@ impl RaftNode {
             let committed = ready.take_committed_entries();
             let confirmed = ready.take_read_states();
             self.raft.advance_append_async(ready);
-            self.read_queue.confirmed(confirmed);
+            self.read_queue.record_confirmations(confirmed);
             self.on_leader_change();
             self.apply(committed);
             self.complete_reads();
@@ -97,7 +97,7 @@ impl RaftNode {
     }
 
     /// Handles the end of the sync with this number, and releases the messages that waited for it.
-    pub(super) fn persisted(&mut self, number: u64) {
+    pub(super) fn on_persisted(&mut self, number: u64) {
         self.raft.on_persist_ready(number);
         if let Some((_, index)) = self.installed_snapshot.take_if(|(sync, _)| *sync <= number) {
             self.raft.advance_apply_to(index);
@@ -148,7 +148,7 @@ impl RaftNode {
             .take()
             .filter(|received| received.checkpoint.applied == restored)
         else {
-            self.fail(format!(
+            self.halt(format!(
                 "snapshot data for log index {} is missing",
                 restored.index
             ));
@@ -178,10 +178,10 @@ impl RaftNode {
         true
     }
 
-    /// Returns whether an acknowledgement must be sent. A message that only carries a new commit
-    /// index needs no second acknowledgement of the same entries. After some ticks it is repeated,
-    /// in case the first acknowledgement was lost.
-    fn is_new_ack(&mut self, message: &Message) -> bool {
+    /// Returns `false` for an acknowledgement that repeats the previous acknowledgement, and `true`
+    /// for all other messages. Raft acknowledges even an append that carries only a commit index.
+    /// After [`ACK_REPEAT_TICKS`] a repetition is sent, in case the original was lost.
+    fn should_send(&mut self, message: &Message) -> bool {
         if message.get_msg_type() != MessageType::MsgAppendResponse || message.reject {
             return true;
         }
@@ -254,11 +254,12 @@ impl RaftNode {
         self.on_transferee_elected();
         self.leader_state = super::LeaderState::default();
         self.clear_batch();
-        self.read_queue.retry(u64::MAX);
+        // Repeat the read request in flight, however recently it was sent.
+        self.read_queue.retry_if_sent_before(u64::MAX);
         self.conf_changes.retry_current();
 
         if self.leader().is_some() {
-            for (sequence, data) in self.proposals.all_inflight(self.tick) {
+            for (sequence, data) in self.proposals.retry_all(self.tick) {
                 self.propose(sequence, data);
             }
         }

@@ -58,9 +58,10 @@ impl RaftNode {
         !self.halted && !is_settled
     }
 
-    /// Makes ticks long enough that the election timeout is about three round trips. They stay
-    /// below half of the election timeout of any other member, which may not have measured the same
-    /// time.
+    /// Lengthens the ticks, so that the election timeout is about three round trips.
+    ///
+    /// A leader sends one heartbeat per tick, and other members may still use the shortest election
+    /// timeout. A tick is therefore limited to half of that timeout.
     pub(super) fn set_round_trip_time(&mut self, millis: i64) {
         let max_tick_ms = self.settings.tick_ms * self.settings.election_ticks as i64 / 2;
         self.tick_ms = (millis / 2).min(max_tick_ms).max(self.settings.tick_ms);
@@ -96,7 +97,7 @@ impl RaftNode {
         if !self.is_initialized()
             && self.raft.raft.election_elapsed >= self.settings.join_timeout_ticks
         {
-            self.fail(NO_LEADER_CONTACT_MESSAGE.into());
+            self.halt(NO_LEADER_CONTACT_MESSAGE.into());
             return;
         }
 
@@ -117,7 +118,7 @@ impl RaftNode {
         rejected.extend(self.read_queue.take_timed_out(oldest_tick));
         self.reject(rejected);
         self.conf_changes
-            .pass_tick(self.tick, oldest_tick, &mut self.actions);
+            .handle_timeouts(self.tick, oldest_tick, &mut self.actions);
 
         self.maybe_publish_member_info();
         self.tick_leader();
