@@ -29,8 +29,8 @@ use tokio::runtime::Handle;
 use tracing::debug;
 use transfer::{Content, PATH, PROTOCOL, VolumeId};
 
-/// Time after which a node that neither sends nor receives is given up. It includes a freeze, and
-/// the flush of a volume.
+/// Time after which a silent connection to a node fails. It is long because a node sends nothing
+/// while it freezes or flushes a volume.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Time for which the API server may be unavailable while a command waits.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -234,7 +234,7 @@ impl Cluster {
         }
     }
 
-    /// Sets or removes an annotation.
+    /// Sets an annotation, or removes it if `value` is `None`.
     pub(crate) fn annotate<K: TypedObject>(
         &self,
         namespace: Option<&str>,
@@ -291,8 +291,10 @@ impl Cluster {
             .with_context(|| format!("cannot reach node {node}"))
     }
 
-    /// Assigns a volume to a node, unless the volume has changed since it was read, and sets
-    /// [`MOVING_FROM`].
+    /// Assigns a volume to a node. Fails if the volume has changed since it was read.
+    ///
+    /// `moving_from` is the node that still holds the data, and is recorded in [`MOVING_FROM`].
+    /// `None` removes that annotation.
     pub(crate) fn assign(
         &self,
         volume: &PersistentVolume,
@@ -376,7 +378,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Deletes the pods that use a volume, if `is_selected` accepts their node.
+    /// Deletes the pods that use a volume, if `is_selected` accepts their node. The grace period is
+    /// 0 for pods on a lost node; with `None`, each pod's own grace period applies.
     pub(crate) fn delete_pods(
         &self,
         volume: &PersistentVolume,
@@ -386,7 +389,8 @@ impl Cluster {
         let is_on_node = |pod: &&Pod| is_selected(node_name(pod));
         for pod in self.pods_using(volume)?.iter().filter(is_on_node) {
             if job_name(pod).is_some() && !is_terminal(pod) {
-                self.mark_disrupted(pod, grace_period_seconds == Some(0))?;
+                let is_node_lost = grace_period_seconds == Some(0);
+                self.mark_disrupted(pod, is_node_lost)?;
             }
             self.delete_pod(pod, grace_period_seconds)?;
         }

@@ -1,5 +1,9 @@
 //! Creates a backup: reads the images, then the volumes group by group, and then writes the
 //! manifest.
+//!
+//! A *group* consists of the volumes that must show the same moment. Their node *freezes* them,
+//! which makes writes wait, only while it lists their files. The files are read afterwards, and the
+//! group is listed again if a file has changed by then.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -121,12 +125,13 @@ fn read_volumes(
     for group in groups(&volumes, &claims, &pods) {
         let _span = error_span!("backup", node = group.node).entered();
         let mut attempts = Vec::new();
-        let read = read_group(cluster, repository, &group, freeze_timeout, &mut attempts);
+        let result = read_group(cluster, repository, &group, freeze_timeout, &mut attempts);
+        // A failure of the storage ends the backup. A failure of a node affects only this group.
         repository.check_writes()?;
 
-        match read {
-            Ok(read) => {
-                for (index, (volume, data)) in group.volumes.iter().zip(read).enumerate() {
+        match result {
+            Ok(backups) => {
+                for (index, (volume, data)) in group.volumes.iter().zip(backups).enumerate() {
                     // Each attempt added one snapshot per volume, in the order of the group.
                     let volume_attempts = attempts.iter().skip(index).step_by(group.volumes.len());
                     let added = human_size(volume_attempts.map(Archived::added_bytes).sum());
@@ -178,7 +183,7 @@ fn require_data(repository: &mut Repository, manifest: &Manifest) -> Result<()> 
         if manifest.failed.contains_key(name) {
             continue;
         }
-        verifier.volume(name, data).map_err(|error| {
+        verifier.check_volume(name, data).map_err(|error| {
             anyhow!(
                 "the repository lacks data of {}: {error:#}; {REPAIR_ADVICE}",
                 data.claim
@@ -190,7 +195,7 @@ fn require_data(repository: &mut Repository, manifest: &Manifest) -> Result<()> 
         if manifest.failed_images.contains_key(name) {
             continue;
         }
-        verifier.image(name, data).map_err(|error| {
+        verifier.check_image(name, data).map_err(|error| {
             anyhow!("the repository lacks data of image {name}: {error:#}; {REPAIR_ADVICE}")
         })?;
     }
@@ -290,6 +295,7 @@ fn read_file(
         }
 
         let mut connection = shared.lock();
+        // After the connection has failed, the remaining files fail without a request.
         if connection.error.is_none() {
             match connection.client.read(volume, entry, received) {
                 Ok(Some(data)) => {

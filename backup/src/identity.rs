@@ -1,7 +1,8 @@
 //! Determines the identity of a running cluster.
 //!
 //! Each restore of the store adds [`REVISION_BUMP`] to its revision, so the revision tells whether
-//! a cluster was restored.
+//! a cluster was restored. The ID of an original cluster is the UID of its namespace `kube-system`.
+//! Restored clusters share that UID, so each uses the UID of a new ConfigMap in that namespace.
 
 use admin_types::restored_cluster::id_config_map;
 use anyhow::{Context as _, Result};
@@ -71,7 +72,8 @@ impl Cluster {
             .context("invalid resourceVersion")?;
 
         let identity = derive_identity(namespace, revision);
-        if identity.id == identity.origin {
+        let was_restored = identity.id != identity.origin;
+        if !was_restored {
             return Ok((identity, None));
         }
 

@@ -43,8 +43,8 @@ impl Cluster {
         Ok(placement::choose(volumes, &nodes, &is_lost))
     }
 
-    /// Deletes the unreported Nodes, and the pods without a Node, which would count as ready for
-    /// another 40 seconds.
+    /// Deletes the [unreported](is_unreported) Nodes. Also deletes the pods whose Node no longer
+    /// exists, because they would otherwise count as ready for another 40 seconds.
     pub(crate) fn delete_unreported_nodes(&self) -> Result<()> {
         let pods = self.list::<Pod>(None)?;
         let (lost, reported): (Vec<_>, Vec<_>) = self

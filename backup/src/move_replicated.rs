@@ -41,8 +41,9 @@ pub struct ReplicaMoves {
     /// Effects of the moves, for the user to confirm.
     pub plan: Plan,
     moves: Vec<(PersistentVolume, MoveRequest)>,
-    /// Why the pods of a lost node will not all run afterwards.
-    left_out: Option<String>,
+    /// Message about the volumes of a lost node that cannot fail over. It becomes the error of
+    /// [`Self::execute`], after the other volumes have moved.
+    stranded_error: Option<String>,
     /// Whether all volumes come from a lost node, including volumes that an earlier command moved.
     is_failover: bool,
 }
@@ -74,10 +75,10 @@ pub fn check_replica_moves(
 
     // The controller knows only the files of the nodes in the record. A file on any other node is
     // adopted by an ordinary move, which the controller then follows.
-    let is_outside = |state: &Replicated| {
+    let is_target_unknown = |state: &Replicated| {
         state.record.takeover.is_none() && state.record.nodes().all(|node| node != to)
     };
-    if adopt && replicated.iter().all(is_outside) && cluster.has_file(to, first.volume)? {
+    if adopt && replicated.iter().all(is_target_unknown) && cluster.has_file(to, first.volume)? {
         return Ok(None);
     }
 
@@ -210,7 +211,7 @@ pub fn check_failover(cluster: &Cluster, lost: &str, lags: &Lags) -> Result<Repl
         let problem = problems.join(". ");
         ensure!(!moves.moves.is_empty(), "{problem}");
         moves.plan.warnings.push(problem.clone());
-        moves.left_out = Some(problem);
+        moves.stranded_error = Some(problem);
     } else if !is_lost && !moves.abandons_a_node() {
         bail!(
             "node {lost} is ready, and has its files; `orlop drain {lost} --ignore-daemonsets` and \
@@ -293,6 +294,7 @@ fn wait_for_replica(
     deadline: Instant,
     copy_deadline: Option<Instant>,
 ) -> Result<bool> {
+    // A volume that was deleted, or is no longer replicated, needs no replica.
     loop {
         let Some(volume) = cluster.get::<PersistentVolume>(None, volume.name())? else {
             return Ok(true);
@@ -344,12 +346,13 @@ fn abandoned_node(
         "node {to} has another file of it; use or delete that with `orlop volume recover`"
     );
 
-    // A switchover gives the node all writes, so `--adopt` has nothing to give up, unless the copy
-    // fails.
+    // While the present node has the file, a switchover transfers all writes, even with `--adopt`.
+    // That flag gives up writes only if the replication to the new node is stuck.
     let replica = state.usable_replica();
     let is_adopted = adopt && replica == Some(to);
-    let is_failing = !state.is_current() && matches!(state.progress(to), Progress::Waiting(_));
-    if !(is_adopted && is_failing) && cluster.has_file(from, state.volume)? {
+    let is_stuck = !state.is_current() && matches!(state.progress(to), Progress::Waiting(_));
+    let gives_up_replication = is_adopted && is_stuck;
+    if !gives_up_replication && cluster.has_file(from, state.volume)? {
         return Ok(None);
     }
 
@@ -446,17 +449,17 @@ fn wait_for_move(
             break;
         };
 
-        let (text, limit) = match state.progress(to) {
+        let (text, time_limit) = match state.progress(to) {
             Progress::Done => break,
             Progress::Copying => (
                 format!("copying it to node {to}; its pods keep running"),
-                Duration::MAX,
+                None,
             ),
             Progress::TakingOver => (
                 format!("node {to} takes over when no pod or backup uses it"),
-                STOP_TIMEOUT,
+                Some(STOP_TIMEOUT),
             ),
-            Progress::Waiting(reason) => (reason, STALL_TIMEOUT),
+            Progress::Waiting(reason) => (reason, Some(STALL_TIMEOUT)),
         };
 
         // Show each new state once. A missing answer is not worth a line at first.
@@ -465,11 +468,12 @@ fn wait_for_move(
             (cluster.report)(&format!("{claim}: {text}"));
             shown_text = text;
             last_progress = Instant::now();
-        } else if limit == Duration::MAX {
+        } else if time_limit.is_none() {
+            // A running copy counts as progress, however long it takes.
             last_progress = Instant::now();
         }
         ensure!(
-            last_progress.elapsed() < limit,
+            time_limit.is_none_or(|limit| last_progress.elapsed() < limit),
             "{shown_text}. The move goes on when it can; `orlop volume move` with --to-node {} \
              cancels it",
             state.record.source()
@@ -607,7 +611,7 @@ impl ReplicaMoves {
                     .push(key.name.to_string());
             }
         }
-        if let Some(problem) = &self.left_out {
+        if let Some(problem) = &self.stranded_error {
             bail!("the other volumes have moved, but {problem}");
         }
 

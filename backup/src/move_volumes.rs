@@ -25,7 +25,7 @@ use transfer::Client;
 
 use crate::cluster::{Cluster, MOVING_FROM, STOP_TIMEOUT, claim_name, volume_id};
 use crate::node_files::{
-    existing_name, renamed, require_replaced_files, summarize, summary_if_listed,
+    existing_file_id, moving_file_id, require_can_keep_file, summarize, summary_if_listed,
 };
 
 /// Moves volumes to one node, and holds the connection to that node.
@@ -100,6 +100,7 @@ pub fn check_move<'a>(
                      with --to-node {from}"
                 )
             }
+            // The volume is already there, or this command continues or cancels its move.
             _ => {}
         }
     }
@@ -133,7 +134,7 @@ fn cancel(cluster: &Cluster, volume: &PersistentVolume, from: &str) -> Result<()
 
     let mut source = cluster.connect(from)?;
     if !source.exists(&id)? {
-        source.rename(&renamed(&id), &id.name)?;
+        source.rename(&moving_file_id(&id), &id.name)?;
     }
 
     cluster.assign(&reread(cluster, volume)?, &cluster.node(from)?, None)?;
@@ -200,6 +201,7 @@ impl CheckedMove<'_> {
                     cluster.delete_pods_elsewhere(volume, &to)?;
                     (cluster.report)(&format!("{claim} is already on node {to}"));
                 }
+                // Naming the previous node cancels an interrupted move.
                 Some(from) if from == to => cancel(cluster, volume, &to)?,
                 Some(from) => {
                     if let Err(error) = mover.finish(volume, from) {
@@ -244,11 +246,11 @@ impl Cluster {
         self.require_job_retries(volume)?;
 
         // A pod need not be on the node of a volume that it mounts through NFS.
-        let is_client = |uid: &str, volume: &PersistentVolume| {
+        let mounts_through_nfs = |uid: &str, volume: &PersistentVolume| {
             Export::of(volume).is_some_and(|export| export.pods.contains(uid))
         };
         for pod in &self.pods_using(volume)? {
-            if is_terminal(pod) || is_client(pod.uid(), volume) {
+            if is_terminal(pod) || mounts_through_nfs(pod.uid(), volume) {
                 continue;
             }
 
@@ -263,10 +265,9 @@ impl Cluster {
                 pod.name()
             );
 
-            for staying in staying_volumes
-                .iter()
-                .filter(|staying| node_of(staying) != Some(to) && !is_client(pod.uid(), staying))
-            {
+            for staying in staying_volumes.iter().filter(|staying| {
+                node_of(staying) != Some(to) && !mounts_through_nfs(pod.uid(), staying)
+            }) {
                 let is_used = storage::pod_claim_keys(pod)
                     .any(|key| Some(key) == storage::claim_key(staying));
                 ensure!(
@@ -300,7 +301,7 @@ impl Mover<'_> {
 
         let mut source = None;
         let mut destination = None;
-        let mut obstacle = None;
+        let mut listing_error = None;
         if !cluster.is_lost(from)? && cluster.connect(from)?.exists(&id)? {
             let mut summary = None;
             match summarize(cluster, from, &id)? {
@@ -309,14 +310,14 @@ impl Mover<'_> {
                 Err(error) if storage::is_block(volume) => {
                     debug!(%error, volume = %id.name, "cannot list files; using the capacity");
                 }
-                Err(error) => obstacle = Some(error),
+                Err(error) => listing_error = Some(error),
             }
             source = Some(FoundFile {
                 node: from.to_owned(),
                 summary,
             });
         }
-        if let Some(name) = existing_name(&mut self.destination, &id)? {
+        if let Some(name) = existing_file_id(&mut self.destination, &id)? {
             destination = Some(FoundFile {
                 node: to.to_owned(),
                 summary: summary_if_listed(cluster, to, &name)?,
@@ -328,13 +329,13 @@ impl Mover<'_> {
         match (start, &source) {
             (Start::Adopt, None) => return Ok((start, 0)),
             (Start::Adopt, Some(_)) => {
-                require_replaced_files(cluster, from, &id)?;
+                require_can_keep_file(cluster, from, &id)?;
                 return Ok((start, 0));
             }
-            (Start::Replace, _) => require_replaced_files(cluster, to, &id)?,
+            (Start::Replace, _) => require_can_keep_file(cluster, to, &id)?,
             (Start::Copy, _) => {}
         }
-        if let Some(error) = obstacle {
+        if let Some(error) = listing_error {
             bail!("its files cannot be copied: {error}");
         }
 
@@ -354,18 +355,18 @@ impl Mover<'_> {
         match start {
             Start::Copy => {}
             Start::Replace => {
-                self.destination.set_aside(&renamed(&id), &id.name)?;
+                self.destination.set_aside(&moving_file_id(&id), &id.name)?;
                 self.destination.set_aside(&id, &id.name)?;
             }
             Start::Adopt if self.destination.exists(&id)? => {}
-            Start::Adopt => self.destination.rename(&renamed(&id), &id.name)?,
+            Start::Adopt => self.destination.rename(&moving_file_id(&id), &id.name)?,
         }
 
         if !cluster.is_lost(from)? {
             let mut source = cluster.connect(from)?;
             // A file that an earlier move left behind would block the renaming of the present file.
-            if source.exists(&renamed(&id))? {
-                source.set_aside(&renamed(&id), &id.name)?;
+            if source.exists(&moving_file_id(&id))? {
+                source.set_aside(&moving_file_id(&id), &id.name)?;
             }
         }
 
@@ -392,19 +393,20 @@ impl Mover<'_> {
         let id = volume_id(volume);
         let deadline = Instant::now() + STOP_TIMEOUT;
 
-        // A lost node keeps its file.
+        // If the previous node is lost and the new node has a file, no step is left. The file on
+        // the lost node cannot be deleted, and stays there.
         let is_abandoned = cluster.is_lost(from)? && self.destination.exists(&id)?;
         if !is_abandoned {
             let mut source = cluster.connect(from)?;
             let mut is_copied = false;
             loop {
-                let file = match existing_name(&mut source, &id)? {
+                let file = match existing_file_id(&mut source, &id)? {
                     Some(name) if name == id => SourceFile::Usable,
                     Some(_) => SourceFile::Renamed,
                     None => SourceFile::Missing,
                 };
-                // Repeated, because a scheduler with a stale cache may have sent another pod to the
-                // previous node.
+                // Delete the pods before every step, because a scheduler with a stale cache may
+                // have sent another pod to the previous node.
                 cluster.delete_pods(volume, |node| node == Some(from), None)?;
 
                 let is_at_destination = self.destination.exists(&id)?;
@@ -414,7 +416,7 @@ impl Mover<'_> {
                     is_copied,
                 };
                 match move_steps::next_step(state)? {
-                    Step::Stop => match source.rename(&id, &renamed(&id).name) {
+                    Step::Stop => match source.rename(&id, &moving_file_id(&id).name) {
                         // The pods have not stopped yet, so the next iteration tries again.
                         Err(error)
                             if error.kind() == ErrorKind::ResourceBusy
@@ -422,11 +424,11 @@ impl Mover<'_> {
                         result => result?,
                     },
                     Step::Copy => {
-                        source.copy(&renamed(&id), &mut self.destination, &id)?;
+                        source.copy(&moving_file_id(&id), &mut self.destination, &id)?;
                         is_copied = true;
                     }
-                    Step::DeleteSource => source.delete(&renamed(&id))?,
-                    Step::SetSourceAside => source.set_aside(&renamed(&id), &id.name)?,
+                    Step::DeleteSource => source.delete(&moving_file_id(&id))?,
+                    Step::SetSourceAside => source.set_aside(&moving_file_id(&id), &id.name)?,
                     Step::Finish => break,
                 }
             }
@@ -446,7 +448,8 @@ impl Mover<'_> {
     /// one node.
     fn roll_back(&mut self, volumes: &[PersistentVolume]) -> Result<()> {
         for volume in volumes {
-            // On the connection of the copy, the response proves that no commit is in flight.
+            // Ask on the connection that carried the copy. The response then proves that the node
+            // is not about to complete that copy.
             ensure!(
                 !self.destination.exists(&volume_id(volume))?,
                 "the new node has a volume"

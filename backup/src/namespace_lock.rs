@@ -86,7 +86,8 @@ pub(crate) fn for_command(
         });
     }
 
-    // The only other change allowed is to repeat a plain restore with `--overwrite`.
+    // The only other change allowed is to repeat `restore-namespace` with `--overwrite`. Without
+    // that flag, it records an empty command.
     let adds_overwrite =
         earlier.command.is_empty() && lock.command.iter().any(|word| word == "--overwrite");
     ensure!(
@@ -107,6 +108,7 @@ pub(crate) fn release_claims(
     namespace: &str,
     lock: &mut RestoreLock,
 ) -> Result<()> {
+    // If `has_data` is already set, an earlier run may have ended before it woke the controllers.
     let may_have_rejected_pods = lock.has_data || !lock.claims.is_empty();
     lock.claims.clear();
     lock.has_data = true;
@@ -118,7 +120,7 @@ pub(crate) fn release_claims(
     }
 }
 
-/// Sets or removes the lock of a namespace.
+/// Sets the lock of a namespace, or removes it if `lock` is `None`.
 pub(crate) fn set(cluster: &Cluster, namespace: &str, lock: Option<&RestoreLock>) -> Result<()> {
     let annotated =
         cluster.annotate::<Namespace>(None, namespace, RESTORING, lock.map(RestoreLock::encode));
@@ -136,6 +138,7 @@ fn wake_controllers(cluster: &Cluster, namespace: &str) -> Result<()> {
     wake::<Job>(cluster, namespace)
 }
 
+/// Sets and removes the annotation [`WAKE`] on each workload of one kind.
 fn wake<K: TypedObject>(cluster: &Cluster, namespace: &str) -> Result<()> {
     for workload in cluster.list::<K>(Some(namespace))? {
         for value in [Some(json!("true")), None] {

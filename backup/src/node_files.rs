@@ -20,12 +20,12 @@ const FREEZE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Connections to all nodes that can be reached.
 pub(crate) struct NodeFiles<'a> {
     cluster: &'a Cluster,
-    /// `None` before the first use.
+    /// Pairs of a node's name and its connection; `None` before the first use.
     clients: Option<Vec<(String, Client)>>,
 }
 
 /// Returns the name that a volume has on its previous node while it is moved.
-pub(crate) fn renamed(id: &VolumeId) -> VolumeId {
+pub(crate) fn moving_file_id(id: &VolumeId) -> VolumeId {
     VolumeId {
         name: format!("{}-moving", id.name),
         ..*id
@@ -76,10 +76,10 @@ pub(crate) fn summary_if_listed(
     }
 }
 
-/// Returns the name under which a node stores a volume: the usual name, or the [`renamed`] name
-/// after an interrupted move.
-pub(crate) fn existing_name(client: &mut Client, id: &VolumeId) -> io::Result<Option<VolumeId>> {
-    for name in [id.clone(), renamed(id)] {
+/// Returns the name under which a node stores a volume: the usual name, or the [`moving_file_id`]
+/// name after an interrupted move.
+pub(crate) fn existing_file_id(client: &mut Client, id: &VolumeId) -> io::Result<Option<VolumeId>> {
+    for name in [id.clone(), moving_file_id(id)] {
         if client.exists(&name)? {
             return Ok(Some(name));
         }
@@ -87,8 +87,9 @@ pub(crate) fn existing_name(client: &mut Client, id: &VolumeId) -> io::Result<Op
     Ok(None)
 }
 
-/// Fails unless a node can be reached, and can list the replaced files of a volume.
-pub(crate) fn require_replaced_files(cluster: &Cluster, node: &str, id: &VolumeId) -> Result<()> {
+/// Fails unless a node can keep a file of a volume after that file is replaced. As a test, the node
+/// is asked to list such files.
+pub(crate) fn require_can_keep_file(cluster: &Cluster, node: &str, id: &VolumeId) -> Result<()> {
     cluster
         .connect(node)?
         .replaced(id)
@@ -152,7 +153,7 @@ impl<'a> NodeFiles<'a> {
         let mut names = Vec::new();
         for (node, client) in self.clients()? {
             let name =
-                existing_name(client, id).with_context(|| format!("cannot ask node {node}"))?;
+                existing_file_id(client, id).with_context(|| format!("cannot ask node {node}"))?;
             if let Some(name) = name {
                 names.push((node.clone(), name));
             }

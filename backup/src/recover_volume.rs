@@ -24,7 +24,7 @@ use crate::node_files::NodeFiles;
 use crate::switch::{self, Switch};
 
 /// File numbers below this limit are hashes of a node's name. Larger numbers are times.
-const NODE_NUMBERS: u64 = 999_983;
+const NODE_HASH_LIMIT: u64 = 999_983;
 
 /// Replaced file of a volume.
 #[derive(Clone, Debug)]
@@ -44,7 +44,7 @@ pub struct ReplacedFile {
 impl ReplacedFile {
     /// Returns whether its number is a time.
     pub fn has_time(&self) -> bool {
-        self.number >= NODE_NUMBERS
+        self.number >= NODE_HASH_LIMIT
     }
 }
 
@@ -52,7 +52,7 @@ impl ReplacedFile {
 /// the node's name, so that every command arrives at the same number.
 fn node_file_number(node: &str) -> u64 {
     node.bytes().fold(0, |number, byte| {
-        (number * 257 + u64::from(byte)) % NODE_NUMBERS
+        (number * 257 + u64::from(byte)) % NODE_HASH_LIMIT
     })
 }
 
@@ -121,12 +121,10 @@ pub fn recover_volumes(
         "volume recover {} -n {namespace} --file {number}",
         names.join(" ")
     );
-    let mut lock = namespace_lock::for_command(
-        cluster,
-        namespace,
-        "",
-        command.split(' ').map(str::to_owned).collect(),
-    )?;
+    // The data comes from a node, so the lock names no backup.
+    let backup_id = "";
+    let arguments = command.split(' ').map(str::to_owned).collect();
+    let mut lock = namespace_lock::for_command(cluster, namespace, backup_id, arguments)?;
 
     let mut switches = Vec::new();
     for claim in claims {
@@ -144,9 +142,11 @@ pub fn recover_volumes(
             volume,
             patch: json!({}),
         };
-        let is_elsewhere = cluster.is_lost(switch.node())?
+        // `Step::Write` means that the volume's node has no kept file with this number. The file is
+        // then on another node, or is an expiring file.
+        let lacks_kept_file = cluster.is_lost(switch.node())?
             || switch.next_step(cluster, lock.number)? == Step::Write;
-        if is_elsewhere && !lock.has_data {
+        if lacks_kept_file && !lock.has_data {
             let file = find_file(cluster, namespace, claim, number)?;
             if !file.is_kept {
                 ensure!(
@@ -177,7 +177,7 @@ pub fn recover_volumes(
         .map(|switch| cluster.connect(switch.node()))
         .transpose()?;
     for switch in &switches {
-        forget_source(cluster, &switch.volume)?;
+        clear_restored_from(cluster, &switch.volume)?;
     }
 
     namespace_lock::set(cluster, namespace, Some(&lock))?;
@@ -245,6 +245,7 @@ pub fn delete_kept_files(
 pub fn check_kept_files(cluster: &Cluster, node: &str) -> Result<()> {
     let mut volumes = cluster.list::<PersistentVolume>(None)?;
     volumes.retain(|volume| node_of(volume).is_some() && storage::volume_phase(volume) == "Bound");
+    // The files cannot be listed on a lost node, nor from Windows (see `Cluster::connect`).
     if volumes.is_empty() || !cfg!(unix) || cluster.is_lost(node)? {
         return Ok(());
     }
@@ -292,7 +293,7 @@ fn recover_expiring(
 ) -> Result<()> {
     let Switch { claim, volume, .. } = switch;
     let ReplacedFile { node, number, .. } = file;
-    forget_source(cluster, volume)?;
+    clear_restored_from(cluster, volume)?;
     match cluster.connect(node)?.recover(&volume_id(volume), *number) {
         Err(error) if error.kind() == ErrorKind::ResourceBusy => {
             bail!(
@@ -317,7 +318,7 @@ fn recover_expiring(
 
 /// Records that a volume will no longer have the data that a restore has written to it. This comes
 /// first, because the command can be interrupted.
-fn forget_source(cluster: &Cluster, volume: &PersistentVolume) -> Result<()> {
+fn clear_restored_from(cluster: &Cluster, volume: &PersistentVolume) -> Result<()> {
     cluster.annotate::<PersistentVolume>(None, volume.name(), RESTORED_FROM, None)
 }
 

@@ -22,8 +22,8 @@ const PARALLEL_DOWNLOADS: usize = 4;
 /// Number of chunks that wait between the network and the repository of the backups.
 const QUEUED_CHUNKS: usize = 4;
 
-/// Function that writes the content of a blob.
-pub(crate) type Content<'a> = &'a dyn Fn(&mut dyn Write) -> Result<()>;
+/// Callback that writes the content of a blob to the output that it receives.
+pub(crate) type WriteContent<'a> = &'a dyn Fn(&mut dyn Write) -> Result<()>;
 
 /// One repository of a registry.
 pub(crate) trait Registry: Send + Sync {
@@ -39,9 +39,10 @@ pub(crate) trait Registry: Send + Sync {
     fn download(&self, blob: &Descriptor) -> Result<Box<dyn Read + Send>>;
 
     /// Uploads a blob.
-    fn upload(&self, blob: &Descriptor, content: Content) -> Result<()>;
+    fn upload(&self, blob: &Descriptor, write_content: WriteContent) -> Result<()>;
 
-    /// Pushes a manifest that has this entry in a backup.
+    /// Pushes the manifest in `bytes`. `entry` is the backup's record of that manifest, and
+    /// supplies its media type and the time of its original push.
     fn put_manifest(
         &self,
         reference: &Reference,
@@ -81,7 +82,8 @@ impl ClusterRegistry {
         image_repository::Repository::in_cluster(&self.client, &self.name)
     }
 
-    async fn send_chunks(
+    /// Downloads a blob into `sender`. Fails if the content does not match its digest.
+    async fn download_to_channel(
         &self,
         blob: &Descriptor,
         sender: &mpsc::Sender<Result<Bytes>>,
@@ -89,6 +91,7 @@ impl ClusterRegistry {
         let _permit = self.downloads.acquire().await?;
         let mut chunks = verified(self.repository().blob(&blob.digest).await?, blob);
         while let Some(chunk) = chunks.next().await.transpose()? {
+            // Skip empty chunks, because the reader takes an empty chunk for the end of the blob.
             if !chunk.is_empty() {
                 sender.send(Ok(chunk)).await?;
             }
@@ -96,7 +99,8 @@ impl ClusterRegistry {
         Ok(())
     }
 
-    async fn receive_chunks(
+    /// Uploads the chunks from `receiver` as one blob.
+    async fn upload_from_channel(
         &self,
         blob: &Descriptor,
         mut receiver: mpsc::Receiver<Bytes>,
@@ -135,7 +139,7 @@ impl Registry for ClusterRegistry {
         std::thread::Builder::new().spawn(move || {
             let result = registry
                 .runtime
-                .block_on(registry.send_chunks(&blob, &sender));
+                .block_on(registry.download_to_channel(&blob, &sender));
             // Without a reader, nobody needs the result.
             let _ = sender.blocking_send(result.map(|()| Bytes::new()));
         })?;
@@ -149,15 +153,19 @@ impl Registry for ClusterRegistry {
         })))
     }
 
-    fn upload(&self, blob: &Descriptor, content: Content) -> Result<()> {
+    fn upload(&self, blob: &Descriptor, write_content: WriteContent) -> Result<()> {
         let (sender, receiver) = mpsc::channel(QUEUED_CHUNKS);
         std::thread::scope(|scope| {
-            // `content` may wait for the runtime itself, which is not possible within a future.
-            let upload = || self.runtime.block_on(self.receive_chunks(blob, receiver));
+            // `write_content` may block on the runtime, which is not allowed within a future. So it
+            // runs on this thread, and the upload runs on another thread.
+            let upload = || {
+                self.runtime
+                    .block_on(self.upload_from_channel(blob, receiver))
+            };
             let thread = std::thread::Builder::new().spawn_scoped(scope, upload)?;
 
             let mut output = Upload { sender };
-            let written = content(&mut output);
+            let written = write_content(&mut output);
             let upload_ended_first = output.sender.is_closed();
             drop(output);
 

@@ -120,8 +120,8 @@ fn is_initialized(backend: &Arc<Backend>) -> Result<bool> {
         .is_some())
 }
 
-/// Opens a repository that exists with its key.
-fn unlock(backend: &Arc<Backend>, key: &str) -> Result<rustic_core::Repository<OpenStatus>> {
+/// Opens an existing repository, and decrypts its master key with the password `key`.
+fn open_with_key(backend: &Arc<Backend>, key: &str) -> Result<rustic_core::Repository<OpenStatus>> {
     unopened_repository(backend)?
         .open(&Credentials::password(key))
         .map_err(|error| {
@@ -227,7 +227,7 @@ impl Repository {
                     .init(&password, &KeyOptions::default(), &ConfigOptions::default())
                     .map_err(from_rustic)?
             } else {
-                unlock(&backend, key)?
+                open_with_key(&backend, key)?
             };
             let (inner, snapshots) = load(opened)?;
             Ok(Self {
@@ -470,12 +470,14 @@ impl Repository {
         })
     }
 
+    /// Returns the file or directory at `path` in a tree. restic calls these entries nodes.
     fn node(&self, tree: TreeId, path: &str) -> Result<Node> {
         self.inner
             .node_from_path(tree, Path::new(path))
             .map_err(from_rustic)
     }
 
+    /// Writes the content of a file to `output`.
     fn dump(&self, node: &Node, mut output: &mut dyn Write) -> Result<()> {
         self.inner.dump(node, &mut output).map_err(from_rustic)
     }

@@ -15,7 +15,7 @@ use crate::namespace_lock::restore_lock;
 use crate::restore_namespace::{check_backup, run};
 use crate::volume_data::Restore;
 
-/// Restores what a request names. `objects` and `is_default` are as for
+/// Restores what a request names. `objects` and `is_default_backup` are as for
 /// [`crate::restore_namespace()`]. It can be repeated after any failure.
 ///
 /// # Errors
@@ -25,12 +25,12 @@ pub fn restore_data(
     restore: &Restore,
     objects: &[StoredObject],
     request: &DataRequest,
-    is_default: bool,
+    is_default_backup: bool,
 ) -> Result<Report> {
     let cluster = restore.cluster;
     let backup = restore.backup;
     let namespace = request.to_namespace.as_str();
-    check_backup(restore, objects, &request.namespace, is_default)?;
+    check_backup(restore, objects, &request.namespace, is_default_backup)?;
 
     let app = match &request.app {
         Some(name) => cluster.get::<App>(Some(namespace), name)?,

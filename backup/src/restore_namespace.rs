@@ -26,7 +26,7 @@ use oci::ImageName;
 use tracing::{debug, error_span};
 
 use self::claims::ClaimPlan;
-use self::objects::Objects;
+use self::objects::ObjectCreator;
 use crate::image_data::restore_image;
 use crate::namespace_lock;
 use crate::node_files::NodeFiles;
@@ -34,10 +34,10 @@ use crate::switch::{self, Switch};
 use crate::volume_data::Restore;
 
 /// Restore that has passed its checks, and has locked its namespace.
-struct Locked<'a> {
+struct LockedRestore<'a> {
     restore: &'a Restore<'a>,
     selection: &'a Selection,
-    created: Objects<'a>,
+    creator: ObjectCreator<'a>,
     plans: Vec<ClaimPlan<'a>>,
     lock: RestoreLock,
     report: Report,
@@ -47,7 +47,7 @@ struct Locked<'a> {
 /// after any failure.
 ///
 /// `objects` come from the backup, and include at least the objects of the namespace, the Namespace
-/// and the PersistentVolumes. `is_default` is true if the user did not choose the backup.
+/// and the PersistentVolumes. `is_default_backup` is true if the user did not choose the backup.
 ///
 /// # Errors
 /// When the backup does not have the namespace, another restore of it is unfinished, or it cannot
@@ -56,10 +56,10 @@ pub fn restore_namespace(
     restore: &Restore,
     mut objects: Vec<StoredObject>,
     name: &str,
-    is_default: bool,
+    is_default_backup: bool,
 ) -> Result<Report> {
-    check_backup(restore, &objects, name, is_default)?;
-    let replaced = replaced_revisions(&objects, &Objects::new(restore.cluster))?;
+    check_backup(restore, &objects, name, is_default_backup)?;
+    let replaced = outdated_app_objects(&objects, &ObjectCreator::new(restore.cluster))?;
     objects.retain(|object| {
         object.namespace() != name
             || !replaced
@@ -76,6 +76,7 @@ pub fn restore_namespace(
         ..Selection::default()
     };
 
+    // The lock records a command only if the restore replaces data.
     let mut command = Vec::new();
     if restore.choice.overwrite {
         command = restore.with_flags(
@@ -89,7 +90,7 @@ pub fn restore_namespace(
     }
 
     let mut report = run(restore, &selection, command, Report::default())?;
-    add_missing_data(restore, &selection, &mut report)?;
+    report_missing_data(restore, &selection, &mut report)?;
     for (subject, outcome, reason) in replaced {
         report.set(subject, outcome, reason);
     }
@@ -101,24 +102,26 @@ pub(crate) fn check_backup(
     restore: &Restore,
     objects: &[StoredObject],
     name: &str,
-    is_default: bool,
+    is_default_backup: bool,
 ) -> Result<()> {
     const ADVICE: &str = "choose an earlier one with --backup; see `orlop backup list`";
     let id = &restore.backup.id;
     let stored = find_namespace(objects, name)
         .with_context(|| format!("backup {id} has no namespace {name}; {ADVICE}"))?;
     ensure!(
-        !(is_default && stored.is_terminating()),
+        !(is_default_backup && stored.is_terminating()),
         "backup {id} was made while namespace {name} was being deleted, and may lack objects and \
          data; {ADVICE}"
     );
 
-    // While no claim is locked, the backup is consistent. But it may have the very data that the
-    // user was replacing.
+    // A backup from the middle of a restore is consistent if that restore only replaced data, and
+    // had locked nothing at the time. But it may hold the very data that the user was replacing, so
+    // it is never the default.
     let Some(lock) = RestoreLock::of(&stored.object) else {
         return Ok(());
     };
-    if is_default || lock.all_objects || !lock.claims.is_empty() || lock.command.is_empty() {
+    let is_consistent = replaces_data(&lock) && !lock.all_objects && lock.claims.is_empty();
+    if is_default_backup || !is_consistent {
         let advice = if lock.backup.is_empty() {
             ADVICE.to_owned()
         } else {
@@ -127,6 +130,12 @@ pub(crate) fn check_backup(
         bail!("backup {id} was made while namespace {name} was being restored; {advice}");
     }
     Ok(())
+}
+
+/// Returns whether the restore with this lock replaces the data of existing claims. Only such a
+/// restore records its command.
+fn replaces_data(lock: &RestoreLock) -> bool {
+    !lock.command.is_empty()
 }
 
 fn find_namespace<'a>(objects: &'a [StoredObject], name: &str) -> Option<&'a StoredObject> {
@@ -149,8 +158,8 @@ pub(crate) fn run(
 
     let stored =
         find_namespace(&selection.objects, name).context("the backup lacks the Namespace")?;
-    let mut created = Objects::new(cluster);
-    let present = created.get(stored)?;
+    let mut creator = ObjectCreator::new(cluster);
+    let present = creator.get(stored)?;
     let is_terminating = present
         .as_ref()
         .is_some_and(|namespace| !namespace["metadata"]["deletionTimestamp"].is_null());
@@ -160,7 +169,7 @@ pub(crate) fn run(
     );
     let mut lock = namespace_lock::for_command(cluster, name, &restore.backup.id, command)?;
 
-    let plans = plan(restore, selection, stored, &lock, &created, &mut report)?;
+    let plans = plan(restore, selection, stored, &lock, &creator, &mut report)?;
     let order = creation_order(&selection.objects, name);
     for warning in &selection.warnings {
         (cluster.report)(&format!("warning: {warning}"));
@@ -168,7 +177,7 @@ pub(crate) fn run(
     }
 
     if restore.dry_run {
-        restore_images(restore, selection, &mut created, order, &mut report);
+        restore_images(restore, selection, &mut creator, order, &mut report);
         return Ok(report);
     }
     if report.failures().next().is_some() {
@@ -203,18 +212,19 @@ pub(crate) fn run(
         .find_map(|plan| plan.data.as_ref())
         .map(|data| data.node.as_str());
     let _connection = node.map(|node| cluster.connect(node)).transpose()?;
-    created.lock_namespace(stored, present.is_some(), &lock)?;
+    creator.lock_namespace(stored, present.is_some(), &lock)?;
 
-    let mut locked = Locked {
+    let mut locked = LockedRestore {
         restore,
         selection,
-        created,
+        creator,
         plans,
         lock,
         report,
     };
     if let Err(error) = claims::write_incoming(restore, &locked.plans, locked.lock.number) {
-        // An interrupted run may have changed something.
+        // Cancel only if the namespace existed without a lock. Otherwise this run has created it,
+        // or an interrupted run may have changed something.
         let is_unchanged = present.is_some_and(|namespace| RestoreLock::of(&namespace).is_none());
         if is_unchanged {
             match locked.cancel() {
@@ -232,18 +242,18 @@ pub(crate) fn run(
 
 /// Returns report entries for the missing objects of Apps that changed since the backup. These
 /// objects are not restored.
-fn replaced_revisions(
+fn outdated_app_objects(
     objects: &[StoredObject],
-    created: &Objects,
+    creator: &ObjectCreator,
 ) -> Result<Vec<(Subject, Outcome, String)>> {
     let mut entries = Vec::new();
     for stored in objects {
         if !stored.is_app() || stored.why_left_out().is_some() {
             continue;
         }
-        if !created
+        if !creator
             .get(stored)?
-            .is_some_and(|present| app::has_moved_on(stored, &present))
+            .is_some_and(|present| app::has_changed_since_backup(stored, &present))
         {
             continue;
         }
@@ -252,7 +262,7 @@ fn replaced_revisions(
             .into_iter()
             .filter(|object| object.why_left_out().is_none())
         {
-            if !owned.is_claim() && created.get(owned)?.is_none() {
+            if !owned.is_claim() && creator.get(owned)?.is_none() {
                 let reason = format!(
                     "{} has changed since the backup; delete it to restore both",
                     stored.display_name()
@@ -281,13 +291,13 @@ fn replaced_revisions(
 fn restore_images<'a>(
     restore: &Restore,
     selection: &Selection,
-    created: &mut Objects<'a>,
+    creator: &mut ObjectCreator<'a>,
     objects: Vec<&'a StoredObject>,
     report: &mut Report,
 ) -> Vec<&'a StoredObject> {
     let mut other_objects = Vec::new();
     for object in objects {
-        match restore_if_image(restore, selection, created, object) {
+        match restore_if_image(restore, selection, creator, object) {
             Ok(None) => other_objects.push(object),
             Ok(Some((outcome, reason))) => report.set(object.subject(), outcome, reason),
             Err(error) => report.set(object.subject(), Outcome::Failed, format!("{error:#}")),
@@ -301,7 +311,7 @@ fn restore_images<'a>(
 fn restore_if_image<'a>(
     restore: &Restore,
     selection: &Selection,
-    created: &mut Objects<'a>,
+    creator: &mut ObjectCreator<'a>,
     object: &'a StoredObject,
 ) -> Result<Option<(Outcome, String)>> {
     let Some(image) = image::select(object)? else {
@@ -313,7 +323,7 @@ fn restore_if_image<'a>(
     };
     if !restore.dry_run && restore.backup.manifest.images.contains_key(&source.path()) {
         // A push would create the object without its labels, annotations and owners.
-        created.create(object, object.for_creation())?;
+        creator.create(object, object.for_creation())?;
     }
     let entry = restore_image(restore, &source, &image.name, Some(&image.content));
     Ok(Some(entry))
@@ -325,7 +335,7 @@ fn plan<'a>(
     selection: &'a Selection,
     namespace: &'a StoredObject,
     lock: &RestoreLock,
-    created: &Objects,
+    creator: &ObjectCreator,
     report: &mut Report,
 ) -> Result<Vec<ClaimPlan<'a>>> {
     let cluster = restore.cluster;
@@ -358,9 +368,9 @@ fn plan<'a>(
             continue;
         }
 
-        let (outcome, reason) = object.compare(created.get(object)?.as_ref());
-        // The usual reason advises deleting the object. A restore of only data leaves that out,
-        // because it keeps claims.
+        let (outcome, reason) = object.compare(creator.get(object)?.as_ref());
+        // The usual reason advises deleting the object to restore it. That advice is wrong for a
+        // restore of only data, which writes into the existing claims.
         let reason = if outcome == Outcome::Kept && !selection.is_whole {
             "it exists"
         } else {
@@ -397,7 +407,7 @@ fn plan<'a>(
         }
     }
 
-    if !lock.command.is_empty() {
+    if replaces_data(lock) {
         switch::require_permissions(cluster, name)?;
         claims::require_space(cluster, &plans)?;
     }
@@ -406,7 +416,11 @@ fn plan<'a>(
 
 /// Reports the data that the namespace had at the time of the backup, and that no restore can bring
 /// back.
-fn add_missing_data(restore: &Restore, selection: &Selection, report: &mut Report) -> Result<()> {
+fn report_missing_data(
+    restore: &Restore,
+    selection: &Selection,
+    report: &mut Report,
+) -> Result<()> {
     let name = selection.namespace.as_str();
     let manifest = &restore.backup.manifest;
     let prefix = format!("{name}/");
@@ -442,7 +456,7 @@ fn add_missing_data(restore: &Restore, selection: &Selection, report: &mut Repor
             && object.namespace() == name
             && !object.is_terminating();
         let is_wanted = is_snapshot && !restore.skips(&format!("{prefix}{}", object.name()));
-        if is_wanted && Objects::new(restore.cluster).get(object)?.is_none() {
+        if is_wanted && ObjectCreator::new(restore.cluster).get(object)?.is_none() {
             let reason = format!(
                 "backups do not contain snapshots; go without it with --skip-data {}",
                 object.name()
@@ -463,7 +477,7 @@ fn add_missing_data(restore: &Restore, selection: &Selection, report: &mut Repor
 
 // === impl Locked ===
 
-impl<'a> Locked<'a> {
+impl<'a> LockedRestore<'a> {
     /// Executes the steps after the incoming files were written. `order` lists the objects other
     /// than claims, in the order of their creation.
     fn execute(&mut self, order: Vec<&'a StoredObject>) -> Result<()> {
@@ -478,7 +492,7 @@ impl<'a> Locked<'a> {
             switch::delete_pods(cluster, name, &self.lock.claims)?;
         }
 
-        if !claims::execute_all(restore, &mut self.created, &self.plans, &mut self.report) {
+        if !claims::execute_all(restore, &mut self.creator, &self.plans, &mut self.report) {
             let unswitched = self.plans.iter().filter(|plan| plan.switch().is_some());
             let data = unswitched.map(|plan| claims::data_subject(plan.stored));
             for subject in data.chain(order.iter().map(|object| object.subject())) {
@@ -496,15 +510,16 @@ impl<'a> Locked<'a> {
         let others = restore_images(
             restore,
             selection,
-            &mut self.created,
+            &mut self.creator,
             order,
             &mut self.report,
         );
-        self.created.create_all(&others, &mut self.report);
+        self.creator.create_all(&others, &mut self.report);
 
         // The lock stays until the end, so that a repeated command does not replace the data once
         // more.
-        if !self.lock.command.is_empty() && self.report.failures().next().is_none() {
+        if replaces_data(&self.lock) && self.report.failures().next().is_none() {
+            // All objects are restored, so other clients may create objects during the wait.
             self.lock.all_objects = false;
             namespace_lock::set(cluster, name, Some(&self.lock))?;
             let claims: Vec<&str> = self.plans.iter().map(|plan| plan.stored.name()).collect();

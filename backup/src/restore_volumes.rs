@@ -97,7 +97,7 @@ pub fn restore_volumes(
             Err(error) => report.set(subject, Outcome::Failed, format!("{error:#}")),
         }
     }
-    add_missing_volumes(restore, from_node.is_some(), &volumes, &claims, &mut report);
+    report_missing_volumes(restore, from_node.is_some(), &volumes, &claims, &mut report);
 
     if !restore.dry_run {
         (cluster.report)(&format!("plan: {}", report.totals(true)));
@@ -217,7 +217,7 @@ fn execute(restore: &Restore, plan: &DataPlan) -> Result<()> {
 }
 
 /// Reports the volumes of the backup that have no PersistentVolume.
-fn add_missing_volumes(
+fn report_missing_volumes(
     restore: &Restore,
     is_for_one_node: bool,
     volumes: &[PersistentVolume],
@@ -241,9 +241,11 @@ fn add_missing_volumes(
         } else {
             "its claim no longer exists"
         };
-        let is_missed =
+        // A claim that was simply deleted is no failure. It is a failure if the user probably
+        // expects the data: the claim exists again, or none of the backup's volumes exists.
+        let is_failure =
             (is_replaced || is_other_cluster) && !is_for_one_node && !restore.skips(&data.claim);
-        let (outcome, advice) = if is_missed {
+        let (outcome, advice) = if is_failure {
             (Outcome::Failed, ", or --skip-data")
         } else {
             (Outcome::LeftOut, "")

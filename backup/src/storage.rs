@@ -30,7 +30,8 @@ use self::timeout::FailFast;
 
 /// Directory with the locks and the reserve. restic ignores it.
 const OWN_DIR: &str = "orlop";
-/// File that is deleted when the storage is full: to free space, a new index must be written first.
+/// Name of the *reserve*: a file that only takes up space. Freeing space begins with writing a new
+/// index, so on a full storage the reserve is deleted to make room for that index.
 const RESERVE: &str = "reserve";
 /// Size of the reserve, in addition to the size of the index.
 const MIN_RESERVE_BYTES: u64 = 256 << 10;
@@ -79,7 +80,8 @@ pub(crate) struct Backend {
     location: String,
     storage: Arc<dyn Storage>,
     lock: Mutex<Option<Lock>>,
-    /// First write that has failed. rustic_core reports only that one of its threads has stopped.
+    /// Error of the first failed write. It is kept here because rustic_core reports only that one
+    /// of its threads has stopped.
     write_error: Mutex<Option<String>>,
 }
 
@@ -232,6 +234,7 @@ impl Backend {
         report: fn(&str),
         work: impl FnOnce() -> Result<T>,
     ) -> Result<Option<T>> {
+        // restic keeps its own locks in this directory.
         if !self.storage.list("locks")?.is_empty() {
             bail!("restic has locked the repository; if it is not running, use `restic unlock`");
         }

@@ -90,8 +90,10 @@ pub(crate) fn require_permissions(cluster: &Cluster, namespace: &str) -> Result<
     Ok(())
 }
 
-/// Stops the pods of claims, and gives each claim its incoming file. The claims stay in the `lock`,
-/// which must be set.
+/// Stops the pods of claims, and gives each claim its incoming file.
+///
+/// The caller must have written `lock` to the namespace. This function adds the claims to the lock,
+/// and leaves it to the caller to release them.
 pub(crate) fn execute(
     cluster: &Cluster,
     namespace: &str,
@@ -160,8 +162,10 @@ pub(crate) fn execute(
             None => Vec::new(),
         };
         numbers.push(&latest);
+        // An interrupted run may have recorded this number already.
         numbers.dedup();
-        let numbers = numbers[numbers.len().saturating_sub(MAX_RESTORE_NUMBERS)..].join(",");
+        let excess = numbers.len().saturating_sub(MAX_RESTORE_NUMBERS);
+        let numbers = numbers[excess..].join(",");
 
         let mut patch = switch.patch.clone();
         patch["metadata"] =
@@ -193,7 +197,8 @@ pub(crate) fn delete_pods(
         !is_terminal(pod) && pod_claims(pod).any(|claim| claims.contains(&*claim.name))
     });
 
-    // The server of a shared volume must outlast its clients. Its controller deletes it after them.
+    // Skip the NFS server of a shared volume, which must outlast its clients. Its controller
+    // deletes it when the clients have stopped.
     for pod in pods
         .iter()
         .filter(|pod| pod.controller().is_some() && !pod.is_terminating() && !is_server(pod))
@@ -284,6 +289,7 @@ fn unready_workload(cluster: &Cluster, namespace: &str, claims: &[&str]) -> Resu
                 continue;
             }
 
+            // A DaemonSet has no `replicas`.
             let wanted = workload["spec"]["replicas"]
                 .as_u64()
                 .or(workload["status"]["desiredNumberScheduled"].as_u64());

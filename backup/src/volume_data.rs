@@ -21,7 +21,9 @@ use serde_json::json;
 use transfer::{Size, VolumeId};
 
 use crate::cluster::{Cluster, MOVING_FROM, claim_name, require_no_takeover, volume_id};
-use crate::node_files::{NodeFiles, add_entry, existing_name, renamed, require_replaced_files};
+use crate::node_files::{
+    NodeFiles, add_entry, existing_file_id, moving_file_id, require_can_keep_file,
+};
 use crate::repository::{Backup, Repository};
 use crate::switch::Switch;
 
@@ -139,7 +141,7 @@ impl Restore<'_> {
         let found_files = files.find(&volume_id(volume), node_in_use)?;
 
         let source = source.unwrap_or_else(|| self.name_in_backup(volume));
-        let summary = self.summary(source)?;
+        let summary = self.summarize_backup(source)?;
         let backup = match summary {
             Some(summary) => BackedUp::Data(summary),
             None if is_excluded => BackedUp::Excluded,
@@ -152,6 +154,7 @@ impl Restore<'_> {
             backup,
         };
         let action = volume_file::decide(&state, self.choice)?;
+        // A replica is probably newer than the backup, so only `--overwrite` may ignore it.
         if is_bound && !matches!(action, FileAction::Use(_)) && !self.choice.wants_backup() {
             self.require_no_replica(volume)?;
         }
@@ -214,7 +217,7 @@ impl Restore<'_> {
         lock: &RestoreLock,
     ) -> Result<Option<DataPlan>> {
         let id = volume_id(volume);
-        let size = self.size(volume, self.data(source)?);
+        let size = self.restored_size(volume, self.backed_up_volume(source)?);
         // With the size in its name, the file of an interrupted run is not used for a volume that
         // has grown since.
         let name = format!("{}-restoring-{}-{}", id.name, lock.number, size.bytes);
@@ -228,10 +231,9 @@ impl Restore<'_> {
 
         let state = switch.state(self.cluster, lock.number)?;
         let step = switch_steps::next_step(state);
-        if step != Step::Done
-            && state.has_present
-            && (lock.has_data || lock.without_file.contains(claim))
-        {
+        let has_restored_file =
+            state.has_present && (lock.has_data || lock.without_file.contains(claim));
+        if step != Step::Done && has_restored_file {
             return Ok(None);
         }
         self.require_unchanged(volume)?;
@@ -253,7 +255,7 @@ impl Restore<'_> {
             },
             switch: Some(switch),
             bytes: if step == Step::Write {
-                self.needed_bytes(volume, source, self.summary(source)?)?
+                self.needed_bytes(volume, source, self.summarize_backup(source)?)?
             } else {
                 0
             },
@@ -302,10 +304,10 @@ impl Restore<'_> {
     pub(crate) fn write_data(&self, plan: &DataPlan) -> Result<()> {
         let id = volume_id(&plan.volume);
         let mut client = self.cluster.connect(&plan.node)?;
-        let name = existing_name(&mut client, &id)?;
+        let name = existing_file_id(&mut client, &id)?;
         // An interrupted move may have left the file under another name.
         if name.as_ref().is_some_and(|name| *name != id) {
-            client.rename(&renamed(&id), &id.name)?;
+            client.rename(&moving_file_id(&id), &id.name)?;
         }
 
         match plan.action {
@@ -314,6 +316,7 @@ impl Restore<'_> {
             }
             FileAction::CreateEmpty => {
                 let bytes = storage::capacity_bytes(&plan.volume).unsigned_abs();
+                // There is no original file system to match, so its layout is not constrained.
                 let size = Size {
                     bytes,
                     journal_blocks: u32::MAX,
@@ -383,22 +386,22 @@ impl Restore<'_> {
     }
 
     fn upload(&self, plan: &DataPlan, file: &VolumeId, replace: bool) -> Result<()> {
-        let data = self.data(&plan.source)?;
+        let data = self.backed_up_volume(&plan.source)?;
         let mut client = self.cluster.connect(&plan.node)?;
-        let mut upload = client.create(file, self.size(&plan.volume, data), replace)?;
+        let mut upload = client.create(file, self.restored_size(&plan.volume, data), replace)?;
         self.repository
             .read_volume(&plan.source, data, &mut upload)?;
         Ok(upload.commit()?)
     }
 
-    fn data(&self, source: &str) -> Result<&VolumeBackup> {
+    fn backed_up_volume(&self, source: &str) -> Result<&VolumeBackup> {
         let data = self.backup.manifest.volumes.get(source);
         Ok(data.ok_or(volume_file::FileRefusal::NoData)?)
     }
 
     /// Summarizes the files of a volume in the backup. Returns `None` if the backup lacks the
     /// volume.
-    fn summary(&self, source: &str) -> Result<Option<Summary>> {
+    fn summarize_backup(&self, source: &str) -> Result<Option<Summary>> {
         let Some(data) = self.backup.manifest.volumes.get(source) else {
             return Ok(None);
         };
@@ -418,7 +421,9 @@ impl Restore<'_> {
         source: &str,
         files: Option<Summary>,
     ) -> Result<u64> {
-        let size = self.size(volume, self.data(source)?).bytes;
+        let size = self
+            .restored_size(volume, self.backed_up_volume(source)?)
+            .bytes;
         let attributes = storage::csi_source(volume).and_then(|csi| csi.volume_attributes.as_ref());
         if storage::is_block(volume) || has_full_allocation(attributes) {
             return Ok(size);
@@ -428,7 +433,7 @@ impl Restore<'_> {
 
     /// Returns the size of the restored file, which is large enough for both the data and the
     /// present capacity.
-    fn size(&self, volume: &PersistentVolume, data: &VolumeBackup) -> Size {
+    fn restored_size(&self, volume: &PersistentVolume, data: &VolumeBackup) -> Size {
         Size {
             bytes: data
                 .bytes
@@ -448,14 +453,14 @@ impl Restore<'_> {
         replace: bool,
         node: &str,
     ) -> Result<String> {
-        let time = self.data(source)?.time;
+        let time = self.backed_up_volume(source)?.time;
         let age = human_duration(Timestamp::now().duration_since(time));
         let mut text = format!("on node {node} with its data of {time:.0}, {age} ago");
         if self.backup.manifest.failed.contains_key(source) {
             text.push_str(", because the backup could not read it");
         }
         if replace {
-            require_replaced_files(self.cluster, node, &volume_id(volume))?;
+            require_can_keep_file(self.cluster, node, &volume_id(volume))?;
             text.push_str(
                 "; `orlop volume recover` has the replaced file for a day if space allows",
             );
@@ -495,13 +500,16 @@ impl Restore<'_> {
             return Ok(());
         };
         let find_file = || -> Result<_> {
-            Ok(existing_name(
+            Ok(existing_file_id(
                 &mut self.cluster.connect(from)?,
                 &volume_id(&volume),
             )?)
         };
+        // If the node cannot be asked, assume that it still has the file.
+        let is_source_gone =
+            self.cluster.get::<Node>(None, from)?.is_none() || matches!(find_file(), Ok(None));
         ensure!(
-            self.cluster.get::<Node>(None, from)?.is_none() || matches!(find_file(), Ok(None)),
+            is_source_gone,
             "it is being moved, and node {from} may have its data; finish or cancel \
              `orlop volume move`, or delete that node if it is lost"
         );

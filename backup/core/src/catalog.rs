@@ -94,8 +94,9 @@ pub fn newest(backups: &[&Manifest], wanted: Wanted) -> Result<usize, NewestErro
     match newest[..] {
         [] => Err(NewestError::Empty),
         [index] => Ok(index),
+        // The cluster with the newest backup has replaced all the other clusters.
         [.., index]
-            if wanted.cluster.is_none() && succeeds_all(&backups[index].cluster, backups) =>
+            if wanted.cluster.is_none() && supersedes_all(&backups[index].cluster, backups) =>
         {
             Ok(index)
         }
@@ -114,7 +115,7 @@ fn contains_data_of(backup: &Manifest, namespace: &str) -> bool {
 
 /// Returns whether all backups have the origin of `cluster`, and no other cluster made a backup
 /// after the first backup of `cluster`.
-fn succeeds_all(cluster: &ClusterId, backups: &[&Manifest]) -> bool {
+fn supersedes_all(cluster: &ClusterId, backups: &[&Manifest]) -> bool {
     let mut since_first = backups.iter().skip_while(|backup| !backup.is_of(cluster));
     backups.iter().all(|backup| backup.is_related_to(cluster))
         && since_first.all(|backup| backup.is_of(cluster))

@@ -93,11 +93,12 @@ pub fn decide<'a>(state: &ClaimState<'a>) -> Result<ClaimAction<'a>, ClaimRefusa
     } = *state;
     let find_volume = |name: &str| volumes.iter().find(|volume| volume.name() == name);
     let present_volume_name = present.and_then(storage::volume_name);
-    let is_replaced =
+    let replaces_data =
         state.choice.wants_backup() && !state.skips_data && !selection::is_excluded(stored);
 
     let Some(name) = storage::volume_name(stored) else {
-        let has_newer_data = is_replaced && present_volume_name.is_some();
+        // The claim was unbound in the backup, so nothing can replace the data that it has now.
+        let has_newer_data = replaces_data && present_volume_name.is_some();
         return if has_newer_data {
             Err(ClaimRefusal::NotLocal)
         } else {
@@ -106,7 +107,8 @@ pub fn decide<'a>(state: &ClaimState<'a>) -> Result<ClaimAction<'a>, ClaimRefusa
     };
 
     if state.skips_data {
-        // A restore whose upload has failed leaves such a claim, and `volumeName` is immutable.
+        // After a failed upload, the claim names a volume that does not exist. `volumeName` is
+        // immutable, so without the data the claim would wait forever.
         if present_volume_name == Some(name)
             && find_volume(name).is_none()
             && is_local_claim(stored)
@@ -145,8 +147,8 @@ pub fn decide<'a>(state: &ClaimState<'a>) -> Result<ClaimAction<'a>, ClaimRefusa
 
     let local_volume = volume.filter(|volume| node_of(volume).is_some());
     match (other_volume_name, local_volume) {
-        (_, Some(local)) if is_replaced => Ok(ClaimAction::Replace(local)),
-        (None, None) if is_replaced && volume.is_some() => Err(ClaimRefusal::NotLocal),
+        (_, Some(local)) if replaces_data => Ok(ClaimAction::Replace(local)),
+        (None, None) if replaces_data && volume.is_some() => Err(ClaimRefusal::NotLocal),
         (None, _) => Ok(ClaimAction::Bind(volume)),
         (Some(_), None) => Err(ClaimRefusal::Incompatible),
         // An earlier restore already wrote the data to the other volume.

@@ -41,11 +41,11 @@ pub enum Conflicts {
 /// Watches the locks of other processes.
 #[derive(Debug, Default)]
 pub struct Observer {
-    locks: BTreeMap<String, Watched>,
+    locks: BTreeMap<String, WatchedLock>,
 }
 
 #[derive(Debug)]
-struct Watched {
+struct WatchedLock {
     files: BTreeSet<String>,
     unchanged_since: Duration,
     was_renewed: bool,
@@ -67,6 +67,8 @@ impl Access {
         }
     }
 
+    /// Returns the kinds of locks that block this kind. A prune does not wait for a writer, because
+    /// its own process holds the write lock.
     fn waits_for(self) -> &'static [Self] {
         match self {
             Self::Read => &[Self::Prune],
@@ -108,7 +110,7 @@ impl Observer {
         for (lock, files) in listed {
             let previous = self.locks.get(lock);
             if previous.is_none_or(|watched| watched.files != files) {
-                let watched = Watched {
+                let watched = WatchedLock {
                     files,
                     unchanged_since: elapsed,
                     was_renewed: previous.is_some(),

@@ -38,7 +38,8 @@ pub enum Step {
     Copy,
     /// Deletes the renamed file.
     DeleteSource,
-    /// Makes the renamed file a replaced file: nothing proves that the new node has its data.
+    /// Keeps the renamed file for `orlop volume recover`. This command did not make the file on the
+    /// new node, so that file may hold other data.
     SetSourceAside,
     /// Removes the record of the previous node.
     Finish,
@@ -90,7 +91,7 @@ pub fn start(
         (Some(_), None) => Ok(Start::Copy),
         (_, Some(_)) if choice.adopt => Ok(Start::Adopt),
         (None, Some(file)) => Err(MoveRefusal::OnlyAtDestination(file.node.clone())),
-        // The same files are copied nevertheless: pods write until they are stopped.
+        // Copy even if both files are equal now, because pods write until they are stopped.
         (_, Some(file)) if choice.overwrite || compare(file.summary, present) == Age::Same => {
             Ok(Start::Replace)
         }

@@ -80,7 +80,7 @@ pub fn creation_order<'a>(objects: &'a [StoredObject], namespace: &str) -> Vec<&
         .collect();
 
     restored.sort_by_cached_key(|object| {
-        // A quota refuses new objects until its usage is calculated.
+        // Quotas come last, because a quota refuses new objects until its usage is calculated.
         let is_last = object.resource == ResourceQuota::URL_PATH_SEGMENT;
         let priority = CREATED_FIRST
             .iter()
@@ -148,7 +148,7 @@ impl StoredObject {
 
     /// Returns whether it is a PersistentVolumeClaim.
     pub fn is_claim(&self) -> bool {
-        self.kind()
+        self.version_and_kind()
             == (
                 PersistentVolumeClaim::API_VERSION,
                 PersistentVolumeClaim::KIND,
@@ -157,17 +157,17 @@ impl StoredObject {
 
     /// Returns whether it is an Image of the cluster's registry.
     pub fn is_image(&self) -> bool {
-        self.kind() == (registry_core::API_VERSION, "Image")
+        self.version_and_kind() == (registry_core::API_VERSION, "Image")
     }
 
     /// Returns whether it is an App.
     pub fn is_app(&self) -> bool {
-        self.kind() == (registry_core::API_VERSION, "App")
+        self.version_and_kind() == (registry_core::API_VERSION, "App")
     }
 
     /// Returns whether it has this kind of the core group.
     pub fn is_core(&self, kind: &str) -> bool {
-        self.kind() == (Pod::API_VERSION, kind)
+        self.version_and_kind() == (Pod::API_VERSION, kind)
     }
 
     /// Returns whether it was being deleted.
@@ -191,13 +191,13 @@ impl StoredObject {
 
     /// Returns why the object is left out of a restore, or `None` if it is restored.
     pub fn why_left_out(&self) -> Option<&'static str> {
-        const DERIVED: Option<&str> = Some("a controller creates it again");
+        const RECREATED: Option<&str> = Some("a controller creates it again");
         let is_controlled = self
             .owners()
             .iter()
             .any(|owner| owner["controller"] == true);
 
-        match self.kind() {
+        match self.version_and_kind() {
             (Event::API_VERSION | "events.k8s.io/v1", Event::KIND) => {
                 Some("events describe previous objects")
             }
@@ -213,31 +213,34 @@ impl StoredObject {
             {
                 Some("it had finished, and must not run again")
             }
-            (Pod::API_VERSION, Pod::KIND) | ("discovery.k8s.io/v1", _) if is_controlled => DERIVED,
+            (Pod::API_VERSION, Pod::KIND) | ("discovery.k8s.io/v1", _) if is_controlled => {
+                RECREATED
+            }
             (PersistentVolumeClaim::API_VERSION, PersistentVolumeClaim::KIND)
                 if self.is_ephemeral() =>
             {
                 Some("it is an ephemeral volume of a pod")
             }
-            // A claim that was deleted by mistake stays for as long as its pod runs, and has the
-            // data of that pod.
+            // Restore these even if they were being deleted. A claim that was deleted by mistake
+            // stays for as long as its pod runs, and holds the data of that pod.
             (Pod::API_VERSION, PersistentVolumeClaim::KIND | Namespace::KIND) => None,
             (Endpoints::API_VERSION, Endpoints::KIND)
                 if !self
                     .text("/metadata/labels/endpoints.kubernetes.io~1managed-by")
                     .is_empty() =>
             {
-                DERIVED
+                RECREATED
             }
+            // This is the NetworkPolicy for the server of a shared volume.
             ("networking.k8s.io/v1", _)
                 if is_controlled
                     && self.object["spec"]["podSelector"]["matchLabels"][SERVER_POD_LABEL]
                         .is_string() =>
             {
-                DERIVED
+                RECREATED
             }
             (ConfigMap::API_VERSION, ConfigMap::KIND) if self.name() == "kube-root-ca.crt" => {
-                DERIVED
+                RECREATED
             }
             ("snapshot.storage.k8s.io/v1", _) => {
                 Some("backups do not contain the data of snapshots")
@@ -255,7 +258,7 @@ impl StoredObject {
                 (Outcome::Restored, "it was being deleted, but still existed")
             }
             None => (Outcome::Restored, "it was missing"),
-            Some(present) if self.completion_of(present).is_some() => (
+            Some(present) if self.settings_patch(present).is_some() => (
                 Outcome::Restored,
                 "a controller had created it without its settings",
             ),
@@ -309,7 +312,7 @@ impl StoredObject {
     /// Service `kube-dns`, which controllers create on their own.
     ///
     /// Returns `None` for other objects, and if the `present` object already has settings.
-    pub fn completion_of(&self, present: &Value) -> Option<Value> {
+    pub fn settings_patch(&self, present: &Value) -> Option<Value> {
         let annotations = self.dns_settings(&self.object);
         if !annotations.is_empty() && self.dns_settings(present).is_empty() {
             let version = &present["metadata"]["resourceVersion"];
@@ -365,7 +368,7 @@ impl StoredObject {
             object["metadata"]["annotations"][OWNERS_PENDING] = json!("true");
         }
 
-        match self.kind() {
+        match self.version_and_kind() {
             (Service::API_VERSION, Service::KIND) if object["spec"]["clusterIP"] != "None" => {
                 remove(&mut object, "/spec", &["clusterIP", "clusterIPs"]);
             }
@@ -384,7 +387,7 @@ impl StoredObject {
             }
             (PersistentVolume::API_VERSION, PersistentVolume::KIND) => {
                 remove(&mut object, "/spec/claimRef", &["uid", "resourceVersion"]);
-                // No node has a replica of the new file, or serves it.
+                // Forget the replica and the export, which belonged to the previous file.
                 remove(
                     &mut object,
                     "/metadata/annotations",
@@ -451,7 +454,7 @@ impl StoredObject {
         std::iter::successors(owner(self), move |object| owner(object)).take(MAX_OWNER_DEPTH)
     }
 
-    fn kind(&self) -> (&str, &str) {
+    fn version_and_kind(&self) -> (&str, &str) {
         (self.text("/apiVersion"), self.text("/kind"))
     }
 
@@ -571,10 +574,10 @@ mod tests {
         account.object["imagePullSecrets"] = json!([{"name": "registry"}]);
         changed["automountServiceAccountToken"] = json!(false);
         assert_eq!(
-            account.completion_of(&created).unwrap()["imagePullSecrets"][0]["name"],
+            account.settings_patch(&created).unwrap()["imagePullSecrets"][0]["name"],
             "registry"
         );
-        assert_eq!(account.completion_of(&changed), None);
+        assert_eq!(account.settings_patch(&changed), None);
         assert!(account.compare(Some(&changed)).1.contains("differs"));
         assert!(account.compare(Some(&account.object)).1.contains("same"));
     }
@@ -589,7 +592,7 @@ mod tests {
         service.object["metadata"]["annotations"] = annotations.clone();
         changed["metadata"]["annotations"] = json!({"orlop.dev/hosts": "192.0.2.11 nas"});
         assert_eq!(
-            service.completion_of(&created).unwrap()["metadata"]["annotations"],
+            service.settings_patch(&created).unwrap()["metadata"]["annotations"],
             annotations
         );
         assert!(service.compare(Some(&changed)).1.contains("differs"));

@@ -23,6 +23,7 @@ pub fn choose(
     nodes: &[Node],
     is_lost: &dyn Fn(&str) -> bool,
 ) -> BTreeMap<String, String> {
+    // Group the volumes by node and namespace. Each group is placed as a whole.
     let mut groups = BTreeMap::<_, Vec<&PersistentVolume>>::new();
     for volume in volumes {
         let Some(node) = node_of(volume) else {

@@ -89,9 +89,9 @@ pub fn decide(
 /// Changes the `verdicts` of [`decide`], so that the backups of the hours, days, weeks and months
 /// of `retention` stay.
 ///
-/// Periods are counted in the order of creation, and never compared with the present. So a clock
-/// that was wrong for a while takes the place of one period of each kind, and a pause of the
-/// backups expires nothing.
+/// Periods are counted in the order of creation, and never compared with the present. So a pause
+/// of the backups expires nothing, and backups from a day with a wrong clock use up only one daily,
+/// one weekly and one monthly slot.
 pub fn keep_periods(times: &[Timestamp], retention: Retention, verdicts: &mut [Verdict]) {
     let cluster_backups = times
         .iter()
@@ -102,12 +102,9 @@ pub fn keep_periods(times: &[Timestamp], retention: Retention, verdicts: &mut [V
     // The days, weeks and months whose last backup was found, each as its year and its number.
     let mut kept_periods: [BTreeSet<(i16, i16)>; 3] = Default::default();
     for (time, verdict) in cluster_backups {
-        let hours = newest
-            .get_or_insert(*time)
-            .duration_since(*time)
-            .as_hours()
-            .unsigned_abs();
-        let mut stays = hours < retention.hours as u64;
+        let newest_time = *newest.get_or_insert(*time);
+        let age_hours = newest_time.duration_since(*time).as_hours().unsigned_abs();
+        let mut stays = age_hours < retention.hours as u64;
 
         let date = time.to_zoned(TimeZone::UTC).date();
         let week = date.iso_week_date();

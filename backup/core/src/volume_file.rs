@@ -200,23 +200,27 @@ pub fn decide(state: &VolumeState, choice: Choice) -> Result<FileAction, FileRef
     // The target's file can make the upload unnecessary.
     let is_usable = |file: &&FoundFile| match age(file) {
         Age::Same => true,
+        // The volume outlived its claim on this node, so its file has the latest writes.
         Age::Newer => state.assignment == Assignment::Unbound && !choice.overwrite,
         Age::Older | Age::Unknown => false,
     };
     let usable = target_file.filter(is_usable);
-    let used = usable.map_or(backup, |file| file.summary);
+    let chosen_summary = usable.map_or(backup, |file| file.summary);
 
     // Without `--overwrite`, refuse to replace the target's file, or to ignore a file that may be
     // newer. The newest file is checked first, so that the error describes it.
-    let is_in_doubt = |file: &&FoundFile| {
+    let may_lose_data = |file: &&FoundFile| {
         if file.node == state.target {
             usable.is_none()
         } else {
-            matches!(compare(file.summary, used), Age::Newer | Age::Unknown)
+            matches!(
+                compare(file.summary, chosen_summary),
+                Age::Newer | Age::Unknown
+            )
         }
     };
     if !choice.overwrite
-        && let Some(file) = newest.into_iter().chain(state.files).find(is_in_doubt)
+        && let Some(file) = newest.into_iter().chain(state.files).find(may_lose_data)
     {
         return Err(FileRefusal::Differs(file.describe(backup, "the backup")));
     }
@@ -249,14 +253,14 @@ fn decide_in_use(
         if file.node == target_file.node {
             continue;
         }
-        let description = match (
-            compare(file.summary, target_file.summary),
-            compare(file.summary, backup),
-        ) {
+        let versus_target = compare(file.summary, target_file.summary);
+        let versus_backup = compare(file.summary, backup);
+        let description = match (versus_target, versus_backup) {
             (Age::Newer, _) | (Age::Unknown, Age::Newer | Age::Unknown) => {
                 file.describe(target_file.summary, "the one in use")
             }
-            // A pod that starts on an outdated file makes that file the newest.
+            // The file in use may look newer only because a pod has started on its outdated data.
+            // The other file can still hold writes that it lacks.
             (Age::Older, Age::Newer) if !choice.adopt => file.describe(backup, "the backup"),
             _ => continue,
         };

@@ -1,4 +1,7 @@
 //! Pushes the images of a backup to the cluster, and checks the result by reading it.
+//!
+//! An Image object *links* a blob by listing it in its status. The content of the blob is on the
+//! nodes, so a linked blob can be missing, for example after the cluster was restored on new hosts.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -143,7 +146,7 @@ impl<'a> ImageRestore<'a> {
             let is_moved = plan.moved.get(tag) == Some(digest);
             ensure!(
                 is_moved || present.tags.get(tag) == Some(digest),
-                self.lacks(&format!("tag {tag}"))
+                self.missing_part_message(&format!("tag {tag}"))
             );
         }
         Ok(self.describe(&plan, uploads, scope))
@@ -171,7 +174,7 @@ impl<'a> ImageRestore<'a> {
         if dry_run {
             ensure!(
                 is_stored || self.registry.has_blob(&blob.digest)?,
-                self.lacks(&part)
+                self.missing_part_message(&part)
             );
             return Ok(false);
         }
@@ -185,15 +188,13 @@ impl<'a> ImageRestore<'a> {
         let Err(error) = read() else { return Ok(false) };
         debug!(%error, digest = %blob.digest, "cannot read the blob; looking for another copy");
         if !is_stored {
-            // The node has deleted a corrupt copy by now, and garbage collection may have unlinked
-            // the blob.
-            let is_needless =
-                read().is_ok() || !self.registry.status()?.blobs.contains_key(&blob.digest);
-            return if is_needless {
-                Ok(false)
-            } else {
-                Err(error.context(self.lacks(&part)))
-            };
+            // The backup cannot help, but the failure may be harmless. The node has deleted its
+            // corrupt copy by now, so a second read may find an intact copy. Garbage collection may
+            // also have unlinked the blob.
+            if read().is_ok() || !self.registry.status()?.blobs.contains_key(&blob.digest) {
+                return Ok(false);
+            }
+            return Err(error.context(self.missing_part_message(&part)));
         }
 
         self.upload(&blob.digest)?;
@@ -203,12 +204,15 @@ impl<'a> ImageRestore<'a> {
 
     fn upload(&self, digest: &Digest) -> Result<()> {
         let part = format!("blob {}", digest.short());
-        let stored = self.stored.as_ref().with_context(|| self.lacks(&part))?;
+        let stored = self
+            .stored
+            .as_ref()
+            .with_context(|| self.missing_part_message(&part))?;
         let entry = stored
             .content
             .blobs
             .get(digest)
-            .with_context(|| self.lacks(&part))?;
+            .with_context(|| self.missing_part_message(&part))?;
 
         let blob = Descriptor::new("", digest.clone(), entry.size);
         let uploaded = self
@@ -218,7 +222,7 @@ impl<'a> ImageRestore<'a> {
     }
 
     fn put_manifest(&self, reference: &Reference, digest: &Digest) -> Result<()> {
-        let missing = || self.lacks(digest.as_str());
+        let missing = || self.missing_part_message(digest.as_str());
         let stored = self.stored.as_ref().with_context(missing)?;
         let entry = stored.content.manifests.get(digest).with_context(missing)?;
 
@@ -229,7 +233,7 @@ impl<'a> ImageRestore<'a> {
     }
 
     /// Returns the message for a part of the image that neither the cluster nor the backup has.
-    fn lacks(&self, part: &str) -> String {
+    fn missing_part_message(&self, part: &str) -> String {
         let cause = self
             .failure
             .map(|reason| format!(", because it could not read the image ({reason})"));

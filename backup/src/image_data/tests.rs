@@ -17,7 +17,7 @@ use registry_core::image::{ImageStatus, ManifestEntry};
 use registry_core::repository::{Replicas, link_blob, link_manifest};
 
 use super::restore::ImageRestore;
-use crate::registry::{Content, Registry};
+use crate::registry::{Registry, WriteContent};
 use crate::repository::{Backup, Mode, Repository};
 
 #[derive(Default)]
@@ -69,7 +69,7 @@ impl Registry for MemoryRegistry {
         Ok(Box::new(Cursor::new(bytes.context("no node has it")?)))
     }
 
-    fn upload(&self, blob: &Descriptor, content: Content) -> Result<()> {
+    fn upload(&self, blob: &Descriptor, content: WriteContent) -> Result<()> {
         let mut bytes = Vec::new();
         content(&mut bytes)?;
         assert_eq!(self.add(&bytes).digest, blob.digest);

@@ -15,7 +15,7 @@ use transfer::{Entry, FileType};
 use super::{CLUSTER_DIR, HOST, Repository, from_rustic, tree_of, volume_path};
 use crate::tree::to_node;
 
-type Data = Box<dyn Read + Send>;
+type FileReader = Box<dyn Read + Send>;
 
 /// Contents of a snapshot.
 pub(crate) struct Files {
@@ -23,7 +23,7 @@ pub(crate) struct Files {
     pub entries: Vec<Entry>,
     /// Returns a reader for the data of the entry with this index. Files that have not changed are
     /// never read.
-    pub open: Box<dyn Fn(usize) -> Data + Send + Sync>,
+    pub open: Box<dyn Fn(usize) -> FileReader + Send + Sync>,
 }
 
 /// Result of writing a snapshot.
@@ -85,6 +85,7 @@ impl Repository {
         if let Some(tag) = tag {
             snapshot.tags.add(tag.to_owned());
         }
+        // If the clock was set back, record the snapshot's true place in the order in its label.
         let position = next_position(self.snapshots_of(path).last().map(super::position), time);
         if position != time {
             snapshot.label = position.to_string();
@@ -164,8 +165,8 @@ impl Archived {
 // === impl Source ===
 
 impl ReadSource for Source {
-    type Open = Data;
-    type Iter = Box<dyn Iterator<Item = RusticResult<ReadSourceEntry<Data>>> + Send>;
+    type Open = FileReader;
+    type Iter = Box<dyn Iterator<Item = RusticResult<ReadSourceEntry<FileReader>>> + Send>;
 
     fn size(&self) -> RusticResult<Option<u64>> {
         Ok(None)

@@ -2,10 +2,11 @@
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::{Mode, Repository, is_initialized, unlock};
+use super::{Mode, Repository, is_initialized, open_with_key};
 use crate::target::Target;
 
-/// What a check expects and changes. `orlop backup enable` runs the last three in this order.
+/// What a check expects and changes. To prove that all servers use the same storage,
+/// `orlop backup enable` runs `Mark`, then `Marked`, and then `Create`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
     /// The repository must exist.
@@ -31,10 +32,10 @@ impl Repository {
             let backend = target.location.open(&target.credentials)?;
             let exists = is_initialized(&backend)?;
             if exists {
-                unlock(&backend, &target.key)?;
+                open_with_key(&backend, &target.key)?;
             }
 
-            // This comes before the probe, which would create a directory that is missing.
+            // Check the expectation first, because `probe` would create a missing directory.
             match check {
                 Check::Existing => ensure!(exists, "it does not exist"),
                 Check::Mark(id) => backend.set_mark(Some(id)).context("cannot write a file")?,

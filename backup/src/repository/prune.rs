@@ -1,5 +1,9 @@
 //! Deletes backups and frees their space, even when the storage is full. All functions need the
 //! write lock.
+//!
+//! restic stores data in files called *packs*. To *prune* is to delete the unused packs, and to
+//! *repack* is to copy the used parts of other packs into new packs. Both write a new index, so
+//! the repository holds a *reserve*: a file that is deleted to make room on a full storage.
 
 use std::collections::BTreeSet;
 
@@ -174,13 +178,11 @@ impl Repository {
 
             let pruned = backend.exclusively(report, || {
                 let needed = retention::needed_trees(&catalog.manifests());
-                let volumes = self
-                    .snapshots
-                    .iter()
-                    .filter(|snapshot| !snapshot.paths.contains(CLUSTER_DIR));
-                self.delete(
-                    volumes.filter(|snapshot| !needed.contains(tree_of(snapshot).as_str())),
-                )?;
+                let unused_snapshots = self.snapshots.iter().filter(|snapshot| {
+                    !snapshot.paths.contains(CLUSTER_DIR)
+                        && !needed.contains(tree_of(snapshot).as_str())
+                });
+                self.delete(unused_snapshots)?;
                 backend.delete_partial_packs()?;
                 self.prune()
             });

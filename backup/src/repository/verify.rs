@@ -1,4 +1,7 @@
 //! Checks that the data of backups exists, and that it can be read.
+//!
+//! The terms are restic's: a *tree* is a directory, a *blob* is a piece of a file, and a *pack* is
+//! a file of the repository that holds blobs. The *index* says which pack holds each blob.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -83,51 +86,51 @@ impl<'a> Verifier<'a> {
     }
 
     /// Checks the data of a volume.
-    pub fn volume(&mut self, volume: &str, data: &VolumeBackup) -> Result<()> {
-        self.snapshot(&volume_path(volume), &data.tree)
+    pub fn check_volume(&mut self, volume: &str, data: &VolumeBackup) -> Result<()> {
+        self.check_snapshot(&volume_path(volume), &data.tree)
     }
 
     /// Checks the data of an image.
-    pub fn image(&mut self, image: &str, data: &ImageBackup) -> Result<()> {
-        self.snapshot(&image_path(&ImageName::from_path(image)?), &data.tree)
+    pub fn check_image(&mut self, image: &str, data: &ImageBackup) -> Result<()> {
+        self.check_snapshot(&image_path(&ImageName::from_path(image)?), &data.tree)
     }
 
     /// Returns whether the data of a volume passes the check, and logs why it does not.
     pub fn is_volume_intact(&mut self, volume: &str, data: &VolumeBackup) -> bool {
-        self.volume(volume, data)
+        self.check_volume(volume, data)
             .inspect_err(|error| warn!(%error, volume, "treating the backed-up data as damaged"))
             .is_ok()
     }
 
     /// Returns whether the data of an image passes the check, and logs why it does not.
     pub fn is_image_intact(&mut self, image: &str, data: &ImageBackup) -> bool {
-        self.image(image, data)
+        self.check_image(image, data)
             .inspect_err(|error| warn!(%error, image, "treating the backed-up data as damaged"))
             .is_ok()
     }
 
-    fn snapshot(&mut self, path: &str, tree: &str) -> Result<()> {
+    fn check_snapshot(&mut self, path: &str, tree: &str) -> Result<()> {
         ensure!(
             self.repository
                 .snapshots_of(path)
                 .any(|snapshot| tree_of(snapshot) == tree),
             "its snapshot was deleted"
         );
-        self.tree(tree.parse().map_err(from_rustic)?)
+        self.check_tree(tree.parse().map_err(from_rustic)?)
     }
 
     /// Checks all parts of a backup, and returns the damaged parts.
-    fn backup(&mut self, backup: &Backup) -> Vec<Damage> {
-        let mut results = vec![self.tree(backup.snapshot.tree).context("objects")];
+    fn check_backup(&mut self, backup: &Backup) -> Vec<Damage> {
+        let mut results = vec![self.check_tree(backup.snapshot.tree).context("objects")];
         for (name, data) in &backup.manifest.volumes {
             results.push(
-                self.volume(name, data)
+                self.check_volume(name, data)
                     .with_context(|| format!("volume of {}", data.claim)),
             );
         }
         for (name, data) in &backup.manifest.images {
             results.push(
-                self.image(name, data)
+                self.check_image(name, data)
                     .with_context(|| format!("image {name}")),
             );
         }
@@ -139,7 +142,7 @@ impl<'a> Verifier<'a> {
     }
 
     /// Checks a tree with all its subtrees and blobs.
-    fn tree(&mut self, root: TreeId) -> Result<()> {
+    fn check_tree(&mut self, root: TreeId) -> Result<()> {
         let mut pending = vec![root];
         let mut visited = BTreeSet::new();
         while let Some(id) = pending.pop() {
@@ -160,7 +163,7 @@ impl<'a> Verifier<'a> {
                     .content
                     .iter()
                     .flatten()
-                    .map(|blob| self.blob(*blob))
+                    .map(|blob| self.check_blob(*blob))
                     .sum::<Result<u64>>()?;
                 ensure!(
                     self.blobs.is_none() || size == node.meta.size,
@@ -174,7 +177,7 @@ impl<'a> Verifier<'a> {
     }
 
     /// Checks a blob. Returns its size, or 0 if this verifier does not read data.
-    fn blob(&mut self, id: DataId) -> Result<u64> {
+    fn check_blob(&mut self, id: DataId) -> Result<u64> {
         let inner = &self.repository.inner;
         let pack = inner.get_index_entry(&id).map_err(from_rustic)?.pack;
         ensure!(
@@ -210,7 +213,7 @@ impl Repository {
     pub fn verify_backup(&self, backup: &Backup) -> Result<Vec<Damage>> {
         let mut verifier = Verifier::new(self)?;
         verifier.blobs = Some(BTreeMap::new());
-        Ok(verifier.backup(backup))
+        Ok(verifier.check_backup(backup))
     }
 
     /// Reads all data of all backups, and returns the parts of them that cannot be restored.
@@ -222,6 +225,7 @@ impl Repository {
             .inner
             .check(CheckOptions::default().read_data(true))
             .map_err(from_rustic)?;
+        // Despite its name, `is_ok` of rustic_core returns a `Result`.
         let is_intact = results.is_ok().is_ok();
 
         let mut verifier = Verifier::new(self)?;
@@ -234,7 +238,7 @@ impl Repository {
         let catalog = self.catalog();
         let mut damages = catalog.unreadable;
         for backup in &catalog.backups {
-            damages.extend(verifier.backup(backup));
+            damages.extend(verifier.check_backup(backup));
         }
 
         let findings: Vec<_> = results

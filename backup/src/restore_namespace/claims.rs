@@ -1,4 +1,7 @@
 //! Gives the claims of a restored namespace their volumes and data, and checks the result.
+//!
+//! A claim whose present file is replaced needs a *switch* (see [`crate::switch`]): its data is
+//! written to an *incoming* file first. All other claims receive their data directly.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -20,7 +23,7 @@ use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::json;
 
-use super::objects::Objects;
+use super::objects::ObjectCreator;
 use crate::cluster::{Cluster, MOVING_FROM};
 use crate::node_files::NodeFiles;
 use crate::switch::Switch;
@@ -112,6 +115,7 @@ pub(super) fn plan<'a>(
                 if matches!(action, ClaimAction::Replace(_)) && !is_lost {
                     plan.data = restore.plan_switch(stored.name(), volume, source, lock)?;
                 }
+                // Without a switch, compare the files on the nodes with the backup.
                 if plan.data.is_none() {
                     // `--to-node` moves only the volumes of lost nodes.
                     let target = match restore.to_node {
@@ -126,8 +130,10 @@ pub(super) fn plan<'a>(
                         is_excluded,
                     };
                     let data = restore.plan_data(files, request)?;
-                    plan.needs_lock |=
-                        data.node != node || !matches!(data.action, FileAction::Use(_));
+                    let keeps_file = data.node == node && matches!(data.action, FileAction::Use(_));
+                    if !keeps_file {
+                        plan.needs_lock = true;
+                    }
                     plan.data = Some(data);
                 }
             }
@@ -268,14 +274,14 @@ pub(super) fn finish(restore: &Restore, plans: &[ClaimPlan]) -> Result<()> {
 /// its volume.
 pub(super) fn execute_all<'a>(
     restore: &Restore,
-    created: &mut Objects<'a>,
+    creator: &mut ObjectCreator<'a>,
     plans: &[ClaimPlan<'a>],
     report: &mut Report,
 ) -> bool {
     let mut done = Vec::new();
     let mut failures = Vec::new();
     for plan in plans {
-        match execute(restore, created, plan) {
+        match execute(restore, creator, plan) {
             Ok(()) => done.push(plan),
             Err(error) => failures.push((plan, error)),
         }
@@ -303,13 +309,17 @@ pub(super) fn execute_all<'a>(
 
 /// Writes the data of a claim unless a switch does, prepares its PersistentVolume, and creates the
 /// claim.
-fn execute<'a>(restore: &Restore, created: &mut Objects<'a>, plan: &ClaimPlan<'a>) -> Result<()> {
+fn execute<'a>(
+    restore: &Restore,
+    creator: &mut ObjectCreator<'a>,
+    plan: &ClaimPlan<'a>,
+) -> Result<()> {
     let cluster = restore.cluster;
     let stored = plan.stored;
     let mut object = plan.stored.for_creation();
     object["spec"]["volumeName"] = json!(plan.volume);
     let Some(name) = plan.volume.as_deref() else {
-        created.create(stored, object)?;
+        creator.create(stored, object)?;
         return Ok(());
     };
 
@@ -336,7 +346,7 @@ fn execute<'a>(restore: &Restore, created: &mut Objects<'a>, plan: &ClaimPlan<'a
             if let Some(annotations) = object["metadata"]["annotations"].as_object_mut() {
                 annotations.remove(MOVING_FROM);
             }
-            created.create(volume, object)?;
+            creator.create(volume, object)?;
         } else {
             restore.assign(data)?;
         }
@@ -345,7 +355,7 @@ fn execute<'a>(restore: &Restore, created: &mut Objects<'a>, plan: &ClaimPlan<'a
     if plan.missing_volume.is_none() {
         reserve(cluster, name, stored, present.as_ref())?;
     }
-    created.create(stored, object)?;
+    creator.create(stored, object)?;
     Ok(())
 }
 

@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 use crate::cluster::Cluster;
 use crate::namespace_lock;
 
-/// Objects that a restore has created or found.
-pub(super) struct Objects<'a> {
+/// Creates objects in the cluster, and remembers their UIDs for the owner references.
+pub(super) struct ObjectCreator<'a> {
     cluster: &'a Cluster,
     /// Maps the UIDs in the backup to the UIDs in the cluster.
     uids: BTreeMap<String, String>,
@@ -23,7 +23,7 @@ pub(super) struct Objects<'a> {
     without_owners: Vec<&'a StoredObject>,
 }
 
-impl<'a> Objects<'a> {
+impl<'a> ObjectCreator<'a> {
     pub fn new(cluster: &'a Cluster) -> Self {
         Self {
             cluster,
@@ -138,7 +138,7 @@ impl<'a> Objects<'a> {
         let present = self.create(stored, object)?;
         if let Some(patch) = present
             .as_ref()
-            .and_then(|present| stored.completion_of(present))
+            .and_then(|present| stored.settings_patch(present))
         {
             let patch = Patch::new(PatchType::Merge, patch);
             self.cluster.block_on(

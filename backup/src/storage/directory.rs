@@ -16,8 +16,13 @@ use super::timeout::{TIMEOUT, transfer_time};
 /// Absolute path of a repository.
 pub(super) struct Directory(pub PathBuf);
 
-/// Returns the names and sizes of the entries of a directory. The size of a subdirectory is `None`.
-fn entries(directory: &Path) -> io::Result<Vec<(String, Option<u64>)>> {
+enum EntryKind {
+    File { size: u64 },
+    Directory,
+}
+
+/// Returns the entries of a directory with their names. A missing directory has no entries.
+fn entries(directory: &Path) -> io::Result<Vec<(String, EntryKind)>> {
     let Some(listing) = if_exists(fs::read_dir(directory))? else {
         return Ok(Vec::new());
     };
@@ -28,12 +33,14 @@ fn entries(directory: &Path) -> io::Result<Vec<(String, Option<u64>)>> {
         let Some(metadata) = if_exists(fs::metadata(entry.path()))? else {
             continue;
         };
-        let size = if entry.file_type()?.is_dir() {
-            None
+        let kind = if entry.file_type()?.is_dir() {
+            EntryKind::Directory
         } else {
-            Some(metadata.len())
+            EntryKind::File {
+                size: metadata.len(),
+            }
         };
-        entries.push((entry.file_name().to_string_lossy().into_owned(), size));
+        entries.push((entry.file_name().to_string_lossy().into_owned(), kind));
     }
     Ok(entries)
 }
@@ -41,8 +48,8 @@ fn entries(directory: &Path) -> io::Result<Vec<(String, Option<u64>)>> {
 // === impl Directory ===
 
 impl Directory {
-    /// Runs `work`, which transfers `bytes`, on another thread: a call to a network file system can
-    /// block forever.
+    /// Runs `work` on another thread, because a call to a network file system can block forever.
+    /// `bytes` is the amount of data that `work` transfers, and extends the time limit.
     fn with_timeout<T: Send + 'static>(
         &self,
         path: &str,
@@ -63,10 +70,10 @@ impl Directory {
 impl Storage for Directory {
     fn list(&self, directory: &str) -> Result<Vec<(String, u64)>> {
         let mut files = Vec::new();
-        for (name, size) in self.with_timeout(directory, 0, entries)? {
-            match size {
-                Some(size) => files.push((name, size)),
-                None => files.extend(self.list(&format!("{directory}/{name}"))?),
+        for (name, kind) in self.with_timeout(directory, 0, entries)? {
+            match kind {
+                EntryKind::File { size } => files.push((name, size)),
+                EntryKind::Directory => files.extend(self.list(&format!("{directory}/{name}"))?),
             }
         }
         Ok(files)

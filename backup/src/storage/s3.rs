@@ -31,8 +31,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Number of retries after network errors and server errors. The delay starts at one second, and
 /// doubles.
 const RETRIES: u32 = 4;
-/// Number of attempts that may time out. They share [`TIMEOUT`].
-const SILENT_ATTEMPTS: u32 = 2;
+/// Number of attempts that may time out. [`TIMEOUT`] is divided among them.
+const MAX_TIMEOUTS: u32 = 2;
 
 /// `[http://|https://]HOST[:PORT]/BUCKET[/PREFIX]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -206,7 +206,7 @@ impl S3 {
             let is_final = |status: StatusCode| {
                 !status.is_server_error() && status != StatusCode::TOO_MANY_REQUESTS
             };
-            let is_last = retries == RETRIES || timeouts == SILENT_ATTEMPTS;
+            let is_last = retries == RETRIES || timeouts == MAX_TIMEOUTS;
             if is_last || result.as_ref().is_ok_and(|(status, _)| is_final(*status)) {
                 return result;
             }
@@ -222,16 +222,20 @@ impl S3 {
 
     /// Sends a request once. The URL is removed from errors, because it contains the signature.
     async fn exchange(&self, request: reqwest::Request) -> Result<(StatusCode, Bytes)> {
-        let silence = TIMEOUT / SILENT_ATTEMPTS;
-        let sent = request
+        let idle_timeout = TIMEOUT / MAX_TIMEOUTS;
+        let body_bytes = request
             .body()
             .and_then(reqwest::Body::as_bytes)
             .map_or(0, |body| body.len() as u64);
-        let response = timeout(silence + transfer_time(sent), self.client.execute(request)).await?;
+        let response = timeout(
+            idle_timeout + transfer_time(body_bytes),
+            self.client.execute(request),
+        )
+        .await?;
         let mut response = response.map_err(reqwest::Error::without_url)?;
 
         let mut body = Vec::new();
-        while let Some(chunk) = timeout(silence, response.chunk())
+        while let Some(chunk) = timeout(idle_timeout, response.chunk())
             .await?
             .map_err(reqwest::Error::without_url)?
         {

@@ -85,6 +85,7 @@ impl FromStr for Address {
             EXPECTED
         );
 
+        // A colon before `]` belongs to an IPv6 address, and does not start a port.
         let (host, port) = match host
             .rsplit_once(':')
             .filter(|(_, port)| !port.contains(']'))
@@ -134,6 +135,7 @@ impl Sftp {
             Access::Owner,
             Durability::Unsynced,
         )?;
+        // `ISOLATED_OPTIONS` makes `ssh` look up the server under the alias `repository`.
         let hosts: String = host_keys
             .lines()
             .map(|line| format!("repository {line}\n"))
@@ -275,7 +277,7 @@ impl Storage for Sftp {
                 debug!(%error, path = %partial, "cannot delete the partial file; it stays");
             }
         }
-        // SFTP has no status for a full disk.
+        // SFTP has no status for a full disk, so the message names the likely causes.
         written.context("the server has not stored the file; check its free space and permissions")
     }
 

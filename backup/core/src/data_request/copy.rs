@@ -89,7 +89,8 @@ pub(super) fn add_claim(
     }
     selection.objects.push(copy);
 
-    // The copy of any other PersistentVolume would be the same storage.
+    // Copy only local volumes. With another driver, the copied PersistentVolume would refer to the
+    // storage of the original.
     if let Some(volume) = volume.filter(|volume| volume.text("/spec/csi/driver") == DRIVER) {
         let mut copy = selection.copy_of(volume);
         copy.object["metadata"]["name"] = json!(volume_name);
@@ -125,7 +126,7 @@ pub(super) fn add_app(
             if is_needed && spec.entry(&ObjectId::of(&object.object)).is_none() {
                 referrers.push(object.object.clone());
                 let mut copy = selection.copy_of(object);
-                selection.rename_in_secret(&mut copy)?;
+                selection.rewrite_secret_data(&mut copy)?;
                 selection.objects.push(copy);
             }
         }
@@ -179,7 +180,7 @@ pub(super) fn add_app(
             ..spec
         }
     ));
-    selection.rename(&mut object);
+    selection.rewrite_references(&mut object);
     object["metadata"]["namespace"] = json!(selection.namespace);
     selection.objects.push(StoredObject {
         resource: "apps".to_owned(),
@@ -272,24 +273,26 @@ impl Selection {
             "/metadata",
             &["ownerReferences", "managedFields"],
         );
-        self.rename(&mut copy.object);
+        self.rewrite_references(&mut copy.object);
         copy
     }
 
     /// Rewrites all references to the original's namespace, so that they refer to the copy's
     /// namespace.
-    fn rename(&self, value: &mut Value) {
+    fn rewrite_references(&self, value: &mut Value) {
         match value {
-            Value::String(text) => *text = self.renamed(text),
-            Value::Array(items) => items.iter_mut().for_each(|item| self.rename(item)),
+            Value::String(text) => *text = self.rewrite_text(text),
+            Value::Array(items) => items
+                .iter_mut()
+                .for_each(|item| self.rewrite_references(item)),
             Value::Object(fields) => {
                 for (key, mut field) in std::mem::take(fields) {
                     let is_namespace = key == "namespace" || key == "kubernetes.io/metadata.name";
                     if is_namespace && field == self.source_namespace {
                         field = json!(self.namespace);
                     }
-                    self.rename(&mut field);
-                    fields.insert(self.renamed(&key), field);
+                    self.rewrite_references(&mut field);
+                    fields.insert(self.rewrite_text(&key), field);
                 }
             }
             _ => {}
@@ -298,7 +301,7 @@ impl Selection {
 
     /// Rewrites the references in the data of a Secret, which often contains the address of a
     /// database. Other objects stay unchanged.
-    fn rename_in_secret(&self, copy: &mut StoredObject) -> Result<(), serde_json::Error> {
+    fn rewrite_secret_data(&self, copy: &mut StoredObject) -> Result<(), serde_json::Error> {
         if !copy.is_core(Secret::KIND) {
             return Ok(());
         }
@@ -306,7 +309,7 @@ impl Selection {
         let mut data = Secret::deserialize(&copy.object)?.data;
         for value in data.iter_mut().flat_map(|data| data.values_mut()) {
             if let Ok(text) = std::str::from_utf8(&value.0) {
-                value.0 = self.renamed(text).into_bytes();
+                value.0 = self.rewrite_text(text).into_bytes();
             }
         }
         copy.object["data"] = json!(data);
@@ -328,7 +331,7 @@ impl Selection {
     }
 
     /// Returns a text with the names of the copy's images, Services and ServiceAccounts.
-    fn renamed(&self, text: &str) -> String {
+    fn rewrite_text(&self, text: &str) -> String {
         let Self {
             source_namespace: from,
             namespace: to,

@@ -10,9 +10,10 @@ use serde_json::{Value, json};
 use super::StoredObject;
 use crate::report::Report;
 
-/// Removes from the status of an App what describes the pods at the time of the backup. The
-/// deadlines of a rollout, and its observation, start again: they would include the time since the
-/// backup.
+/// Removes the fields of an App's status that describe its pods at the time of the backup.
+///
+/// A rollout in the phase `Observing` starts that phase again. Otherwise the time since the backup
+/// would count as time in which its pods were healthy.
 pub(super) fn reset_rollout(status: &mut Value) {
     let Value::Object(fields) = status else {
         return;
@@ -80,7 +81,7 @@ pub fn owned_by<'a>(app: &StoredObject, objects: &'a [StoredObject]) -> Vec<&'a 
 ///
 /// The objects of such an App must not be restored: the App may have pruned them, and a Job that
 /// was running may have completed.
-pub fn has_moved_on(app: &StoredObject, present: &Value) -> bool {
+pub fn has_changed_since_backup(app: &StoredObject, present: &Value) -> bool {
     ["/spec", "/status/jobs"]
         .iter()
         .any(|part| present.pointer(part) != app.object.pointer(part))
@@ -95,7 +96,8 @@ pub fn failed_part(
     objects: &[&StoredObject],
     report: &Report,
 ) -> Option<String> {
-    // A copy has no UID. It waits for everything, because only its data is restored once it exists.
+    // An App without a UID is a copy for another namespace. Any failure holds it back: once the
+    // copy exists, a repeated command restores only its data, and not the failed object.
     if app.uid().is_empty() {
         return report.failures().next().map(|(name, _)| name.to_owned());
     }
@@ -157,9 +159,10 @@ mod tests {
         assert_eq!(names(&order), "web-1 web migrate-1 shop");
         assert_eq!(names(&owned_by(app, &objects)), "web web-1");
         assert!(
-            !has_moved_on(app, &app.object) && has_moved_on(app, &json!({"spec": {"retry": 1}}))
+            !has_changed_since_backup(app, &app.object)
+                && has_changed_since_backup(app, &json!({"spec": {"retry": 1}}))
         );
-        assert!(has_moved_on(
+        assert!(has_changed_since_backup(
             app,
             &json!({"status": {"jobs": [{"state": "Completed"}]}})
         ));

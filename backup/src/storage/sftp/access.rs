@@ -68,7 +68,7 @@ impl SshConfig {
             .flat_map(|list| list.split(' '))
             .chain([extra_file])
         {
-            // Before OpenSSH 8.4, the paths are not expanded.
+            // Expand `~`, because `ssh -G` does not do so before OpenSSH 8.4.
             let in_home = file
                 .strip_prefix("~/")
                 .and_then(|rest| Some(std::env::home_dir()?.join(rest)));
@@ -139,8 +139,8 @@ impl Address {
             )
         })?;
 
-        // The login verifies the host key as the user has configured. An accepted key goes to the
-        // first file.
+        // The login verifies the host key as the user has configured. `ssh` adds a newly accepted
+        // key to the first file of known hosts, so list a temporary file first.
         let config = SshConfig::load(self)?;
         let accepted = directory.path().join("known_hosts").display().to_string();
         let mut options = vec![format!(
@@ -195,7 +195,8 @@ impl Sftp {
             .session
             .open_with_flags_and_attributes(AUTHORIZED_KEYS, flags, mode(0o600))
             .await?;
-        // Not all servers obey APPEND, and the last line may lack its end.
+        // Seek, because not all servers obey APPEND. Start with a newline, because the last line
+        // of the file may lack one.
         file.seek(SeekFrom::End(0)).await?;
         file.write_all(format!("\n{RESTRICTIONS} {public_key}\n").as_bytes())
             .await?;
