@@ -18,6 +18,9 @@
 //!   document or not at all.
 //! - `audited`: replace the response with the audit annotations of the last request, for the
 //!   following checks.
+//! - `join NODE`: claim a node name, as a host does when it joins.
+//! - `certificate NODE`: check the certificate of the host that has joined. Then `/revocation`
+//!   contains why it is revoked, or `none`.
 //! - `strip KEY TEXT`: remove a text from a stored value.
 //! - `reconcile`: reconcile the bootstrap objects, as the leader does while it runs.
 
@@ -194,6 +197,11 @@ fn runtime_storage_and_priority_classes_are_applied() {
 #[test]
 fn rbac_allows_what_roles_grant() {
     check(include_str!("fixtures/rbac.txt"));
+}
+
+#[test]
+fn deleted_node_loses_access_before_its_finalizers_are_removed() {
+    check(include_str!("fixtures/node_deletion.txt"));
 }
 
 #[test]

@@ -9,11 +9,12 @@ use apiserver_core::aggregator::{self, discovered::DiscoveredApi};
 use apiserver_core::audit::AuditAnnotations;
 use apiserver_core::bootstrap::{self, ReconcileInput};
 use apiserver_core::jwt::SigningKey;
+use apiserver_core::node_keys::CertifiedKey;
 use apiserver_core::webhook_calls::{ReviewKind, WebhookCall, WebhookError};
 use apiserver_core::{
     ApiServerConfig, ClusterState, CommitResponse, Consistency, IdGenerator, ParsedRequest,
-    PlanProgress, RequestInfo, RequestPlan, Response, StateIndexes, User, WebhookCalls,
-    resume_request,
+    PlanProgress, RequestInfo, RequestPlan, Response, StateIndexes, User, WebhookCalls, node_names,
+    resume_request, revocation,
 };
 use base64::Engine as _;
 use jiff::{SignedDuration, Timestamp};
@@ -21,6 +22,9 @@ use rand::SeedableRng;
 use serde_json::{Value, json};
 use store_core::Snapshot;
 use store_core::state::StateMachine;
+
+/// UID in the certificate of each host that joins.
+const HOST_UID: &str = "host";
 
 struct Cluster {
     machine: StateMachine,
@@ -227,6 +231,32 @@ impl Cluster {
         outcome
     }
 
+    fn join(&mut self, node: &str) -> Result<(), String> {
+        let claim = node_names::claim(self.machine.snapshot(), node, HOST_UID)
+            .map_err(|_| "cannot claim the node name")?;
+        self.commit(&claim);
+        Ok(())
+    }
+
+    fn check_node_certificate(&mut self, node: &str) {
+        let user = User {
+            uid: HOST_UID.to_owned(),
+            ..User::authenticated(&format!("system:node:{node}"), &["system:nodes".into()])
+        };
+        let key = CertifiedKey {
+            key: String::new(),
+            not_before: Timestamp::MIN,
+            not_after: Timestamp::MAX,
+        };
+
+        let snapshot = self.machine.snapshot();
+        let reason = match revocation::check_certificate(snapshot, &user, &key, self.now) {
+            Ok(()) => "none".to_owned(),
+            Err(reason) => format!("{reason:?}"),
+        };
+        self.response.1 = json!({ "revocation": reason });
+    }
+
     fn strip_stored(&mut self, rest: &str) -> Result<(), String> {
         let (key, text) = rest.split_once(' ').ok_or("strip KEY TEXT")?;
         let stored = self
@@ -291,6 +321,11 @@ impl Cluster {
                             .insert(name, value.parse().map_err(|_| "bad header")?),
                     ),
                 }
+                Ok(())
+            }
+            "join" => self.join(rest),
+            "certificate" => {
+                self.check_node_certificate(rest);
                 Ok(())
             }
             "strip" => self.strip_stored(rest),

@@ -67,6 +67,7 @@ fn add_deletion(
                 value: value.clone(),
                 expires_at_ms,
             });
+            allocations::begin_release(call, &old, txn);
             (op_index, value)
         }
     }
