@@ -126,7 +126,7 @@ fn requested_version(info: &RequestInfo) -> Option<(&str, &str, &str)> {
 /// Rejects paths in which the other server could find another resource than the one that was
 /// authorized.
 fn check_path(info: &RequestInfo) -> Result<(), ApiError> {
-    let authorized = info
+    let authorized_path = info
         .path
         .strip_suffix(&*info.proxy_path)
         .unwrap_or(&info.path)
@@ -139,7 +139,7 @@ fn check_path(info: &RequestInfo) -> Result<(), ApiError> {
     let has_dots = decoded
         .split('/')
         .any(|segment| matches!(segment, "." | ".."));
-    if has_dots || authorized.contains("%2f") || authorized.contains("//") {
+    if has_dots || authorized_path.contains("%2f") || authorized_path.contains("//") {
         return Err(errors::bad_request(
             "path segments may not be empty, '.' or '..', or contain '/'",
         ));

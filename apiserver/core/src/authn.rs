@@ -117,8 +117,11 @@ pub(crate) fn check_claims(
 ) -> Result<(User, Vec<String>), TokenError> {
     if claims["iss"] == token_secret::ISSUER && claims["exp"].is_null() {
         // Such a token names no audience, and is for the API server.
-        let shared = shared_audiences(&config.audiences.as_slice().into(), audiences)?;
-        return Ok((token_secret::user(snapshot, token, claims, now)?, shared));
+        let accepted_audiences = shared_audiences(&config.audiences.as_slice().into(), audiences)?;
+        return Ok((
+            token_secret::user(snapshot, token, claims, now)?,
+            accepted_audiences,
+        ));
     }
 
     if claims["iss"].as_str() != Some(&config.issuer) {
@@ -134,8 +137,8 @@ pub(crate) fn check_claims(
         return Err(TokenError::NotYetValid);
     }
 
-    let shared = shared_audiences(&claims["aud"], audiences)?;
-    Ok((bound_user(snapshot, claims, now)?, shared))
+    let accepted_audiences = shared_audiences(&claims["aud"], audiences)?;
+    Ok((bound_user(snapshot, claims, now)?, accepted_audiences))
 }
 
 /// Returns the subset of `audiences` that the `aud` claim names. Fails if the subset is empty.
@@ -145,48 +148,50 @@ fn shared_audiences(claim: &Value, audiences: &[String]) -> Result<Vec<String>, 
         Value::Array(names) => names.iter().any(|name| name.as_str() == Some(audience)),
         _ => false,
     };
-    let shared: Vec<String> = audiences
+    let accepted_audiences: Vec<String> = audiences
         .iter()
         .filter(|audience| is_for(audience))
         .cloned()
         .collect();
-    if shared.is_empty() {
+    if accepted_audiences.is_empty() {
         Err(TokenError::Audience)
     } else {
-        Ok(shared)
+        Ok(accepted_audiences)
     }
 }
 
+/// Returns the service account of a token. Fails if the account, or the pod, Secret or node that
+/// the token is bound to, no longer exists.
 fn bound_user(snapshot: &Snapshot, claims: &Value, now: Timestamp) -> Result<User, TokenError> {
     let check_bound = |plural, kind, namespace, reference| {
         check_bound_object(snapshot, plural, kind, namespace, reference, now)
     };
-    let private = &claims["kubernetes.io"];
-    let namespace = private["namespace"]
+    let private_claims = &claims["kubernetes.io"];
+    let namespace = private_claims["namespace"]
         .as_str()
         .ok_or(TokenError::Claim("kubernetes.io.namespace"))?;
-    let account = &private["serviceaccount"];
+    let account = &private_claims["serviceaccount"];
     let name = account["name"]
         .as_str()
         .ok_or(TokenError::Claim("kubernetes.io.serviceaccount.name"))?;
     check_bound("serviceaccounts", "service account", namespace, account)?;
 
     let mut extra = BTreeMap::new();
-    if private["pod"].is_object() {
-        check_bound("pods", "pod", namespace, &private["pod"])?;
-        add_extra(&mut extra, EXTRA_POD_NAME, &private["pod"]["name"]);
-        add_extra(&mut extra, EXTRA_POD_UID, &private["pod"]["uid"]);
+    if private_claims["pod"].is_object() {
+        check_bound("pods", "pod", namespace, &private_claims["pod"])?;
+        add_extra(&mut extra, EXTRA_POD_NAME, &private_claims["pod"]["name"]);
+        add_extra(&mut extra, EXTRA_POD_UID, &private_claims["pod"]["uid"]);
     }
-    if private["secret"].is_object() {
-        check_bound("secrets", "secret", namespace, &private["secret"])?;
+    if private_claims["secret"].is_object() {
+        check_bound("secrets", "secret", namespace, &private_claims["secret"])?;
     }
-    if private["node"].is_object() {
+    if private_claims["node"].is_object() {
         // The token of a pod is bound to the pod. Its node is only additional information.
-        if !private["pod"].is_object() {
-            check_bound("nodes", "node", "", &private["node"])?;
+        if !private_claims["pod"].is_object() {
+            check_bound("nodes", "node", "", &private_claims["node"])?;
         }
-        add_extra(&mut extra, EXTRA_NODE_NAME, &private["node"]["name"]);
-        add_extra(&mut extra, EXTRA_NODE_UID, &private["node"]["uid"]);
+        add_extra(&mut extra, EXTRA_NODE_NAME, &private_claims["node"]["name"]);
+        add_extra(&mut extra, EXTRA_NODE_UID, &private_claims["node"]["uid"]);
     }
     if let Some(id) = claims["jti"].as_str() {
         extra.insert(EXTRA_CREDENTIAL.into(), vec![format!("JTI={id}")]);
@@ -218,7 +223,7 @@ fn check_bound_object(
 ) -> Result<(), TokenError> {
     let name = reference["name"].as_str().unwrap_or_default();
     let stored = snapshot
-        .get(&storage_keys::object("", plural, namespace, name))
+        .get(&storage_keys::core_object(plural, namespace, name))
         .map(|entry| entry.value());
     let uid = stored
         .as_ref()

@@ -29,7 +29,7 @@ mod rbac_policy;
 const NAMESPACES: &[&str] = &["default", "kube-node-lease", "kube-public", "kube-system"];
 
 /// Prefixes below which a created or deleted object can require reconciliation.
-const WATCHED: &[&str] = &[
+const WATCHED_PREFIXES: &[&str] = &[
     "/apiregistration.k8s.io/apiservices/",
     "/core/configmaps/kube-public/",
     "/core/configmaps/kube-system/",
@@ -58,7 +58,9 @@ pub struct ChangeMarker(Vec<u64>);
 
 /// Returns the marker of these indexes.
 pub fn change_marker(derived: &StateIndexes) -> ChangeMarker {
-    let counts = WATCHED.iter().map(|prefix| derived.count_of(prefix));
+    let counts = WATCHED_PREFIXES
+        .iter()
+        .map(|prefix| derived.count_of(prefix));
     let revisions = [derived.crds().revision(), derived.flow_control().revision()];
     ChangeMarker(revisions.into_iter().chain(counts).collect())
 }
@@ -77,12 +79,12 @@ pub fn reconcile_txns(
         ids,
         txns: Vec::new(),
     };
-    planner.common_objects(input.config);
+    planner.ensure_common_objects(input.config);
     for (kind, role) in rbac_policy::namespaced::all() {
-        planner.role(kind, role);
+        planner.ensure_role(kind, role);
     }
-    planner.api_services(api_services::desired(&input.derived.crds().groups()));
-    planner.service_addresses();
+    planner.reconcile_api_services(api_services::desired(&input.derived.crds().groups()));
+    planner.ensure_ip_addresses();
 
     let mut config_maps = vec![cluster_info::authentication(
         input.authority,
@@ -109,12 +111,12 @@ pub fn bootstrap_txns(
         ids,
         txns: Vec::new(),
     };
-    planner.common_objects(config);
+    planner.ensure_common_objects(config);
     for class in priority_classes() {
-        planner.create("scheduling.k8s.io/v1", "PriorityClass", class);
+        planner.create_if_missing("scheduling.k8s.io/v1", "PriorityClass", class);
     }
     for (kind, role) in rbac_policy::all(&config.component_roles) {
-        planner.role(kind, role);
+        planner.ensure_role(kind, role);
     }
     planner.txns
 }
@@ -202,17 +204,17 @@ struct BootstrapPlanner<'a, 'i, 'r> {
 // === impl BootstrapPlanner ===
 
 impl BootstrapPlanner<'_, '_, '_> {
-    fn common_objects(&mut self, config: &ApiServerConfig) {
+    fn ensure_common_objects(&mut self, config: &ApiServerConfig) {
         for name in NAMESPACES {
-            self.create("v1", "Namespace", json!({"metadata": {"name": name}}));
+            self.create_if_missing("v1", "Namespace", json!({"metadata": {"name": name}}));
         }
-        self.kubernetes_service(config);
-        self.service_range(config);
-        self.flow_control();
+        self.ensure_kubernetes_service(config);
+        self.ensure_service_cidr(config);
+        self.reconcile_flow_control();
     }
 
     /// Creates an object if it does not exist.
-    fn create(&mut self, api_version: &str, kind: &str, object: Value) {
+    fn create_if_missing(&mut self, api_version: &str, kind: &str, object: Value) {
         let Some(resource) = ResourceRegistry::builtin().by_type(api_version, kind) else {
             return;
         };
@@ -221,15 +223,14 @@ impl BootstrapPlanner<'_, '_, '_> {
             .get(&system_objects::key(resource, &object))
             .is_none()
         {
-            self.add(resource, object);
+            self.plan_creation(resource, object);
         }
     }
 
     /// Plans the creation of an object. While its namespace is being deleted, nothing is planned; a
     /// later run creates the object.
-    fn add(&mut self, resource: &Resource, object: Value) {
-        let namespace =
-            storage_keys::object("", "namespaces", "", object::meta(&object, "namespace"));
+    fn plan_creation(&mut self, resource: &Resource, object: Value) {
+        let namespace = storage_keys::namespace_object(object::meta(&object, "namespace"));
         let is_terminating = |entry: &KeyValue| {
             json_scan::locate(&entry.value(), &["metadata", "deletionTimestamp"]).is_some()
         };
@@ -263,7 +264,7 @@ impl BootstrapPlanner<'_, '_, '_> {
         };
         let key = system_objects::key(resource, &object);
         let Some(entry) = self.snapshot.get(&key) else {
-            return self.add(resource, object);
+            return self.plan_creation(resource, object);
         };
         let Some(old) = object::parse(&entry.value()) else {
             return;
@@ -272,7 +273,7 @@ impl BootstrapPlanner<'_, '_, '_> {
         let mut new = old.clone();
         change(&mut new, &object);
         // Cannot fail for a built-in resource.
-        let _ = resource_ops::default(resource, &mut new);
+        let _ = resource_ops::set_defaults(resource, &mut new);
         if object::is_unchanged(&new, &old) {
             return;
         }
@@ -304,17 +305,17 @@ impl BootstrapPlanner<'_, '_, '_> {
     }
 
     /// Creates a role or binding, or restores its missing parts.
-    fn role(&mut self, kind: &str, role: Value) {
+    fn ensure_role(&mut self, kind: &str, role: Value) {
         self.reconcile("rbac.authorization.k8s.io/v1", kind, role, merge_role);
     }
 
     /// Creates the service `default/kubernetes` with the first address of the service range, and
     /// allocates this address.
-    fn kubernetes_service(&mut self, config: &ApiServerConfig) {
+    fn ensure_kubernetes_service(&mut self, config: &ApiServerConfig) {
         let cluster_ip = config.kubernetes_service_ip().to_string();
         let claim = storage_keys::service_ip(&cluster_ip);
         let index = self.txns.len();
-        self.create(
+        self.create_if_missing(
             "v1",
             "Service",
             json!({
@@ -349,7 +350,7 @@ impl BootstrapPlanner<'_, '_, '_> {
     }
 
     /// Creates the ServiceCIDR of the cluster's service ranges.
-    fn service_range(&mut self, config: &ApiServerConfig) {
+    fn ensure_service_cidr(&mut self, config: &ApiServerConfig) {
         let ready = json!({
             "type": service_cidr::READY,
             "status": "True",
@@ -362,7 +363,7 @@ impl BootstrapPlanner<'_, '_, '_> {
             .iter()
             .map(ToString::to_string)
             .collect();
-        self.create(
+        self.create_if_missing(
             "networking.k8s.io/v1",
             "ServiceCIDR",
             json!({
@@ -377,7 +378,7 @@ impl BootstrapPlanner<'_, '_, '_> {
     }
 
     /// Creates missing IPAddress objects of allocated service addresses.
-    fn service_addresses(&mut self) {
+    fn ensure_ip_addresses(&mut self) {
         let snapshot = self.snapshot;
         for (claim, entry) in snapshot.prefix(storage_keys::SERVICE_IPS) {
             let Some(address) = storage_keys::service_ip_of(claim) else {
@@ -412,9 +413,9 @@ impl BootstrapPlanner<'_, '_, '_> {
         }
     }
 
-    fn flow_control(&mut self) {
+    fn reconcile_flow_control(&mut self) {
         const VERSION: &str = "flowcontrol.apiserver.k8s.io/v1";
-        let planned = self.txns.len();
+        let earlier_txn_count = self.txns.len();
         // Keep manual changes to the spec, unless the object is mandatory or has the annotation
         // `apf.kubernetes.io/autoupdate-spec: "true"`.
         let reset_spec = |stored: &mut Value, desired: &Value| {
@@ -437,15 +438,15 @@ impl BootstrapPlanner<'_, '_, '_> {
 
         // A FlowSchema is not dangling if its level is about to be re-created. The next run sees
         // the result.
-        if self.txns.len() == planned
+        if self.txns.len() == earlier_txn_count
             && let Some(resource) = ResourceRegistry::builtin().by_type(VERSION, "FlowSchema")
         {
-            self.dangling_conditions(resource);
+            self.update_dangling_conditions(resource);
         }
     }
 
     /// Sets the condition `Dangling` of each FlowSchema.
-    fn dangling_conditions(&mut self, resource: &Resource) {
+    fn update_dangling_conditions(&mut self, resource: &Resource) {
         let snapshot = self.snapshot;
         let time = api::time::format(self.now);
         for (_, entry) in snapshot.prefix(storage_keys::FLOW_SCHEMAS) {
@@ -478,7 +479,7 @@ impl BootstrapPlanner<'_, '_, '_> {
     }
 
     /// Re-creates missing APIServices, and deletes those whose versions are not served any more.
-    fn api_services(&mut self, desired: Vec<Value>) {
+    fn reconcile_api_services(&mut self, desired: Vec<Value>) {
         let snapshot = self.snapshot;
         let label = |object: &Value| object["metadata"]["labels"][api_services::LABEL].clone();
         let key =
@@ -505,9 +506,9 @@ impl BootstrapPlanner<'_, '_, '_> {
             .prefix(&key(""))
             .filter(|(key, _)| !desired_keys.contains(*key))
         {
-            let is_ours = object::parse(&entry.value())
+            let was_created_for_crd = object::parse(&entry.value())
                 .is_some_and(|object| label(&object) == api_services::DYNAMIC);
-            if is_ours {
+            if was_created_for_crd {
                 let unchanged = Condition::Revision(entry.mod_revision);
                 self.txns
                     .push(Txn::delete(key.clone()).with_condition(key.clone(), unchanged));

@@ -123,7 +123,7 @@ impl RequestContext<'_> {
         if self.resource.crd_version.is_none() {
             // An earlier release may have stored the object without some defaults. Adding them is
             // not a change.
-            crate::resource_ops::default(self.storage_resource(), &mut stored)?;
+            crate::resource_ops::set_defaults(self.storage_resource(), &mut stored)?;
         }
         if !uses_webhook(self.resource) || stored["apiVersion"] == *self.resource.api_version() {
             return Ok(stored);
@@ -232,10 +232,10 @@ fn convert_objects(
     target_version: &str,
     mut objects: Vec<Value>,
 ) -> Result<Vec<Value>, PlanError> {
-    let outdated: Vec<usize> = (0..objects.len())
+    let outdated_indexes: Vec<usize> = (0..objects.len())
         .filter(|index| objects[*index]["apiVersion"] != *target_version)
         .collect();
-    let Some(converter) = resource
+    let Some(webhook_config) = resource
         .crd_version
         .as_ref()
         .and_then(|custom| custom.conversion_webhook.as_ref())
@@ -244,7 +244,7 @@ fn convert_objects(
     };
 
     let mut pending = Vec::new();
-    for batch in outdated.chunks(BATCH_SIZE) {
+    for batch in outdated_indexes.chunks(BATCH_SIZE) {
         let first = &objects[batch[0]];
         let invalid = |why: String| {
             let source = format!(
@@ -264,7 +264,7 @@ fn convert_objects(
 
         let webhook_call = build_call(
             state.snapshot,
-            converter,
+            webhook_config,
             target_version,
             batch.iter().map(|index| &objects[*index]),
         )
@@ -279,7 +279,7 @@ fn convert_objects(
         };
 
         let originals: Vec<&Value> = batch.iter().map(|index| &objects[*index]).collect();
-        let converted = read(response, target_version, &originals)
+        let converted = parse_response(response, target_version, &originals)
             .map_err(|error| invalid(error.to_string()))?;
         for (index, object) in batch.iter().zip(converted) {
             objects[*index] = object;
@@ -294,11 +294,11 @@ fn convert_objects(
 
 fn build_call<'o>(
     snapshot: &store_core::Snapshot,
-    converter: &Value,
+    webhook_config: &Value,
     target_version: &str,
     objects: impl Iterator<Item = &'o Value>,
 ) -> Result<WebhookCall, WebhookError> {
-    if !items(&converter["conversionReviewVersions"])
+    if !items(&webhook_config["conversionReviewVersions"])
         .iter()
         .any(|version| version == "v1")
     {
@@ -307,7 +307,8 @@ fn build_call<'o>(
         ));
     }
 
-    let target = WebhookClientConfig::read(&converter["clientConfig"]).target(snapshot, TIMEOUT)?;
+    let target =
+        WebhookClientConfig::read(&webhook_config["clientConfig"]).target(snapshot, TIMEOUT)?;
     let objects: Vec<&Value> = objects.collect();
     let request = json!({"desiredAPIVersion": target_version, "objects": objects});
     Ok(WebhookCall::new(ReviewKind::Conversion, target, &request))
@@ -315,7 +316,7 @@ fn build_call<'o>(
 
 /// Returns the converted objects of a response. They keep their metadata, except for labels and
 /// annotations.
-fn read(
+fn parse_response(
     response: &Value,
     target_version: &str,
     originals: &[&Value],

@@ -18,7 +18,8 @@ use crate::object::{self, meta};
 use crate::request_context::RequestContext;
 use crate::storage_keys;
 
-/// Checks that the CRD of a new custom object exists.
+/// Checks that the CRD of a new custom object exists and is not terminating. Adds the precondition
+/// that the CRD is unchanged at commit time.
 pub(crate) fn check_definition(
     call: &RequestContext<'_>,
     compares: &mut Vec<Compare>,
@@ -49,10 +50,10 @@ pub(crate) fn check_definition(
 
 /// Assigns the names of a CRD again if an update changes them.
 pub(crate) fn update(call: &RequestContext<'_>, new: &mut Value, old: &Value, txn: &mut Txn) {
-    let names_changed = new["spec"]["names"] != old["spec"]["names"]
+    let needs_assignment = new["spec"]["names"] != old["spec"]["names"]
         || new["status"]["conditions"].is_null()
         || Approval::of(new) != Approval::of(old);
-    if names_changed {
+    if needs_assignment {
         assign_names(call, new, txn);
     }
 }

@@ -31,10 +31,10 @@ pub(crate) fn respond(
         .filter(|part| !part.is_empty())
         .collect();
     let document = match parts.as_slice() {
-        ["version"] => version(state),
+        ["version"] => version_info(state),
         ["api"] => match aggregated_form(request)? {
             Some(form) => {
-                return Ok(aggregated(state, &served_groups, form, |group| {
+                return Ok(aggregated_discovery(state, &served_groups, form, |group| {
                     group.name.is_empty()
                 }));
             }
@@ -42,11 +42,11 @@ pub(crate) fn respond(
         },
         ["apis"] => match aggregated_form(request)? {
             Some(form) => {
-                return Ok(aggregated(state, &served_groups, form, |group| {
+                return Ok(aggregated_discovery(state, &served_groups, form, |group| {
                     !group.name.is_empty()
                 }));
             }
-            None => groups(&served_groups),
+            None => group_list(&served_groups),
         },
         ["apis", name] => {
             let requested = served_groups.iter().find(|group| group.name == *name);
@@ -55,9 +55,9 @@ pub(crate) fn respond(
             document["apiVersion"] = "v1".into();
             document
         }
-        ["api", version] => resources(state, "", version)?,
-        ["apis", group, version] => resources(state, group, version)?,
-        [".well-known", "openid-configuration"] => issuer(state),
+        ["api", version] => resource_list(state, "", version)?,
+        ["apis", group, version] => resource_list(state, group, version)?,
+        [".well-known", "openid-configuration"] => openid_configuration(state),
         ["openid", "v1", "jwks"] => {
             let keys: Vec<Value> = state
                 .config
@@ -71,13 +71,13 @@ pub(crate) fn respond(
                 ..response
             });
         }
-        [] => paths(&served_groups),
+        [] => root_paths(&served_groups),
         _ => return Err(errors::no_such_path()),
     };
     Ok(Response::document(StatusCode::OK, &document))
 }
 
-fn version(state: &ClusterState<'_>) -> Value {
+fn version_info(state: &ClusterState<'_>) -> Value {
     let served = &state.config.kubernetes_version;
     let mut numbers = served.split('.');
     json!({
@@ -121,7 +121,7 @@ fn group(group: &ApiGroup) -> Value {
     json!({"name": group.name, "versions": versions, "preferredVersion": preferred})
 }
 
-fn groups(served_groups: &[ApiGroup]) -> Value {
+fn group_list(served_groups: &[ApiGroup]) -> Value {
     let groups: Vec<Value> = served_groups
         .iter()
         .filter(|group| !group.name.is_empty())
@@ -130,7 +130,7 @@ fn groups(served_groups: &[ApiGroup]) -> Value {
     json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
 }
 
-fn resources(state: &ClusterState<'_>, group: &str, version: &str) -> Result<Value, ApiError> {
+fn resource_list(state: &ClusterState<'_>, group: &str, version: &str) -> Result<Value, ApiError> {
     let mut entries = Vec::new();
     for resource in state.of_version(group, version) {
         entries.push(resource_entry(resource));
@@ -215,7 +215,7 @@ fn aggregated_form(request: &ParsedRequest) -> Result<Option<OutputForm>, ApiErr
     }
 }
 
-fn aggregated(
+fn aggregated_discovery(
     state: &ClusterState<'_>,
     served_groups: &[ApiGroup],
     form: OutputForm,
@@ -306,7 +306,7 @@ fn resource_discovery(resource: &Resource) -> Value {
 }
 
 /// Returns the OpenID Connect discovery document for service account tokens.
-fn issuer(state: &ClusterState<'_>) -> Value {
+fn openid_configuration(state: &ClusterState<'_>) -> Value {
     let algorithms: BTreeSet<&str> = state
         .config
         .signing_keys
@@ -323,7 +323,7 @@ fn issuer(state: &ClusterState<'_>) -> Value {
     })
 }
 
-fn paths(served_groups: &[ApiGroup]) -> Value {
+fn root_paths(served_groups: &[ApiGroup]) -> Value {
     let mut paths: Vec<String> = [
         "/api",
         "/api/v1",

@@ -27,7 +27,7 @@ pub(crate) fn check_leader_term(
 ) -> Result<RequestPlan, ApiError> {
     let txn = match &mut plan {
         RequestPlan::Commit(commit) => &mut commit.txn,
-        RequestPlan::DeleteBatch(part) => &mut part.txn,
+        RequestPlan::DeleteBatch(batch) => &mut batch.txn,
         RequestPlan::Respond(_)
         | RequestPlan::CallWebhooks(_)
         | RequestPlan::QueryHistory(_)
@@ -52,7 +52,7 @@ fn update_fences(snapshot: &Snapshot, txn: &mut Txn) {
                 let Some(fence) = storage_keys::lease_fence(key) else {
                     continue;
                 };
-                let Some(term) = term(&value.bytes) else {
+                let Some(term) = lease_term(&value.bytes) else {
                     continue;
                 };
                 if snapshot
@@ -80,7 +80,7 @@ fn update_fences(snapshot: &Snapshot, txn: &mut Txn) {
 
 /// Returns the term in a stored Lease: `TRANSITIONS HOLDER`. Returns `None` for a Lease that does
 /// not count its transitions, such as the Lease of a node.
-fn term(lease: &[u8]) -> Option<String> {
+fn lease_term(lease: &[u8]) -> Option<String> {
     let transitions = json_scan::scalar(lease, &["spec", "leaseTransitions"])?;
     let holder = json_scan::text(lease, &["spec", "holderIdentity"]).unwrap_or_default();
     Some(format!("{transitions} {holder}"))

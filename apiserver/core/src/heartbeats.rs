@@ -88,7 +88,7 @@ struct Entry {
     /// Arrival on the monotonic clock.
     received_at: Duration,
     /// Arrival on the [`AvailabilityClock`].
-    available_at: Duration,
+    received_at_availability: Duration,
 }
 
 /// Clock that runs only while the server runs and has a quorum. Heartbeats and requests drive it,
@@ -165,7 +165,7 @@ impl HeartbeatTable {
         let entry = Entry {
             heartbeat,
             received_at: server.now,
-            available_at: self.clock.now,
+            received_at_availability: self.clock.now,
         };
         if let Some(previous) = self.entries.get_mut(node) {
             *previous = entry;
@@ -183,7 +183,7 @@ impl HeartbeatTable {
 
         self.advance(server);
         let body = if path == SILENCE {
-            serde_json::to_vec(&self.silence(server))
+            serde_json::to_vec(&self.silence_report(server))
         } else {
             serde_json::to_vec(&self.list(server.now))
         };
@@ -213,23 +213,23 @@ impl HeartbeatTable {
         }
     }
 
-    fn silence(&self, server: ServerStatus<'_>) -> SilenceReport<'_> {
-        let since = |time: Duration| self.clock.now.saturating_sub(time).as_millis();
+    fn silence_report(&self, server: ServerStatus<'_>) -> SilenceReport<'_> {
+        let millis_since = |time: Duration| self.clock.now.saturating_sub(time).as_millis();
         let since_outage = self
             .entries
             .iter()
-            .filter(|(_, entry)| entry.available_at >= self.clock.up_since);
-        let current = self
+            .filter(|(_, entry)| entry.received_at_availability >= self.clock.up_since);
+        let recent_entries = self
             .entries
             .values()
             .filter(|entry| entry.age(server.now) <= MAX_CURRENT_AGE);
-        let unreachable = current.flat_map(|entry| &entry.heartbeat.unreachable_nodes);
+        let unreachable = recent_entries.flat_map(|entry| &entry.heartbeat.unreachable_nodes);
 
         SilenceReport {
             has_quorum: server.has_quorum,
-            uptime_millis: since(self.clock.up_since),
+            uptime_millis: millis_since(self.clock.up_since),
             silence_millis: since_outage
-                .map(|(node, entry)| (node.as_str(), since(entry.available_at)))
+                .map(|(node, entry)| (node.as_str(), millis_since(entry.received_at_availability)))
                 .collect(),
             unreachable_nodes: unreachable.map(String::as_str).collect(),
         }
@@ -279,7 +279,5 @@ impl AvailabilityClock {
 }
 
 fn node_exists(snapshot: &Snapshot, node: &str) -> bool {
-    snapshot
-        .get(&storage_keys::object("", "nodes", "", node))
-        .is_some()
+    snapshot.get(&storage_keys::node_object(node)).is_some()
 }

@@ -53,7 +53,7 @@ impl HistoryCopies {
 
     /// Stores the answer to [`HistoryCopies::next_query`].
     pub fn insert(&mut self, now: u64, node: &str, report: Report) {
-        let max_bytes = self.node_bytes();
+        let max_bytes = self.max_bytes_per_node();
         let runs = self.0.entry(node.to_owned()).or_default();
         let mut run = match runs.iter().position(|run| run.id == report.run) {
             Some(index) => runs.remove(index),
@@ -77,7 +77,7 @@ impl HistoryCopies {
 
     /// Removes what is older than a day, or exceeds the share of its node.
     pub fn expire(&mut self, now: u64) {
-        let max_bytes = self.node_bytes();
+        let max_bytes = self.max_bytes_per_node();
         self.0.retain(|_, runs| {
             trim(runs, now, max_bytes);
             !runs.is_empty()
@@ -98,11 +98,11 @@ impl HistoryCopies {
         query: &Query,
         answer: Option<Report>,
     ) -> Vec<Report> {
-        let current = answer.as_ref().map(|report| report.run);
+        let current_run = answer.as_ref().map(|report| report.run);
         let mut reports = Vec::new();
         if let Some(runs) = self.0.get(node) {
             for run in runs {
-                if Some(run.id) != current
+                if Some(run.id) != current_run
                     && let Some(report) = run.query(now, query)
                 {
                     reports.push(report);
@@ -114,7 +114,7 @@ impl HistoryCopies {
     }
 
     /// Returns each node's share of the memory, leaving room for one more node.
-    fn node_bytes(&self) -> usize {
+    fn max_bytes_per_node(&self) -> usize {
         (MAX_BYTES / (self.0.len() + 1)).min(MAX_NODE_BYTES)
     }
 }
@@ -124,7 +124,7 @@ impl HistoryCopies {
 fn trim(runs: &mut Vec<Run>, now: u64, mut max_bytes: usize) {
     runs.retain(|run| now.saturating_sub(run.copied_at) < DAY);
     for run in runs.iter_mut().rev() {
-        let clock = run.clock(now);
+        let clock = run.agent_time(now);
         run.history.trim(clock, max_bytes);
         max_bytes = max_bytes.saturating_sub(run.history.bytes());
     }
@@ -136,7 +136,7 @@ impl Run {
     /// Returns the selected series. For a namespace, it omits the coarse point in which the period
     /// begins: that can have data of an earlier namespace with the same name.
     fn query(&self, now: u64, query: &Query) -> Option<Report> {
-        let clock = self.clock(now);
+        let clock = self.agent_time(now);
         let mut query = query.clone();
         if !query.namespace.is_empty() && !query.coarse && clock > query.seconds {
             let start = clock - query.seconds;
@@ -147,7 +147,7 @@ impl Run {
     }
 
     /// Returns the time that the agent's clock would show.
-    fn clock(&self, now: u64) -> u64 {
+    fn agent_time(&self, now: u64) -> u64 {
         self.uptime
             .saturating_add(now.saturating_sub(self.copied_at))
     }

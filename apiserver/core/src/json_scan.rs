@@ -19,8 +19,9 @@ pub fn locate(bytes: &[u8], path: &[&str]) -> Option<Range<usize>> {
     Some(offset..skip_value(bytes, offset)?)
 }
 
-/// Whether there is a value at `path`. Faster than [`locate`] for a field that few objects have.
-pub fn has_rare_field(bytes: &[u8], path: &[&str]) -> bool {
+/// Whether there is a value at `path`. This first searches the bytes for the field's name, so it is
+/// faster than [`locate`] for a field that few objects have.
+pub fn has_field(bytes: &[u8], path: &[&str]) -> bool {
     let name = path.last().copied().unwrap_or_default();
     // Without escapes, a name can be written in only one way.
     let may_exist =
@@ -41,6 +42,7 @@ pub fn scalar<'a>(bytes: &'a [u8], path: &[&str]) -> Option<Cow<'a, str>> {
     let raw = &bytes[range];
     match raw.first()? {
         b'"' => unquote(raw),
+        // An object, an array or `null`.
         b'{' | b'[' | b'n' => None,
         _ => std::str::from_utf8(raw).ok().map(Cow::Borrowed),
     }
@@ -71,6 +73,7 @@ pub fn members(bytes: &[u8]) -> impl Iterator<Item = (Cow<'_, str>, Range<usize>
 /// Returns the parts of a stored object that remain without `apiVersion` and `kind`. Stored objects
 /// have no white space.
 pub fn without_type_meta(bytes: &[u8]) -> impl Iterator<Item = Range<usize>> + use<> {
+    // Cutting out two members leaves at most three parts.
     let mut parts: [Range<usize>; 3] = Default::default();
     let mut removed = 0;
     let mut part_start = 0;
@@ -298,7 +301,7 @@ mod tests {
             r#"{"a":{"c":"b"},"b":1}"#,
             r#"{"a":{}}"#,
         ];
-        let found = documents.map(|document| has_rare_field(document.as_bytes(), &["a", "b"]));
+        let found = documents.map(|document| has_field(document.as_bytes(), &["a", "b"]));
         assert_eq!(found, [true, true, false, false]);
     }
 

@@ -195,6 +195,7 @@ impl<K: KeyId + Clone> KeyRotation<K> {
             self.retired.insert(0, RetiredKey { key, until });
         }
 
+        // Remove the retired keys whose overlap has ended and on which nothing depends.
         self.retired
             .retain(|retired| now < retired.until || is_needed(retired.key.id()));
     }

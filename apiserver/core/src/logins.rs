@@ -49,7 +49,10 @@ pub fn create(
     now: Timestamp,
 ) -> Result<(Login, Txn), ApiError> {
     check_name(&request.name).map_err(|error| errors::bad_request(&error.to_string()))?;
-    let is_valid = |name: &str| is_dns1123_label(name.strip_suffix(PREVIEWS).unwrap_or(name));
+    // A login for preview namespaces has a pattern such as `shop-pr-*` in place of a namespace.
+    // `PREVIEWS` is the suffix of that pattern.
+    let is_valid_namespace =
+        |name: &str| is_dns1123_label(name.strip_suffix(PREVIEWS).unwrap_or(name));
     let user = match &request.namespace {
         None if caller.in_group(MASTERS) => format!("{USER_PREFIX}{}", request.name),
         None => {
@@ -57,7 +60,7 @@ pub fn create(
                 "only root of a server gets a personal login; run `orlop login USER@SERVER`",
             ));
         }
-        Some(namespace) if is_valid(namespace) && !namespace.starts_with("kube-") => {
+        Some(namespace) if is_valid_namespace(namespace) && !namespace.starts_with("kube-") => {
             format!("{USER_PREFIX}{namespace}:{}", request.name)
         }
         Some(_) => {
@@ -83,8 +86,9 @@ pub fn create(
     Ok((Login { user, uid }, txn))
 }
 
-/// Returns the login whose certificate the caller may renew. It comes from the certificate, not
-/// from the content of the record, so whoever can write Secrets cannot change its permissions.
+/// Returns the login whose certificate the caller may renew. The user name is taken from the
+/// caller's certificate, not from the record. So whoever can write Secrets cannot change the
+/// permissions of a login.
 ///
 /// # Errors
 /// If the caller is no valid login.
@@ -93,6 +97,8 @@ pub fn renewable(snapshot: &Snapshot, caller: &User) -> Result<Login, ApiError> 
         user: caller.name.clone(),
         uid: caller.uid.clone(),
     };
+    // The new certificate gets the group that follows from the user name. Require that the caller
+    // has this group already, so that a renewal adds no permission.
     if caller.name.starts_with(USER_PREFIX)
         && caller.in_group(login.group())
         && !is_revoked(snapshot, caller)
@@ -105,7 +111,7 @@ pub fn renewable(snapshot: &Snapshot, caller: &User) -> Result<Login, ApiError> 
 }
 
 fn record_key(uid: &str) -> Bytes {
-    storage_keys::object("", "secrets", NAMESPACE, &object_name(uid))
+    storage_keys::core_object("secrets", NAMESPACE, &object_name(uid))
 }
 
 fn forbidden(reason: &str) -> ApiError {

@@ -108,7 +108,7 @@ impl NodeKeys {
         Some((entry.mod_revision, keys))
     }
 
-    fn write(&self, node: &str) -> Txn {
+    fn to_txn(&self, node: &str) -> Txn {
         // Strings can always be encoded.
         Txn::put(
             storage_keys::node_key(node),
@@ -142,8 +142,8 @@ pub fn access(
     }
 }
 
-/// Returns the transaction that records the key `certified`. `presented` is the key that has
-/// authenticated the request.
+/// Returns the transaction that records the newly `certified` key. `presented` is the key that has
+/// authenticated a renewal, and stays current for now. With `None`, the new key is current at once.
 pub fn record_certified(node: &str, uid: &str, presented: Option<&str>, certified: &str) -> Txn {
     let (current, next) = match presented {
         Some(presented) => (presented.to_owned(), Some(certified.to_owned())),
@@ -154,7 +154,7 @@ pub fn record_certified(node: &str, uid: &str, presented: Option<&str>, certifie
         current,
         next,
     }
-    .write(node)
+    .to_txn(node)
 }
 
 /// Returns the transaction that makes `key` the only current one, after a node has connected with
@@ -172,7 +172,7 @@ pub fn record_use(snapshot: &Snapshot, user: &User, key: &str) -> Option<Txn> {
         next: None,
     };
     let txn = keys
-        .write(node)
+        .to_txn(node)
         .with_condition(storage_keys::node_key(node), Condition::Revision(revision));
     Some(txn.with_condition(storage_keys::node_name(node), Condition::Present))
 }

@@ -8,7 +8,6 @@
 use api::names;
 use api::status::{GroupResource, Status};
 use api_typed::node::PROMOTION_ANNOTATION;
-use bytes::Bytes;
 use store_core::{Compare, Condition, Op, Snapshot, Txn};
 
 use crate::errors::{self, ApiError};
@@ -56,14 +55,14 @@ pub fn node_uid(caller: &User, random: String) -> String {
 }
 
 /// Returns the part of a node's UID that names its server.
-fn server_of(uid: &str) -> Option<&str> {
+fn server_prefix(uid: &str) -> Option<&str> {
     let (server, _random) = uid.rsplit_once('/')?;
     Some(server)
 }
 
 /// Returns the name of the server that runs the node with this UID.
 pub fn server_name(uid: &str) -> Option<&str> {
-    server_of(uid)?.strip_prefix(SERVER_NODE_UID)
+    server_prefix(uid)?.strip_prefix(SERVER_NODE_UID)
 }
 
 /// Certificate renewal of a node.
@@ -83,23 +82,26 @@ pub struct NodeRenewal {
 /// passes to the server of its name.
 pub fn claim(snapshot: &Snapshot, name: &str, uid: &str) -> Result<Txn, ApiError> {
     check_name(name)?;
-    let node = node_key(name);
-    let key = storage_keys::node_name(name);
+    let node = storage_keys::node_object(name);
+    let claim_key = storage_keys::node_name(name);
 
     // A server may replace its own earlier claim, or the claim of the node that it was promoted
     // from.
-    let is_same_server = server_of(uid).is_some()
-        && claimed_by(snapshot, name).as_deref().and_then(server_of) == server_of(uid);
+    let is_same_server = server_prefix(uid).is_some()
+        && claimed_by(snapshot, name)
+            .as_deref()
+            .and_then(server_prefix)
+            == server_prefix(uid);
     let annotation = ["metadata", "annotations", PROMOTION_ANNOTATION];
     let is_promoted = server_name(uid) == Some(name)
         && snapshot
             .get(&node)
             .is_some_and(|entry| json_scan::text(&entry.value(), &annotation).is_some());
     if (is_same_server || is_promoted)
-        && let Some(entry) = snapshot.get(&key)
+        && let Some(entry) = snapshot.get(&claim_key)
     {
-        return Ok(Txn::put(key.clone(), uid.to_owned())
-            .with_condition(key, Condition::Revision(entry.mod_revision)));
+        return Ok(Txn::put(claim_key.clone(), uid.to_owned())
+            .with_condition(claim_key, Condition::Revision(entry.mod_revision)));
     }
 
     if snapshot.get(&node).is_some() {
@@ -109,7 +111,7 @@ pub fn claim(snapshot: &Snapshot, name: &str, uid: &str) -> Result<Txn, ApiError
         );
         return Err(errors::conflict(&message));
     }
-    Ok(Txn::put(key, uid.to_owned()).with_condition(node, Condition::Absent))
+    Ok(Txn::put(claim_key, uid.to_owned()).with_condition(node, Condition::Absent))
 }
 
 /// Checks that a node may renew its certificate. `uid` is the UID in its current certificate.
@@ -117,7 +119,7 @@ pub fn claim(snapshot: &Snapshot, name: &str, uid: &str) -> Result<Txn, ApiError
 /// # Errors
 /// If the Node was deleted, or another host has joined under its name.
 pub fn check_renewal(snapshot: &Snapshot, name: &str, uid: &str) -> Result<NodeRenewal, ApiError> {
-    let node = node_key(name);
+    let node = storage_keys::node_object(name);
     let node_uid = active_node_uid(snapshot, name).ok_or_else(|| must_join(name))?;
     let claimed = claimed_by(snapshot, name);
 
@@ -130,9 +132,9 @@ pub fn check_renewal(snapshot: &Snapshot, name: &str, uid: &str) -> Result<NodeR
             claim: None,
         }),
         None if uid == node_uid => {
-            let key = storage_keys::node_name(name);
-            let claim = Txn::put(key.clone(), node_uid.clone())
-                .with_condition(key, Condition::Absent)
+            let claim_key = storage_keys::node_name(name);
+            let claim = Txn::put(claim_key.clone(), node_uid.clone())
+                .with_condition(claim_key, Condition::Absent)
                 .with_condition(node, Condition::Present);
             Ok(NodeRenewal {
                 uid: node_uid,
@@ -153,10 +155,10 @@ pub(crate) fn check_registration(
         return Ok(None);
     }
 
-    let key = storage_keys::node_name(name);
-    match snapshot.get(&key) {
+    let claim_key = storage_keys::node_name(name);
+    match snapshot.get(&claim_key) {
         Some(entry) if entry.value() == user.uid.as_bytes() => Ok(Some(Compare {
-            key,
+            key: claim_key,
             expect: Condition::Revision(entry.mod_revision),
         })),
         _ => Err(must_join(name)),
@@ -187,9 +189,9 @@ pub(crate) fn release(name: &str) -> [Op; 3] {
 /// Returns the transaction that releases the name of a host that has joined, but has no Node.
 /// `None` if there is no such host.
 pub(crate) fn release_unregistered(snapshot: &Snapshot, name: &str) -> Option<Txn> {
-    let node = node_key(name);
-    let key = storage_keys::node_name(name);
-    let claim = snapshot.get(&key)?;
+    let node = storage_keys::node_object(name);
+    let claim_key = storage_keys::node_name(name);
+    let claim = snapshot.get(&claim_key)?;
     if snapshot.get(&node).is_some() {
         return None;
     }
@@ -199,18 +201,14 @@ pub(crate) fn release_unregistered(snapshot: &Snapshot, name: &str) -> Option<Tx
         ops: release(name).into(),
     };
     Some(
-        txn.with_condition(key, Condition::Revision(claim.mod_revision))
+        txn.with_condition(claim_key, Condition::Revision(claim.mod_revision))
             .with_condition(node, Condition::Absent),
     )
 }
 
-fn node_key(name: &str) -> Bytes {
-    storage_keys::object("", "nodes", "", name)
-}
-
 /// Returns the UID of a Node, unless its deletion was requested.
 pub(crate) fn active_node_uid(snapshot: &Snapshot, name: &str) -> Option<String> {
-    let node = snapshot.get(&node_key(name))?.value();
+    let node = snapshot.get(&storage_keys::node_object(name))?.value();
     if json_scan::text(&node, &["metadata", "deletionTimestamp"]).is_some() {
         return None;
     }

@@ -65,7 +65,7 @@ struct Condition {
 
 /// Returns the view of a stored Node, as JSON. A Node that cannot be decoded is returned whole.
 pub fn encode_view(stored: &Bytes) -> Bytes {
-    if let Some(view) = view(stored)
+    if let Some(view) = decode_view(stored)
         && let Ok(json) = serde_json::to_vec(&view)
     {
         return json.into();
@@ -82,7 +82,7 @@ pub fn is_changed_by(event: &KvEvent) -> bool {
     else {
         return true;
     };
-    let (Some(new_view), Some(mut old_view)) = (view(value), view(previous)) else {
+    let (Some(new_view), Some(mut old_view)) = (decode_view(value), decode_view(previous)) else {
         return true;
     };
 
@@ -93,7 +93,7 @@ pub fn is_changed_by(event: &KvEvent) -> bool {
     new_view != old_view
 }
 
-fn view(stored: &[u8]) -> Option<Node> {
+fn decode_view(stored: &[u8]) -> Option<Node> {
     // Error ignored: the API server has validated the Node.
     let mut node: Node = serde_json::from_slice(stored).ok()?;
     node.status

@@ -68,20 +68,15 @@ struct Record {
 /// Returns whether `user` is a node that may be in the overlay network.
 pub fn is_admitted(snapshot: &Snapshot, user: &User) -> bool {
     user.node()
-        .is_some_and(|name| has_name(snapshot, name, &user.uid))
+        .is_some_and(|name| holds_node_name(snapshot, name, &user.uid))
 }
 
 /// Returns whether the host with this UID is the node `name`. In a local cluster, its first
 /// certificate has no UID, and so no claim: it counts while the Node exists.
-fn has_name(snapshot: &Snapshot, name: &str, uid: &str) -> bool {
+fn holds_node_name(snapshot: &Snapshot, name: &str, uid: &str) -> bool {
     match node_names::claimed_by(snapshot, name) {
         Some(claim) => claim == uid,
-        None => {
-            uid.is_empty()
-                && snapshot
-                    .get(&storage_keys::object("", "nodes", "", name))
-                    .is_some()
-        }
+        None => uid.is_empty() && snapshot.get(&storage_keys::node_object(name)).is_some(),
     }
 }
 
@@ -107,7 +102,7 @@ pub fn register(
     }
 
     let key = storage_keys::overlay_host(name);
-    let stored: Option<Record> = read(snapshot, &key);
+    let stored: Option<Record> = read_json(snapshot, &key);
     // A registration can arrive late through another server, so it must not replace a later
     // registration.
     if let Some(stored) = &stored
@@ -132,7 +127,7 @@ pub fn register(
         return Err(RegistrationError::KeyInUse((*host_name).to_owned()));
     }
 
-    let mut last_id = read(snapshot, LAST_ID).unwrap_or(0);
+    let mut last_id = read_json(snapshot, LAST_ID).unwrap_or(0);
     let id = if let Some(stored) = stored {
         stored.id
     } else {
@@ -156,9 +151,9 @@ pub fn register(
     txn.ops.extend(Txn::put(LAST_ID, last_id.to_string()).ops);
 
     let claim = storage_keys::node_name(name);
-    let claim_is_unchanged = unchanged(snapshot, &claim);
+    let claim_is_unchanged = unchanged_condition(snapshot, &claim);
     Ok(Some(
-        txn.with_condition(LAST_ID, unchanged(snapshot, LAST_ID))
+        txn.with_condition(LAST_ID, unchanged_condition(snapshot, LAST_ID))
             .with_condition(claim, claim_is_unchanged),
     ))
 }
@@ -178,13 +173,15 @@ pub(crate) fn forget_endpoints(snapshot: &Snapshot) -> Vec<Op> {
 
 /// Returns the transaction that makes all hosts replace their keys.
 pub fn request_key_rotation(snapshot: &Snapshot) -> Txn {
-    Txn::put(KEY_GENERATION, (key_generation(snapshot) + 1).to_string())
-        .with_condition(KEY_GENERATION, unchanged(snapshot, KEY_GENERATION))
+    Txn::put(KEY_GENERATION, (key_generation(snapshot) + 1).to_string()).with_condition(
+        KEY_GENERATION,
+        unchanged_condition(snapshot, KEY_GENERATION),
+    )
 }
 
 /// Returns the number of key rotations that were requested.
 pub fn key_generation(snapshot: &Snapshot) -> u64 {
-    read(snapshot, KEY_GENERATION).unwrap_or(0)
+    read_json(snapshot, KEY_GENERATION).unwrap_or(0)
 }
 
 /// Returns the peer list.
@@ -193,7 +190,7 @@ pub fn peer_list(snapshot: &Snapshot, config: &OverlayConfig, servers: Vec<Serve
     for (name, record) in records(snapshot) {
         // A restored server takes over the name of its node with a new key, so skip the record of
         // the previous host.
-        if !has_name(snapshot, name, &record.uid) {
+        if !holds_node_name(snapshot, name, &record.uid) {
             continue;
         }
 
@@ -222,9 +219,7 @@ pub fn peer_list(snapshot: &Snapshot, config: &OverlayConfig, servers: Vec<Serve
 
 /// Returns the pod CIDRs that the Node of a host claims; `None` if the Node does not exist.
 fn node_claim(snapshot: &Snapshot, name: &str, host: &Host) -> Option<NodeClaim> {
-    let node = &snapshot
-        .get(&storage_keys::object("", "nodes", "", name))?
-        .value();
+    let node = &snapshot.get(&storage_keys::node_object(name))?.value();
 
     // Only valid CIDRs get routes.
     let mut pod_cidrs = Vec::new();
@@ -257,7 +252,7 @@ fn add_pod_cidrs(snapshot: &Snapshot, config: &OverlayConfig, hosts: &mut BTreeM
         cluster_cidrs: config.pod_cidrs.clone(),
         ..NetworkConfig::default()
     };
-    let mut by_address: BTreeMap<IpAddr, IpNet> = plan_peers(&network, claims)
+    let mut pod_cidr_by_address: BTreeMap<IpAddr, IpNet> = plan_peers(&network, claims)
         .routes
         .iter()
         .map(|route| (route.via, route.cidr))
@@ -267,7 +262,7 @@ fn add_pod_cidrs(snapshot: &Snapshot, config: &OverlayConfig, hosts: &mut BTreeM
         host.pod_cidrs = host
             .addresses
             .iter()
-            .filter_map(|address| by_address.remove(address))
+            .filter_map(|address| pod_cidr_by_address.remove(address))
             .collect();
     }
 }
@@ -296,13 +291,13 @@ fn records(snapshot: &Snapshot) -> impl Iterator<Item = (&str, Record)> {
         })
 }
 
-fn read<T: DeserializeOwned>(snapshot: &Snapshot, key: &[u8]) -> Option<T> {
+fn read_json<T: DeserializeOwned>(snapshot: &Snapshot, key: &[u8]) -> Option<T> {
     // Error ignored: only this module writes these keys, and it replaces an invalid value like a
     // missing one.
     serde_json::from_slice(&snapshot.get(key)?.value()).ok()
 }
 
-fn unchanged(snapshot: &Snapshot, key: &[u8]) -> Condition {
+fn unchanged_condition(snapshot: &Snapshot, key: &[u8]) -> Condition {
     snapshot.get(key).map_or(Condition::Absent, |entry| {
         Condition::Revision(entry.mod_revision)
     })
@@ -379,10 +374,8 @@ mod tests {
                 json!({"metadata": {"creationTimestamp": created}, "spec": {"podCIDR": pod_cidr}});
             self.0
                 .insert(storage_keys::node_name(name), uid.to_owned().into());
-            self.0.insert(
-                storage_keys::object("", "nodes", "", name),
-                node.to_string().into(),
-            );
+            self.0
+                .insert(storage_keys::node_object(name), node.to_string().into());
         }
 
         fn register(
@@ -504,7 +497,7 @@ mod tests {
     #[test]
     fn certificate_without_a_uid_is_revoked_with_the_node() {
         let mut cluster = Cluster::default();
-        let node = storage_keys::object("", "nodes", "", "a");
+        let node = storage_keys::node_object("a");
         cluster.0.insert(node.clone(), "{}".into());
         assert_eq!(cluster.register("a", "", &[1]), Ok(true));
         assert_eq!(cluster.hosts().len(), 1);

@@ -7,7 +7,7 @@
 use crate::plan_types::metrics_plan::MetricsKind;
 use api::kind::Action;
 use api::kinds;
-use api::registry::{Resource, ResourceRegistry, ResourceVerb as Allowed};
+use api::registry::{Resource, ResourceRegistry, ResourceVerb};
 use api::status::Status;
 use jiff::Timestamp;
 
@@ -66,9 +66,9 @@ pub fn plan_request(
 }
 
 /// Whether the response is protobuf. This includes errors.
-fn is_protobuf(request: &ParsedRequest) -> bool {
+fn responds_in_protobuf(request: &ParsedRequest) -> bool {
     let info = &request.info;
-    let requested = request
+    let accepts_protobuf = request
         .headers
         .get_all(http::header::ACCEPT)
         .iter()
@@ -77,7 +77,7 @@ fn is_protobuf(request: &ParsedRequest) -> bool {
                 .to_str()
                 .is_ok_and(|value| value.contains(api::protobuf::MEDIA_TYPE))
         });
-    if !requested || !info.is_resource {
+    if !accepts_protobuf || !info.is_resource {
         return false;
     }
 
@@ -116,7 +116,7 @@ pub fn resume_request(
     };
 
     let planned = planned.warn(&progress.webhook_responses.warnings());
-    if is_protobuf(request) {
+    if responds_in_protobuf(request) {
         planned.into_protobuf()
     } else {
         planned
@@ -258,35 +258,38 @@ fn reads_pod_identities(info: &RequestInfo) -> bool {
 /// of that namespace.
 fn scope_matches(resource: &Resource, request: &ParsedRequest) -> bool {
     let info = &request.info;
-    match (resource.namespaced(), info.namespace.is_empty()) {
-        // All namespaces: this is only possible for collections.
-        (true, true) => {
-            matches!(
-                info.verb,
-                RequestVerb::List | RequestVerb::Watch | RequestVerb::DeleteCollection
-            )
-        }
-        // A Namespace is authorized in itself, but no Namespace is in another namespace.
-        (false, false) => resource.behavior.is(kinds::NAMESPACE) && !info.is_in_namespace,
-        _ => true,
+    let has_namespace = !info.namespace.is_empty();
+    if resource.namespaced() {
+        // Only a request for a collection can span all namespaces.
+        let is_collection = matches!(
+            info.verb,
+            RequestVerb::List | RequestVerb::Watch | RequestVerb::DeleteCollection
+        );
+        has_namespace || is_collection
+    } else if has_namespace {
+        // `/namespaces/a` is authorized in the namespace `a`. But `/namespaces/a/namespaces/b`
+        // must not reach the Namespace `b`.
+        resource.behavior.is(kinds::NAMESPACE) && !info.is_in_namespace
+    } else {
+        true
     }
 }
 
-fn resource_verb(verb: RequestVerb) -> Option<Allowed> {
+fn resource_verb(verb: RequestVerb) -> Option<ResourceVerb> {
     Some(match verb {
-        RequestVerb::Get => Allowed::Get,
-        RequestVerb::List => Allowed::List,
-        RequestVerb::Watch => Allowed::Watch,
-        RequestVerb::Create => Allowed::Create,
-        RequestVerb::Update => Allowed::Update,
-        RequestVerb::Patch => Allowed::Patch,
-        RequestVerb::Delete => Allowed::Delete,
-        RequestVerb::DeleteCollection => Allowed::DeleteCollection,
+        RequestVerb::Get => ResourceVerb::Get,
+        RequestVerb::List => ResourceVerb::List,
+        RequestVerb::Watch => ResourceVerb::Watch,
+        RequestVerb::Create => ResourceVerb::Create,
+        RequestVerb::Update => ResourceVerb::Update,
+        RequestVerb::Patch => ResourceVerb::Patch,
+        RequestVerb::Delete => ResourceVerb::Delete,
+        RequestVerb::DeleteCollection => ResourceVerb::DeleteCollection,
         RequestVerb::Head | RequestVerb::Options | RequestVerb::Other => return None,
     })
 }
 
-fn check_verb(verbs: &[Allowed], verb: RequestVerb) -> Result<(), ApiError> {
+fn check_verb(verbs: &[ResourceVerb], verb: RequestVerb) -> Result<(), ApiError> {
     let is_allowed = resource_verb(verb).is_some_and(|verb| verbs.contains(&verb));
     if is_allowed {
         Ok(())
@@ -302,11 +305,12 @@ fn plan_object(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResu
         return plan_action(action, call, ids);
     }
 
-    let is_collection =
-        call.name().is_empty() && matches!(verb, RequestVerb::Update | RequestVerb::Patch);
+    // Collections cannot be replaced or patched.
+    if call.name().is_empty() && matches!(verb, RequestVerb::Update | RequestVerb::Patch) {
+        return Err(Status::method_not_allowed_here().into());
+    }
+
     match verb {
-        // Collections cannot be replaced or patched.
-        _ if is_collection => Err(Status::method_not_allowed_here().into()),
         RequestVerb::Get => read::get(call),
         RequestVerb::List => read::list(call),
         RequestVerb::Watch => watch::plan(call),

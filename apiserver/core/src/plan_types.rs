@@ -76,7 +76,8 @@ pub enum CommitResponse {
     Retry,
 }
 
-type Finish = Box<dyn FnOnce(&[u64]) -> Response + Send>;
+/// Builds a response from the revision of each operation of the transaction.
+type RenderFn = Box<dyn FnOnce(&[u64]) -> Response + Send>;
 
 enum TemplateKind {
     /// A response that does not depend on the revisions.
@@ -88,7 +89,7 @@ enum TemplateKind {
         headers: Vec<(HeaderName, HeaderValue)>,
     },
     /// A response that is built from the revisions.
-    FromRevisions(Finish),
+    FromRevisions(RenderFn),
 }
 
 /// Result of planning a request or a part of it.

@@ -95,8 +95,8 @@ pub struct RequestInfo {
 /// Consistency that a request requires of its snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Consistency {
-    /// Any revision that this member has. Used for `resourceVersion=0`, and for writes, whose
-    /// transactions are checked anyway.
+    /// Whichever revision this server has, even if it lags behind. Used for `resourceVersion=0`,
+    /// and for writes, because the store checks their preconditions against the latest state.
     Any,
     /// Contains everything that was acknowledged before the request started.
     Latest,

@@ -127,7 +127,7 @@ impl<'a> RequestContext<'a> {
     /// Returns 404 if the object does not exist, and 500 if it is not valid JSON.
     pub fn stored(&self) -> Result<(&'a KeyValue, Value), ApiError> {
         let entry = self.entry()?;
-        Ok((entry, self.parsed(entry)?))
+        Ok((entry, self.parse_entry(entry)?))
     }
 
     /// Parses the document of a stored object.
@@ -135,7 +135,7 @@ impl<'a> RequestContext<'a> {
     /// # Errors
     ///
     /// Returns 500 if the stored value is not valid JSON.
-    pub fn parsed(&self, entry: &KeyValue) -> Result<Value, ApiError> {
+    pub fn parse_entry(&self, entry: &KeyValue) -> Result<Value, ApiError> {
         object::parse(&entry.value())
             .ok_or_else(|| errors::internal("a stored object is not valid JSON"))
     }
@@ -209,7 +209,7 @@ impl<'a> RequestContext<'a> {
     }
 
     /// Returns the encoder for the form of response that the client has asked for.
-    pub fn output(&self) -> ResponseEncoder {
+    pub fn encoder(&self) -> ResponseEncoder {
         ResponseEncoder::new(
             self.served.clone(),
             self.accepted,
@@ -219,7 +219,7 @@ impl<'a> RequestContext<'a> {
     }
 
     /// Whether responses contain objects exactly as they are stored.
-    pub fn is_plain(&self) -> bool {
+    pub fn serves_stored_bytes(&self) -> bool {
         self.accepted == NegotiatedOutput::default()
             && self.resource.stored_as.is_none()
             && self.resource.crd_version.is_none()

@@ -31,8 +31,8 @@ impl ObjectPart {
     }
 }
 
-/// Sets defaults.
-pub(crate) fn default(resource: &Resource, object: &mut Value) -> Result<(), ApiError> {
+/// Sets the defaults of an object. Fails with 413 if they make the object too large.
+pub(crate) fn set_defaults(resource: &Resource, object: &mut Value) -> Result<(), ApiError> {
     api::defaults::apply(resource, object).map_err(|error| {
         Status {
             message: format!("Request entity too large: {error}"),

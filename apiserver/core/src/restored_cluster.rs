@@ -32,7 +32,7 @@ use crate::{IdGenerator, object, overlay_hosts, storage_keys, system_objects};
 /// Name of the Secret with the receivers of alerts, and of the ConfigMap with their status.
 const ALERTS: &str = "orlop-alerts";
 /// Conditions of a Job that starts no more pods.
-const JOB_ENDS: [&str; 4] = ["Complete", "Failed", "FailureTarget", "SuccessCriteriaMet"];
+const JOB_END_CONDITIONS: [&str; 4] = ["Complete", "Failed", "FailureTarget", "SuccessCriteriaMet"];
 /// Number of hexadecimal digits at the start of an ID that order the restores.
 const ORDER_DIGITS: usize = 8;
 
@@ -95,24 +95,27 @@ pub fn restore(
         id: new_id(source, now, &ids.uid()),
         mode,
     };
-    let restores = backup.revision() / REVISION_BUMP + 1;
+    // Each restore raises the revision by `REVISION_BUMP`, so the revision counts the restores.
+    let restore_count = backup.revision() / REVISION_BUMP + 1;
 
     let mut ops = overlay_hosts::forget_endpoints(backup);
-    ops.extend(config_map(
+    ops.extend(put_config_map(
         RECORD,
         json!({KEY: json!(cluster).to_string()}),
         &ids.uid(),
         now,
     ));
-    ops.extend(config_map(
-        &id_config_map(restores),
+    ops.extend(put_config_map(
+        &id_config_map(restore_count),
         json!({}),
         &cluster.id,
         now,
     ));
 
     // What the original has observed says nothing about this cluster.
-    ops.extend(edit_all(backup, "", "nodes", &|node| disconnect(node, now)));
+    ops.extend(edit_all(backup, "", "nodes", &|node| {
+        mark_node_disconnected(node, now)
+    }));
     ops.extend(edit_all(backup, "", "persistentvolumes", &stop_takeovers));
     ops.extend(edit_all(backup, GROUP, IMAGES, &|image| {
         image["status"]["conditions"] = json!([])
@@ -121,7 +124,7 @@ pub fn restore(
         renew_preview(namespace, now)
     }));
     if mode.is_test() {
-        ops.extend(switch_off(backup));
+        ops.extend(disable_for_test(backup));
     }
 
     (cluster, apply(backup, ops))
@@ -130,7 +133,7 @@ pub fn restore(
 /// Returns a state with the ConfigMap [`UNFINISHED`].
 pub fn mark_unfinished(state: &Snapshot, now: Timestamp, rng: &mut dyn RngCore) -> Snapshot {
     let uid = IdGenerator::new(rng).uid();
-    let marker = config_map(UNFINISHED, json!({}), &uid, now);
+    let marker = put_config_map(UNFINISHED, json!({}), &uid, now);
     apply(state, marker.into_iter().collect())
 }
 
@@ -148,17 +151,17 @@ fn apply(snapshot: &Snapshot, ops: Vec<Op>) -> Snapshot {
 /// clock is wrong.
 fn new_id(source: Option<&RestoredCluster>, now: Timestamp, uid: &str) -> String {
     // Error ignored: a source ID that does not begin with a time sets no lower bound.
-    let earlier =
+    let source_order =
         source.and_then(|source| i64::from_str_radix(source.id.get(..ORDER_DIGITS)?, 16).ok());
     let order = now
         .as_second()
-        .max(earlier.map_or(0, |order| order + 1))
+        .max(source_order.map_or(0, |order| order + 1))
         .min(u32::MAX.into());
     format!("{order:0ORDER_DIGITS$x}{}", &uid[ORDER_DIGITS..])
 }
 
 /// Returns the operations that keep a test restore from acting like its original.
-fn switch_off(backup: &Snapshot) -> Vec<Op> {
+fn disable_for_test(backup: &Snapshot) -> Vec<Op> {
     let mut ops = edit_all(backup, "batch", "cronjobs", &|cron_job| {
         cron_job["spec"]["suspend"] = true.into()
     });
@@ -175,7 +178,7 @@ fn switch_off(backup: &Snapshot) -> Vec<Op> {
         ("configmaps", BACKUPS),
     ] {
         ops.push(Op::Delete {
-            key: storage_keys::object("", plural, NAMESPACE, name),
+            key: storage_keys::core_object(plural, NAMESPACE, name),
         });
     }
     ops
@@ -190,7 +193,7 @@ fn renew_preview(namespace: &mut Value, now: Timestamp) {
 
 fn suspend_unless_ended(job: &mut Value) {
     let is_end = |condition: &Value| {
-        condition["status"] == "True" && JOB_ENDS.contains(&text(&condition["type"]))
+        condition["status"] == "True" && JOB_END_CONDITIONS.contains(&text(&condition["type"]))
     };
     if !items(&job["status"]["conditions"]).iter().any(is_end) {
         job["spec"]["suspend"] = true.into();
@@ -199,7 +202,7 @@ fn suspend_unless_ended(job: &mut Value) {
 
 /// Sets the readiness of a Node to unknown. Only its first internal address is kept, because other
 /// nodes would probe the addresses of the original's host.
-fn disconnect(node: &mut Value, now: Timestamp) {
+fn mark_node_disconnected(node: &mut Value, now: Timestamp) {
     let message = "the node has not reported since the cluster was restored";
     let ready =
         json!({"type": "Ready", "status": "Unknown", "reason": NOT_REPORTED, "message": message});
@@ -262,7 +265,7 @@ fn edit_all(
     ops
 }
 
-fn config_map(name: &str, data: Value, uid: &str, now: Timestamp) -> Option<Op> {
+fn put_config_map(name: &str, data: Value, uid: &str, now: Timestamp) -> Option<Op> {
     let resource = ResourceRegistry::builtin().by_type("v1", "ConfigMap")?;
     let map = json!({"metadata": {"namespace": NAMESPACE, "name": name}, "data": data});
     Some(system_objects::put_object(resource, map, uid, now))

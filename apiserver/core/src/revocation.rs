@@ -45,7 +45,7 @@ pub struct Token {
     text: String,
     /// Id of the signing key, and the claims. They are looked up once, so that later checks verify
     /// no signature.
-    signed: OnceLock<Option<(String, Value)>>,
+    signer_and_claims: OnceLock<Option<(String, Value)>>,
 }
 
 /// Checks a client certificate of a trusted CA.
@@ -217,7 +217,7 @@ impl Token {
     pub fn new(text: &str) -> Token {
         Token {
             text: text.to_owned(),
-            signed: OnceLock::new(),
+            signer_and_claims: OnceLock::new(),
         }
     }
 
@@ -234,7 +234,7 @@ impl Token {
         now: Timestamp,
     ) -> Result<(), Revocation> {
         let keys = &config.signing_keys;
-        let signed = self.signed.get_or_init(|| {
+        let signer_and_claims = self.signer_and_claims.get_or_init(|| {
             keys.iter().find_map(|key| {
                 // Error ignored: another key may have signed the token.
                 let claims = jwt::verify(std::slice::from_ref(key), &self.text).ok()?;
@@ -242,7 +242,7 @@ impl Token {
             })
         });
 
-        let is_valid = match signed {
+        let is_valid = match signer_and_claims {
             Some((signer, claims)) => {
                 keys.iter().any(|key| key.id() == signer.as_str())
                     && authn::check_claims(
@@ -255,6 +255,7 @@ impl Token {
                     )
                     .is_ok()
             }
+            // No key has signed the token, as is the case for a bootstrap token.
             None => authn::authenticate(snapshot, config, &self.text, now).is_ok(),
         };
         if is_valid {
@@ -305,7 +306,7 @@ mod tests {
             not_before: at(10),
             not_after: at(20),
         };
-        let object = storage_keys::object("", "nodes", "", "a");
+        let object = storage_keys::node_object("a");
         let claimed = Snapshot::for_tests([(storage_keys::node_name("a"), "1")]);
         let local = Snapshot::for_tests([(object.clone(), r#"{"metadata":{"uid":"1"}}"#)]);
         let terminating = Snapshot::for_tests([(

@@ -30,8 +30,8 @@ pub fn protected(
     for &(name, host) in &servers {
         let mut peers = servers.iter().filter(|(peer, _)| *peer != name);
         let problem = peers.find_map(|(peer, peer_host)| {
-            problem(peer, peer_host, name, has_all_reports)
-                .or_else(|| problem(name, host, peer, has_all_reports))
+            overlay_dependency(peer, peer_host, name, has_all_reports)
+                .or_else(|| overlay_dependency(name, host, peer, has_all_reports))
         });
         let Some(problem) = problem else { continue };
 
@@ -48,7 +48,12 @@ pub fn protected(
 
 /// Returns why the server `from`, whose node is `host`, may need the overlay network to reach the
 /// server `to`.
-fn problem(from: &str, host: &HostStatus, to: &str, has_all_reports: bool) -> Option<String> {
+fn overlay_dependency(
+    from: &str,
+    host: &HostStatus,
+    to: &str,
+    has_all_reports: bool,
+) -> Option<String> {
     let unknown = || format!("it is not known whether {from} reaches {to} without WireGuard");
     let Some(report) = host.current_report() else {
         return if has_all_reports {

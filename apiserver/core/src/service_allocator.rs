@@ -223,21 +223,21 @@ pub(crate) fn allocate(
         let old_spec = old.map_or(&Value::Null, |old| &old["spec"]);
         let families = call.state.config.families();
         let fields = ip_families::resolve(&service["spec"], old_spec, &families);
-        match fields.and_then(|fields| claims.addresses(ids, fields)) {
+        match fields.and_then(|fields| claims.allocate_addresses(ids, fields)) {
             Ok(fields) => fields.write(object::object_field_mut(service, "spec")),
             Err(error) => claims.errors.push(error),
         }
     }
 
     if needs_node_ports(service) {
-        claims.ports(ids, service);
+        claims.allocate_node_ports(ids, service);
     } else if let Some(old) = old.filter(|old| needs_node_ports(old)) {
         remove_node_ports(object::object_field_mut(service, "spec"), old);
     }
     if service_type(service) == "LoadBalancer"
         && service["spec"]["externalTrafficPolicy"] == "Local"
     {
-        claims.health_check_port(ids, service);
+        claims.allocate_health_check_port(ids, service);
     }
 
     if !claims.errors.is_empty() {
@@ -298,6 +298,8 @@ struct ServiceAllocation<'c, 'w> {
 // === impl ServiceAllocation ===
 
 impl ServiceAllocation<'_, '_> {
+    /// Whether this service may use a claim: no other service has it, and this allocation has not
+    /// used it yet.
     fn is_free(&self, key: &[u8]) -> bool {
         let text = String::from_utf8_lossy(key);
         !self.taken.contains(&*text)
@@ -323,7 +325,7 @@ impl ServiceAllocation<'_, '_> {
     }
 
     /// Claims the requested cluster IPs, and allocates one for each other family.
-    fn addresses(
+    fn allocate_addresses(
         &mut self,
         ids: &mut IdGenerator<'_>,
         mut fields: FamilyFields,
@@ -336,7 +338,7 @@ impl ServiceAllocation<'_, '_> {
         for (index, family) in fields.families.iter().copied().enumerate() {
             let address = match requested.get(index) {
                 Some(text) => self.check_requested_address(text, family),
-                None => self.free_address(ids, family),
+                None => self.find_free_address(ids, family),
             };
             let address = address.map_err(|error| {
                 FieldError::invalid("spec.clusterIPs", json!(requested), error.to_string())
@@ -398,13 +400,13 @@ impl ServiceAllocation<'_, '_> {
     }
 
     /// Returns a free address of the first range that has one.
-    fn free_address(
+    fn find_free_address(
         &mut self,
         ids: &mut IdGenerator<'_>,
         family: IpFamily,
     ) -> Result<IpAddr, AddressError> {
         for range in ranges(self.call, family) {
-            if let Some(address) = self.free_address_in(range.cidr, ids) {
+            if let Some(address) = self.find_free_address_in(range.cidr, ids) {
                 self.txn.compares.extend(range.unchanged);
                 return Ok(address);
             }
@@ -414,7 +416,7 @@ impl ServiceAllocation<'_, '_> {
 
     /// Returns a free address. The lower part of the range is used last, because users choose their
     /// addresses there.
-    fn free_address_in(&self, range: IpNet, ids: &mut IdGenerator<'_>) -> Option<IpAddr> {
+    fn find_free_address_in(&self, range: IpNet, ids: &mut IdGenerator<'_>) -> Option<IpAddr> {
         let usable = host_count(range).min(MAX_CANDIDATES as u128) as usize;
         // The size of this static band follows KEP-3070.
         let static_band = (usable / 16).clamp(16, 256).min(usable);
@@ -438,7 +440,7 @@ impl ServiceAllocation<'_, '_> {
 
     /// Claims the requested node ports, and allocates a node port for each other port of the
     /// service.
-    fn ports(&mut self, ids: &mut IdGenerator<'_>, service: &mut Value) {
+    fn allocate_node_ports(&mut self, ids: &mut IdGenerator<'_>, service: &mut Value) {
         let (first, last) = self.call.state.config.node_ports;
         let Some(Value::Array(ports)) = object::object_field_mut(service, "spec").get_mut("ports")
         else {
@@ -482,7 +484,7 @@ impl ServiceAllocation<'_, '_> {
             if port["nodePort"].as_u64().unwrap_or(0) > 0 {
                 continue;
             }
-            match self.free_port(ids) {
+            match self.find_free_port(ids) {
                 Some(number) => {
                     self.claim(storage_keys::node_port(number));
                     port["nodePort"] = number.into();
@@ -500,12 +502,12 @@ impl ServiceAllocation<'_, '_> {
     }
 
     /// Allocates `healthCheckNodePort`, or claims the requested one.
-    fn health_check_port(&mut self, ids: &mut IdGenerator<'_>, service: &mut Value) {
+    fn allocate_health_check_port(&mut self, ids: &mut IdGenerator<'_>, service: &mut Value) {
         let (first, last) = self.call.state.config.node_ports;
         let requested = health_check_port(&service["spec"]);
         let port = match requested {
             None => self
-                .free_port(ids)
+                .find_free_port(ids)
                 .ok_or("failed to allocate a HealthCheck NodePort: range is full"),
             Some(port) if !(first..=last).contains(&port) => {
                 Err("provided port is not in the valid range")
@@ -530,7 +532,7 @@ impl ServiceAllocation<'_, '_> {
         }
     }
 
-    fn free_port(&self, ids: &mut IdGenerator<'_>) -> Option<u16> {
+    fn find_free_port(&self, ids: &mut IdGenerator<'_>) -> Option<u16> {
         let (first, last) = self.call.state.config.node_ports;
         let is_free = |port: &u16| self.is_free(&storage_keys::node_port(*port));
         let size = usize::from(last.saturating_sub(first)) + 1;

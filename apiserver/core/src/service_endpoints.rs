@@ -75,12 +75,12 @@ pub(crate) fn ready_endpoints(
     snapshot: &Snapshot,
     namespace: &str,
     name: &str,
-    port: &str,
+    port_name: &str,
 ) -> Vec<Endpoint> {
     let mut endpoints = Vec::new();
     for slice in slices(snapshot, namespace, name) {
         let has_name =
-            |slice_port: &&Value| slice_port["name"].as_str().unwrap_or_default() == port;
+            |slice_port: &&Value| slice_port["name"].as_str().unwrap_or_default() == port_name;
         let number = items(&slice["ports"])
             .iter()
             .find(has_name)

@@ -21,6 +21,21 @@ pub fn object(group: &str, plural: &str, namespace: &str, name: &str) -> Bytes {
     key(group, plural, namespace, name).into()
 }
 
+/// Returns the key of an object in the core group, such as a pod or a Secret.
+pub(crate) fn core_object(plural: &str, namespace: &str, name: &str) -> Bytes {
+    object("", plural, namespace, name)
+}
+
+/// Returns the key of a Namespace.
+pub(crate) fn namespace_object(name: &str) -> Bytes {
+    core_object("namespaces", "", name)
+}
+
+/// Returns the key of a Node.
+pub(crate) fn node_object(name: &str) -> Bytes {
+    core_object("nodes", "", name)
+}
+
 fn key(group: &str, plural: &str, namespace: &str, name: &str) -> String {
     let group = if group.is_empty() { "core" } else { group };
     let separator = if namespace.is_empty() { "" } else { "/" };
@@ -78,7 +93,7 @@ pub fn overlay_host(name: &str) -> Bytes {
     [OVERLAY_HOSTS, name.as_bytes()].concat().into()
 }
 
-/// Returns the key of the fence of a Lease.
+/// Returns the key that records the current term of a Lease's holder, for fencing.
 pub fn fence(namespace: &str, name: &str) -> Bytes {
     format!("/fences/{namespace}/{name}").into()
 }

@@ -33,7 +33,7 @@ pub(crate) fn put_object(resource: &Resource, mut object: Value, uid: &str, now:
     // Creation resets the status, so set it aside.
     let status = object::map_of(&mut object).remove("status");
     // Cannot fail for a built-in resource.
-    let _ = resource_ops::default(resource, &mut object);
+    let _ = resource_ops::set_defaults(resource, &mut object);
     resource_ops::before_create(resource, &mut object, uid, now);
     if let Some(status) = status {
         object["status"] = status;

@@ -29,7 +29,7 @@ pub const PLUGIN: Plugin = Plugin {
 };
 
 /// Maximum length of the name of an App, which is the value of a label.
-const MAX_NAME: usize = 63;
+const MAX_NAME_LENGTH: usize = 63;
 
 fn handles(admission: &Admission<'_>) -> bool {
     admission.attributes.subresource.is_empty() && admission.call.resource.is(GROUP, APPS)
@@ -121,8 +121,8 @@ fn name_of(app: &App) -> &str {
 /// Checks what depends neither on the author nor on the cluster.
 fn check_spec(call: &RequestContext<'_>, app: &App) -> Result<(), ApiError> {
     let mut errors = Vec::new();
-    if name_of(app).len() > MAX_NAME {
-        errors.push(FieldError::too_long("metadata.name", MAX_NAME));
+    if name_of(app).len() > MAX_NAME_LENGTH {
+        errors.push(FieldError::too_long("metadata.name", MAX_NAME_LENGTH));
     }
     if let Err(error) = app.spec.validate() {
         errors.push(entry::field_error("spec.objects", error));
@@ -146,8 +146,9 @@ fn check_spec(call: &RequestContext<'_>, app: &App) -> Result<(), ApiError> {
     }
 }
 
-/// Checks the creation of an App with its status, whose revisions can have any objects. They are
-/// not tried: the namespace accepts only objects of the restore.
+/// Checks the creation of an App by a restore. The restored status can name revisions with any
+/// objects, so the user needs all permissions. Dry runs are impossible, because the namespace
+/// accepts only objects of the restore.
 fn check_restore(admission: &Admission<'_>, new: &Value) -> PlanResult<()> {
     if has_all_permissions(admission.call) {
         return Ok(());
@@ -171,45 +172,46 @@ fn check_change(
     app: &App,
     previous: &AppSpec,
 ) -> PlanResult<Vec<String>> {
-    let mut before: BTreeMap<ObjectId, &Value> = previous
+    let mut previous_objects: BTreeMap<ObjectId, &Value> = previous
         .objects
         .iter()
         .map(|object| (ObjectId::of(object), object))
         .collect();
     // The registry replaces the images that these fields name, so changing them is a write to each
     // workload.
-    let is_following = app.spec.follow.values().any(|tag| tag.deploy)
+    let changes_followed_images = app.spec.follow.values().any(|tag| tag.deploy)
         && (app.spec.follow != previous.follow || app.spec.images != previous.images);
 
     let mut changed = Vec::new();
     for (index, object) in app.spec.objects.iter().enumerate() {
         let entry = Entry::listed(call, app, index, object)?;
-        let earlier = before.remove(&entry.id);
-        let is_same = earlier == Some(object);
+        let previous_object = previous_objects.remove(&entry.id);
+        let is_unchanged = previous_object == Some(object);
         // A Job can run again in any revision, and the controller creates a missing object.
-        if is_same && !entry.id.is_job() && entry.is_stored(call) {
-            if is_following && entry.id.has_pods() {
+        if is_unchanged && !entry.id.is_job() && entry.is_stored(call) {
+            if changes_followed_images && entry.id.has_pods() {
                 entry.authorize(call, app, "patch")?;
             }
             continue;
         }
 
-        entry.authorize_writes(call, app, earlier.is_none())?;
+        entry.authorize_writes(call, app, previous_object.is_none())?;
         authorize_data(call, app, object)?;
         // Jobs do not run in a rollback, so its Jobs are tried when they are used in another
         // revision.
-        let was_tried = is_same && previous.rollback_to.is_none();
-        if !(entry.id.is_job() && (was_tried || app.spec.rollback_to.is_some())) {
+        let passed_dry_run = is_unchanged && previous.rollback_to.is_none();
+        let skips_job = entry.id.is_job() && (passed_dry_run || app.spec.rollback_to.is_some());
+        if !skips_job {
             grants::check(call, app, previous, &entry)?;
             changed.push(entry);
         }
     }
 
-    let removed = deleted_entries(call, app, before.into_values())?;
+    let removed = deleted_entries(call, app, previous_objects.into_values())?;
     check_secrets(call, app, previous)?;
     rollback::check(call, app, previous)?;
 
-    changed.sort_by_key(Entry::rank);
+    changed.sort_by_key(Entry::dry_run_order);
     let mut dry_run = DryRun::new(call, app);
     for entry in &changed {
         dry_run.apply(entry)?;
@@ -252,17 +254,18 @@ fn deleted_entries<'a>(
 /// Checks the changes of `spec.secrets`. The controller copies from these Secrets, and deletes them
 /// in the end.
 fn check_secrets(call: &RequestContext<'_>, app: &App, previous: &AppSpec) -> Result<(), ApiError> {
-    let [before, after] = [previous, &app.spec].map(|spec| BTreeSet::from_iter(&spec.secrets));
-    for name in before.difference(&after) {
+    let old_names: BTreeSet<_> = previous.secrets.iter().collect();
+    let new_names: BTreeSet<_> = app.spec.secrets.iter().collect();
+    for name in old_names.difference(&new_names) {
         authorize_secret(call, app, &["delete"], name)?;
     }
-    for name in after.difference(&before) {
+    for name in new_names.difference(&old_names) {
         authorize_secret(call, app, &["get", "delete"], name)?;
-        let is_own = |secret: &Value| {
+        let belongs_to_app = |secret: &Value| {
             secret["immutable"] == true && secret["metadata"]["labels"][APP_LABEL] == name_of(app)
         };
         let why = match entry::stored(call, kinds::SECRET, name) {
-            Some(secret) if is_own(&secret) => continue,
+            Some(secret) if belongs_to_app(&secret) => continue,
             Some(_) => {
                 format!(
                     "the Secret must be immutable, and have the label {APP_LABEL}={}",

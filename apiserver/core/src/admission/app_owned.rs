@@ -17,7 +17,7 @@ pub const PLUGIN: Plugin = Plugin {
 };
 
 /// Group of the controllers, which have nobody to show a warning to.
-const CONTROLLERS: &str = "system:serviceaccounts:kube-system";
+const CONTROLLERS_GROUP: &str = "system:serviceaccounts:kube-system";
 
 fn handles(admission: &Admission<'_>) -> bool {
     match admission.attributes.subresource {
@@ -29,12 +29,14 @@ fn handles(admission: &Admission<'_>) -> bool {
 fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let call = admission.call;
     let is_scale = admission.attributes.subresource == "scale";
-    let scaled = if is_scale {
-        Some(call.stored()?.1)
+    let scaled_workload = if is_scale {
+        // Admission sees only the Scale, which has no owner references.
+        let (_, workload) = call.stored()?;
+        Some(workload)
     } else {
         None
     };
-    let old = scaled.as_ref().unwrap_or(admission.attributes.old);
+    let old = scaled_workload.as_ref().unwrap_or(admission.attributes.old);
     let Some(app) = owning_app(old) else {
         return Ok(());
     };
@@ -51,39 +53,39 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let namespace = call.namespace();
     let is_deletion = admission.attributes.operation == AdmissionOperation::Delete;
     let changes = |path: &str| !is_scale && !is_deletion && old.pointer(path) != new.pointer(path);
-    let digest = format!(
+    let digest_path = format!(
         "/metadata/annotations/{}",
         APPLIED_DIGEST.replace('/', "~1")
     );
-    let undo = format!("`orlop rollout undo app/{app} -n {namespace}`");
+    let undo_command = format!("`orlop rollout undo app/{app} -n {namespace}`");
     let compose = format!("orlop compose -p {app} -n {namespace}");
 
-    let refusal = if is_stopped(old)
-        && new["spec"]["replicas"].as_i64() > old["spec"]["replicas"].as_i64()
-    {
-        let service = old["metadata"]["labels"][SERVICE_LABEL]
-            .as_str()
-            .unwrap_or(meta(old, "name"));
-        Some(format!(
-            "has stopped it; start it with `{compose} start {service}`"
-        ))
-    } else if changes(&digest)
-        || (changes("/metadata/ownerReferences") && owning_app(new).is_none())
-    {
-        Some(format!(
-            "would undo this at once; roll back with {undo}, or change the project and run `orlop \
-             deploy`"
-        ))
-    } else if changes("/spec/paused") && new["spec"]["paused"] == true {
-        Some(format!(
-            "cannot roll out a paused Deployment; to give up a rollout, run {undo}"
-        ))
-    } else {
-        None
-    };
+    // The refusal and the warning complete the sentence "it belongs to app/NAME, which ...".
+    let refusal =
+        if is_stopped(old) && new["spec"]["replicas"].as_i64() > old["spec"]["replicas"].as_i64() {
+            let service = old["metadata"]["labels"][SERVICE_LABEL]
+                .as_str()
+                .unwrap_or(meta(old, "name"));
+            Some(format!(
+                "has stopped it; start it with `{compose} start {service}`"
+            ))
+        } else if changes(&digest_path)
+            || (changes("/metadata/ownerReferences") && owning_app(new).is_none())
+        {
+            Some(format!(
+                "would undo this at once; roll back with {undo_command}, or change the project and \
+                 run `orlop deploy`"
+            ))
+        } else if changes("/spec/paused") && new["spec"]["paused"] == true {
+            Some(format!(
+                "cannot roll out a paused Deployment; to give up a rollout, run {undo_command}"
+            ))
+        } else {
+            None
+        };
 
     // `rollout restart` changes only the metadata of the template, which the App keeps.
-    let spec = if old["spec"]["template"].is_object() {
+    let spec_path = if old["spec"]["template"].is_object() {
         "/spec/template/spec"
     } else {
         "/spec"
@@ -98,7 +100,10 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
             "creates it again; to remove it, take it out of the project and run `orlop deploy`, \
              or remove all with `{compose} down`"
         ))
-    } else if [spec, "/data", "/metadata/labels"].into_iter().any(changes) {
+    } else if [spec_path, "/data", "/metadata/labels"]
+        .into_iter()
+        .any(changes)
+    {
         let text = "can undo this in its next revision; to keep it, change the project and run \
             `orlop deploy`";
         Some(text.to_owned())
@@ -106,18 +111,18 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
         None
     };
 
-    let explain = |text: String| {
+    let message_if_app_is_active = |text: String| {
         if !has_active_owner(call, old, app) {
             return None;
         }
         Some(format!("it belongs to app/{app}, which {text}"))
     };
-    if let Some(why) = refusal.and_then(explain) {
+    if let Some(why) = refusal.and_then(message_if_app_is_active) {
         return Err(admission.forbidden(old, why));
     }
     if let Some(warning) = warning
-        && !call.user.in_group(CONTROLLERS)
-        && let Some(text) = explain(warning)
+        && !call.user.in_group(CONTROLLERS_GROUP)
+        && let Some(text) = message_if_app_is_active(warning)
     {
         admission
             .warnings

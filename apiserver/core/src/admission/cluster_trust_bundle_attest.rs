@@ -16,10 +16,10 @@ fn validate(admission: &mut Admission<'_>, bundle: &Value) -> PlanResult<()> {
         .as_str()
         .is_some_and(|signer| !signer.is_empty());
     // The garbage collector must be able to change finalizers and owner references.
-    let is_same = ["/spec", "/metadata/labels", "/metadata/annotations"]
+    let is_content_unchanged = ["/spec", "/metadata/labels", "/metadata/annotations"]
         .iter()
         .all(|path| bundle.pointer(path) == old.pointer(path));
-    if !has_signer || is_same {
+    if !has_signer || is_content_unchanged {
         return Ok(());
     }
     check_signer_permission(admission, bundle, "attest", "attest for")

@@ -29,7 +29,7 @@ pub(super) struct Matcher<'a> {
 /// Whether a mutating policy or webhook could apply to a request.
 fn has_mutators(call: &RequestContext<'_>) -> bool {
     let indexes = call.state.derived;
-    !(indexes.policies().mutating.is_empty() && indexes.webhooks().mutating.is_empty())
+    !indexes.policies().mutating.is_empty() || !indexes.webhooks().mutating.is_empty()
 }
 
 /// Whether any policy or webhook could apply to a request.
@@ -74,9 +74,7 @@ impl<'a> Matcher<'a> {
     /// Whether the `matchResources` of a binding match.
     pub fn matches_binding(&self, constraints: &MatchConstraints, object: &Value) -> bool {
         constraints.selects(&self.attributes, object, &self.namespace)
-            && constraints
-                .matched_or_all(&self.attributes, &self.equivalents())
-                .is_some()
+            && constraints.matches_binding_rules(&self.attributes, &self.equivalents())
     }
 
     fn equivalents(&self) -> Vec<&Resource> {

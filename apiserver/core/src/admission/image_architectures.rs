@@ -41,10 +41,10 @@ fn mutate(admission: &mut Admission<'_>, pod: &mut Value) -> PlanResult<()> {
     let names: BTreeSet<ImageName> = names
         .filter(|name| name.namespace == call.namespace())
         .collect();
-    let known = names.iter().take(MAX_IMAGES).filter_map(architectures);
+    let architectures_per_image = names.iter().take(MAX_IMAGES).filter_map(architectures);
 
     // An annotation of the user stays, such as for nodes that emulate another architecture.
-    if let Some(common) = known.reduce(|common, other| &common & &other) {
+    if let Some(common) = architectures_per_image.reduce(|common, other| &common & &other) {
         let common: Vec<_> = common.into_iter().collect();
         let annotations = object::map_field_mut(object::meta_mut(pod), "annotations");
         annotations

@@ -56,7 +56,7 @@ fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
         for limit in items(&range["spec"]["limits"]) {
             check(object, limit, &mut errors);
         }
-        reject(call, object, errors)?;
+        reject_if_any(call, object, errors)?;
     }
     Ok(())
 }
@@ -67,7 +67,7 @@ fn limit_ranges(call: &RequestContext<'_>) -> Result<Vec<Value>, ApiError> {
     call.state
         .snapshot
         .prefix(prefix.as_bytes())
-        .map(|(_, entry)| call.parsed(entry))
+        .map(|(_, entry)| call.parse_entry(entry))
         .collect()
 }
 
@@ -154,11 +154,11 @@ fn check_pod(pod: &Value, limit: &Value, errors: &mut Vec<String>) {
                 .iter()
                 .chain(items(&spec["initContainers"]))
             {
-                let sum = |list: &str| amounts(&container["resources"][list]);
+                let container_amounts = |list: &str| amounts(&container["resources"][list]);
                 let usage = Usage {
                     kind: "Container",
-                    requests: sum("requests"),
-                    limits: sum("limits"),
+                    requests: container_amounts("requests"),
+                    limits: container_amounts("limits"),
                 };
                 usage.check(limit, errors);
             }
@@ -207,9 +207,14 @@ fn check_claim(claim: &Value, limit: &Value, errors: &mut Vec<String>) {
 }
 
 /// Fails with the distinct `errors`, if there are any.
-fn reject(call: &RequestContext<'_>, new: &Value, errors: Vec<String>) -> Result<(), ApiError> {
+fn reject_if_any(
+    call: &RequestContext<'_>,
+    new: &Value,
+    errors: Vec<String>,
+) -> Result<(), ApiError> {
     let mut distinct: Vec<String> = Vec::new();
     for error in errors {
+        // The search for duplicates is quadratic, so count it as work of the request.
         api::work::charge(distinct.len() * 16);
         if !distinct.contains(&error) {
             distinct.push(error);

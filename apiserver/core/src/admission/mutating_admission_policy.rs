@@ -43,6 +43,7 @@ enum MutationError {
 }
 
 fn mutate(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
+    // A deletion has no object to change.
     if object.is_null() {
         return Ok(());
     }
@@ -55,9 +56,9 @@ fn mutate(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
         .policies()
         .mutating
         .with_bindings();
-    let bound = policies
+    let bound_policies = policies
         .flat_map(|(policy, bindings)| bindings.into_iter().map(move |binding| (policy, binding)));
-    for (index, (policy, binding)) in bound.enumerate() {
+    for (index, (policy, binding)) in bound_policies.enumerate() {
         let mutator = Mutator::PolicyBinding(index);
         let Some(matched) = matcher.matching_version(&policy.constraints, object) else {
             continue;
@@ -118,7 +119,7 @@ fn apply_mutations(
 ) -> Result<(), MutationError> {
     if !input
         .variables(compiled, params)
-        .all_hold(&compiled.conditions)?
+        .all_conditions_hold(&compiled.conditions)?
     {
         return Ok(());
     }
@@ -157,7 +158,7 @@ fn evaluate_patch(
     budget: &mut CelBudget,
 ) -> Result<Value, MutationError> {
     let variables = input.variables(compiled, params);
-    let value = variables.value(
+    let value = variables.evaluate(
         &mutation.expression.program,
         &mutation.expression.text,
         budget,

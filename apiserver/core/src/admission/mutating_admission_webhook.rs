@@ -36,8 +36,8 @@ fn mutate(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
             continue;
         };
 
-        let position = format!("round_{}_index_{index}", admission.reinvocation.round());
-        let result = call_webhook(&matcher, hook, objects, &position);
+        let audit_key_suffix = format!("round_{}_index_{index}", admission.reinvocation.round());
+        let result = call_webhook(&matcher, hook, objects, &audit_key_suffix);
         if matcher.call.audit.is_enabled() {
             let mutated = matches!(&result, Ok(Some(changed)) if changed != object);
             let value = json!({
@@ -48,7 +48,7 @@ fn mutate(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
             matcher
                 .call
                 .audit
-                .add(format_args!("{MUTATION_PREFIX}{position}"), value);
+                .add(format_args!("{MUTATION_PREFIX}{audit_key_suffix}"), value);
         }
         admission
             .reinvocation
@@ -57,13 +57,13 @@ fn mutate(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
     Ok(())
 }
 
-/// Calls one webhook. Returns the patched object; `None` if there is no patch. `position`
+/// Calls one webhook. Returns the patched object; `None` if there is no patch. `audit_key_suffix`
 /// identifies the call in audit annotations.
 fn call_webhook(
     matcher: &Matcher<'_>,
     hook: &AdmissionWebhook,
     objects: VersionedObjects<'_>,
-    position: &str,
+    audit_key_suffix: &str,
 ) -> PlanResult<Option<Value>> {
     let matched = objects.resource;
     let object = objects.object.clone();
@@ -80,7 +80,7 @@ fn call_webhook(
             Err(error) => {
                 apply_failure_policy(hook, &error)?;
                 matcher.call.audit.add(
-                    format_args!("failed-open.{MUTATION_PREFIX}{position}"),
+                    format_args!("failed-open.{MUTATION_PREFIX}{audit_key_suffix}"),
                     &hook.name,
                 );
                 return Ok(None);
@@ -89,7 +89,7 @@ fn call_webhook(
     check_allowed(matcher.call, hook, response)?;
 
     let Some(patch) = patch else { return Ok(None) };
-    let patched = matcher.decode_changed(matched, apply(hook, object, &patch)?)?;
+    let patched = matcher.decode_changed(matched, apply_patch(hook, object, &patch)?)?;
     if matcher.call.audit.is_enabled() {
         let value = json!({
             "configuration": hook.configuration,
@@ -100,7 +100,7 @@ fn call_webhook(
         matcher
             .call
             .audit
-            .add(format_args!("{PATCH_PREFIX}{position}"), value);
+            .add(format_args!("{PATCH_PREFIX}{audit_key_suffix}"), value);
     }
     Ok(Some(patched))
 }
@@ -108,25 +108,12 @@ fn call_webhook(
 /// Returns the patch of a response; `None` if it has no operations.
 fn parse_patch(response: &Value) -> Result<Option<Value>, WebhookError> {
     let patch = response["patch"].as_str().unwrap_or_default();
-    let kind = &response["patchType"];
-    if patch.is_empty() && kind.is_null() {
+    let patch_type = &response["patchType"];
+    if patch.is_empty() && patch_type.is_null() {
         return Ok(None);
     }
 
-    let problem = match kind.as_str() {
-        _ if kind.is_null() => {
-            Some("webhook returned response.patch but not response.patchType".to_owned())
-        }
-        _ if patch.is_empty() => {
-            Some("webhook returned response.patchType but not response.patch".into())
-        }
-        Some("JSONPatch") => None,
-        Some("") | None => Some(format!(
-            "webhook returned invalid response.patchType of {kind}"
-        )),
-        Some(other) => Some(format!("unsupported patch type {other:?}")),
-    };
-    if let Some(why) = problem {
+    if let Some(why) = patch_type_problem(patch, patch_type) {
         return Err(WebhookError::Response(why));
     }
 
@@ -146,7 +133,28 @@ fn parse_patch(response: &Value) -> Result<Option<Value>, WebhookError> {
     Ok(Some(patch))
 }
 
-fn apply(hook: &AdmissionWebhook, mut object: Value, patch: &Value) -> Result<Value, PlanError> {
+/// Returns why `patch` and `patchType` of a response are not a JSON patch; `None` if they are.
+fn patch_type_problem(patch: &str, patch_type: &Value) -> Option<String> {
+    if patch_type.is_null() {
+        return Some("webhook returned response.patch but not response.patchType".into());
+    }
+    if patch.is_empty() {
+        return Some("webhook returned response.patchType but not response.patch".into());
+    }
+    match patch_type.as_str() {
+        Some("JSONPatch") => None,
+        Some("") | None => Some(format!(
+            "webhook returned invalid response.patchType of {patch_type}"
+        )),
+        Some(other) => Some(format!("unsupported patch type {other:?}")),
+    }
+}
+
+fn apply_patch(
+    hook: &AdmissionWebhook,
+    mut object: Value,
+    patch: &Value,
+) -> Result<Value, PlanError> {
     if object.is_null() {
         let why = format!(
             "admission webhook {:?} attempted to modify the object, which is not supported for \

@@ -9,7 +9,9 @@ use crate::{json_scan, storage_keys};
 
 pub const PLUGIN: Plugin = Plugin {
     handles,
-    mutate,
+    // This changes no object. As a mutating plugin it runs first, so later plugins see only new
+    // objects whose namespace exists.
+    mutate: check_request,
     ..Plugin::NO_OP
 };
 
@@ -22,22 +24,22 @@ fn handles(admission: &Admission<'_>) -> bool {
         || admission.is(AdmissionOperation::Delete, kinds::NAMESPACE, "")
 }
 
-fn mutate(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
-    match admission.attributes.operation {
-        AdmissionOperation::Create => {
-            Ok(check_namespace(admission.call, object, &mut admission.txn)?)
-        }
-        _ if PROTECTED_NAMESPACES.contains(&admission.attributes.name) => {
-            Err(admission.forbidden(object, "this namespace may not be deleted"))
-        }
-        _ => Ok(()),
+fn check_request(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
+    if admission.attributes.operation == AdmissionOperation::Create {
+        check_namespace(admission.call, object, &mut admission.txn)?;
     }
+
+    let deletes_namespace = admission.is(AdmissionOperation::Delete, kinds::NAMESPACE, "");
+    if deletes_namespace && PROTECTED_NAMESPACES.contains(&admission.attributes.name) {
+        return Err(admission.forbidden(object, "this namespace may not be deleted"));
+    }
+    Ok(())
 }
 
 /// Checks that the namespace of a new object exists and is not being deleted.
 fn check_namespace(call: &RequestContext<'_>, new: &Value, txn: &mut Txn) -> Result<(), ApiError> {
     let name = call.namespace();
-    let key = storage_keys::object("", "namespaces", "", name);
+    let key = storage_keys::namespace_object(name);
     let namespaces = GroupResource {
         group: "",
         resource: "namespaces",
@@ -48,7 +50,7 @@ fn check_namespace(call: &RequestContext<'_>, new: &Value, txn: &mut Txn) -> Res
         .get(&key)
         .ok_or_else(|| Status::not_found(namespaces, name))?;
 
-    if json_scan::has_rare_field(&entry.value(), &["metadata", "deletionTimestamp"]) {
+    if json_scan::has_field(&entry.value(), &["metadata", "deletionTimestamp"]) {
         let why = format!(
             "unable to create new content in namespace {name} because it is being terminated"
         );

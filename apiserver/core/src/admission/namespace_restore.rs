@@ -29,13 +29,13 @@ fn handles(admission: &Admission<'_>) -> bool {
         && !admission.is_restore
 }
 
-/// NamespaceLifecycle makes the commit depend on the revision of the Namespace, so no request
-/// misses a new lock.
+/// Checks a write against the restore's lock, an annotation of the Namespace. A creation cannot
+/// miss a new lock, because NamespaceLifecycle makes its commit depend on the Namespace's revision.
 fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let name = admission.call.namespace();
     let stored = admission.stored(kinds::NAMESPACE, name);
-    let locked = stored
-        .filter(|json| json_scan::has_rare_field(json, &["metadata", "annotations", RESTORING]));
+    let locked =
+        stored.filter(|json| json_scan::has_field(json, &["metadata", "annotations", RESTORING]));
     let Some(lock) = locked.and_then(|json| RestoreLock::of(&object::parse(&json)?)) else {
         return Ok(());
     };

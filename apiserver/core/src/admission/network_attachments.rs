@@ -52,20 +52,20 @@ fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
         .map_err(|error| errors::bad_request(&error.to_string()))?;
     pod.metadata.namespace = Some(call.namespace().to_owned());
 
-    let cluster = admission
+    let cluster_namespace = admission
         .stored(kinds::NAMESPACE, CLUSTER_NAMESPACE)
         .and_then(|json| object::parse(&json));
-    let config = |name: &str| {
+    let network_config = |name: &str| {
         let definition =
             object::find(call.state.snapshot, GROUP, RESOURCE, call.namespace(), name)?;
         Some(text(&definition["spec"]["config"]).to_owned())
     };
     let pod_attachments = attachments(
         &pod,
-        cluster
+        cluster_namespace
             .as_ref()
             .map_or("", |namespace| meta(namespace, "uid")),
-        &config,
+        &network_config,
     );
 
     let annotations = object::map_field_mut(object::meta_mut(new), "annotations");

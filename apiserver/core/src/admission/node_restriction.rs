@@ -24,7 +24,7 @@ use crate::{json_scan, node_names, storage_keys};
 
 pub const PLUGIN: Plugin = Plugin {
     handles: |admission| admission.call.user.node().is_some(),
-    mutate,
+    mutate: check_request,
     ..Plugin::NO_OP
 };
 
@@ -32,7 +32,7 @@ pub const PLUGIN: Plugin = Plugin {
 const NODE_SIGNERS: &[&str] = &[NODE_SERVING_SIGNER, NODE_CLIENT_SIGNER];
 
 /// Checks the request as the node has sent it, before other plugins and webhooks change it.
-fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
+fn check_request(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
     use AdmissionOperation::{Create, Delete, Update};
     let call = admission.call;
     let old = admission.attributes.old;
@@ -44,7 +44,10 @@ fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
         admission.attributes.subresource,
     ) {
         (Create, "") if is_pod => check_pod_creation(call, new)?,
-        (Create, "eviction") if is_pod => check_pod_access(call, &call.stored()?.1, "evict")?,
+        (Create, "eviction") if is_pod => {
+            let (_, pod) = call.stored()?;
+            check_pod_access(call, &pod, "evict")?;
+        }
         (Create, subresource) if is_pod || call.is(kinds::BINDING) => {
             let why = format!(
                 "unexpected pod subresource {subresource:?}, only 'status' and 'eviction' are \
@@ -461,7 +464,7 @@ fn check_owner(call: &RequestContext<'_>, requester: &str, pod: &Value) -> Resul
     let node = call
         .state
         .snapshot
-        .get(&storage_keys::object("", "nodes", "", requester))
+        .get(&storage_keys::node_object(requester))
         .map(|entry| entry.value());
     let uid = node
         .as_ref()
@@ -645,12 +648,13 @@ pub(crate) fn check_token_request(
 /// Whether a volume of the pod contains tokens for this audience, or has a CSI driver that gets
 /// them.
 fn uses_audience(call: &RequestContext<'_>, pod: &Value, audience: &str) -> bool {
-    let is_same = |source: &Value| source["audience"].as_str().unwrap_or_default() == audience;
+    let has_audience = |source: &Value| source["audience"].as_str().unwrap_or_default() == audience;
     let in_projection = items(&pod["spec"]["volumes"])
         .iter()
         .flat_map(|volume| items(&volume["projected"]["sources"]))
         .any(|source| {
-            source["serviceAccountToken"].is_object() && is_same(&source["serviceAccountToken"])
+            source["serviceAccountToken"].is_object()
+                && has_audience(&source["serviceAccountToken"])
         });
     in_projection
         || pod_references::references(pod).iter().any(|reference| {
@@ -660,7 +664,9 @@ fn uses_audience(call: &RequestContext<'_>, pod: &Value, audience: &str) -> bool
                 _ => return false,
             };
             let driver = stored_or_null(call, "storage.k8s.io", "csidrivers", "", &driver);
-            items(&driver["spec"]["tokenRequests"]).iter().any(is_same)
+            items(&driver["spec"]["tokenRequests"])
+                .iter()
+                .any(has_audience)
         })
 }
 

@@ -22,7 +22,7 @@ pub const PLUGIN: Plugin = Plugin {
 };
 
 /// Maximum number of existing pods to check when a namespace gets a stricter level.
-const MAX_CHECKED: usize = 3000;
+const MAX_CHECKED_PODS: usize = 3000;
 
 fn handles(admission: &Admission<'_>) -> bool {
     let kind = admission.call.resource.behavior;
@@ -41,18 +41,18 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
             let (_, errors) = NamespacePolicy::of(new);
             reject_invalid(call, new, &errors)?;
         } else {
-            update_namespace(call, new, old, warnings)?;
+            check_namespace_update(call, new, old, warnings)?;
         }
     } else if !call.is(kinds::POD) {
         check_workload(call, new, warnings)?;
-    } else if old.is_null() || is_significant(new, old) {
+    } else if old.is_null() || needs_new_check(new, old) {
         let policy = namespace_policy(call)?;
         let enforced = policy.map_or(policy::PRIVILEGED_LATEST, |policy| policy.enforce);
         call.audit
             .add("pod-security.kubernetes.io/enforce-policy", enforced);
         if let Some(policy) = policy {
-            audit(call, &policy, new);
-            check(call, &policy, new, warnings)?;
+            audit_violations(call, &policy, new);
+            enforce_and_warn(call, &policy, new, warnings)?;
         }
     }
     Ok(())
@@ -61,14 +61,14 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
 /// Fails if the `enforce` level of its namespace would refuse a pod now.
 pub(crate) fn check_existing_pod(call: &RequestContext<'_>, pod: &Value) -> Result<(), ApiError> {
     match namespace_policy(call)? {
-        Some(policy) => check(call, &policy, pod, &mut Vec::new()),
+        Some(policy) => enforce_and_warn(call, &policy, pod, &mut Vec::new()),
         None => Ok(()),
     }
 }
 
 /// Returns the Pod Security levels of the request's namespace; `None` if it has no such labels.
 fn namespace_policy(call: &RequestContext<'_>) -> Result<Option<NamespacePolicy>, ApiError> {
-    let key = storage_keys::object("", "namespaces", "", call.namespace());
+    let key = storage_keys::namespace_object(call.namespace());
     let Some(entry) = call.state.snapshot.get(&key) else {
         return Ok(None);
     };
@@ -82,11 +82,11 @@ fn namespace_policy(call: &RequestContext<'_>) -> Result<Option<NamespacePolicy>
     }
 
     // Invalid labels count as the strictest level.
-    let (policy, _) = NamespacePolicy::of(&call.parsed(entry)?);
+    let (policy, _) = NamespacePolicy::of(&call.parse_entry(entry)?);
     Ok(Some(policy))
 }
 
-fn check(
+fn enforce_and_warn(
     call: &RequestContext<'_>,
     policy: &NamespacePolicy,
     pod: &Value,
@@ -101,11 +101,11 @@ fn check(
         );
         return Err(call.forbidden(meta(pod, "name"), why));
     }
-    warn(policy, pod, warnings);
+    warn_about_violations(policy, pod, warnings);
     Ok(())
 }
 
-fn audit(call: &RequestContext<'_>, policy: &NamespacePolicy, pod: &Value) {
+fn audit_violations(call: &RequestContext<'_>, policy: &NamespacePolicy, pod: &Value) {
     if !call.audit.is_enabled() {
         return;
     }
@@ -122,7 +122,7 @@ fn audit(call: &RequestContext<'_>, policy: &NamespacePolicy, pod: &Value) {
     }
 }
 
-fn warn(policy: &NamespacePolicy, pod: &Value, warnings: &mut Vec<String>) {
+fn warn_about_violations(policy: &NamespacePolicy, pod: &Value, warnings: &mut Vec<String>) {
     let violated = violations(policy.warn, pod);
     if !violated.is_empty() {
         warnings.push(format!(
@@ -135,7 +135,7 @@ fn warn(policy: &NamespacePolicy, pod: &Value, warnings: &mut Vec<String>) {
 
 /// Whether images, security annotations or the number of containers differ. Other relevant fields
 /// are immutable.
-fn is_significant(new: &Value, old: &Value) -> bool {
+fn needs_new_check(new: &Value, old: &Value) -> bool {
     const POD_SECCOMP: &str = "seccomp.security.alpha.kubernetes.io/pod";
     let annotation = |pod: &Value, key: &str| pod["metadata"]["annotations"].get(key).cloned();
     let differs = |container: &Value, before: &Value| {
@@ -161,18 +161,18 @@ fn check_workload(
     workload: &Value,
     warnings: &mut Vec<String>,
 ) -> Result<(), ApiError> {
-    let Some(template) = template(call, workload) else {
+    let Some(template) = pod_template(call, workload) else {
         return Ok(());
     };
     if let Some(policy) = namespace_policy(call)? {
-        audit(call, &policy, template);
-        warn(&policy, template, warnings);
+        audit_violations(call, &policy, template);
+        warn_about_violations(&policy, template, warnings);
     }
     Ok(())
 }
 
 /// Returns the pod template of a workload.
-fn template<'w>(call: &RequestContext<'_>, workload: &'w Value) -> Option<&'w Value> {
+fn pod_template<'w>(call: &RequestContext<'_>, workload: &'w Value) -> Option<&'w Value> {
     let path = call.resource.behavior.pod_template;
     let template = path.iter().fold(workload, |value, field| &value[*field]);
     if path.is_empty() || !template.is_object() {
@@ -183,7 +183,7 @@ fn template<'w>(call: &RequestContext<'_>, workload: &'w Value) -> Option<&'w Va
 
 /// Checks the changed labels of a namespace. Warns about existing pods that violate a stricter
 /// level.
-fn update_namespace(
+fn check_namespace_update(
     call: &RequestContext<'_>,
     new: &Value,
     old: &Value,
@@ -235,10 +235,10 @@ fn warn_existing_pods(
     let mut pods_by_reasons = std::collections::BTreeMap::<String, (String, usize)>::new();
     for (_, entry) in call.state.snapshot.prefix(prefix.as_bytes()) {
         total += 1;
-        if total > MAX_CHECKED {
+        if total > MAX_CHECKED_PODS {
             continue;
         }
-        let pod = call.parsed(entry)?;
+        let pod = call.parse_entry(entry)?;
         let reasons: Vec<&str> = violations(standard, &pod)
             .iter()
             .map(|violation| violation.reason)
@@ -252,9 +252,9 @@ fn warn_existing_pods(
         }
     }
 
-    if total > MAX_CHECKED {
+    if total > MAX_CHECKED_PODS {
         warnings.push(format!(
-            "new PodSecurity enforce level only checked against the first {MAX_CHECKED} of \
+            "new PodSecurity enforce level only checked against the first {MAX_CHECKED_PODS} of \
              {total} existing pods"
         ));
     }

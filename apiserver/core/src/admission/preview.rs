@@ -25,7 +25,7 @@ const MAX_TTL_SECONDS: u32 = 30 * 24 * 3600;
 /// Maximum number of previews of a login.
 const MAX_PREVIEWS: usize = 20;
 /// Key that each creation by a login writes, so that concurrent ones cannot exceed the limit.
-const LOCK: &str = "/claims/previews";
+const CREATION_LOCK_KEY: &str = "/claims/previews";
 
 fn annotation<'a>(namespace: &'a Value, key: &str) -> Option<&'a str> {
     namespace["metadata"]["annotations"][key].as_str()
@@ -84,7 +84,7 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     }
 
     if admission.creates(kinds::NAMESPACE) && preview_prefix(user).is_some() {
-        return grant(admission, new);
+        return grant_edit_role(admission, new);
     }
     Ok(())
 }
@@ -102,12 +102,13 @@ fn refusal(user: &str, old: &Value, new: &Value) -> Option<String> {
         return Some("it has no expiry, and only a new namespace can get one".to_owned());
     }
 
+    // The remaining rules apply only to logins for previews.
     let prefix = preview_prefix(user)?;
     let existing = if old.is_null() { new } else { old };
-    let has_expiry = new.is_null() || matches!(ttl, Some(Ok(..=MAX_TTL_SECONDS)));
-    let is_own =
+    let has_allowed_ttl = new.is_null() || matches!(ttl, Some(Ok(..=MAX_TTL_SECONDS)));
+    let belongs_to_login =
         meta(existing, "name").starts_with(prefix) && annotation(existing, CREATOR) == Some(user);
-    if !is_own || !has_expiry || annotation(existing, TTL).is_none() {
+    if !belongs_to_login || !has_allowed_ttl || annotation(existing, TTL).is_none() {
         return Some(format!(
             "this login only has its own namespaces {prefix}*, with a --ttl up to 720h"
         ));
@@ -129,7 +130,7 @@ fn fixed_metadata(namespace: &Value) -> [Value; 4] {
 }
 
 /// Gives the login the role `edit` in its new namespace. Fails if the login has too many previews.
-fn grant(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
+fn grant_edit_role(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let call = admission.call;
     let snapshot = call.state.snapshot;
     let prefix = storage_keys::prefix("", kinds::NAMESPACE.names.plural);
@@ -144,15 +145,18 @@ fn grant(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     }
 
     let expect = snapshot
-        .get(LOCK.as_bytes())
+        .get(CREATION_LOCK_KEY.as_bytes())
         .map_or(Condition::Absent, |entry| {
             Condition::Revision(entry.mod_revision)
         });
     admission.txn.compares.push(Compare {
-        key: LOCK.into(),
+        key: CREATION_LOCK_KEY.into(),
         expect,
     });
-    admission.txn.ops.extend(Txn::put(LOCK, "").ops);
+    admission
+        .txn
+        .ops
+        .extend(Txn::put(CREATION_LOCK_KEY, "").ops);
 
     let names = &kinds::ROLE_BINDING.names;
     let bindings = ResourceRegistry::builtin().by_type("rbac.authorization.k8s.io/v1", names.kind);

@@ -42,9 +42,9 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
         errors.push(FieldError::forbidden(path, why));
     }
     if call.subresource() == "status" {
-        errors.extend(check_binding(call, status, old_status));
+        errors.extend(binding_permission_error(call, status, old_status));
         for driver in changed_drivers(status, old_status) {
-            if let Some(error) = check_driver(call, driver, status) {
+            if let Some(error) = driver_permission_error(call, driver, status) {
                 errors.push(error);
             }
         }
@@ -65,13 +65,13 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
 /// Returns the path of the first field with which the write asks for admin access.
 fn admin_access_path(admission: &Admission<'_>, new: &Value) -> Option<String> {
     if admission.call.subresource() == "status" {
-        let position = |claim: &Value| {
+        let first_admin_device = |claim: &Value| {
             devices::results(&claim["status"]["allocation"])
                 .iter()
                 .position(|result| result["adminAccess"] == true)
         };
-        let index = position(new)?;
-        if position(admission.attributes.old).is_some() {
+        let index = first_admin_device(new)?;
+        if first_admin_device(admission.attributes.old).is_some() {
             // An earlier write has already been granted admin access.
             return None;
         }
@@ -101,7 +101,7 @@ fn allows_admin_access(admission: &Admission<'_>) -> bool {
 
 /// Allocating and reserving affects other namespaces, so it needs a permission for the whole
 /// cluster.
-fn check_binding(
+fn binding_permission_error(
     call: &RequestContext<'_>,
     status: &Value,
     old_status: &Value,
@@ -113,7 +113,7 @@ fn check_binding(
     }
 
     let verb = call.request.info.verb.as_str();
-    let why = denial(call, &attributes(verb, "binding"))?;
+    let why = denial(call, &subresource_attributes(verb, "binding"))?;
     let why = format!(
         "changing status.allocation or status.reservedFor requires \
          resource=\"resourceclaims/binding\", verb=\"{verb}\" permission: {why}"
@@ -136,7 +136,11 @@ fn changed_drivers<'a>(status: &'a Value, old_status: &'a Value) -> BTreeSet<&'a
         .collect()
 }
 
-fn check_driver(call: &RequestContext<'_>, driver: &str, status: &Value) -> Option<FieldError> {
+fn driver_permission_error(
+    call: &RequestContext<'_>,
+    driver: &str,
+    status: &Value,
+) -> Option<FieldError> {
     let verb = call.request.info.verb.as_str();
     let mut verbs = vec![format!("arbitrary-node:{verb}")];
     if is_on_allocated_node(call, &status["allocation"]) {
@@ -146,7 +150,7 @@ fn check_driver(call: &RequestContext<'_>, driver: &str, status: &Value) -> Opti
     // One allowed verb is enough. If all are denied, report the first denial.
     let mut denials = Vec::new();
     for verb in &verbs {
-        let attributes = attributes(verb, "driver").at(call.namespace(), driver);
+        let attributes = subresource_attributes(verb, "driver").at(call.namespace(), driver);
         denials.push(denial(call, &attributes)?);
     }
     let why = denials.first()?;
@@ -172,7 +176,7 @@ fn is_on_allocated_node(call: &RequestContext<'_>, allocation: &Value) -> bool {
             == json!([{"key": "metadata.name", "operator": "In", "values": [node]}])
 }
 
-fn attributes<'a>(verb: &'a str, subresource: &'a str) -> AuthzAttributes<'a> {
+fn subresource_attributes<'a>(verb: &'a str, subresource: &'a str) -> AuthzAttributes<'a> {
     let names = kinds::RESOURCE_CLAIM.names;
     AuthzAttributes {
         subresource,

@@ -63,13 +63,13 @@ fn charge_quotas(
     }
 
     let prefix = storage_keys::namespace_prefix("", "resourcequotas", call.namespace());
-    let mut covering = Vec::new();
+    let mut covering_quotas = Vec::new();
     for (key, entry) in call.state.snapshot.prefix(prefix.as_bytes()) {
-        let document = call.parsed(entry)?;
+        let document = call.parse_entry(entry)?;
         let quota = Quota::of(&document);
         if quota.covers(resource, new) {
             check_usage_known(call, resource, &quota, new)?;
-            covering.push(StoredQuota {
+            covering_quotas.push(StoredQuota {
                 key,
                 entry,
                 document,
@@ -77,20 +77,20 @@ fn charge_quotas(
             });
         }
     }
-    if covering.is_empty() {
+    if covering_quotas.is_empty() {
         return Ok(());
     }
 
     let mut usage = resource.usage(new, call.now);
     if call.is(kinds::RESOURCE_CLAIM) {
         let snapshot = call.state.snapshot;
-        let class = |name: &str| {
+        let find_device_class = |name: &str| {
             object::find(snapshot, resource.group, "deviceclasses", "", name).unwrap_or_default()
         };
         let pod = |name: &str| {
             object::find(snapshot, "", "pods", call.namespace(), name).unwrap_or_default()
         };
-        quota::add_extended_resources(new, &class, &pod, call.now, &mut usage);
+        quota::add_extended_resources(new, &find_device_class, &pod, call.now, &mut usage);
     }
 
     let negative: Vec<&str> = usage
@@ -107,7 +107,7 @@ fn charge_quotas(
     }
 
     // A quota that already counts the old object is charged only for the increase.
-    for stored in covering {
+    for stored in covering_quotas {
         let counted_old = old.filter(|old| stored.quota.covers(resource, old));
         let added = match counted_old {
             Some(old) => growth(&usage, &resource.usage(old, call.now)),
@@ -138,7 +138,7 @@ fn check_usage_known(
     quota: &Quota,
     new: &Value,
 ) -> Result<(), ApiError> {
-    let limited = || {
+    let limited_resources = || {
         quota
             .hard
             .keys()
@@ -147,7 +147,7 @@ fn check_usage_known(
     };
 
     if call.is(kinds::POD)
-        && let Some(missing) = quota::missing_requests(new, limited())
+        && let Some(missing) = quota::missing_requests(new, limited_resources())
     {
         return Err(call.forbidden(
             meta(new, "name"),
@@ -155,8 +155,8 @@ fn check_usage_known(
         ));
     }
 
-    if limited().any(|name| !quota.used.contains_key(name)) {
-        let names = limited().collect::<Vec<_>>().join(",");
+    if limited_resources().any(|name| !quota.used.contains_key(name)) {
+        let names = limited_resources().collect::<Vec<_>>().join(",");
         let why = format!(
             "status unknown for quota: {}, resources: {names}",
             quota.name

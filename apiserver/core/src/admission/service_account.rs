@@ -17,6 +17,7 @@ pub const PLUGIN: Plugin = Plugin {
 
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const VOLUME_PREFIX: &str = "kube-api-access-";
+/// Lifetime of the mounted token; the same value as in Kubernetes.
 const TOKEN_SECONDS: i64 = 3607;
 /// Annotation of a service account whose pods may use only the Secrets that it lists.
 const ENFORCE_MOUNTABLE_SECRETS: &str = "kubernetes.io/enforce-mountable-secrets";
@@ -64,7 +65,7 @@ fn mutate(admission: &mut Admission<'_>, pod: &mut Value) -> PlanResult<()> {
     };
     let account = admission
         .call
-        .parsed(account_entry(admission, pod, &name)?)?;
+        .parse_entry(account_entry(admission, pod, &name)?)?;
     let spec = object::object_field_mut(pod, "spec");
     spec.insert("serviceAccountName".into(), name.clone().into());
     spec.insert("serviceAccount".into(), name.into());
@@ -96,7 +97,7 @@ fn account_entry<'a>(
     name: &str,
 ) -> PlanResult<&'a store_core::KeyValue> {
     let namespace = admission.call.namespace();
-    let key = storage_keys::object("", "serviceaccounts", namespace, name);
+    let key = storage_keys::core_object("serviceaccounts", namespace, name);
     admission.call.state.snapshot.get(&key).ok_or_else(|| {
         let why = format!(
             "error looking up service account {namespace}/{name}: serviceaccount {name:?} not found"
@@ -113,12 +114,12 @@ fn mount_token(suffix: &str, spec: &mut serde_json::Map<String, Value>) {
             .as_str()
             .is_some_and(|name| name.starts_with(VOLUME_PREFIX))
     };
-    let existing = volumes
+    let existing_volume_name = volumes
         .iter()
         .find(is_token)
         .and_then(|volume| volume["name"].as_str())
         .map(str::to_owned);
-    let name = existing
+    let name = existing_volume_name
         .clone()
         .unwrap_or_else(|| format!("{VOLUME_PREFIX}{suffix}"));
 
@@ -148,7 +149,7 @@ fn mount_token(suffix: &str, spec: &mut serde_json::Map<String, Value>) {
         }
     }
 
-    if mounted && existing.is_none() {
+    if mounted && existing_volume_name.is_none() {
         object::append(spec, "volumes", [token_volume(&name)]);
     }
 }
@@ -157,7 +158,7 @@ fn token_volume(name: &str) -> Value {
     json!({
         "name": name,
         "projected": {
-            "defaultMode": 420,
+            "defaultMode": 0o644,
             "sources": [
                 {"serviceAccountToken": {"expirationSeconds": TOKEN_SECONDS, "path": "token"}},
                 {
@@ -204,6 +205,7 @@ fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
         &stored,
         &["metadata", "annotations", ENFORCE_MOUNTABLE_SECRETS],
     );
+    // These are the spellings of true that Go's `strconv.ParseBool` accepts.
     if !matches!(
         enforce.as_deref(),
         Some("1" | "t" | "T" | "true" | "True" | "TRUE")
@@ -211,7 +213,7 @@ fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
         return Ok(());
     }
 
-    let account = admission.call.parsed(entry)?;
+    let account = admission.call.parse_entry(entry)?;
     let spec = &pod["spec"];
     let result = if is_new {
         check_secrets(&account, spec)

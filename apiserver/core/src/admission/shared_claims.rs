@@ -23,7 +23,7 @@ pub const PLUGIN: Plugin = Plugin {
 fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let call = admission.call;
     if call.is(kinds::PERSISTENT_VOLUME_CLAIM) {
-        if is_unshared(new) {
+        if is_for_one_node(new) {
             admission
                 .warnings
                 .extend(workload_warnings(call, meta(new, "name")));
@@ -38,13 +38,13 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
                 call.namespace(),
                 claim,
             );
-            stored.is_some_and(|claim| is_unshared(&claim))
+            stored.is_some_and(|claim| is_for_one_node(&claim))
         }));
     }
     Ok(())
 }
 
-fn is_unshared(claim: &Value) -> bool {
+fn is_for_one_node(claim: &Value) -> bool {
     is_read_write_once(items(&claim["spec"]["accessModes"]))
 }
 

@@ -28,9 +28,9 @@ pub const PLUGIN: Plugin = Plugin {
 };
 
 /// Maximum length of a message from `messageExpression`, in bytes.
-const MAX_MESSAGE: usize = 5 * 1024;
+const MAX_MESSAGE_BYTES: usize = 5 * 1024;
 /// Maximum length of a value in `auditAnnotations`, in characters.
-const MAX_ANNOTATION: usize = 10 * 1024;
+const MAX_ANNOTATION_CHARS: usize = 10 * 1024;
 /// Maximum number of failed validations in an audit event.
 const MAX_AUDITED_FAILURES: usize = 50;
 
@@ -47,14 +47,14 @@ struct Denial {
     index: usize,
     /// Whether the policy cannot be evaluated. This rejects the request whatever the actions of the
     /// binding are.
-    is_configuration: bool,
+    is_configuration_error: bool,
 }
 
 fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
     let call = admission.call;
     let matcher = Matcher::new(admission);
     let mut first_rejection = None;
-    let mut audited = Vec::new();
+    let mut audited_failures = Vec::new();
     let mut annotations = Annotations::new();
 
     // Evaluate all policies even after a rejection, so that the audit event is complete.
@@ -69,12 +69,12 @@ fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
 
         let input = CelInput::for_policy(&matcher, matcher.in_version(matched, object)?);
         for binding in bindings {
-            for denial in denials(call, policy, binding, &input, &mut annotations) {
+            for denial in evaluate_binding(call, policy, binding, &input, &mut annotations) {
                 if binding.has_action("Audit")
-                    && !denial.is_configuration
-                    && audited.len() < MAX_AUDITED_FAILURES
+                    && !denial.is_configuration_error
+                    && audited_failures.len() < MAX_AUDITED_FAILURES
                 {
-                    audited.push(json!({
+                    audited_failures.push(json!({
                         "message": denial.message,
                         "policy": policy.name,
                         "binding": binding.name,
@@ -82,7 +82,7 @@ fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
                         "validationActions": binding.spec["validationActions"],
                     }));
                 }
-                if denial.is_configuration || binding.has_action("Deny") {
+                if denial.is_configuration_error || binding.has_action("Deny") {
                     first_rejection
                         .get_or_insert_with(|| rejection(admission, policy, binding, denial));
                 } else if binding.has_action("Warn") {
@@ -99,10 +99,10 @@ fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
     for (key, values) in annotations {
         call.audit.add(key, values.join(", "));
     }
-    if !audited.is_empty() {
+    if !audited_failures.is_empty() {
         call.audit.add(
             "validation.policy.admission.k8s.io/validation_failure",
-            Value::from(audited),
+            Value::from(audited_failures),
         );
     }
     match first_rejection {
@@ -112,16 +112,16 @@ fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
 }
 
 /// Returns the denials of a policy with the parameters of one binding.
-fn denials(
+fn evaluate_binding(
     call: &RequestContext<'_>,
     policy: &AdmissionPolicy,
     binding: &PolicyBinding,
     input: &CelInput<'_>,
     annotations: &mut Annotations,
 ) -> Vec<Denial> {
-    let configuration_error = |why: String| match failure(policy, why) {
+    let configuration_error = |why: String| match denial_for_error(policy, why) {
         Some(denial) => vec![Denial {
-            is_configuration: true,
+            is_configuration_error: true,
             ..denial
         }],
         None => Vec::new(),
@@ -138,21 +138,21 @@ fn denials(
     let mut denials = Vec::new();
     for params in &parameters {
         let variables = input.variables(compiled, params);
-        match variables.all_hold(&compiled.conditions) {
+        match variables.all_conditions_hold(&compiled.conditions) {
             Ok(true) => {
-                denials.extend(evaluate(policy, compiled, &variables));
-                let errors = annotate(policy, compiled, &variables, annotations);
+                denials.extend(evaluate_validations(policy, compiled, &variables));
+                let errors = evaluate_audit_annotations(policy, compiled, &variables, annotations);
                 denials.extend(errors.into_iter().flat_map(configuration_error));
             }
             Ok(false) => {}
-            Err(why) => denials.extend(failure(policy, why.to_string())),
+            Err(why) => denials.extend(denial_for_error(policy, why.to_string())),
         }
     }
     denials
 }
 
 /// Returns the denial for an error, unless the policy ignores failures.
-fn failure(policy: &AdmissionPolicy, message: String) -> Option<Denial> {
+fn denial_for_error(policy: &AdmissionPolicy, message: String) -> Option<Denial> {
     if policy.ignore_failures {
         return None;
     }
@@ -162,7 +162,7 @@ fn failure(policy: &AdmissionPolicy, message: String) -> Option<Denial> {
     })
 }
 
-fn evaluate(
+fn evaluate_validations(
     policy: &AdmissionPolicy,
     compiled: &CompiledPolicy,
     variables: &CelVariables<'_>,
@@ -171,16 +171,16 @@ fn evaluate(
     let mut denials = Vec::new();
     for (index, validation) in compiled.validations.iter().enumerate() {
         let expression = &validation.expression;
-        match variables.value(&expression.program, &expression.text, &mut budget) {
+        match variables.evaluate(&expression.program, &expression.text, &mut budget) {
             Ok(Cel::Bool(true)) => {}
             Ok(_) => denials.push(Denial {
-                message: message(validation, variables, &mut budget),
+                message: denial_message(validation, variables, &mut budget),
                 reason: validation.reason.to_string(),
                 index,
-                is_configuration: false,
+                is_configuration_error: false,
             }),
             Err(why) => {
-                if let Some(denial) = failure(policy, why.to_string()) {
+                if let Some(denial) = denial_for_error(policy, why.to_string()) {
                     denials.push(Denial { index, ..denial });
                 }
             }
@@ -190,16 +190,17 @@ fn evaluate(
 }
 
 /// Returns the message for a validation that is not true.
-fn message(
+fn denial_message(
     validation: &Validation,
     variables: &CelVariables<'_>,
     budget: &mut CelBudget,
 ) -> String {
     if let Some(program) = &validation.message_expression
-        && let Ok(Cel::String(text)) = variables.value(program, &validation.expression.text, budget)
+        && let Ok(Cel::String(text)) =
+            variables.evaluate(program, &validation.expression.text, budget)
     {
         let text = text.trim();
-        if !text.is_empty() && text.len() <= MAX_MESSAGE && !text.contains('\n') {
+        if !text.is_empty() && text.len() <= MAX_MESSAGE_BYTES && !text.contains('\n') {
             return text.to_owned();
         }
     }
@@ -212,7 +213,7 @@ fn message(
 }
 
 /// Evaluates `auditAnnotations`. Returns the errors.
-fn annotate(
+fn evaluate_audit_annotations(
     policy: &AdmissionPolicy,
     compiled: &CompiledPolicy,
     variables: &CelVariables<'_>,
@@ -225,14 +226,14 @@ fn annotate(
         .iter()
         .zip(items(&policy.spec["auditAnnotations"]))
     {
-        match variables.value(&annotation.program, &annotation.text, &mut budget) {
+        match variables.evaluate(&annotation.program, &annotation.text, &mut budget) {
             Ok(Cel::String(text)) if !text.trim().is_empty() => {
                 let key = format!(
                     "{}/{}",
                     policy.name,
                     spec["key"].as_str().unwrap_or_default()
                 );
-                let value = text.trim().chars().take(MAX_ANNOTATION).collect();
+                let value = text.trim().chars().take(MAX_ANNOTATION_CHARS).collect();
                 let values = annotations.entry(key).or_default();
                 if !values.contains(&value) {
                     values.push(value);

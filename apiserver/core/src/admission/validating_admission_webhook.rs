@@ -27,19 +27,19 @@ const FAILED_OPEN_PREFIX: &str = "failed-open.validating.webhook.admission.k8s.i
 
 fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
     let matcher = Matcher::new(admission);
-    let mut pending = Vec::new();
+    let mut pending_calls = Vec::new();
     let mut result = Ok(());
-    let mut matched = 0;
+    let mut matched_count = 0;
     for hook in admission.call.state.derived.webhooks().validating() {
         let Some(objects) = matcher.match_webhook(hook, object)? else {
             continue;
         };
-        let index = matched;
-        matched += 1;
+        let index = matched_count;
+        matched_count += 1;
         let response = match matcher.call_webhook(hook, objects) {
             CallState::Completed(response) => response.and_then(check_no_patch),
             CallState::Pending(webhook_call) => {
-                pending.push(webhook_call);
+                pending_calls.push(webhook_call);
                 continue;
             }
         };
@@ -64,8 +64,10 @@ fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
         }
     }
 
-    if !pending.is_empty() {
-        return Err(PlanError::NeedsWebhooks(WebhookCalls { calls: pending }));
+    if !pending_calls.is_empty() {
+        return Err(PlanError::NeedsWebhooks(WebhookCalls {
+            calls: pending_calls,
+        }));
     }
     result.map_err(PlanError::from)
 }

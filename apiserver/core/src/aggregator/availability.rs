@@ -107,7 +107,7 @@ pub fn record_txn(
     result: &Result<DiscoveredApi, Unavailable>,
     now: Timestamp,
 ) -> Option<Txn> {
-    let (stored, unchanged) = read(snapshot, &checked.name);
+    let (stored, unchanged) = read_api_service(snapshot, &checked.name);
     if AggregatedApi::read(&stored)?.service != checked.service {
         return None;
     }
@@ -119,7 +119,7 @@ pub fn record_txn(
         }
     };
     let mut ops = Vec::new();
-    if let Some(write) = set_condition(&stored, condition, now) {
+    if let Some(write) = available_condition_write(&stored, condition, now) {
         ops.push(write);
     }
     let key = storage_keys::discovered_api(&checked.name);
@@ -149,10 +149,10 @@ pub fn cleanup_txns(snapshot: &Snapshot, now: Timestamp) -> Vec<Txn> {
     let mut txns = Vec::new();
     for (key, _) in snapshot.prefix(storage_keys::DISCOVERED_APIS) {
         let name = String::from_utf8_lossy(&key[storage_keys::DISCOVERED_APIS.len()..]);
-        let (stored, unchanged) = read(snapshot, &name);
+        let (stored, unchanged) = read_api_service(snapshot, &name);
         if AggregatedApi::read(&stored).is_none() {
             let mut ops = vec![Op::Delete { key: key.clone() }];
-            ops.extend(set_condition(
+            ops.extend(available_condition_write(
                 &stored,
                 ["True", "Local", "Local APIServices are always available"],
                 now,
@@ -167,7 +167,7 @@ pub fn cleanup_txns(snapshot: &Snapshot, now: Timestamp) -> Vec<Txn> {
 }
 
 /// Returns an APIService (null if it does not exist), and the precondition that it has not changed.
-fn read(snapshot: &Snapshot, name: &str) -> (Value, Compare) {
+fn read_api_service(snapshot: &Snapshot, name: &str) -> (Value, Compare) {
     let key = storage_keys::api_service(name);
     let entry = snapshot.get(&key);
     let expect = entry.map_or(Condition::Absent, |entry| {
@@ -179,7 +179,11 @@ fn read(snapshot: &Snapshot, name: &str) -> (Value, Compare) {
 
 /// Returns the write that sets the condition and leaves the others; `None` if nothing changes, or
 /// `old` is null.
-fn set_condition(old: &Value, [status, reason, message]: [&str; 3], now: Timestamp) -> Option<Op> {
+fn available_condition_write(
+    old: &Value,
+    [status, reason, message]: [&str; 3],
+    now: Timestamp,
+) -> Option<Op> {
     let resource =
         ResourceRegistry::builtin().by_type(old["apiVersion"].as_str()?, old["kind"].as_str()?)?;
     let mut conditions = items(&old["status"]["conditions"]).to_vec();

@@ -66,7 +66,7 @@ impl DiscoveredApi {
         listed.sort_by(|a, b| a.name.cmp(&b.name));
 
         let encode = |listed: &[ListedResource]| {
-            json!({"openapi": hash, "resources": convert(api, listed)}).to_string()
+            json!({"openapi": hash, "resources": to_aggregated_discovery(api, listed)}).to_string()
         };
         let mut encoded = encode(&listed);
         if encoded.len() > MAX_STORED_BYTES {
@@ -82,7 +82,7 @@ impl DiscoveredApi {
 }
 
 /// Converts resources, sorted by name, to the form of aggregated discovery (KEP-3352).
-fn convert(api: &AggregatedApi, listed: &[ListedResource]) -> Vec<Value> {
+fn to_aggregated_discovery(api: &AggregatedApi, listed: &[ListedResource]) -> Vec<Value> {
     let mut resources = BTreeMap::<&str, (Value, Vec<Value>)>::new();
     for item in listed {
         let (name, subresource) = item.name.split_once('/').unwrap_or((&item.name, ""));
@@ -126,16 +126,16 @@ fn convert(api: &AggregatedApi, listed: &[ListedResource]) -> Vec<Value> {
         }
     }
 
-    let join = |(mut resource, subresources): (Value, Vec<Value>)| {
+    let with_subresources = |(mut resource, subresources): (Value, Vec<Value>)| {
         if !subresources.is_empty() {
             resource["subresources"] = subresources.into();
         }
         resource
     };
-    resources.into_values().map(join).collect()
+    resources.into_values().map(with_subresources).collect()
 }
 
-fn stored(snapshot: &Snapshot, api: &AggregatedApi) -> Option<Bytes> {
+fn stored_if_available(snapshot: &Snapshot, api: &AggregatedApi) -> Option<Bytes> {
     let entry = snapshot.get(&storage_keys::discovered_api(&api.name))?;
     if !api.is_available {
         return None;
@@ -145,7 +145,7 @@ fn stored(snapshot: &Snapshot, api: &AggregatedApi) -> Option<Bytes> {
 
 /// Returns the entry of an API in aggregated discovery.
 pub(crate) fn version_discovery(snapshot: &Snapshot, api: &AggregatedApi) -> Value {
-    let discovered = stored(snapshot, api)
+    let discovered = stored_if_available(snapshot, api)
         .and_then(|bytes| object::parse(&bytes))
         .unwrap_or_default();
     match discovered.get("resources") {
@@ -159,7 +159,7 @@ pub(crate) fn version_discovery(snapshot: &Snapshot, api: &AggregatedApi) -> Val
 /// Returns path and hash of the OpenAPI v3 documents of all available APIs.
 pub fn openapi_documents(snapshot: &Snapshot, indexes: &StateIndexes) -> Vec<(String, String)> {
     let hash = |api: &AggregatedApi| {
-        Some(json_scan::text(&stored(snapshot, api)?, &["openapi"])?.into_owned())
+        Some(json_scan::text(&stored_if_available(snapshot, api)?, &["openapi"])?.into_owned())
     };
     indexes
         .aggregated()

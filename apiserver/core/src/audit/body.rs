@@ -11,8 +11,10 @@ use crate::request::{ParsedRequest, RequestVerb, body};
 /// What an event contains of a body.
 #[derive(Debug, Default)]
 pub struct AuditedBody {
-    /// Fields for the `objectRef` of a request, or for the `responseStatus` of a response.
-    pub(super) summary: Map<String, Value>,
+    /// Fields for the event's `objectRef`, such as the name. Empty for a response.
+    pub(super) object_ref_fields: Map<String, Value>,
+    /// Fields for the event's `responseStatus`, such as the message. Empty for a request.
+    pub(super) status_fields: Map<String, Value>,
     /// The whole body, if the level includes it.
     pub(super) json: Option<String>,
 }
@@ -45,15 +47,16 @@ impl AuditedBody {
             return AuditedBody::default();
         };
 
-        let identity: &[&str] = if is_patch {
+        let identifying_fields: &[&str] = if is_patch {
             &[]
         } else {
             &["name", "uid", "resourceVersion"]
         };
-        let mut summary = select(&document["metadata"], identity);
-        summary.retain(|_, value| value.is_string());
+        let mut object_ref_fields = copy_fields(&document["metadata"], identifying_fields);
+        object_ref_fields.retain(|_, value| value.is_string());
         AuditedBody {
-            summary,
+            object_ref_fields,
+            status_fields: Map::new(),
             json: is_logged.then(|| encode(document, settings)),
         }
     }
@@ -75,7 +78,8 @@ impl AuditedBody {
         let is_logged =
             settings.level == AuditLevel::RequestResponse && !quotes_other_resources(&document);
         AuditedBody {
-            summary: select(&document, fields),
+            object_ref_fields: Map::new(),
+            status_fields: copy_fields(&document, fields),
             json: is_logged.then(|| encode(document, settings)),
         }
     }
@@ -92,7 +96,7 @@ fn quotes_other_resources(document: &Value) -> bool {
 }
 
 /// Copies the named fields, except for missing fields and empty strings.
-fn select(value: &Value, fields: &[&str]) -> Map<String, Value> {
+fn copy_fields(value: &Value, fields: &[&str]) -> Map<String, Value> {
     let mut selected = Map::new();
     for &name in fields {
         if let Some(field) = value.get(name)

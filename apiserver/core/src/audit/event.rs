@@ -48,6 +48,7 @@ pub struct AuditEvent {
     fields: Value,
     annotations: AuditAnnotations,
     request: AuditedBody,
+    /// Status code and body; `None` until the response is known.
     response: Option<(u16, AuditedBody)>,
 }
 
@@ -102,7 +103,8 @@ impl AuditEvent {
         &self.settings
     }
 
-    /// Returns the annotations, for [`PlanProgress::audit`](crate::PlanProgress::audit).
+    /// Returns a shared handle for [`PlanProgress::audit`](crate::PlanProgress::audit). Annotations
+    /// that are added through the handle appear in this event.
     pub fn annotations(&self) -> AuditAnnotations {
         self.annotations.clone()
     }
@@ -133,10 +135,12 @@ impl AuditEvent {
     /// Returns the event as a line of JSON; `None` if the stage is not logged.
     pub fn encode(&self, stage: AuditStage, now: Timestamp) -> Option<String> {
         // Kubernetes logs a failed authentication once, at the stage `ResponseStarted`.
-        let stage = match stage {
-            _ if self.is_authenticated => stage,
-            AuditStage::ResponseComplete => AuditStage::ResponseStarted,
-            _ => return None,
+        let stage = if self.is_authenticated {
+            stage
+        } else if stage == AuditStage::ResponseComplete {
+            AuditStage::ResponseStarted
+        } else {
+            return None;
         };
         if self.settings.omit_stages.contains(&stage) {
             return None;
@@ -162,7 +166,7 @@ impl AuditEvent {
         if let (Some(request), Some(Value::Object(reference))) =
             (request, event.get_mut("objectRef"))
         {
-            for (field, value) in &request.summary {
+            for (field, value) in &request.object_ref_fields {
                 reference.entry(field).or_insert_with(|| value.clone());
             }
         }
@@ -186,15 +190,15 @@ impl AuditEvent {
     }
 
     fn response_status(&self, stage: AuditStage) -> Value {
-        let (code, mut status) = match &self.response {
-            _ if stage == AuditStage::Panic => {
-                (500, json!({"status": "Failure", "reason": "InternalError"}))
-            }
-            Some((code, body)) => (*code, body.summary.clone().into()),
-            None => (
+        let (code, mut status) = if stage == AuditStage::Panic {
+            (500, json!({"status": "Failure", "reason": "InternalError"}))
+        } else if let Some((code, body)) = &self.response {
+            (*code, body.status_fields.clone().into())
+        } else {
+            (
                 200,
                 json!({"status": "Success", "message": "Connection closed early"}),
-            ),
+            )
         };
         status["code"] = code.into();
         status["metadata"] = Map::new().into();

@@ -91,5 +91,5 @@ fn protobuf_responses_are_logged_as_json() {
             .is_some_and(|json| json.contains(r#""name":"a""#) && !json.contains("managedFields"))
     );
     let status = decode(json!({"apiVersion": "v1", "kind": "Status", "reason": "NotFound"}));
-    assert_eq!(status.summary["reason"], "NotFound");
+    assert_eq!(status.status_fields["reason"], "NotFound");
 }

@@ -30,20 +30,21 @@ pub(super) fn user(
         .get(&secret_key(id))
         .ok_or(TokenError::Bootstrap)?
         .value();
-    let data = |field: &str| data(stored, field);
+    let data = |field: &str| secret_value(stored, field);
     let valid = json_scan::text(stored, &["type"]).as_deref() == Some(SECRET_TYPE)
         && json_scan::locate(stored, &["metadata", "deletionTimestamp"]).is_none()
         && data("token-id").as_deref() == Some(id)
-        && data("token-secret")
-            .is_some_and(|known| equal_in_constant_time(known.as_bytes(), secret.as_bytes()))
+        && data("token-secret").is_some_and(|stored_secret| {
+            equal_in_constant_time(stored_secret.as_bytes(), secret.as_bytes())
+        })
         && data("usage-bootstrap-authentication").as_deref() == Some("true");
     if !valid {
         return Err(TokenError::Bootstrap);
     }
 
     if let Some(expiration) = data("expiration") {
-        let until: Timestamp = expiration.parse().map_err(|_| TokenError::Bootstrap)?;
-        if now >= until {
+        let expires_at: Timestamp = expiration.parse().map_err(|_| TokenError::Bootstrap)?;
+        if now >= expires_at {
             return Err(TokenError::BootstrapExpired);
         }
     }
@@ -80,7 +81,7 @@ pub fn consume(snapshot: &Snapshot, user: &User) -> Result<Option<Txn>, ApiError
 
     let key = secret_key(id);
     let entry = snapshot.get(&key).ok_or_else(Status::unauthorized)?;
-    if data(&entry.value(), SINGLE_USE).as_deref() != Some("true") {
+    if secret_value(&entry.value(), SINGLE_USE).as_deref() != Some("true") {
         return Ok(None);
     }
 
@@ -92,16 +93,11 @@ pub fn consume(snapshot: &Snapshot, user: &User) -> Result<Option<Txn>, ApiError
 }
 
 fn secret_key(id: &str) -> Bytes {
-    storage_keys::object(
-        "",
-        "secrets",
-        "kube-system",
-        &format!("{SECRET_PREFIX}{id}"),
-    )
+    storage_keys::core_object("secrets", "kube-system", &format!("{SECRET_PREFIX}{id}"))
 }
 
 /// Returns a value of a stored Secret.
-fn data(secret: &[u8], field: &str) -> Option<String> {
+fn secret_value(secret: &[u8], field: &str) -> Option<String> {
     let encoded = json_scan::text(secret, &["data", field])?;
     // Error ignored: the API server has validated the base64 of a Secret.
     String::from_utf8(STANDARD.decode(encoded.as_bytes()).ok()?).ok()

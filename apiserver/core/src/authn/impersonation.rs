@@ -11,8 +11,8 @@ use crate::user::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED, User};
 const USER: HeaderName = HeaderName::from_static("impersonate-user");
 const UID: HeaderName = HeaderName::from_static("impersonate-uid");
 const GROUP: HeaderName = HeaderName::from_static("impersonate-group");
-const EXTRA: &str = "impersonate-extra-";
-const AUTHENTICATION: &str = "authentication.k8s.io";
+const EXTRA_PREFIX: &str = "impersonate-extra-";
+const AUTHENTICATION_GROUP: &str = "authentication.k8s.io";
 
 /// Whether a request has impersonation headers.
 pub fn is_requested(headers: &HeaderMap) -> bool {
@@ -34,7 +34,7 @@ pub fn impersonated_user(
 
     // Each part of the identity needs its own permission.
     let impersonate = AuthzAttributes::new("impersonate", "", "users");
-    match service_account(&requested.name) {
+    match parse_service_account(&requested.name) {
         Some((namespace, name)) => {
             let attributes = AuthzAttributes {
                 resource: "serviceaccounts",
@@ -68,7 +68,7 @@ pub fn impersonated_user(
 
     if !requested.uid.is_empty() {
         let attributes = AuthzAttributes {
-            group: AUTHENTICATION,
+            group: AUTHENTICATION_GROUP,
             resource: "uids",
             name: &requested.uid,
             ..impersonate
@@ -79,7 +79,7 @@ pub fn impersonated_user(
     for (key, values) in &requested.extra {
         for value in values {
             let extra = AuthzAttributes {
-                group: AUTHENTICATION,
+                group: AUTHENTICATION_GROUP,
                 resource: "userextras",
                 ..impersonate
             };
@@ -111,7 +111,7 @@ fn parse_headers(headers: &HeaderMap) -> Result<User, ApiError> {
             name if name == UID => user.uid = value,
             name if name == GROUP => user.groups.push(value),
             name => {
-                if let Some(key) = name.as_str().strip_prefix(EXTRA) {
+                if let Some(key) = name.as_str().strip_prefix(EXTRA_PREFIX) {
                     user.extra
                         .entry(percent_decode(key))
                         .or_default()
@@ -137,7 +137,7 @@ fn percent_decode(key: &str) -> String {
 }
 
 /// Returns namespace and name if the user is a service account.
-fn service_account(user: &str) -> Option<(&str, &str)> {
+fn parse_service_account(user: &str) -> Option<(&str, &str)> {
     let (namespace, name) = user
         .strip_prefix("system:serviceaccount:")?
         .split_once(':')?;
@@ -148,7 +148,7 @@ fn service_account(user: &str) -> Option<(&str, &str)> {
 }
 
 fn add_default_groups(user: User) -> User {
-    let mut user = match service_account(&user.name) {
+    let mut user = match parse_service_account(&user.name) {
         Some((namespace, name)) if user.groups.is_empty() => User {
             uid: user.uid.clone(),
             extra: user.extra.clone(),

@@ -105,13 +105,14 @@ const LEEWAY_SECONDS: i64 = 300;
 
 /// Decoded parts of a token.
 struct JwtParts<'t> {
+    /// The text that the signature covers: the encoded header and claims.
     signed: &'t str,
     header: Value,
     claims: Value,
     signature: Vec<u8>,
 }
 
-fn parts(token: &str) -> Option<JwtParts<'_>> {
+fn decode_unverified(token: &str) -> Option<JwtParts<'_>> {
     let (signed, signature) = token.rsplit_once('.')?;
     let (header, claims) = signed.split_once('.')?;
     // Error ignored: a token that is no JWT is not accepted.
@@ -128,12 +129,14 @@ fn parts(token: &str) -> Option<JwtParts<'_>> {
 
 /// Returns the issuer that a token claims to have, without verifying the token.
 pub fn claimed_issuer(token: &str) -> Option<String> {
-    parts(token)?.claims["iss"].as_str().map(str::to_owned)
+    decode_unverified(token)?.claims["iss"]
+        .as_str()
+        .map(str::to_owned)
 }
 
 /// Whether a token has expired, without verifying it.
 pub(crate) fn has_expired(token: &str, now: Timestamp) -> bool {
-    let expiry = parts(token).and_then(|parts| parts.claims["exp"].as_f64());
+    let expiry = decode_unverified(token).and_then(|parts| parts.claims["exp"].as_f64());
     expiry.is_none_or(|seconds| now.as_second() >= seconds as i64)
 }
 
@@ -150,7 +153,7 @@ impl OidcIssuer {
             header,
             claims,
             signature,
-        } = parts(token).ok_or(IdTokenError::Malformed)?;
+        } = decode_unverified(token).ok_or(IdTokenError::Malformed)?;
         let algorithm = header["alg"].as_str().and_then(JwsAlgorithm::parse);
         let algorithm = algorithm
             .filter(|alg| self.algorithms.contains(alg))
@@ -164,11 +167,11 @@ impl OidcIssuer {
             return Err(IdTokenError::UnknownKey);
         }
 
-        self.check(&claims, now)?;
-        self.user(&claims)
+        self.check_claims(&claims, now)?;
+        self.user_from_claims(&claims)
     }
 
-    fn check(&self, claims: &Value, now: Timestamp) -> Result<(), IdTokenError> {
+    fn check_claims(&self, claims: &Value, now: Timestamp) -> Result<(), IdTokenError> {
         let invalid_claim = |name: &str| IdTokenError::Claim(name.to_owned());
         if claims["iss"].as_str() != Some(&self.url) {
             return Err(invalid_claim("iss"));
@@ -208,7 +211,7 @@ impl OidcIssuer {
         Ok(())
     }
 
-    fn user(&self, claims: &Value) -> Result<User, IdTokenError> {
+    fn user_from_claims(&self, claims: &Value) -> Result<User, IdTokenError> {
         let invalid_claim = |name: &str| IdTokenError::Claim(name.to_owned());
         let name = claims[self.username.claim.as_str()].as_str();
         let name = name

@@ -57,13 +57,13 @@ pub(super) fn user(
 
     // Deleting the Secret, or replacing its token, revokes the token.
     let stored = snapshot
-        .get(&storage_keys::object("", "secrets", namespace, secret))
+        .get(&storage_keys::core_object("secrets", namespace, secret))
         .map(|entry| entry.value());
-    let stored = stored
+    let active_secret = stored
         .as_ref()
         .filter(|secret| json_scan::text(secret, &["metadata", "deletionTimestamp"]).is_none());
-    let stored = stored.and_then(|secret| json_scan::text(secret, &["data", TOKEN]));
-    if stored.as_deref() != Some(BASE64_STANDARD.encode(token).as_str()) {
+    let stored_token = active_secret.and_then(|secret| json_scan::text(secret, &["data", TOKEN]));
+    if stored_token.as_deref() != Some(BASE64_STANDARD.encode(token).as_str()) {
         return Err(TokenError::BoundObjectGone {
             kind: "secret",
             name: secret.to_owned(),

@@ -61,13 +61,13 @@ fn is_cross_site(headers: &HeaderMap) -> bool {
         .get(header::HOST)
         .and_then(|host| host.to_str().ok())
         .unwrap_or_default();
-    let is_same = authority
+    let is_same_host = authority
         .as_str()
         .trim_end_matches(":443")
         .eq_ignore_ascii_case(host.trim_end_matches(":443"));
     // Libraries that must send an origin, such as the client in Kubernetes' tests, send
     // `http://localhost`.
-    !is_same && !matches!(authority.host(), "localhost" | "127.0.0.1" | "[::1]")
+    !is_same_host && !matches!(authority.host(), "localhost" | "127.0.0.1" | "[::1]")
 }
 
 /// Moves a token from the subprotocols to `Authorization`, so that it reaches neither the response

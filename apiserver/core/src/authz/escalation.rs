@@ -59,7 +59,7 @@ fn check_role(call: &RequestContext<'_>, new: &Value, old: Option<&Value>) -> Re
     if new["aggregationRule"].is_object() {
         return check_covered(call, new, &everything());
     }
-    check_covered(call, new, &rules(&new["rules"]))
+    check_covered(call, new, &parse_rules(&new["rules"]))
 }
 
 fn check_binding(
@@ -118,7 +118,7 @@ pub(crate) fn check_binding_to(
     binding: &Value,
     role: &Value,
 ) -> Result<(), ApiError> {
-    check_covered(call, binding, &rules(&role["rules"]))
+    check_covered(call, binding, &parse_rules(&role["rules"]))
 }
 
 /// Returns rules that allow every request.
@@ -139,7 +139,7 @@ pub(crate) fn everything() -> Vec<PolicyRule> {
     ]
 }
 
-fn rules(value: &Value) -> Vec<PolicyRule> {
+fn parse_rules(value: &Value) -> Vec<PolicyRule> {
     // Error ignored: the authorizer decodes the same type, and a role with an invalid rule grants
     // nothing.
     items(value)
@@ -153,6 +153,7 @@ fn is_allowed(call: &RequestContext<'_>, verb: &str, resource: &str, name: &str)
     authorize(&call.state, call.user, &attributes).allowed()
 }
 
+/// Fails unless the user holds all `granted` permissions. `new` is the object that grants them.
 fn check_covered(
     call: &RequestContext<'_>,
     new: &Value,
@@ -169,11 +170,11 @@ fn check_covered(
     };
 
     // Most rules are covered by one that the user has. Only the others have to be split.
-    let remaining: Vec<&PolicyRule> = granted
+    let uncovered_rules: Vec<&PolicyRule> = granted
         .iter()
         .filter(|rule| !rule.non_resource_urls.is_empty() || !is_held(rule))
         .collect();
-    let pieces = remaining
+    let pieces = uncovered_rules
         .iter()
         .fold(0usize, |sum, rule| sum.saturating_add(piece_count(rule)));
     if pieces > MAX_PIECES {
@@ -185,7 +186,7 @@ fn check_covered(
         return Err(call.forbidden(meta(new, "name"), why));
     }
 
-    let mut missing: Vec<String> = remaining
+    let mut missing: Vec<String> = uncovered_rules
         .into_iter()
         .flat_map(split)
         .filter(|rule| !is_held(rule))

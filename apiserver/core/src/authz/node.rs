@@ -150,7 +150,7 @@ fn authorize_referenced(
     if attributes.namespace.is_empty() || attributes.name.is_empty() {
         return no_opinion("No Object name found");
     }
-    check_reference(state, node, attributes)
+    allow_if_pod_refers(state, node, attributes)
 }
 
 /// Images: a node may pull from the namespaces in which it has a pod. The pod need not name the
@@ -191,13 +191,13 @@ fn authorize_service_account(
     if !allowed {
         return no_opinion("can only create tokens for individual service accounts");
     }
-    check_reference(state, node, attributes)
+    allow_if_pod_refers(state, node, attributes)
 }
 
 /// Allows the request if a pod of the node refers to the object.
 ///
 /// Mirror pods do not count, because nodes create them.
-fn check_reference(
+fn allow_if_pod_refers(
     state: &ClusterState<'_>,
     node: &str,
     attributes: &AuthzAttributes<'_>,
@@ -205,8 +205,8 @@ fn check_reference(
     // Claims of ephemeral volumes are named after the pod and the volume, so their name is not in
     // the pod.
     let is_claim = attributes.resource == "persistentvolumeclaims";
-    let mention = memchr::memmem::Finder::new(if is_claim { "" } else { attributes.name });
-    let is_referenced = pods_in(state, node, attributes.namespace, &mention).any(|pod| {
+    let required_text = memchr::memmem::Finder::new(if is_claim { "" } else { attributes.name });
+    let is_referenced = pods_in(state, node, attributes.namespace, &required_text).any(|pod| {
         !pod_references::is_mirror(&pod)
             && pod_references::references(&pod).iter().any(|reference| {
                 reference.resource == attributes.resource && reference.name == attributes.name
@@ -225,7 +225,7 @@ fn authorize_pods(
     attributes: &AuthzAttributes<'_>,
 ) -> AuthzDecision {
     let is_on_node = || {
-        let key = storage_keys::object("", "pods", attributes.namespace, attributes.name);
+        let key = storage_keys::core_object("pods", attributes.namespace, attributes.name);
         state.derived.node_of(&key) == Some(node)
     };
     match (attributes.subresource, attributes.verb) {
@@ -249,8 +249,7 @@ fn authorize_pods(
 fn pod_exists(state: &ClusterState<'_>, attributes: &AuthzAttributes<'_>) -> bool {
     state
         .snapshot
-        .get(&storage_keys::object(
-            "",
+        .get(&storage_keys::core_object(
             "pods",
             attributes.namespace,
             attributes.name,
@@ -266,7 +265,7 @@ fn authorize_certificate_request(
 ) -> AuthzDecision {
     match (attributes.subresource, attributes.verb) {
         ("", "create") => allow(),
-        ("", "get") if names_node(state, node, attributes) => allow(),
+        ("", "get") if object_is_on_node(state, node, attributes) => allow(),
         ("", "get") => no_relationship(node),
         ("", "list" | "watch") if selects_node(attributes.field_selector, node) => allow(),
         ("", "list" | "watch") => {
@@ -285,7 +284,9 @@ fn authorize_resource_slice(
 ) -> AuthzDecision {
     match (attributes.subresource, attributes.verb) {
         ("", "create") => allow(),
-        ("", "get" | "update" | "patch" | "delete") if names_node(state, node, attributes) => {
+        ("", "get" | "update" | "patch" | "delete")
+            if object_is_on_node(state, node, attributes) =>
+        {
             allow()
         }
         ("", "list" | "watch" | "deletecollection")
@@ -301,7 +302,11 @@ fn authorize_resource_slice(
 }
 
 /// Whether the requested object exists and has this `spec.nodeName`.
-fn names_node(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttributes<'_>) -> bool {
+fn object_is_on_node(
+    state: &ClusterState<'_>,
+    node: &str,
+    attributes: &AuthzAttributes<'_>,
+) -> bool {
     let key = storage_keys::object(
         attributes.group,
         attributes.resource,
@@ -349,12 +354,12 @@ fn authorize_lease(node: &str, attributes: &AuthzAttributes<'_>) -> AuthzDecisio
     }
 }
 
-/// Returns the pods of a node in a namespace whose JSON contains `mention`.
+/// Returns the pods of a node in a namespace whose JSON contains `required_text`.
 fn pods_in<'a>(
     state: &ClusterState<'a>,
     node: &str,
     namespace: &str,
-    mention: &memchr::memmem::Finder<'_>,
+    required_text: &memchr::memmem::Finder<'_>,
 ) -> impl Iterator<Item = Value> {
     let prefix = storage_keys::namespace_prefix("", "pods", namespace);
     let snapshot = state.snapshot;
@@ -364,7 +369,7 @@ fn pods_in<'a>(
         .filter(move |key| key.starts_with(prefix.as_bytes()))
         .filter_map(|key| snapshot.get(key))
         .map(|entry| entry.value())
-        .filter(|pod| mention.find(pod).is_some())
+        .filter(|pod| required_text.find(pod).is_some())
         // Error ignored: stored objects are valid JSON, and a pod that is left out grants nothing.
         .filter_map(|pod| serde_json::from_slice(&pod).ok())
 }

@@ -39,7 +39,7 @@ pub(super) fn allows(snapshot: &Snapshot, user: &User, attributes: &AuthzAttribu
 
     // `orlop deploy` reads before it creates its namespace, so reads in a missing namespace are
     // allowed. Watches are not: they could still be open when somebody else creates the namespace.
-    let Some(entry) = snapshot.get(&storage_keys::object("", namespaces, "", name)) else {
+    let Some(entry) = snapshot.get(&storage_keys::namespace_object(name)) else {
         let is_read = matches!(verb, "get" | "list") && subresource.is_empty();
         return is_read || (is_namespace && matches!(verb, "get" | "delete"));
     };

@@ -16,7 +16,7 @@ pub(super) const LABEL: &str = "kube-aggregator.kubernetes.io/automanaged";
 pub(super) const DYNAMIC: &str = "true";
 
 /// Group of the APIService kind. It has no APIService itself.
-const OWN_GROUP: &str = "apiregistration.k8s.io";
+const API_SERVICE_GROUP: &str = "apiregistration.k8s.io";
 
 /// Priorities of the groups. Clients such as `kubectl api-resources` list groups with a higher
 /// priority first.
@@ -47,7 +47,10 @@ const PRIORITIES: &[(&str, u32)] = &[
 /// Returns the APIServices of these groups.
 pub(super) fn desired(groups: &[ApiGroup]) -> Vec<Value> {
     let mut services = Vec::new();
-    for group in groups.iter().filter(|group| group.name != OWN_GROUP) {
+    for group in groups
+        .iter()
+        .filter(|group| group.name != API_SERVICE_GROUP)
+    {
         for version in &group.versions {
             services.push(api_service(&group.name, version));
         }

@@ -72,19 +72,25 @@ const LEVELS: &[PriorityLevelSpec] = &[
 /// Distinguisher methods of a FlowSchema.
 const BY_USER: &str = "ByUser";
 const BY_NAMESPACE: &str = "ByNamespace";
-const NONE: &str = "";
+const SINGLE_FLOW: &str = "";
 
 const MASTERS: FlowSubjects = FlowSubjects::Groups(&["system:masters"]);
 const EVERYONE: FlowSubjects =
     FlowSubjects::Groups(&["system:unauthenticated", "system:authenticated"]);
 const NODES: FlowSubjects = FlowSubjects::Groups(&["system:nodes"]);
 const SYSTEM_ACCOUNTS: FlowSubjects = FlowSubjects::Accounts(&[], &["*"]);
-const LEASES: Resources = (
-    &["get", "create", "update"],
-    "coordination.k8s.io",
-    &["leases"],
-    false,
-);
+const LEASES: ResourceRule = ResourceRule {
+    verbs: &["get", "create", "update"],
+    group: "coordination.k8s.io",
+    resources: &["leases"],
+    cluster_scope: false,
+};
+const ALL_RESOURCES: ResourceRule = ResourceRule {
+    verbs: &["*"],
+    group: "*",
+    resources: &["*"],
+    cluster_scope: true,
+};
 
 /// Subjects of a FlowSchema.
 #[derive(Clone, Copy)]
@@ -94,19 +100,20 @@ enum FlowSubjects {
     Accounts(&'static [&'static str], &'static [&'static str]),
 }
 
-/// Verbs, group, resources, and whether the rule includes cluster-scoped requests.
-type Resources = (
-    &'static [&'static str],
-    &'static str,
-    &'static [&'static str],
-    bool,
-);
+/// Requests for resources of one API group, in all namespaces.
+struct ResourceRule {
+    verbs: &'static [&'static str],
+    group: &'static str,
+    resources: &'static [&'static str],
+    /// Whether requests without a namespace match too.
+    cluster_scope: bool,
+}
 
 /// Requests that a FlowSchema matches.
 #[derive(Clone, Copy)]
 enum FlowRules {
     All,
-    Resources(&'static [Resources]),
+    Resources(&'static [ResourceRule]),
     /// GET requests for these paths.
     Paths(&'static [&'static str]),
 }
@@ -137,10 +144,15 @@ const fn schema(
 }
 
 const SCHEMAS: &[FlowSchemaSpec] = &[
-    schema(("exempt", "exempt", 1), NONE, MASTERS, FlowRules::All),
+    schema(
+        ("exempt", "exempt", 1),
+        SINGLE_FLOW,
+        MASTERS,
+        FlowRules::All,
+    ),
     schema(
         ("probes", "exempt", 2),
-        NONE,
+        SINGLE_FLOW,
         EVERYONE,
         FlowRules::Paths(&["/healthz", "/readyz", "/livez"]),
     ),
@@ -160,7 +172,12 @@ const SCHEMAS: &[FlowSchemaSpec] = &[
             &["system:kube-controller-manager"],
             &["endpoint-controller", "endpointslicemirroring-controller"],
         ),
-        FlowRules::Resources(&[(&["get", "create", "update"], "", &["endpoints"], false)]),
+        FlowRules::Resources(&[ResourceRule {
+            verbs: &["get", "create", "update"],
+            group: "",
+            resources: &["endpoints"],
+            cluster_scope: false,
+        }]),
     ),
     schema(
         ("workload-leader-election", "leader-election", 200),
@@ -173,8 +190,16 @@ const SCHEMAS: &[FlowSchemaSpec] = &[
         BY_USER,
         NODES,
         FlowRules::Resources(&[
-            (&["*"], "", &["nodes", "nodes/status"], true),
-            (&["*"], "coordination.k8s.io", &["leases"], false),
+            ResourceRule {
+                verbs: &["*"],
+                group: "",
+                resources: &["nodes", "nodes/status"],
+                cluster_scope: true,
+            },
+            ResourceRule {
+                verbs: &["*"],
+                ..LEASES
+            },
         ]),
     ),
     schema(
@@ -290,7 +315,7 @@ impl FlowSchemaSpec {
             "matchingPrecedence": self.precedence,
             "rules": [rules],
         });
-        if self.distinguisher != NONE {
+        if self.distinguisher != SINGLE_FLOW {
             spec["distinguisherMethod"] = json!({"type": self.distinguisher});
         }
         let status =
@@ -326,21 +351,21 @@ impl FlowSubjects {
 
 impl FlowRules {
     fn to_json(self) -> Value {
-        let rule = |(verbs, group, resources, cluster_scope): &Resources| {
+        let rule = |spec: &ResourceRule| {
             let mut rule = json!({
-                "verbs": verbs,
-                "apiGroups": [group],
-                "resources": resources,
+                "verbs": spec.verbs,
+                "apiGroups": [spec.group],
+                "resources": spec.resources,
                 "namespaces": ["*"],
             });
-            if *cluster_scope {
+            if spec.cluster_scope {
                 rule["clusterScope"] = true.into();
             }
             rule
         };
         match self {
             FlowRules::All => json!({
-                "resourceRules": [rule(&(&["*"], "*", &["*"], true))],
+                "resourceRules": [rule(&ALL_RESOURCES)],
                 "nonResourceRules": [{"verbs": ["*"], "nonResourceURLs": ["*"]}],
             }),
             FlowRules::Resources(rules) => {

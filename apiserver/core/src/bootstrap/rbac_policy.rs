@@ -396,7 +396,7 @@ fn user_facing_roles() -> Vec<(&'static str, Vec<Value>, Value)> {
         json!({"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}),
         json!({"nonResourceURLs": ["*"], "verbs": ["*"]}),
     ];
-    let aggregate =
+    let aggregate_to_label =
         |to: &str| json!({format!("rbac.authorization.k8s.io/aggregate-to-{to}"): "true"});
 
     vec![
@@ -409,16 +409,20 @@ fn user_facing_roles() -> Vec<(&'static str, Vec<Value>, Value)> {
         (
             "edit",
             [view.clone(), edit.clone(), metrics()].concat(),
-            aggregate("admin"),
+            aggregate_to_label("admin"),
         ),
         (
             "view",
             [view.clone(), metrics()].concat(),
-            aggregate("edit"),
+            aggregate_to_label("edit"),
         ),
-        ("system:aggregate-to-admin", admin, aggregate("admin")),
-        ("system:aggregate-to-edit", edit, aggregate("edit")),
-        ("system:aggregate-to-view", view, aggregate("view")),
+        (
+            "system:aggregate-to-admin",
+            admin,
+            aggregate_to_label("admin"),
+        ),
+        ("system:aggregate-to-edit", edit, aggregate_to_label("edit")),
+        ("system:aggregate-to-view", view, aggregate_to_label("view")),
         (
             "system:orlop:metrics-reader",
             metrics(),
@@ -434,12 +438,12 @@ fn user_facing_roles() -> Vec<(&'static str, Vec<Value>, Value)> {
 /// Returns name and rules of the roles for components, and of the roles that all clients have.
 fn system_roles() -> Vec<(&'static str, Vec<Value>)> {
     vec![
-        ("system:discovery", vec![paths(DISCOVERY)]),
-        ("system:public-info-viewer", vec![paths(PUBLIC_INFO)]),
-        ("system:monitoring", vec![paths(MONITORING)]),
+        ("system:discovery", vec![allow_get(DISCOVERY)]),
+        ("system:public-info-viewer", vec![allow_get(PUBLIC_INFO)]),
+        ("system:monitoring", vec![allow_get(MONITORING)]),
         (
             "system:service-account-issuer-discovery",
-            vec![paths(ISSUER_DISCOVERY)],
+            vec![allow_get(ISSUER_DISCOVERY)],
         ),
         ("system:auth-delegator", rules_of(AUTH_DELEGATOR)),
         (
@@ -470,22 +474,22 @@ fn system_roles() -> Vec<(&'static str, Vec<Value>)> {
         ("system:kube-dns", rules_of(DNS)),
         (
             "system:orlop:join-node",
-            vec![posts(admin_types::JOIN_NODE)],
+            vec![allow_post(admin_types::JOIN_NODE)],
         ),
         (
             "system:orlop:join-server",
-            vec![posts(admin_types::JOIN_SERVER)],
+            vec![allow_post(admin_types::JOIN_SERVER)],
         ),
-        ("system:orlop:renew-login", vec![posts(logins::RENEW)]),
+        ("system:orlop:renew-login", vec![allow_post(logins::RENEW)]),
         (
             "system:orlop:renew-certificate",
-            vec![posts(admin_types::CERTIFICATE)],
+            vec![allow_post(admin_types::CERTIFICATE)],
         ),
         (
             "system:orlop:upgrade-node",
             vec![
-                posts("/orlop/v1/upgrade/report"),
-                paths(&["/orlop/v1/upgrade/binaries/*"]),
+                allow_post("/orlop/v1/upgrade/report"),
+                allow_get(&["/orlop/v1/upgrade/binaries/*"]),
             ],
         ),
         ("system:hollow-nodes", rules_of(HOLLOW_NODES)),
@@ -563,11 +567,11 @@ fn rule((groups, resources, verbs): &RoleRuleSpec) -> Value {
     json!({"apiGroups": groups, "resources": resources, "verbs": verbs})
 }
 
-fn paths(urls: &[&str]) -> Value {
+fn allow_get(urls: &[&str]) -> Value {
     json!({"nonResourceURLs": urls, "verbs": ["get"]})
 }
 
-fn posts(url: &str) -> Value {
+fn allow_post(url: &str) -> Value {
     json!({"nonResourceURLs": [url], "verbs": ["post"]})
 }
 

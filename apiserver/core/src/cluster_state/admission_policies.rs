@@ -29,6 +29,12 @@ pub(crate) struct PolicySet {
     bindings: OrdMap<Bytes, Arc<PolicyBinding>>,
 }
 
+/// What a key of a [`PolicySet`] stores.
+enum EntryKind {
+    Policy,
+    Binding,
+}
+
 /// A parsed policy.
 #[derive(Debug)]
 pub(crate) struct AdmissionPolicy {
@@ -64,19 +70,22 @@ pub struct InvalidExpression {
 impl AdmissionPolicies {
     /// Adds or replaces a policy or binding.
     pub fn put(&mut self, key: &Bytes, value: &[u8]) {
-        let Some((set, is_policy)) = self.set_for_key(key) else {
+        let Some((set, kind)) = self.set_for_key(key) else {
             return;
         };
         let Some(object) = object::parse(value) else {
             return;
         };
 
-        if is_policy {
-            let policy = AdmissionPolicy::read(&object);
-            set.policies.insert(key.clone(), Arc::new(policy));
-        } else {
-            let binding = PolicyBinding::read(&object);
-            set.bindings.insert(key.clone(), Arc::new(binding));
+        match kind {
+            EntryKind::Policy => {
+                let policy = AdmissionPolicy::read(&object);
+                set.policies.insert(key.clone(), Arc::new(policy));
+            }
+            EntryKind::Binding => {
+                let binding = PolicyBinding::read(&object);
+                set.bindings.insert(key.clone(), Arc::new(binding));
+            }
         }
     }
 
@@ -88,17 +97,19 @@ impl AdmissionPolicies {
         }
     }
 
-    /// Returns the set that a key belongs to, and whether it is the key of a policy.
-    fn set_for_key(&mut self, key: &[u8]) -> Option<(&mut PolicySet, bool)> {
+    /// Returns the set that a key belongs to, and what the key stores; `None` for other keys.
+    fn set_for_key(&mut self, key: &[u8]) -> Option<(&mut PolicySet, EntryKind)> {
         let plural = key
             .strip_prefix(storage_keys::ADMISSION)?
             .split(|byte| *byte == b'/')
             .next()?;
         match plural {
-            b"validatingadmissionpolicies" => Some((&mut self.validating, true)),
-            b"validatingadmissionpolicybindings" => Some((&mut self.validating, false)),
-            b"mutatingadmissionpolicies" => Some((&mut self.mutating, true)),
-            b"mutatingadmissionpolicybindings" => Some((&mut self.mutating, false)),
+            b"validatingadmissionpolicies" => Some((&mut self.validating, EntryKind::Policy)),
+            b"validatingadmissionpolicybindings" => {
+                Some((&mut self.validating, EntryKind::Binding))
+            }
+            b"mutatingadmissionpolicies" => Some((&mut self.mutating, EntryKind::Policy)),
+            b"mutatingadmissionpolicybindings" => Some((&mut self.mutating, EntryKind::Binding)),
             _ => None,
         }
     }
@@ -133,7 +144,7 @@ impl AdmissionPolicy {
         let spec = object["spec"].clone();
         AdmissionPolicy {
             name: meta(object, "name").to_owned(),
-            constraints: MatchConstraints::read(&spec["matchConstraints"], "resourceRules"),
+            constraints: MatchConstraints::parse(&spec["matchConstraints"], "resourceRules"),
             ignore_failures: spec["failurePolicy"] == "Ignore",
             reinvoke: spec["reinvocationPolicy"] == "IfNeeded",
             spec,
@@ -173,7 +184,7 @@ impl PolicyBinding {
         PolicyBinding {
             name: meta(object, "name").to_owned(),
             policy: spec["policyName"].as_str().unwrap_or_default().to_owned(),
-            constraints: MatchConstraints::read(&spec["matchResources"], "resourceRules"),
+            constraints: MatchConstraints::parse(&spec["matchResources"], "resourceRules"),
             spec,
         }
     }

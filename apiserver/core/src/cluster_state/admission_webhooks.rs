@@ -111,7 +111,7 @@ impl AdmissionWebhook {
         AdmissionWebhook {
             name: text(&webhook["name"]),
             configuration: text(&configuration["metadata"]["name"]),
-            constraints: MatchConstraints::read(webhook, "rules"),
+            constraints: MatchConstraints::parse(webhook, "rules"),
             conditions: compiled.conditions,
             client: WebhookClientConfig::read(&webhook["clientConfig"]),
             timeout: Duration::from_secs(seconds),

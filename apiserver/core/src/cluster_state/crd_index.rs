@@ -36,7 +36,8 @@ impl CrdIndex {
     /// Adds or replaces a CRD.
     pub fn put(&mut self, key: &Bytes, value: &Bytes, previous: Option<&Bytes>, revision: u64) {
         // A changed status does not change the schemas.
-        let same_versions = previous.is_some_and(|previous| versions(previous) == versions(value));
+        let same_versions =
+            previous.is_some_and(|previous| versions_json(previous) == versions_json(value));
         let schema_revision = match self.definitions.get(key) {
             Some(old) if same_versions => old.schema_revision,
             _ => revision,
@@ -49,7 +50,7 @@ impl CrdIndex {
             return;
         };
         for resource in &definition.resources {
-            let path = path(&resource.group, &resource.version, &resource.plural);
+            let path = resource_path(&resource.group, &resource.version, &resource.plural);
             self.resources.insert(path, resource.clone());
         }
         self.definitions.insert(key.clone(), Arc::new(definition));
@@ -66,8 +67,11 @@ impl CrdIndex {
             return;
         };
         for resource in &old.resources {
-            self.resources
-                .remove(&path(&resource.group, &resource.version, &resource.plural));
+            self.resources.remove(&resource_path(
+                &resource.group,
+                &resource.version,
+                &resource.plural,
+            ));
         }
     }
 
@@ -78,7 +82,7 @@ impl CrdIndex {
 
     /// Returns a served resource.
     pub fn resource(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<Resource>> {
-        self.resources.get(&path(group, version, plural))
+        self.resources.get(&resource_path(group, version, plural))
     }
 
     /// Iterates over all served resources.
@@ -92,7 +96,7 @@ impl CrdIndex {
         group: &'a str,
         version: &'a str,
     ) -> impl Iterator<Item = &'a Resource> + 'a {
-        let from = path(group, version, "");
+        let from = resource_path(group, version, "");
         self.resources
             .range(from..)
             .map(|(_, resource)| resource.as_ref())
@@ -171,11 +175,11 @@ impl CrdIndex {
 }
 
 /// Returns the JSON bytes of `spec.versions`.
-fn versions(definition: &Bytes) -> Option<&[u8]> {
+fn versions_json(definition: &Bytes) -> Option<&[u8]> {
     Some(&definition[json_scan::locate(definition, &["spec", "versions"])?])
 }
 
 /// Joins a path. In the order of paths, the resources of one version are adjacent.
-fn path(group: &str, version: &str, plural: &str) -> Box<str> {
+fn resource_path(group: &str, version: &str, plural: &str) -> Box<str> {
     [group, version, plural].join("/").into()
 }

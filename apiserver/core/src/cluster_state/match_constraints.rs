@@ -58,17 +58,24 @@ struct MatchRule {
     /// Includes subresources, such as `pods/exec`.
     resources: Vec<String>,
     names: Vec<String>,
-    /// Whether only namespaced or only cluster-scoped resources match; `None` for both.
-    namespaced: Option<bool>,
+    scope: RuleScope,
+}
+
+/// The `scope` of a rule: which resources it can match.
+#[derive(Debug)]
+enum RuleScope {
+    Cluster,
+    Namespaced,
+    Any,
 }
 
 /// Group of the admission configuration. Webhooks and policies never apply to it.
-const OWN_GROUP: &str = "admissionregistration.k8s.io";
+const ADMISSION_GROUP: &str = "admissionregistration.k8s.io";
 
 /// Whether webhooks and policies skip a resource. Otherwise a webhook that rejects everything could
 /// not be deleted.
 pub(crate) fn is_excluded(resource: &Resource) -> bool {
-    resource.group == OWN_GROUP
+    resource.group == ADMISSION_GROUP
 }
 
 // === impl AdmissionOperation ===
@@ -83,10 +90,10 @@ impl AdmissionOperation {
 // === impl MatchConstraints ===
 
 impl MatchConstraints {
-    /// Parses a configuration. `rules` is the name of the field with the rules: `rules` or
-    /// `resourceRules`.
-    pub fn read(spec: &Value, rules: &str) -> MatchConstraints {
-        let read = |field: &str| items(&spec[field]).iter().map(MatchRule::read).collect();
+    /// Parses a configuration. `rules_field` is `rules` for a webhook, and `resourceRules` for a
+    /// policy or binding.
+    pub fn parse(spec: &Value, rules_field: &str) -> MatchConstraints {
+        let parse_rules = |field: &str| items(&spec[field]).iter().map(MatchRule::parse).collect();
         let selector = |field: &str| {
             if !spec[field].is_object() {
                 return LabelSelector::everything();
@@ -95,8 +102,8 @@ impl MatchConstraints {
             LabelSelector::from_object(&spec[field]).unwrap_or_else(|_| LabelSelector::nothing())
         };
         MatchConstraints {
-            rules: read(rules),
-            excluded: read("excludeResourceRules"),
+            rules: parse_rules(rules_field),
+            excluded: parse_rules("excludeResourceRules"),
             exact: spec["matchPolicy"] == "Exact",
             objects: selector("objectSelector"),
             namespaces: selector("namespaceSelector"),
@@ -123,46 +130,30 @@ impl MatchConstraints {
         candidates().find(|resource| any_matches(&self.rules, resource))
     }
 
-    /// Like [`MatchConstraints::matching_version`], but without rules all resources match, as in
-    /// the `matchResources` of a binding.
-    pub fn matched_or_all<'r>(
+    /// Whether the request matches the rules in the `matchResources` of a binding. A binding only
+    /// narrows its policy, so without rules it matches unless it excludes the requested version.
+    /// The `equivalents` are considered only if there are rules.
+    pub fn matches_binding_rules<'r>(
         &self,
         target: &AdmissionAttributes<'r>,
         equivalents: &[&'r Resource],
-    ) -> Option<&'r Resource> {
+    ) -> bool {
         if !self.rules.is_empty() {
-            return self.matching_version(target, equivalents);
+            return self.matching_version(target, equivalents).is_some();
         }
         let excluded = self
             .excluded
             .iter()
             .any(|rule| rule.matches(target, target.resource));
-        if excluded {
-            None
-        } else {
-            Some(target.resource)
-        }
+        !excluded
     }
 
     /// Returns the resources that the rules name completely, without `*` and without subresources.
-    pub fn named(&self) -> Vec<GroupVersionResource> {
+    pub fn explicit_resources(&self) -> Vec<GroupVersionResource> {
         let mut resources = Vec::new();
-        for rule in &self.rules {
-            for group in &rule.groups {
-                for version in &rule.versions {
-                    for resource in rule
-                        .resources
-                        .iter()
-                        .filter(|resource| !resource.contains('/'))
-                    {
-                        let path = (group.clone(), version.clone(), resource.clone());
-                        if ![group, version, resource].iter().any(|value| *value == "*")
-                            && !resources.contains(&path)
-                        {
-                            resources.push(path);
-                        }
-                    }
-                }
+        for resource in self.rules.iter().flat_map(MatchRule::explicit_resources) {
+            if !resources.contains(&resource) {
+                resources.push(resource);
             }
         }
         resources
@@ -211,7 +202,7 @@ impl MatchConstraints {
 // === impl MatchRule ===
 
 impl MatchRule {
-    fn read(rule: &Value) -> MatchRule {
+    fn parse(rule: &Value) -> MatchRule {
         let texts = |field: &str| object::strings(&rule[field]);
         MatchRule {
             groups: texts("apiGroups"),
@@ -219,12 +210,28 @@ impl MatchRule {
             operations: texts("operations"),
             resources: texts("resources"),
             names: texts("resourceNames"),
-            namespaced: match rule["scope"].as_str() {
-                Some("Cluster") => Some(false),
-                Some("Namespaced") => Some(true),
-                _ => None,
+            scope: match rule["scope"].as_str() {
+                Some("Cluster") => RuleScope::Cluster,
+                Some("Namespaced") => RuleScope::Namespaced,
+                _ => RuleScope::Any,
             },
         }
+    }
+
+    /// Returns each combination of group, version and resource without `*` or a subresource.
+    fn explicit_resources(&self) -> Vec<GroupVersionResource> {
+        let mut resources = Vec::new();
+        for group in &self.groups {
+            for version in &self.versions {
+                for resource in &self.resources {
+                    let has_wildcard = group == "*" || version == "*" || resource == "*";
+                    if !has_wildcard && !resource.contains('/') {
+                        resources.push((group.clone(), version.clone(), resource.clone()));
+                    }
+                }
+            }
+        }
+        resources
     }
 
     fn matches(&self, target: &AdmissionAttributes<'_>, resource: &Resource) -> bool {
@@ -233,8 +240,13 @@ impl MatchRule {
                 .iter()
                 .any(|pattern| pattern == "*" || pattern == value)
         };
-        self.namespaced
-            .is_none_or(|namespaced| namespaced == resource.namespaced())
+        let is_in_scope = match self.scope {
+            RuleScope::Cluster => !resource.namespaced(),
+            RuleScope::Namespaced => resource.namespaced(),
+            RuleScope::Any => true,
+        };
+
+        is_in_scope
             && matches_any(&self.operations, target.operation.as_str())
             && matches_any(&self.groups, &resource.group)
             && matches_any(&self.versions, &resource.version)
@@ -278,7 +290,7 @@ mod tests {
             old: &Value::Null,
         };
         let namespace = json!({"metadata": {"labels": {"env": "test"}}});
-        let constraints = MatchConstraints::read(&spec, "rules");
+        let constraints = MatchConstraints::parse(&spec, "rules");
         constraints.selects(&target, &object, &namespace)
             && constraints.matching_version(&target, &others).is_some()
     }

@@ -104,6 +104,7 @@ pub struct RoleRef {
 struct RoleBindingEntry {
     /// Empty for a cluster-wide binding.
     namespace: String,
+    /// Storage key of the role that the binding grants.
     role: Bytes,
     subjects: Vec<Arc<str>>,
     key: Bytes,
@@ -232,21 +233,21 @@ impl RbacIndex {
                     selectors,
                 }),
             );
-            self.aggregate();
+            self.recompute_aggregated_roles();
         } else if was_aggregated {
-            self.aggregate();
+            self.recompute_aggregated_roles();
         }
     }
 
     fn remove_role(&mut self, key: &Bytes) {
         self.roles.remove(key);
         if self.aggregates.remove(key).is_some() {
-            self.aggregate();
+            self.recompute_aggregated_roles();
         }
     }
 
     /// Recomputes the rules of all aggregated roles.
-    fn aggregate(&mut self) {
+    fn recompute_aggregated_roles(&mut self) {
         let aggregated_roles: Vec<(Bytes, Arc<AggregatedRole>)> = self
             .aggregates
             .iter()
@@ -287,7 +288,7 @@ impl RbacIndex {
     /// Allows a request if a binding of the user grants a matching rule.
     pub fn authorize(&self, user: &User, attributes: &AuthzAttributes<'_>) -> AuthzDecision {
         let mut granting_binding = None;
-        self.visit(user, attributes.namespace, |rules, key| {
+        self.visit_bindings_until(user, attributes.namespace, |rules, key| {
             if rules.iter().any(|rule| rule.allows(attributes)) {
                 granting_binding = Some(key.clone());
             }
@@ -306,7 +307,7 @@ impl RbacIndex {
     /// Returns all rules of the user in a namespace, including cluster-wide ones.
     pub fn rules_of(&self, user: &User, namespace: &str) -> Vec<PolicyRule> {
         let mut user_rules = Vec::new();
-        self.visit(user, namespace, |rules, _| {
+        self.visit_bindings_until(user, namespace, |rules, _| {
             user_rules.extend(rules.iter().cloned());
             false
         });
@@ -321,7 +322,7 @@ impl RbacIndex {
     }
 
     /// Calls `visitor` with the rules of each binding of the user, until it returns true.
-    fn visit(
+    fn visit_bindings_until(
         &self,
         user: &User,
         namespace: &str,

@@ -79,7 +79,7 @@ struct Level {
     is_deleted: bool,
     executing: u64,
     /// Seats of each flow that has any.
-    flows: BTreeMap<u64, u64>,
+    seats_by_flow: BTreeMap<u64, u64>,
     /// The queues that are not empty.
     queues: BTreeMap<u64, Queue>,
 }
@@ -188,9 +188,9 @@ impl Dispatcher {
         let candidates = self
             .levels
             .values_mut()
-            .filter_map(|level| Some((level.next(spare_seats)?, level)));
+            .filter_map(|level| Some((level.next_request(spare_seats)?, level)));
         let ((queue, id), level) =
-            candidates.min_by_key(|((_, id), level)| (level.borrowed(), *id))?;
+            candidates.min_by_key(|((_, id), level)| (level.borrowed_seats(), *id))?;
         let flow = level.dequeue(queue, id)?;
         level.occupy(flow);
 
@@ -219,8 +219,8 @@ impl Dispatcher {
 
     /// Returns the number of seats that levels offer and that are not borrowed.
     fn spare_seats(&self) -> u64 {
-        let offered: u64 = self.levels.values().map(Level::offered).sum();
-        offered.saturating_sub(self.levels.values().map(Level::borrowed).sum())
+        let offered_seats: u64 = self.levels.values().map(Level::offered_seats).sum();
+        offered_seats.saturating_sub(self.levels.values().map(Level::borrowed_seats).sum())
     }
 }
 
@@ -231,29 +231,32 @@ impl Level {
         self.is_deleted && self.executing == 0 && self.queues.is_empty()
     }
 
-    fn unused(&self) -> u64 {
+    fn unused_seats(&self) -> u64 {
         self.limits.nominal.saturating_sub(self.executing)
     }
 
-    fn offered(&self) -> u64 {
-        self.unused().min(self.limits.lendable)
+    /// Returns the number of unused seats that other levels may borrow.
+    fn offered_seats(&self) -> u64 {
+        self.unused_seats().min(self.limits.lendable)
     }
 
-    fn borrowed(&self) -> u64 {
+    fn borrowed_seats(&self) -> u64 {
         self.executing.saturating_sub(self.limits.nominal)
     }
 
     fn seats_of(&self, flow: u64) -> u64 {
-        self.flows.get(&flow).copied().unwrap_or(0)
+        self.seats_by_flow.get(&flow).copied().unwrap_or(0)
     }
 
     /// Returns whether a flow may take a seat now. The nominal seats are available even while they
     /// are lent, so a level never waits for the requests of another level.
     fn has_seat_for(&self, flow: u64, spare_seats: u64) -> bool {
-        let offered_by_others = spare_seats.saturating_sub(self.offered());
-        let borrowable = self.limits.borrowable.saturating_sub(self.borrowed());
-        let available = self.unused() + offered_by_others.min(borrowable);
+        let offered_by_others = spare_seats.saturating_sub(self.offered_seats());
+        let borrowable = self.limits.borrowable.saturating_sub(self.borrowed_seats());
+        let available = self.unused_seats() + offered_by_others.min(borrowable);
 
+        // Only levels with queues limit the share of a flow. In other levels, any available seat
+        // may be taken.
         let held = if self.limits.queuing.is_some() {
             self.seats_of(flow)
         } else {
@@ -264,15 +267,15 @@ impl Level {
 
     fn occupy(&mut self, flow: u64) {
         self.executing += 1;
-        *self.flows.entry(flow).or_default() += 1;
+        *self.seats_by_flow.entry(flow).or_default() += 1;
     }
 
     fn release(&mut self, flow: u64) {
         self.executing = self.executing.saturating_sub(1);
-        match self.flows.get_mut(&flow) {
+        match self.seats_by_flow.get_mut(&flow) {
             Some(seats) if *seats > 1 => *seats -= 1,
             _ => {
-                self.flows.remove(&flow);
+                self.seats_by_flow.remove(&flow);
             }
         }
     }
@@ -314,7 +317,7 @@ impl Level {
     /// Returns the queue and ID of the request that gets the next seat; `None` if no seat is
     /// available for it. Among the heads of the queues, this is the request whose flow holds the
     /// fewest seats. In a tie, the queues take turns.
-    fn next(&self, spare_seats: u64) -> Option<(u64, u64)> {
+    fn next_request(&self, spare_seats: u64) -> Option<(u64, u64)> {
         let heads = self
             .queues
             .iter()

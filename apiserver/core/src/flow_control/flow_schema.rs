@@ -167,7 +167,7 @@ impl Subject {
 
 impl ResourceRule {
     fn matches(&self, info: &RequestInfo) -> bool {
-        let is_resource = |entry: &String| {
+        let matches_resource = |entry: &String| {
             let (resource, subresource) = entry.split_once('/').unwrap_or((entry.as_str(), ""));
             entry == WILDCARD || (resource == info.resource && subresource == info.subresource)
         };
@@ -179,7 +179,7 @@ impl ResourceRule {
         in_scope
             && matches_any(&self.verbs, info.verb.as_str())
             && matches_any(&self.groups, &info.group)
-            && self.resources.iter().any(is_resource)
+            && self.resources.iter().any(matches_resource)
     }
 }
 
@@ -188,9 +188,9 @@ impl ResourceRule {
 impl PathRule {
     /// An entry matches its own path and the paths below it, with or without a final `/*`.
     fn matches(&self, info: &RequestInfo) -> bool {
-        let is_verb =
+        let matches_verb =
             |verb: &String| verb == WILDCARD || verb.eq_ignore_ascii_case(info.method.as_str());
-        let is_path = |entry: &String| {
+        let matches_path = |entry: &String| {
             let parent = entry.trim_end_matches('*').trim_end_matches('/');
             *entry == info.path
                 || info
@@ -198,7 +198,7 @@ impl PathRule {
                     .strip_prefix(parent)
                     .is_some_and(|rest| rest.starts_with('/'))
         };
-        self.verbs.iter().any(is_verb) && self.paths.iter().any(is_path)
+        self.verbs.iter().any(matches_verb) && self.paths.iter().any(matches_path)
     }
 }
 

@@ -25,16 +25,23 @@ pub struct DeletionBatch {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeletionCursor {
     /// The next batch starts after this key.
-    pub(crate) after: Bytes,
+    pub(crate) after_key: Bytes,
     /// Objects that were created after this revision are not deleted.
-    pub(crate) until: u64,
+    pub(crate) max_create_revision: u64,
 }
 
-/// Objects of a batch for the response. Each has the index of the operation that changes it, if
-/// there is one.
+/// An object of a batch, as the response lists it.
+pub(crate) struct BatchObject {
+    /// Index of the operation that changes the object; `None` if the deletion changes nothing.
+    pub op_index: Option<usize>,
+    pub value: Stored,
+}
+
+/// The part of the response that one batch contributes.
 pub(crate) struct BatchResponse {
-    pub objects: Vec<(Option<usize>, Stored)>,
+    pub objects: Vec<BatchObject>,
     pub output: ResponseEncoder,
+    /// Revision of the snapshot. The list has this revision if nothing is written.
     pub revision: u64,
 }
 
@@ -70,7 +77,7 @@ impl DeletionBatch {
 impl BatchResponse {
     /// Adds the objects of this batch to `deleted`, with the `revisions` of their operations.
     pub fn record(&self, revisions: &[u64], deleted: &mut DeletedObjects) {
-        for (op_index, value) in &self.objects {
+        for BatchObject { op_index, value } in &self.objects {
             let revision = op_index.and_then(|index| revisions.get(index).copied());
             deleted
                 .objects

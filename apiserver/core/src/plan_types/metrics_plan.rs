@@ -168,7 +168,7 @@ impl MetricsPlan {
 
 fn node_metrics(target: &MetricsTarget, summary: &StatsSummary) -> Option<Value> {
     let mut item = metrics_item(target, summary, summary.node.cpu.time?);
-    item["usage"] = usage(&summary.node)?;
+    item["usage"] = usage_json(&summary.node)?;
     Some(item)
 }
 
@@ -188,7 +188,7 @@ fn pod_metrics(target: &MetricsTarget, summary: &StatsSummary) -> Option<Value> 
     let containers: Option<Vec<Value>> = pod
         .containers
         .iter()
-        .map(|container| Some(json!({"name": container.name, "usage": usage(container)?})))
+        .map(|container| Some(json!({"name": container.name, "usage": usage_json(container)?})))
         .collect();
 
     let mut item = metrics_item(target, summary, measured_at);
@@ -204,7 +204,7 @@ fn metrics_item(target: &MetricsTarget, summary: &StatsSummary, measured_at: Tim
     json!({"metadata": metadata, "timestamp": measured_at, "window": format!("{window:.3}s")})
 }
 
-fn usage(stats: &ResourceStats) -> Option<Value> {
+fn usage_json(stats: &ResourceStats) -> Option<Value> {
     let cpu = stats.cpu.usage_nano_cores?;
     let memory = stats.memory.working_set_bytes?;
     Some(json!({"cpu": format!("{cpu}n"), "memory": format!("{}Ki", memory / 1024)}))

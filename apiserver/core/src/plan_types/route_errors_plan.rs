@@ -24,10 +24,10 @@ pub struct RouteErrorsPlan {
     /// Nodes whose names the caller may see; `None` if the caller may see all nodes.
     visible_nodes: Option<BTreeSet<String>>,
     /// Nodes that have answered for the whole time.
-    complete: BTreeSet<String>,
+    fully_reported_nodes: BTreeSet<String>,
     summary: Summary,
     /// For each route, the highest number of errors on one node, and that node.
-    most_errors: BTreeMap<String, (u64, String)>,
+    worst_node_by_route: BTreeMap<String, (u64, String)>,
 }
 
 impl RouteErrorsPlan {
@@ -37,6 +37,8 @@ impl RouteErrorsPlan {
         nodes: BTreeSet<String>,
         visible_nodes: Option<BTreeSet<String>>,
     ) -> Self {
+        // The first query only collects errors. `probe_queries` then picks one node to probe each
+        // route.
         let probes = query.probe;
         let query = Query {
             probe: false,
@@ -68,7 +70,7 @@ impl RouteErrorsPlan {
             return;
         };
         if !report.restarted {
-            self.complete.insert(node.to_owned());
+            self.fully_reported_nodes.insert(node.to_owned());
         }
 
         for (route, counts) in report.routes {
@@ -76,7 +78,7 @@ impl RouteErrorsPlan {
                 continue;
             }
             let candidate = (counts.during.errors.total(), node.to_owned());
-            let maximum = self.most_errors.entry(route.clone()).or_default();
+            let maximum = self.worst_node_by_route.entry(route.clone()).or_default();
             if candidate > *maximum {
                 *maximum = candidate;
             }
@@ -101,7 +103,7 @@ impl RouteErrorsPlan {
         }
 
         let mut routes: BTreeMap<&String, Vec<String>> = BTreeMap::new();
-        for (route, (_, node)) in &self.most_errors {
+        for (route, (_, node)) in &self.worst_node_by_route {
             routes.entry(node).or_default().push(route.clone());
         }
 
@@ -121,7 +123,7 @@ impl RouteErrorsPlan {
 
     /// Builds the response.
     pub fn render(mut self) -> Response {
-        let silent = self.nodes.difference(&self.complete);
+        let silent = self.nodes.difference(&self.fully_reported_nodes);
         let is_visible = |node: &&String| {
             self.visible_nodes
                 .as_ref()

@@ -189,7 +189,7 @@ impl WatchPlan {
             Some(encoding) => shared_line(event, kind, encoding),
             None => self
                 .output
-                .event(kind.as_str(), &object(event, kind, converted), now),
+                .event(kind.as_str(), &event_object(event, kind, converted), now),
         })
     }
 
@@ -223,7 +223,7 @@ impl WatchPlan {
 /// Returns the line for all watchers that get `event` with this type and encoding. It needs to be
 /// encoded only once.
 pub fn shared_line(event: &KvEvent, kind: WatchEventType, encoding: SharedEncoding) -> Bytes {
-    let object = object(event, kind, &ConvertedObjects::new());
+    let object = event_object(event, kind, &ConvertedObjects::new());
     match encoding {
         SharedEncoding::Json => frame(kind.as_str(), &object),
         SharedEncoding::PodIdentity => frame(kind.as_str(), &pod_identity::of(&object)),
@@ -256,7 +256,7 @@ pub fn changes_crd(event: &KvEvent) -> bool {
 
 /// Returns the object in a watch event. An object that does not match the selector any more is sent
 /// in its last matching state, with the revision of the event.
-fn object(event: &KvEvent, kind: WatchEventType, converted: &ConvertedObjects) -> Bytes {
+fn event_object(event: &KvEvent, kind: WatchEventType, converted: &ConvertedObjects) -> Bytes {
     match (&event.change, kind) {
         (
             KvChange::Put {

@@ -111,14 +111,14 @@ pub(crate) fn document(
     let bytes = &request.body;
     match media_type(request) {
         media if JSON_TYPES.contains(&media) => json(bytes, warnings),
-        "application/yaml" | "application/x-yaml" | "text/yaml" => yaml(bytes, warnings),
-        "application/vnd.kubernetes.protobuf" => protobuf(bytes).and_then(check_depth),
+        "application/yaml" | "application/x-yaml" | "text/yaml" => parse_yaml(bytes, warnings),
+        "application/vnd.kubernetes.protobuf" => decode_protobuf(bytes).and_then(check_depth),
         _ => Err(Status::unsupported_media_type(ACCEPTED).into()),
     }
 }
 
 /// Decodes a protobuf body.
-fn protobuf(bytes: &[u8]) -> Result<Value, ApiError> {
+fn decode_protobuf(bytes: &[u8]) -> Result<Value, ApiError> {
     let document = api::protobuf::decode_object(bytes);
     document
         .map(|document| document.value)
@@ -162,9 +162,9 @@ pub(crate) fn apply_config(
         }
         // The flow style of YAML allows more than JSON, such as trailing commas. If the body is not
         // valid YAML either, report the JSON error.
-        Err(error) if bytes.trim_ascii_start().starts_with(b"{") => yaml(bytes, warnings)
+        Err(error) if bytes.trim_ascii_start().starts_with(b"{") => parse_yaml(bytes, warnings)
             .map_err(|_| errors::bad_request(&format!("error decoding YAML: {error}")))?,
-        Err(_) => yaml(bytes, warnings)?,
+        Err(_) => parse_yaml(bytes, warnings)?,
     };
 
     match request.info.options.field_validation {
@@ -188,7 +188,7 @@ pub(crate) fn apply_config(
 
 /// Parses YAML with the same rules as kubectl. If a key is repeated, its last value counts, and a
 /// warning is added.
-fn yaml(bytes: &[u8], warnings: &mut Vec<String>) -> Result<Value, ApiError> {
+fn parse_yaml(bytes: &[u8], warnings: &mut Vec<String>) -> Result<Value, ApiError> {
     let text = std::str::from_utf8(bytes)
         .map_err(|_| errors::bad_request("error converting YAML to JSON: the body is not UTF-8"))?;
     work::charge(bytes.len() * YAML_WORK);
@@ -354,7 +354,7 @@ mod tests {
     fn flow_style_can_have_trailing_commas_and_tabs() {
         let text = b"{\n\t\"a\": [{\n\t\t\"b\": 80\n\t},],\n\t\"c\": \"y\",\n\t}";
         assert_eq!(
-            yaml(text, &mut Vec::new()).ok(),
+            parse_yaml(text, &mut Vec::new()).ok(),
             Some(json!({"a": [{"b": 80}], "c": "y"}))
         );
     }
@@ -362,13 +362,13 @@ mod tests {
     #[test]
     fn yaml_errors_do_not_quote_the_body() {
         let error =
-            yaml(b"password: hunter2\na: b: c\n", &mut Vec::new()).expect_err("invalid YAML");
+            parse_yaml(b"password: hunter2\na: b: c\n", &mut Vec::new()).expect_err("invalid YAML");
         assert!(!String::from_utf8_lossy(&error.body.to_bytes()).contains("hunter2"));
     }
 
     #[test]
     fn yaml_aliases_are_limited_by_the_size_of_the_body() {
-        let yaml = |bytes: &[u8]| yaml(bytes, &mut Vec::new());
+        let parse_yaml = |bytes: &[u8]| parse_yaml(bytes, &mut Vec::new());
         let nested = |levels: usize| {
             let start = "a0: &a0 [0,0,0,0,0,0,0,0,0]\n".to_owned();
             (1..levels).fold(start, |text, n| {
@@ -379,25 +379,25 @@ mod tests {
             })
         };
         assert_eq!(
-            yaml(nested(3).as_bytes())
+            parse_yaml(nested(3).as_bytes())
                 .ok()
                 .map(|value| value["a2"][8][8][8].clone()),
             Some(json!(0))
         );
         // 59,049 values.
-        assert!(yaml(nested(5).as_bytes()).is_err());
+        assert!(parse_yaml(nested(5).as_bytes()).is_err());
         let text = format!(
             "a: &a {}\nb: [{}]",
             "x".repeat(10_000),
             vec!["*a"; 1500].join(",")
         );
-        assert!(yaml(text.as_bytes()).is_err(), "15 MB of text");
+        assert!(parse_yaml(text.as_bytes()).is_err(), "15 MB of text");
         let template = "t: &t {image: a, ports: [{name: http, port: 80}], args: [a, b, c]}\n";
         let uses: String = (0..50)
             .map(|n| format!("c{n}: {{<<: *t, name: c{n}}}\n"))
             .collect();
         assert!(
-            yaml(format!("{template}{uses}").as_bytes()).is_ok(),
+            parse_yaml(format!("{template}{uses}").as_bytes()).is_ok(),
             "templates are common"
         );
     }

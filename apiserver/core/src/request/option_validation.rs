@@ -15,19 +15,21 @@ pub(crate) fn check(request: &ParsedRequest) -> Result<(), ApiError> {
     let info = &request.info;
     let check_delete_options = || {
         check_deletion(
-            values(info, "propagationPolicy").last(),
+            param_values(info, "propagationPolicy").last(),
             info.param("orphanDependents").is_some(),
-            values(info, "dryRun"),
+            param_values(info, "dryRun"),
         )
     };
     match info.verb {
-        RequestVerb::List | RequestVerb::Watch => reject("ListOptions", &list_errors(info)),
-        RequestVerb::Create => reject("CreateOptions", &write_errors(request)),
-        RequestVerb::Update => reject("UpdateOptions", &write_errors(request)),
-        RequestVerb::Patch => reject("PatchOptions", &write_errors(request)),
+        RequestVerb::List | RequestVerb::Watch => {
+            reject_if_any("ListOptions", &list_option_errors(info))
+        }
+        RequestVerb::Create => reject_if_any("CreateOptions", &write_option_errors(request)),
+        RequestVerb::Update => reject_if_any("UpdateOptions", &write_option_errors(request)),
+        RequestVerb::Patch => reject_if_any("PatchOptions", &write_option_errors(request)),
         RequestVerb::Delete => check_delete_options(),
         RequestVerb::DeleteCollection => {
-            reject("ListOptions", &list_errors(info))?;
+            reject_if_any("ListOptions", &list_option_errors(info))?;
             check_delete_options()
         }
         RequestVerb::Get | RequestVerb::Head | RequestVerb::Options | RequestVerb::Other => Ok(()),
@@ -40,7 +42,7 @@ pub(crate) fn check_timeout(info: &RequestInfo) -> Result<(), ApiError> {
         return Ok(());
     }
 
-    match values(info, "timeout").next() {
+    match param_values(info, "timeout").next() {
         Some(value) if formats::units::parse_signed_duration(value).is_none() => {
             Err(errors::bad_request(&format!(
                 "invalid timeout specified in the request URL - time: invalid duration {value:?}"
@@ -52,7 +54,7 @@ pub(crate) fn check_timeout(info: &RequestInfo) -> Result<(), ApiError> {
 
 /// Checks the options of a request for a table.
 pub(crate) fn check_table(info: &RequestInfo) -> Result<(), ApiError> {
-    match values(info, "includeObject").next() {
+    match param_values(info, "includeObject").next() {
         None | Some("Metadata" | "Object" | "None") => Ok(()),
         Some(value) => {
             let error = FieldError::invalid(
@@ -89,10 +91,10 @@ pub(super) fn check_deletion<'a>(
         }
     }
     errors.extend(dry_run_error(dry_run.collect()));
-    reject("DeleteOptions", &errors)
+    reject_if_any("DeleteOptions", &errors)
 }
 
-fn reject(kind: &str, errors: &[FieldError]) -> Result<(), ApiError> {
+fn reject_if_any(kind: &str, errors: &[FieldError]) -> Result<(), ApiError> {
     if errors.is_empty() {
         Ok(())
     } else {
@@ -101,7 +103,7 @@ fn reject(kind: &str, errors: &[FieldError]) -> Result<(), ApiError> {
 }
 
 /// Returns the values of a query parameter that are not empty.
-fn values<'a>(info: &'a RequestInfo, name: &'a str) -> impl Iterator<Item = &'a str> {
+fn param_values<'a>(info: &'a RequestInfo, name: &'a str) -> impl Iterator<Item = &'a str> {
     info.query
         .iter()
         .filter(move |(key, value)| key == name && !value.is_empty())
@@ -115,7 +117,7 @@ fn dry_run_error(values: Vec<&str>) -> Option<FieldError> {
     Some(FieldError::not_supported("dryRun", values, &["All"]))
 }
 
-fn write_errors(request: &ParsedRequest) -> Vec<FieldError> {
+fn write_option_errors(request: &ParsedRequest) -> Vec<FieldError> {
     let info = &request.info;
     let manager = info.options.field_manager.as_str();
     let mut errors = Vec::new();
@@ -143,9 +145,11 @@ fn write_errors(request: &ParsedRequest) -> Vec<FieldError> {
         errors.push(FieldError::invalid("fieldManager", manager, detail));
     }
 
-    errors.extend(dry_run_error(values(info, "dryRun").collect()));
+    errors.extend(dry_run_error(param_values(info, "dryRun").collect()));
     let supported = ["", "Ignore", "Strict", "Warn"];
-    if let Some(value) = values(info, "fieldValidation").find(|value| !supported.contains(value)) {
+    if let Some(value) =
+        param_values(info, "fieldValidation").find(|value| !supported.contains(value))
+    {
         errors.push(FieldError::not_supported(
             "fieldValidation",
             value,
@@ -155,7 +159,7 @@ fn write_errors(request: &ParsedRequest) -> Vec<FieldError> {
     errors
 }
 
-fn list_errors(info: &RequestInfo) -> Vec<FieldError> {
+fn list_option_errors(info: &RequestInfo) -> Vec<FieldError> {
     let options = &info.options;
     let is_watch = info.verb == RequestVerb::Watch;
     let has_initial_events = options.send_initial_events.is_some();
@@ -172,7 +176,7 @@ fn list_errors(info: &RequestInfo) -> Vec<FieldError> {
         ));
     }
 
-    let Some(value) = values(info, MATCH).last() else {
+    let Some(value) = param_values(info, MATCH).last() else {
         return errors;
     };
     let version = options.resource_version.as_str();

@@ -165,6 +165,7 @@ pub(super) fn consistency(info: &RequestInfo) -> Consistency {
     if info.verb == RequestVerb::List && !options.continue_token.is_empty() {
         return match continue_token::ContinueToken::parse(&options.continue_token) {
             Some(token) if token.revision > 0 => Consistency::Exact(token.revision),
+            // The token replaces an expired token, and continues at the latest revision.
             Some(_) => Consistency::Latest,
             None => Consistency::Any,
         };
@@ -183,6 +184,7 @@ pub(super) fn consistency(info: &RequestInfo) -> Consistency {
             }
             Ok(revision) if needs_exact_revision(info) => Consistency::Exact(revision),
             Ok(revision) => Consistency::NotOlderThan(revision),
+            // Text that is not a number names no revision to wait for.
             Err(_) => Consistency::Any,
         },
     }

@@ -39,7 +39,7 @@ pub(super) fn parse(
     let mut info = RequestInfo {
         method: method.clone(),
         path: path.to_owned(),
-        verb: bare_verb(method),
+        verb: verb_of_method(method),
         is_resource: false,
         group: String::new(),
         version: String::new(),
@@ -122,7 +122,7 @@ fn skip_segments(path: &str, count: usize) -> &str {
 /// Parses the segments after the version. Returns how many of them name the resource, its object
 /// and subresource.
 fn parse_resource(info: &mut RequestInfo, mut parts: &[Cow<'_, str>]) -> usize {
-    let total = parts.len();
+    let segment_count = parts.len();
     info.is_resource = true;
     let mut watch = info.flag("watch");
 
@@ -169,7 +169,7 @@ fn parse_resource(info: &mut RequestInfo, mut parts: &[Cow<'_, str>]) -> usize {
     }
 
     let trailing_segments = parts.len().saturating_sub(RESOURCE_SEGMENTS);
-    total - trailing_segments
+    segment_count - trailing_segments
 }
 
 /// Returns the name in the field selector `metadata.name=x`. Authorization uses it as the name of
@@ -185,7 +185,7 @@ fn selected_name(selector: &str) -> Option<String> {
     })
 }
 
-fn bare_verb(method: &Method) -> RequestVerb {
+fn verb_of_method(method: &Method) -> RequestVerb {
     match *method {
         Method::POST => RequestVerb::Create,
         Method::PUT => RequestVerb::Update,

@@ -27,7 +27,7 @@ pub struct ObjectSelector {
 struct FieldTerm {
     source: FieldSource,
     /// `true` for the operator `=`, `false` for `!=`.
-    equal: bool,
+    requires_equal: bool,
     value: String,
 }
 
@@ -71,8 +71,8 @@ impl ObjectSelector {
         let mut fields = Vec::new();
         for requirement in selector.requirements() {
             fields.push(FieldTerm {
-                source: source(resource, &requirement.field)?,
-                equal: requirement.equal,
+                source: field_source(resource, &requirement.field)?,
+                requires_equal: requirement.equal,
                 value: requirement.value.clone(),
             });
         }
@@ -111,7 +111,7 @@ impl ObjectSelector {
     fn required_value(&self, is_source: impl Fn(&FieldSource) -> bool) -> Option<&str> {
         self.fields
             .iter()
-            .find(|term| term.equal && !term.value.is_empty() && is_source(&term.source))
+            .find(|term| term.requires_equal && !term.value.is_empty() && is_source(&term.source))
             .map(|term| term.value.as_str())
     }
 
@@ -136,10 +136,10 @@ impl ObjectSelector {
     }
 
     fn field_matches(&self, field: &FieldTerm, key: &[u8], object: &[u8]) -> bool {
-        let equal = match &field.source {
-            FieldSource::Name => segment(key, 0) == field.value.as_bytes(),
+        let is_equal = match &field.source {
+            FieldSource::Name => segment_from_end(key, 0) == field.value.as_bytes(),
             FieldSource::Namespace if !self.namespaced => field.value.is_empty(),
-            FieldSource::Namespace => segment(key, 1) == field.value.as_bytes(),
+            FieldSource::Namespace => segment_from_end(key, 1) == field.value.as_bytes(),
             FieldSource::Either(paths) => {
                 let value = paths
                     .iter()
@@ -152,11 +152,11 @@ impl ObjectSelector {
                 value.as_deref().unwrap_or(default) == field.value
             }
         };
-        equal == field.equal
+        is_equal == field.requires_equal
     }
 }
 
-fn source(resource: &Resource, field: &str) -> Result<FieldSource, ApiError> {
+fn field_source(resource: &Resource, field: &str) -> Result<FieldSource, ApiError> {
     match field {
         "metadata.name" => return Ok(FieldSource::Name),
         "metadata.namespace" => return Ok(FieldSource::Namespace),
@@ -188,7 +188,7 @@ fn source(resource: &Resource, field: &str) -> Result<FieldSource, ApiError> {
 }
 
 /// Returns a segment of a key, counted from the end.
-fn segment(key: &[u8], from_end: usize) -> &[u8] {
+fn segment_from_end(key: &[u8], from_end: usize) -> &[u8] {
     key.rsplit(|byte| *byte == b'/')
         .nth(from_end)
         .unwrap_or_default()

@@ -41,7 +41,7 @@ pub struct ResponseEncoder {
     /// `apiVersion` of tables and metadata.
     meta_version: &'static str,
     /// Whether the served version differs from the storage version.
-    converted: bool,
+    converts_version: bool,
     resource: ServedResource,
     include: IncludeObject,
     now: Timestamp,
@@ -112,7 +112,7 @@ impl ResponseEncoder {
             } else {
                 "meta.k8s.io/v1"
             },
-            converted: resource.stored_as.is_some(),
+            converts_version: resource.stored_as.is_some(),
             resource,
             include: match include {
                 Some("None") => IncludeObject::None,
@@ -126,7 +126,7 @@ impl ResponseEncoder {
     /// Returns the encoding of watch events if all watchers with the same encoding get the same
     /// bytes.
     pub fn shared_encoding(&self) -> Option<SharedEncoding> {
-        if self.converted || matches!(self.form, OutputForm::Table | OutputForm::Partial) {
+        if self.converts_version || matches!(self.form, OutputForm::Table | OutputForm::Partial) {
             return None;
         }
         let encoding = match (self.form, self.encoding) {
@@ -160,7 +160,7 @@ impl ResponseEncoder {
 
     /// Returns a response with one object.
     pub fn object(&self, status: StatusCode, stored: &Bytes) -> Response {
-        self.finish(Response::json(status, self.single(stored, self.now)))
+        self.convert_if_yaml(Response::json(status, self.encode_single(stored, self.now)))
     }
 
     /// Returns a response with a list.
@@ -179,7 +179,7 @@ impl ResponseEncoder {
             }
             _ => self.json_list(items, meta),
         };
-        self.finish(response)
+        self.convert_if_yaml(response)
     }
 
     /// Encodes a list as protobuf, without building its JSON.
@@ -210,17 +210,17 @@ impl ResponseEncoder {
 
     /// Encodes a watch event for a stored object. The ages in a table are relative to `now`.
     pub fn event(&self, kind: &str, stored: &Bytes, now: Timestamp) -> Bytes {
-        self.frame(kind, &self.single(stored, now))
+        self.frame(kind, &self.encode_single(stored, now))
     }
 
     /// Encodes an object that is not part of a list.
-    fn single(&self, stored: &Bytes, now: Timestamp) -> Bytes {
+    fn encode_single(&self, stored: &Bytes, now: Timestamp) -> Bytes {
         match self.form {
             OutputForm::Table => self
                 .table([stored.clone()], &self.table_metadata(stored), now)
                 .to_string()
                 .into(),
-            _ => self.item(stored),
+            _ => self.encode_item(stored),
         }
     }
 
@@ -245,12 +245,12 @@ impl ResponseEncoder {
     }
 
     /// Returns the object of a bookmark event.
-    pub fn bookmark(&self, revision: u64, initial_end: bool) -> Value {
+    pub fn bookmark(&self, revision: u64, ends_initial_events: bool) -> Value {
         let mut meta = json!({"resourceVersion": revision.to_string()});
         if self.form != OutputForm::Table {
             meta["creationTimestamp"] = Value::Null;
         }
-        if initial_end {
+        if ends_initial_events {
             meta["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
 
@@ -298,23 +298,23 @@ impl ResponseEncoder {
     }
 
     /// Encodes an object as an item of a list.
-    fn item(&self, stored: &Bytes) -> Bytes {
+    fn encode_item(&self, stored: &Bytes) -> Bytes {
         match self.form {
             OutputForm::Partial => to_partial_metadata(stored, self.meta_version).into(),
             OutputForm::PodIdentity => pod_identity::of(stored).into(),
             OutputForm::NodePeer => node_peer::encode_view(stored),
-            _ => self.current(stored),
+            _ => self.to_served_version(stored),
         }
     }
 
     /// Converts a stored object to the served version and the current schema.
-    fn current(&self, stored: &Bytes) -> Bytes {
+    fn to_served_version(&self, stored: &Bytes) -> Bytes {
         let changed_schema = self
             .resource
             .crd_version
             .as_ref()
-            .filter(|custom| is_older(stored, custom.since));
-        if !self.converted && changed_schema.is_none() {
+            .filter(|custom| was_written_by_revision(stored, custom.since));
+        if !self.converts_version && changed_schema.is_none() {
             return stored.clone();
         }
 
@@ -407,7 +407,7 @@ impl ResponseEncoder {
     /// have no `apiVersion` and `kind`: typed clients would keep them, and find the item different
     /// from the same object of a GET.
     fn write_list_item(&self, stored: &Bytes, write: &mut dyn FnMut(&Bytes, Range<usize>)) {
-        let item = self.item(stored);
+        let item = self.encode_item(stored);
         if self.resource.crd_version.is_some()
             || matches!(self.form, OutputForm::Partial | OutputForm::PodIdentity)
         {
@@ -435,7 +435,7 @@ impl ResponseEncoder {
     }
 
     fn row(&self, stored: &Bytes, now: Timestamp) -> Option<Value> {
-        let current = self.current(stored);
+        let current = self.to_served_version(stored);
         let document = object::parse(&current)?;
         let mut row = api::printers::row(&self.resource, &document, now);
         match self.include {
@@ -455,7 +455,7 @@ impl ResponseEncoder {
     }
 
     /// Converts a JSON response to YAML if the client has asked for YAML.
-    fn finish(&self, mut response: Response) -> Response {
+    fn convert_if_yaml(&self, mut response: Response) -> Response {
         if self.encoding == Encoding::Yaml
             && let Some(yaml) = object::parse(&response.body.to_bytes())
                 .and_then(|document| serde_saphyr::to_string(&document).ok())
@@ -528,7 +528,7 @@ fn first_event_len(chunk: &[u8], is_json: bool) -> Option<usize> {
 }
 
 /// Whether an object was last written at `revision` or earlier.
-fn is_older(stored: &[u8], revision: u64) -> bool {
+fn was_written_by_revision(stored: &[u8], revision: u64) -> bool {
     let written = json_scan::text(stored, &["metadata", "resourceVersion"]);
     written
         .and_then(|written| written.parse().ok())

@@ -70,7 +70,7 @@ const OFFERED: &str = "application/json, application/yaml, application/vnd.kuber
 ///
 /// Returns 406 if none of the accepted media types is supported.
 pub fn accept(headers: &HeaderMap, protobuf: bool) -> Result<NegotiatedOutput, ApiError> {
-    choose(headers, protobuf, true)
+    choose_output(headers, protobuf, true)
 }
 
 /// Like [`accept`], for a resource or subresource. A resource that can only be created, such as a
@@ -83,7 +83,7 @@ pub(crate) fn accept_for(
     let verbs = resource
         .subresource(subresource)
         .map_or(&resource.verbs, |subresource| &subresource.verbs);
-    choose(
+    choose_output(
         headers,
         has_protobuf(resource),
         *verbs != [ResourceVerb::Create],
@@ -97,7 +97,7 @@ pub(crate) fn requests_peer_view(headers: &HeaderMap) -> bool {
         .is_some_and(|value| value == "application/json;view=peer")
 }
 
-fn choose(
+fn choose_output(
     headers: &HeaderMap,
     supports_protobuf: bool,
     supports_table: bool,
@@ -124,7 +124,7 @@ fn choose(
     for clause in clauses.map(Clause::parse) {
         // Of media types with the same quality, the first one wins.
         if clause.quality() > best_quality
-            && let Some(accepted) = form(&clause).filter(is_supported)
+            && let Some(accepted) = requested_output(&clause).filter(is_supported)
         {
             best = Some(accepted);
             best_quality = clause.quality();
@@ -174,7 +174,7 @@ impl<'a> Clause<'a> {
     }
 }
 
-fn form(clause: &Clause<'_>) -> Option<NegotiatedOutput> {
+fn requested_output(clause: &Clause<'_>) -> Option<NegotiatedOutput> {
     let encoding = match clause.media {
         "application/json" | "*/*" | "application/*" => Encoding::Json,
         "application/yaml" => Encoding::Yaml,

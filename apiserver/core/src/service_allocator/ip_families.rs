@@ -29,11 +29,11 @@ pub(super) struct FamilyFields {
 }
 
 /// Returns the fields of a Service with all its families. `old` is the stored specification, or
-/// null. `cluster` has the families of the cluster.
+/// null. `cluster_families` has the families of the cluster.
 pub(super) fn resolve(
     spec: &Value,
     old: &Value,
-    cluster: &[IpFamily],
+    cluster_families: &[IpFamily],
 ) -> Result<FamilyFields, FieldError> {
     let mut new = FamilyFields::from_spec(spec);
     let old = FamilyFields::from_spec(old);
@@ -52,18 +52,18 @@ pub(super) fn resolve(
     }
 
     new.apply_policy(&old)?;
-    new.add_implied_families(cluster)?;
+    new.add_implied_families(cluster_families)?;
     if !is_unrestricted {
-        new.check_configured(cluster)?;
+        new.check_configured(cluster_families)?;
     }
 
     // Fill in the families that the client has left open.
     if new.families.is_empty() {
-        new.families.extend(cluster.first());
+        new.families.extend(cluster_families.first());
     }
     if let [primary] = new.families[..]
         && new.policy != SINGLE_STACK
-        && (is_unrestricted || cluster.len() > 1)
+        && (is_unrestricted || cluster_families.len() > 1)
     {
         new.families.push(primary.other());
     }
@@ -116,11 +116,11 @@ impl FamilyFields {
     /// Drops the secondary family if the policy has changed to `SingleStack`. Checks that the lists
     /// fit the policy.
     fn apply_policy(&mut self, old: &FamilyFields) -> Result<(), FieldError> {
-        let is_single = self.policy == SINGLE_STACK;
-        if is_single && self.cluster_ips == old.cluster_ips {
+        let is_single_stack = self.policy == SINGLE_STACK;
+        if is_single_stack && self.cluster_ips == old.cluster_ips {
             self.cluster_ips.truncate(1);
         }
-        if is_single && self.families == old.families {
+        if is_single_stack && self.families == old.families {
             self.families.truncate(1);
         }
 
@@ -139,12 +139,12 @@ impl FamilyFields {
             ),
         ];
         for (count, old_count, singular, plural) in lists {
-            let detail = if is_single && count > 1 {
+            let detail = if is_single_stack && count > 1 {
                 format!(
                     "must be 'RequireDualStack' or 'PreferDualStack' when multiple {plural} are \
                      specified"
                 )
-            } else if !is_single && (1..old_count).contains(&count) {
+            } else if !is_single_stack && (1..old_count).contains(&count) {
                 format!("must be 'SingleStack' to release the secondary {singular}")
             } else {
                 continue;
@@ -155,7 +155,7 @@ impl FamilyFields {
     }
 
     /// Appends the families of the requested IPs for which `ipFamilies` has no item.
-    fn add_implied_families(&mut self, cluster: &[IpFamily]) -> Result<(), FieldError> {
+    fn add_implied_families(&mut self, cluster_families: &[IpFamily]) -> Result<(), FieldError> {
         for (index, text) in self
             .cluster_ips
             .iter()
@@ -165,7 +165,7 @@ impl FamilyFields {
             let Ok(family) = text.parse::<IpAddr>().map(IpFamily::of) else {
                 break;
             };
-            if !cluster.contains(&family) {
+            if !cluster_families.contains(&family) {
                 let detail = format!("{family} is not configured on this cluster");
                 let path = format!("{CLUSTER_IPS}[{index}]");
                 return Err(FieldError::invalid(path, json!(self.cluster_ips), detail));
@@ -175,14 +175,14 @@ impl FamilyFields {
         Ok(())
     }
 
-    fn check_configured(&self, cluster: &[IpFamily]) -> Result<(), FieldError> {
-        if self.policy == REQUIRE_DUAL_STACK && cluster.len() < 2 {
+    fn check_configured(&self, cluster_families: &[IpFamily]) -> Result<(), FieldError> {
+        if self.policy == REQUIRE_DUAL_STACK && cluster_families.len() < 2 {
             let detail = "this cluster is not configured for dual-stack services";
             return Err(FieldError::invalid(POLICY, REQUIRE_DUAL_STACK, detail));
         }
 
         for (index, family) in self.families.iter().enumerate() {
-            if !cluster.contains(family) {
+            if !cluster_families.contains(family) {
                 let path = format!("spec.ipFamilies[{index}]");
                 return Err(FieldError::invalid(
                     path,

@@ -44,10 +44,10 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
 
     let mut admission = Admission::create(call, &name);
     admission.mutate(&mut binding)?;
-    let node = target(&binding, &name)?;
+    let node = target_node(&binding, &name)?;
     let warnings = admission.validate(&binding)?;
 
-    let key = storage_keys::object("", "pods", call.namespace(), &name);
+    let key = storage_keys::core_object("pods", call.namespace(), &name);
     let pods = GroupResource {
         group: "",
         resource: "pods",
@@ -58,7 +58,7 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
         .get(&key)
         .ok_or_else(|| Status::not_found(pods, &name))?;
     let pod = entry.value();
-    check(&binding, &pod, &name)?;
+    check_bindable(&binding, &pod, &name)?;
     let value = with_node(&pod, &binding, &node, &api::time::format(call.now))
         .ok_or_else(|| errors::internal("a stored object is not valid JSON"))?;
 
@@ -85,7 +85,7 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
 }
 
 /// Returns the name of the node that a Binding assigns its pod to.
-fn target(binding: &Value, name: &str) -> Result<String, ApiError> {
+fn target_node(binding: &Value, name: &str) -> Result<String, ApiError> {
     let target = &binding["target"];
     let invalid = |error: FieldError| Err(Status::invalid("", "Binding", name, &[error]).into());
     let kind = target["kind"].as_str().unwrap_or_default();
@@ -103,7 +103,7 @@ fn target(binding: &Value, name: &str) -> Result<String, ApiError> {
 }
 
 /// Checks that the pod can still be bound.
-fn check(binding: &Value, pod: &[u8], name: &str) -> Result<(), ApiError> {
+fn check_bindable(binding: &Value, pod: &[u8], name: &str) -> Result<(), ApiError> {
     let conflict = |why: String| Err(Status::conflict(RESOURCE, name, why).into());
     let field = |path: &[&str]| json_scan::text(pod, path).unwrap_or_default();
 
@@ -177,6 +177,7 @@ fn with_node(pod: &Bytes, binding: &Value, node: &str, now: &str) -> Option<Stor
     }
 
     edits.set(&["status"], Value::Object(status).to_string().as_bytes())?;
+    // The store inserts the new revision into the empty string.
     edits.set(&["metadata", "resourceVersion"], b"\"\"")?;
     Some(object::stored(edits.finish()))
 }

@@ -79,13 +79,17 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     delete::check_preconditions(call, &options, &pod)?;
     let mut evicted = pod.clone();
     let generation = pod["metadata"]["generation"].as_i64();
-    let target = disruption::disruption_target(
+    let disruption_condition = disruption::disruption_target(
         "EvictionByEvictionAPI",
         "Eviction API: evicting",
         generation,
         call.now,
     );
-    condition::set_in_status(&mut evicted["status"], target, &api::time::format(call.now));
+    condition::set_in_status(
+        &mut evicted["status"],
+        disruption_condition,
+        &api::time::format(call.now),
+    );
     let deletion = delete::delete_stored(call, &options, entry, evicted)?;
 
     let budget = budget_of(call, &pod)?.filter(|budget| budget.protects(&pod));
@@ -102,6 +106,7 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
         return Err(refusal.into());
     }
 
+    // A dry run, or a deletion that changes nothing, has no transaction and is not charged.
     let RequestPlan::Commit(CommitPlan { mut txn, .. }) = deletion else {
         return Ok(RequestPlan::Respond(response));
     };
@@ -123,7 +128,7 @@ fn budget_of<'a>(call: &RequestContext<'a>, pod: &Value) -> PlanResult<Option<Bu
     let prefix = storage_keys::namespace_prefix(BUDGETS.group, BUDGETS.resource, call.namespace());
     let mut budget = None;
     for (key, entry) in call.state.snapshot.prefix(prefix.as_bytes()) {
-        let document = call.parsed(entry)?;
+        let document = call.parse_entry(entry)?;
         let selector = &document["spec"]["selector"];
         let selects = !selector.is_null()
             && LabelSelector::from_object(selector)
@@ -170,12 +175,12 @@ fn request_replacement(call: &RequestContext<'_>, entry: &KeyValue, mut pod: Val
     object::map_field_mut(object::meta_mut(&mut pod), "annotations")
         .insert(SURGE_UNTIL.into(), until.into());
     let mut txn = Txn::default();
-    replace(&mut txn, call.key(call.name()), entry, pod);
+    add_conditional_put(&mut txn, call.key(call.name()), entry, pod);
     Some(txn)
 }
 
 /// Adds the update of an object to a transaction, which then fails if the object has changed.
-fn replace(txn: &mut Txn, key: Bytes, entry: &KeyValue, mut document: Value) {
+fn add_conditional_put(txn: &mut Txn, key: Bytes, entry: &KeyValue, mut document: Value) {
     txn.compares.push(Compare {
         key: key.clone(),
         expect: Condition::Revision(entry.mod_revision),
@@ -190,7 +195,7 @@ fn replace(txn: &mut Txn, key: Bytes, entry: &KeyValue, mut document: Value) {
 // === impl Budget ===
 
 impl Budget<'_> {
-    fn status(&self, field: &str) -> i64 {
+    fn status_number(&self, field: &str) -> i64 {
         self.document["status"][field].as_i64().unwrap_or(0)
     }
 
@@ -202,8 +207,8 @@ impl Budget<'_> {
 
         // A pod that is not ready may go if enough other pods are healthy, or if the policy says
         // so.
-        let desired = self.status("desiredHealthy");
-        let has_enough_pods = desired > 0 && self.status("currentHealthy") >= desired;
+        let desired = self.status_number("desiredHealthy");
+        let has_enough_pods = desired > 0 && self.status_number("currentHealthy") >= desired;
         !has_enough_pods && self.document["spec"]["unhealthyPodEvictionPolicy"] != "AlwaysAllow"
     }
 
@@ -211,7 +216,7 @@ impl Budget<'_> {
     /// allow an eviction. `maxUnavailable: 0` and `minAvailable: 100%` are meant to forbid
     /// evictions.
     fn has_no_pod_to_spare(&self) -> bool {
-        self.document["spec"]["minAvailable"] == self.status("currentHealthy")
+        self.document["spec"]["minAvailable"] == self.status_number("currentHealthy")
     }
 
     /// Checks that the budget allows a disruption.
@@ -230,7 +235,7 @@ impl Budget<'_> {
         };
 
         let generation = self.document["metadata"]["generation"].as_i64();
-        if self.status("observedGeneration") < generation.unwrap_or(0) {
+        if self.status_number("observedGeneration") < generation.unwrap_or(0) {
             return refuse(
                 "is still being processed by the server.",
                 RETRY_AFTER_SECONDS,
@@ -244,14 +249,14 @@ impl Budget<'_> {
                 "DisruptedPods map too big - too many evictions not confirmed by PDB controller";
             return Err(Status::forbidden(BUDGETS, name, why));
         }
-        if self.status("disruptionsAllowed") > 0 {
+        if self.status_number("disruptionsAllowed") > 0 {
             return Ok(());
         }
 
         let failure = condition(&self.document, DISRUPTION_ALLOWED)
             .filter(|condition| condition["reason"] == SYNC_FAILED);
-        let desired = self.status("desiredHealthy");
-        let current = self.status("currentHealthy");
+        let desired = self.status_number("desiredHealthy");
+        let current = self.status_number("currentHealthy");
         let why = match failure.and_then(|failure| failure["message"].as_str()) {
             Some(error) => {
                 format!("does not allow evicting pods currently because it failed sync: {error}")
@@ -267,11 +272,11 @@ impl Budget<'_> {
     /// Subtracts one disruption. `disruptedPods` keeps the controller from counting the pod while
     /// its cache is behind.
     fn charge(mut self, call: &RequestContext<'_>, txn: &mut Txn) {
-        let allowed = self.status("disruptionsAllowed") - 1;
+        let allowed = self.status_number("disruptionsAllowed") - 1;
         let status = &mut self.document["status"];
         disruption::set_disruptions_allowed(status, Ok(allowed), call.now);
         object::object_field_mut(status, "disruptedPods")
             .insert(call.name().into(), api::time::format(call.now).into());
-        replace(txn, self.key.clone(), self.entry, self.document);
+        add_conditional_put(txn, self.key.clone(), self.entry, self.document);
     }
 }

@@ -27,6 +27,7 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
         && let Some(query) = call.request.info.param(api_typed::log_search::PARAMETER)
     {
         let stream = ConnectKind::LogSearch(Box::new(log_search::plan(call, query)?));
+        // A search goes to all nodes, so the plan names neither a node nor the UID of a pod.
         return Ok(connect(call, "", "", stream));
     }
 
@@ -66,7 +67,7 @@ fn plan_connect(call: &RequestContext<'_>) -> PlanResult {
     let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
     let stream = match call.subresource() {
         "log" => {
-            let logs = logs(call, &pod)?;
+            let logs = log_options(call, &pod)?;
             // A pod without a node has no log yet.
             if node.is_empty() {
                 return Ok(RequestPlan::Respond(Response::text(StatusCode::OK, "")));
@@ -75,24 +76,24 @@ fn plan_connect(call: &RequestContext<'_>) -> PlanResult {
         }
         "exec" => {
             check_not_completed(&pod, "exec into")?;
-            let container = container(call, &pod)?;
-            let command = command(call)?;
+            let container = requested_container(call, &pod)?;
+            let command = requested_command(call)?;
             check_other_user(call, &pod, &command)?;
             ConnectKind::Exec {
                 container,
                 command,
-                streams: streams(call)?,
+                streams: requested_streams(call)?,
             }
         }
         "attach" => {
             check_not_completed(&pod, "attach to")?;
             ConnectKind::Attach {
-                container: container(call, &pod)?,
-                streams: streams(call)?,
+                container: requested_container(call, &pod)?,
+                streams: requested_streams(call)?,
             }
         }
         _ => ConnectKind::PortForward {
-            ports: ports(call)?,
+            ports: requested_ports(call)?,
         },
     };
 
@@ -182,7 +183,7 @@ fn container_names(pod: &Value, field: &str) -> Vec<String> {
 }
 
 /// Returns the requested container, or the only one of the pod.
-fn container(call: &RequestContext<'_>, pod: &Value) -> Result<String, ApiError> {
+fn requested_container(call: &RequestContext<'_>, pod: &Value) -> Result<String, ApiError> {
     let main = container_names(pod, "containers");
     let init = container_names(pod, "initContainers");
     let ephemeral = container_names(pod, "ephemeralContainers");
@@ -214,7 +215,7 @@ fn container(call: &RequestContext<'_>, pod: &Value) -> Result<String, ApiError>
     Ok(requested.to_owned())
 }
 
-fn command(call: &RequestContext<'_>) -> Result<Vec<String>, ApiError> {
+fn requested_command(call: &RequestContext<'_>) -> Result<Vec<String>, ApiError> {
     let query = &call.request.info.query;
     let command: Vec<String> = query
         .iter()
@@ -231,7 +232,7 @@ fn command(call: &RequestContext<'_>) -> Result<Vec<String>, ApiError> {
 
 /// Returns the streams to attach. Output streams are attached by default, standard input only on
 /// request.
-fn streams(call: &RequestContext<'_>) -> Result<StdioFlags, ApiError> {
+fn requested_streams(call: &RequestContext<'_>) -> Result<StdioFlags, ApiError> {
     let info = &call.request.info;
     let default_on = |name: &str| info.param(name).is_none() || info.flag(name);
     let tty = info.flag("tty");
@@ -249,7 +250,7 @@ fn streams(call: &RequestContext<'_>) -> Result<StdioFlags, ApiError> {
     Ok(streams)
 }
 
-fn ports(call: &RequestContext<'_>) -> Result<Vec<u16>, ApiError> {
+fn requested_ports(call: &RequestContext<'_>) -> Result<Vec<u16>, ApiError> {
     let query = call
         .request
         .info
@@ -294,7 +295,7 @@ fn integer_param(
     }
 }
 
-fn logs(call: &RequestContext<'_>, pod: &Value) -> Result<PodLogOptions, ApiError> {
+fn log_options(call: &RequestContext<'_>, pod: &Value) -> Result<PodLogOptions, ApiError> {
     let info = &call.request.info;
     let mut errors = Vec::new();
     let tail_lines = integer_param(call, "tailLines", 0, &mut errors);
@@ -325,7 +326,7 @@ fn logs(call: &RequestContext<'_>, pod: &Value) -> Result<PodLogOptions, ApiErro
         return Err(Status::invalid("", "PodLogOptions", call.name(), &errors).into());
     }
     Ok(PodLogOptions {
-        container: container(call, pod)?,
+        container: requested_container(call, pod)?,
         follow: info.flag("follow"),
         previous: info.flag("previous"),
         since_seconds,

@@ -77,11 +77,11 @@ pub(crate) fn plan(
         .snapshot
         .get(&call.key(target_name.name))
         .ok_or_else(|| Status::not_found(resource, target_name.name))?;
-    let object = call.parsed(entry)?;
+    let object = call.parse_entry(entry)?;
     let ResolvedBackend { node, backend } = match action {
-        Action::PodProxy => pod(&object, &target_name)?,
-        Action::ServiceProxy => service(call, &object, &target_name, ids)?,
-        _ => self::node(&object, &target_name)?,
+        Action::PodProxy => resolve_pod(&object, &target_name)?,
+        Action::ServiceProxy => resolve_service(call, &object, &target_name, ids)?,
+        _ => resolve_node(&object, &target_name)?,
     };
 
     let is_upgrade = call.request.headers.contains_key(header::UPGRADE);
@@ -146,13 +146,16 @@ fn split_name(name: &str) -> Option<ProxyTargetName<'_>> {
 }
 
 /// Parses an IP address. Fails if a node must not connect to that address.
-fn address(text: &str) -> Result<IpAddr, ApiError> {
+fn parse_allowed_ip(text: &str) -> Result<IpAddr, ApiError> {
     service_endpoints::parse_reachable_ip(text)
         .ok_or_else(|| errors::bad_request("address not allowed"))
 }
 
 /// Resolves a port of a pod, given by number or name. The default is the pod's first port.
-fn pod(pod: &Value, target_name: &ProxyTargetName<'_>) -> Result<ResolvedBackend, ApiError> {
+fn resolve_pod(
+    pod: &Value,
+    target_name: &ProxyTargetName<'_>,
+) -> Result<ResolvedBackend, ApiError> {
     let mut ports = items(&pod["spec"]["containers"])
         .iter()
         .flat_map(|container| items(&container["ports"]));
@@ -169,7 +172,7 @@ fn pod(pod: &Value, target_name: &ProxyTargetName<'_>) -> Result<ResolvedBackend
     let port = port
         .ok_or_else(|| errors::bad_request(&format!("pod has no port {:?}", target_name.port)))?;
 
-    let ip = address(pod["status"]["podIP"].as_str().unwrap_or_default())?;
+    let ip = parse_allowed_ip(pod["status"]["podIP"].as_str().unwrap_or_default())?;
     let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
     if node.is_empty() {
         return Err(errors::bad_request(&format!(
@@ -188,7 +191,10 @@ fn pod(pod: &Value, target_name: &ProxyTargetName<'_>) -> Result<ResolvedBackend
 }
 
 /// Resolves a port of a node. The default is the API of its agent.
-fn node(node: &Value, target_name: &ProxyTargetName<'_>) -> Result<ResolvedBackend, ApiError> {
+fn resolve_node(
+    node: &Value,
+    target_name: &ProxyTargetName<'_>,
+) -> Result<ResolvedBackend, ApiError> {
     let name = meta(node, "name").to_owned();
     let port: Option<u16> = target_name.port.parse().ok().filter(|port| *port > 0);
     if target_name.port.is_empty() || port == Some(AGENT_PORT) {
@@ -209,7 +215,7 @@ fn node(node: &Value, target_name: &ProxyTargetName<'_>) -> Result<ResolvedBacke
         .iter()
         .find(|entry| entry["type"] == "InternalIP")
         .and_then(|entry| entry["address"].as_str());
-    let ip = self::address(address.unwrap_or_default())?;
+    let ip = parse_allowed_ip(address.unwrap_or_default())?;
     Ok(ResolvedBackend {
         node: name,
         backend: ProxyBackend::Address {
@@ -221,7 +227,7 @@ fn node(node: &Value, target_name: &ProxyTargetName<'_>) -> Result<ResolvedBacke
 }
 
 /// Returns a random ready endpoint of the service's port.
-fn service(
+fn resolve_service(
     call: &RequestContext<'_>,
     service: &Value,
     target_name: &ProxyTargetName<'_>,
@@ -293,7 +299,7 @@ mod tests {
         let object = json!({"spec": {"nodeName": "n", "containers": [{"ports": [
             {"containerPort": 8080}, {"name": "admin", "containerPort": 9090}]}]}, "status": {"podIP": ip}});
         let target_name = split_name(name).expect("a name");
-        let found = pod(&object, &target_name).map(|found| match found.backend {
+        let found = resolve_pod(&object, &target_name).map(|found| match found.backend {
             ProxyBackend::Address { tls, port, .. } => (tls, port),
             ProxyBackend::Agent => (false, 0),
         });

@@ -47,7 +47,7 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
         }
         RequestVerb::Patch => apply_patch(call, current, &mut warnings)?,
         _ => {
-            let decoded = body::read(call.request, expected())?;
+            let decoded = body::read(call.request, scale_kind())?;
             warnings = decoded.warnings;
             decoded.object
         }
@@ -138,7 +138,7 @@ fn copy_to_workload(
     Ok(())
 }
 
-fn expected() -> ExpectedKind<'static> {
+fn scale_kind() -> ExpectedKind<'static> {
     ExpectedKind::builtin("autoscaling", "v1", "Scale")
 }
 
@@ -148,8 +148,8 @@ fn apply_patch(
     warnings: &mut Vec<String>,
 ) -> Result<Value, ApiError> {
     let (kind, document) = patch::read(call, warnings)?;
-    resource_ops::patch(expected().schema, kind, &mut scale, &document)?;
-    body::decode(call.request, expected(), &mut scale, warnings)?;
+    resource_ops::patch(scale_kind().schema, kind, &mut scale, &document)?;
+    body::decode(call.request, scale_kind(), &mut scale, warnings)?;
     Ok(scale)
 }
 

@@ -43,7 +43,7 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
     let seconds = request["spec"]["expirationSeconds"]
         .as_i64()
         .unwrap_or(DEFAULT_SECONDS);
-    check_seconds(seconds)?;
+    check_expiration(seconds)?;
     let warnings = admission.validate(&request)?;
 
     let mut private_claims = json!({
@@ -51,17 +51,17 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
         "serviceaccount": {"name": call.name(), "uid": meta(&account, "uid")},
     });
     let reference = request["spec"]["boundObjectRef"].clone();
-    bind(call, &reference, &mut private_claims)?;
+    bind_to_object(call, &reference, &mut private_claims)?;
     admission::check_token_request(call, &reference, &audiences, &private_claims)?;
 
-    let issued = call.now.as_second();
+    let issued_at = call.now.as_second();
     let token = call.sign_token(&json!({
         "iss": call.state.config.issuer,
         "sub": format!("system:serviceaccount:{}:{}", call.namespace(), call.name()),
         "aud": request["spec"]["audiences"],
-        "exp": issued + seconds,
-        "iat": issued,
-        "nbf": issued,
+        "exp": issued_at + seconds,
+        "iat": issued_at,
+        "nbf": issued_at,
         "jti": ids.uid(),
         "kubernetes.io": private_claims,
     }))?;
@@ -99,7 +99,7 @@ fn set_defaults(call: &RequestContext<'_>, request: &mut Value) {
     object::map_of(request).remove("status");
 }
 
-fn check_seconds(seconds: i64) -> Result<(), ApiError> {
+fn check_expiration(seconds: i64) -> Result<(), ApiError> {
     let why = if seconds < MIN_SECONDS {
         "may not specify a duration less than 10 minutes"
     } else if seconds > MAX_SECONDS {
@@ -112,7 +112,7 @@ fn check_seconds(seconds: i64) -> Result<(), ApiError> {
 }
 
 /// Checks the object that the token is bound to, and adds it to the claims.
-fn bind(
+fn bind_to_object(
     call: &RequestContext<'_>,
     reference: &Value,
     private_claims: &mut Value,
@@ -148,12 +148,13 @@ fn bind(
         group: "",
         resource: plural,
     };
-    let entry = call
-        .state
-        .snapshot
-        .get(&storage_keys::object("", plural, namespace, text("name")));
-    let bound = call.parsed(entry.ok_or_else(|| Status::not_found(resource, text("name")))?)?;
-    let uid = meta(&bound, "uid");
+    let entry =
+        call.state
+            .snapshot
+            .get(&storage_keys::core_object(plural, namespace, text("name")));
+    let bound_object =
+        call.parse_entry(entry.ok_or_else(|| Status::not_found(resource, text("name")))?)?;
+    let uid = meta(&bound_object, "uid");
     if !text("uid").is_empty() && text("uid") != uid {
         let why = format!(
             "the UID in the bound object reference ({}) does not match the UID in record. The \
@@ -164,14 +165,14 @@ fn bind(
     }
 
     if kind.is(kinds::POD) {
-        if bound["spec"]["serviceAccountName"].as_str() != Some(call.name()) {
+        if bound_object["spec"]["serviceAccountName"].as_str() != Some(call.name()) {
             return Err(errors::bad_request(&format!(
                 "cannot bind token for serviceaccount {:?} to pod running with different \
                  serviceaccount name.",
                 call.name()
             )));
         }
-        add_node(call, &bound, private_claims);
+        add_node(call, &bound_object, private_claims);
     }
     private_claims[claim] = json!({"name": text("name"), "uid": uid});
     Ok(())
@@ -189,7 +190,7 @@ fn add_node(call: &RequestContext<'_>, pod: &Value, private_claims: &mut Value) 
     let stored = call
         .state
         .snapshot
-        .get(&storage_keys::object("", "nodes", "", name))
+        .get(&storage_keys::node_object(name))
         .map(|entry| entry.value());
     let uid = stored
         .as_ref()

@@ -36,9 +36,9 @@ pub(crate) fn plan(call: &RequestContext<'_>, action: Action) -> PlanResult {
                 )
                 .into());
             }
-            review_access(call, &subject(&review["spec"]), &review["spec"])?
+            review_access(call, &reviewed_user(&review["spec"]), &review["spec"])?
         }
-        _ => review_access(call, &subject(&review["spec"]), &review["spec"])?,
+        _ => review_access(call, &reviewed_user(&review["spec"]), &review["spec"])?,
     };
 
     object::meta_mut(&mut review).insert("creationTimestamp".into(), Value::Null);
@@ -66,7 +66,7 @@ fn review_token(call: &RequestContext<'_>, review: &Value) -> Value {
     }
 }
 
-fn subject(spec: &Value) -> User {
+fn reviewed_user(spec: &Value) -> User {
     User {
         name: spec["user"].as_str().unwrap_or_default().to_owned(),
         uid: spec["uid"].as_str().unwrap_or_default().to_owned(),

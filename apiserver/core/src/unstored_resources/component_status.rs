@@ -37,9 +37,9 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
                 revision: call.state.snapshot.revision(),
                 ..ListMeta::default()
             };
-            call.output().list(&items, &meta)
+            call.encoder().list(&items, &meta)
         }
-        RequestVerb::Get if call.name() == STORE => call.output().object(StatusCode::OK, &bytes),
+        RequestVerb::Get if call.name() == STORE => call.encoder().object(StatusCode::OK, &bytes),
         RequestVerb::Get => return Err(Status::not_found(call.resource, call.name()).into()),
         _ => return Err(errors::no_such_path().into()),
     };

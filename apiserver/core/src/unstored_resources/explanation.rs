@@ -17,19 +17,22 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     if call.request.body.len() > MAX_BODY_BYTES {
         return Err(Status::too_large(MAX_BODY_BYTES).into());
     }
-    review(call, false)
+    Ok(RequestPlan::Explain(Box::new(ExplainPlan {
+        review: read_body(call)?,
+        is_simulation: false,
+    })))
 }
 
 /// Plans the creation of a `Plan`. Its writes pass admission in the simulation.
 pub(crate) fn plan_simulation(call: &RequestContext<'_>) -> PlanResult {
-    review(call, true)
+    Ok(RequestPlan::Explain(Box::new(ExplainPlan {
+        review: read_body(call)?,
+        is_simulation: true,
+    })))
 }
 
-fn review(call: &RequestContext<'_>, is_simulation: bool) -> PlanResult {
+fn read_body(call: &RequestContext<'_>) -> PlanResult<serde_json::Value> {
     let mut review = body::document(call.request, &mut Vec::new())?;
     body::check_type_meta(&mut review, ExpectedKind::for_resource(call.resource))?;
-    Ok(RequestPlan::Explain(Box::new(ExplainPlan {
-        review,
-        is_simulation,
-    })))
+    Ok(review)
 }

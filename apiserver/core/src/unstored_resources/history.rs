@@ -24,7 +24,7 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
         query.seconds = query.seconds.min(namespace_age(call).unwrap_or(0));
     }
 
-    let mut nodes = texts(call, kinds::NODE, "", &["metadata", "name"]);
+    let mut nodes = all_node_names(call);
     if scope == Scope::Node && !query.name.is_empty() {
         nodes.retain(|node| *node == query.name);
     }
@@ -58,7 +58,7 @@ pub(crate) fn visible_nodes(call: &RequestContext<'_>) -> Option<BTreeSet<String
     if may_list(call, kinds::NODE, "") {
         None
     } else if may_list(call, kinds::POD, call.namespace()) {
-        Some(texts(
+        Some(field_values(
             call,
             kinds::POD,
             call.namespace(),
@@ -115,14 +115,19 @@ pub(super) fn namespace_age(call: &RequestContext<'_>) -> Option<u64> {
 
 /// Returns when the namespace of the request was created.
 pub(crate) fn namespace_created(call: &RequestContext<'_>) -> Option<Timestamp> {
-    let key = storage_keys::object("", kinds::NAMESPACE.names.plural, "", call.namespace());
+    let key = storage_keys::namespace_object(call.namespace());
     let namespace = call.state.snapshot.get(&key)?.value();
     let created = json_scan::text(&namespace, &["metadata", "creationTimestamp"])?;
     api::time::parse(&created).ok()
 }
 
+/// Returns the names of all Nodes.
+pub(crate) fn all_node_names(call: &RequestContext<'_>) -> BTreeSet<String> {
+    field_values(call, kinds::NODE, "", &["metadata", "name"])
+}
+
 /// Returns the values of a field in all objects of a kind of the core group.
-pub(crate) fn texts(
+fn field_values(
     call: &RequestContext<'_>,
     kind: &Kind,
     namespace: &str,

@@ -16,11 +16,11 @@ pub(crate) fn plan(call: &RequestContext<'_>, kind: MetricsKind) -> PlanResult {
         (selected_targets(call, kind)?, None)
     } else {
         let missing: Box<Response> = Status::not_found(call.resource, call.name()).into();
-        let key = storage_keys::object("", &call.resource.plural, call.namespace(), call.name());
+        let key = storage_keys::core_object(&call.resource.plural, call.namespace(), call.name());
         let Some(entry) = call.state.snapshot.get(&key) else {
             return Err(missing.into());
         };
-        match MetricsTarget::from_object(kind, &call.parsed(entry)?) {
+        match MetricsTarget::from_object(kind, &call.parse_entry(entry)?) {
             Some(target) => (vec![target], Some(missing)),
             None => return Err(missing.into()),
         }
@@ -44,7 +44,7 @@ fn selected_targets(
     let mut targets = Vec::new();
     for (key, entry) in call.state.snapshot.prefix(prefix.as_bytes()) {
         if selector.matches(key, &entry.value()) {
-            targets.extend(MetricsTarget::from_object(kind, &call.parsed(entry)?));
+            targets.extend(MetricsTarget::from_object(kind, &call.parse_entry(entry)?));
         }
     }
     Ok(targets)

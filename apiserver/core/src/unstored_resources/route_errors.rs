@@ -8,7 +8,7 @@ use gateway_core::error_counts::{
     BASELINE_SECONDS, FAILURES_RESOURCE, MAX_ROUTES, PROBES_RESOURCE, Query,
 };
 
-use super::history::{namespace_age, texts, visible_nodes};
+use super::history::{all_node_names, namespace_age, visible_nodes};
 use crate::authz::{self, AuthzAttributes};
 use crate::errors;
 use crate::plan_types::route_errors_plan::RouteErrorsPlan;
@@ -21,7 +21,7 @@ const DEFAULT_SECONDS: u64 = 60;
 /// Plans a list. Without the parameter `routes` it is empty, for clients that list every resource.
 pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     let info = &call.request.info;
-    let seconds = |name: &str| {
+    let seconds_param = |name: &str| {
         let Some(text) = info.param(name) else {
             return Ok(DEFAULT_SECONDS);
         };
@@ -53,15 +53,17 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     }
 
     // An earlier namespace of this name may have belonged to someone else, so hide its errors.
-    let oldest = namespace_age(call).unwrap_or(0);
-    let observed = seconds("sinceSeconds")?;
-    let released = seconds("releaseSeconds")?.max(observed);
+    let max_age_seconds = namespace_age(call).unwrap_or(0);
+    let observed = seconds_param("sinceSeconds")?;
+    let seconds_since_release = seconds_param("releaseSeconds")?.max(observed);
     let query = Query {
         namespace: call.namespace().to_owned(),
         routes: routes.into_iter().map(str::to_owned).collect(),
-        baseline_start: released.saturating_add(BASELINE_SECONDS).min(oldest),
-        baseline_end: released,
-        observed: observed.min(oldest),
+        baseline_start: seconds_since_release
+            .saturating_add(BASELINE_SECONDS)
+            .min(max_age_seconds),
+        baseline_end: seconds_since_release,
+        observed: observed.min(max_age_seconds),
         probe: *call.resource.plural == *PROBES_RESOURCE,
         failures: false,
         failed_requests: *call.resource.plural == *FAILURES_RESOURCE,
@@ -70,7 +72,7 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     let nodes = if query.routes.is_empty() {
         BTreeSet::new()
     } else {
-        texts(call, kinds::NODE, "", &["metadata", "name"])
+        all_node_names(call)
     };
     let mut plan = RouteErrorsPlan::new(
         query,

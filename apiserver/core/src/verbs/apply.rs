@@ -17,7 +17,7 @@ use crate::verbs::{create, field_manager, update};
 pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
     let mut warnings = Vec::new();
     let config = body::apply_config(call.request, &mut warnings)?;
-    let part = update::part(call);
+    let part = update::requested_part(call);
     let Some(entry) = call.state.snapshot.get(&call.key(call.name())) else {
         return match part {
             ObjectPart::Main => create(call, ids, &config, warnings),

@@ -62,7 +62,7 @@ pub(crate) fn create_object(
     // Bring the object into the form in which it is stored.
     call.check_namespace(&mut new)?;
     conversion::to_storage_version(call.resource, &mut new);
-    resource_ops::default(resource, &mut new)?;
+    resource_ops::set_defaults(resource, &mut new)?;
 
     // A restore keeps the status, which is dropped from any other new object.
     let is_restore = take_restore_annotation(call, &mut new)?;
@@ -120,26 +120,27 @@ pub(crate) fn create_object(
     }
 
     // Allocate what must be unique in the cluster, such as the cluster IP of a Service.
-    let mut claims = Txn::default();
-    allocations::create(call, ids, &mut new, &mut txn.compares, &mut claims)?;
+    let mut related_writes = Txn::default();
+    allocations::create(call, ids, &mut new, &mut txn.compares, &mut related_writes)?;
 
     // Validate the complete object, then run validating admission.
     validate(call, &new, &name)?;
     warnings.extend(api::validation::warnings(resource, &new, None));
     warnings.extend(admission.validate(&new)?);
 
-    // Kubernetes finds this in its storage layer, so denials of admission come first.
+    // Kubernetes rejects a `resourceVersion` only when it stores the object. Check it as late, so
+    // that errors of validation and admission take precedence.
     if has_resource_version {
         return Err(errors::bad_request(
             "resourceVersion should not be set on objects to be created",
         )
         .into());
     }
-    admission.append_to(&mut claims);
+    admission.append_to(&mut related_writes);
 
     if resource.crd_version.is_some() && resource.has_status() {
         // The status of the request was dropped. Clients read a missing status with its defaults.
-        resource_ops::default(resource, &mut new)?;
+        resource_ops::set_defaults(resource, &mut new)?;
     }
 
     // A dry run ends here.
@@ -155,13 +156,13 @@ pub(crate) fn create_object(
     txn.ops.push(Op::Put {
         key,
         value: value.clone(),
-        expires_at_ms: expiry(call),
+        expires_at_ms: expires_at_ms(call),
     });
-    txn.compares.append(&mut claims.compares);
-    txn.ops.append(&mut claims.ops);
+    txn.compares.append(&mut related_writes.compares);
+    txn.ops.append(&mut related_writes.ops);
     Ok(RequestPlan::Commit(CommitPlan {
         txn,
-        reply: stored(call, value, StatusCode::CREATED, headers)?,
+        reply: response_template(call, value, StatusCode::CREATED, headers)?,
     }))
 }
 
@@ -220,18 +221,18 @@ fn track_fields(
 }
 
 /// Returns the response with the object that the first operation stores, in the requested format.
-pub(crate) fn stored(
+pub(crate) fn response_template(
     call: &RequestContext<'_>,
     value: store_core::Value,
     status: StatusCode,
     headers: Vec<(HeaderName, HeaderValue)>,
 ) -> PlanResult<ResponseTemplate> {
-    if call.is_plain() {
+    if call.serves_stored_bytes() {
         return Ok(ResponseTemplate::stored(value, status, headers));
     }
 
     let value = to_response_version(call, value)?;
-    let output = call.output();
+    let output = call.encoder();
     Ok(ResponseTemplate::from_revisions(move |revisions| {
         let revision = revisions.first().copied().unwrap_or_default();
         let response = output.object(status, &crate::object::stored_bytes(&value, revision));
@@ -274,7 +275,7 @@ pub(crate) fn respond(
         .unwrap_or(bytes);
     Ok(RequestPlan::Respond(Response {
         headers,
-        ..call.output().object(status, &bytes)
+        ..call.encoder().object(status, &bytes)
     }))
 }
 
@@ -298,7 +299,7 @@ pub(crate) fn warnings_headers(warnings: &[String]) -> Vec<(HeaderName, HeaderVa
 }
 
 /// Returns the expiry time of an object, in milliseconds, if its kind expires.
-pub(crate) fn expiry(call: &RequestContext<'_>) -> Option<i64> {
+pub(crate) fn expires_at_ms(call: &RequestContext<'_>) -> Option<i64> {
     if !call.resource.behavior.expires {
         return None;
     }

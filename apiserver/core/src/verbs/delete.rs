@@ -121,10 +121,10 @@ pub(crate) fn delete_stored(
             txn.ops.push(Op::Put {
                 key,
                 value: value.clone(),
-                expires_at_ms: create::expiry(call),
+                expires_at_ms: create::expires_at_ms(call),
             });
             allocations::begin_release(call, &old, &mut txn);
-            let reply = create::stored(call, value, StatusCode::OK, Vec::new())?;
+            let reply = create::response_template(call, value, StatusCode::OK, Vec::new())?;
             Ok(RequestPlan::Commit(CommitPlan { txn, reply }))
         }
         DeletionStep::Remove if options.dry_run => {
@@ -145,7 +145,7 @@ fn plan_removal(
     let reply = if call.resource.behavior.returns_deleted && call.subresource() != "eviction" {
         let mut document = last.clone();
         let value: Stored = object::encode(&mut document);
-        create::stored(call, value, StatusCode::OK, Vec::new())?
+        create::response_template(call, value, StatusCode::OK, Vec::new())?
     } else {
         ResponseTemplate::fixed(removal_response(call, entry, last))
     };
@@ -172,7 +172,7 @@ pub(crate) fn plan_removal_after_update(
         .convert_to_request_version(&[&last])?
         .pop()
         .unwrap_or(last);
-    let reply = ResponseTemplate::fixed(call.output().object(StatusCode::OK, &served));
+    let reply = ResponseTemplate::fixed(call.encoder().object(StatusCode::OK, &served));
     Ok(RequestPlan::Commit(CommitPlan { txn, reply }))
 }
 
@@ -190,7 +190,7 @@ fn remove(call: &RequestContext<'_>, last: &Value, txn: &mut Txn) {
 
 fn removal_response(call: &RequestContext<'_>, entry: &KeyValue, last: &Value) -> Response {
     if call.resource.behavior.returns_deleted {
-        return call.output().object(StatusCode::OK, &entry.value());
+        return call.encoder().object(StatusCode::OK, &entry.value());
     }
     errors::response(&Status::deleted(
         call.resource,
@@ -234,7 +234,7 @@ fn deletion_grace(object: &Value) -> i64 {
 fn deletion_step(call: &RequestContext<'_>, options: &DeleteOptions, old: &Value) -> DeletionStep {
     let grace = match call.resource.behavior.deletion {
         Deletion::NamespaceContent => return namespace_step(call, options, old),
-        Deletion::CustomObjects => return definition_step(call, options, old),
+        Deletion::CustomObjects => return crd_step(call, options, old),
         Deletion::GracePeriod => pod_grace(options, old),
         Deletion::Immediate => 0,
     };
@@ -264,11 +264,7 @@ fn deletion_step(call: &RequestContext<'_>, options: &DeleteOptions, old: &Value
 }
 
 /// A CRD is removed after its objects.
-fn definition_step(
-    call: &RequestContext<'_>,
-    options: &DeleteOptions,
-    old: &Value,
-) -> DeletionStep {
+fn crd_step(call: &RequestContext<'_>, options: &DeleteOptions, old: &Value) -> DeletionStep {
     let mut new = old.clone();
     let finalizers_changed = set_finalizers(&mut new, options.propagation);
     if is_terminating(old) {
@@ -379,9 +375,9 @@ pub(crate) fn warn_about_propagation(call: &RequestContext<'_>, plan: RequestPla
 /// Returns the propagation policy of a deletion that specifies none.
 fn default_propagation(call: &RequestContext<'_>, old: &Value) -> Option<DeletionPropagation> {
     let mut finalizers = finalizers(old).iter();
-    let is_decided = is_terminating(old)
+    let has_policy_already = is_terminating(old)
         || finalizers.any(|finalizer| matches!(finalizer.as_str(), Some(ORPHAN | FOREGROUND)));
-    if call.resource.behavior.orphans_dependents && !is_decided {
+    if call.resource.behavior.orphans_dependents && !has_policy_already {
         Some(DeletionPropagation::Orphan)
     } else {
         None

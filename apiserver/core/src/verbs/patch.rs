@@ -60,7 +60,14 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
     update::require_resource_version(call, &new)?;
 
     conversion::to_storage_version(call.resource, &mut new);
-    update::replace(call, ids, stored, new, update::part(call), warnings)
+    update::replace(
+        call,
+        ids,
+        stored,
+        new,
+        update::requested_part(call),
+        warnings,
+    )
 }
 
 /// Returns the type of the patch and its document.

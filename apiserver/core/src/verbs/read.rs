@@ -25,7 +25,7 @@ const ENTRY_WORK: usize = 16;
 /// Plans a GET of one object.
 pub(crate) fn get(call: &RequestContext<'_>) -> PlanResult {
     let entry = call.entry()?;
-    if call.is_plain() {
+    if call.serves_stored_bytes() {
         return Ok(RequestPlan::Respond(crate::Response::json(
             StatusCode::OK,
             entry.value(),
@@ -44,7 +44,7 @@ pub(crate) fn list(call: &RequestContext<'_>) -> PlanResult {
     // The first page of a list without selectors may be in the cache.
     let prefix = call.prefix();
     let is_cacheable =
-        selector.is_everything() && options.continue_token.is_empty() && call.is_plain();
+        selector.is_everything() && options.continue_token.is_empty() && call.serves_stored_bytes();
     let limit = if options.limit == 0 {
         usize::MAX
     } else {
@@ -75,7 +75,7 @@ pub(crate) fn list(call: &RequestContext<'_>) -> PlanResult {
     let mut rest = candidates(call, &selector, &prefix, &start);
     let mut next_key = None;
     for (key, entry) in rest.by_ref() {
-        let Some(object) = selected(&selector, &converted, key, entry) else {
+        let Some(object) = object_if_selected(&selector, &converted, key, entry) else {
             continue;
         };
         if items.len() == limit {
@@ -108,7 +108,7 @@ pub(crate) fn list(call: &RequestContext<'_>) -> PlanResult {
         meta.continue_token = token.encode();
     }
 
-    let response = call.output().list(&convert_selected(call, items)?, &meta);
+    let response = call.encoder().list(&convert_selected(call, items)?, &meta);
     if is_cacheable {
         cache.put(page, &response.body);
     }
@@ -135,7 +135,7 @@ pub(crate) fn convert_candidates(
 
 /// Returns the object of an entry if the selector matches it. It stays packed, unless it was
 /// converted.
-pub(crate) fn selected(
+pub(crate) fn object_if_selected(
     selector: &ObjectSelector,
     converted: &ConvertedObjects,
     key: &[u8],

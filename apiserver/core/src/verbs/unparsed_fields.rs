@@ -18,7 +18,7 @@ pub(crate) struct UnparsedFields {
 }
 
 /// Members that are parsed.
-const PARSED: &[&str] = &["apiVersion", "kind", "metadata", "status"];
+const PARSED_MEMBERS: &[&str] = &["apiVersion", "kind", "metadata", "status"];
 
 // === impl UnparsedFields ===
 
@@ -31,7 +31,7 @@ impl UnparsedFields {
         patch: &Value,
         entry: &KeyValue,
     ) -> Option<(Value, UnparsedFields)> {
-        let is_supported = call.subresource() == "status"
+        let can_skip_spec = call.subresource() == "status"
 && call.resource.subresource("status").is_some_and(|status| !status.behavior.reads_spec)
             && call.resource.stored_as.is_none()
             // Validation of a custom resource may need the other fields.
@@ -44,7 +44,7 @@ impl UnparsedFields {
             // Policies and webhooks get whole objects.
             && !admission::has_policies_or_webhooks(call)
             && patch.as_object().is_some_and(changes_status_only);
-        if !is_supported {
+        if !can_skip_spec {
             return None;
         }
 
@@ -61,7 +61,7 @@ impl UnparsedFields {
         let mut document = Map::new();
         let mut members = Vec::new();
         for (name, range) in json_scan::members(stored) {
-            if PARSED.contains(&&*name) {
+            if PARSED_MEMBERS.contains(&&*name) {
                 // Error ignored: stored objects are valid JSON.
                 let value = serde_json::from_slice(&stored[range]).ok()?;
                 document.insert(name.into_owned(), value);

@@ -43,7 +43,7 @@ impl<'a> StoredObject<'a> {
     /// Fails if the object is not valid JSON or cannot be defaulted, or if a conversion webhook has
     /// failed or must be called first.
     pub fn read(call: &RequestContext<'_>, entry: &'a KeyValue) -> PlanResult<StoredObject<'a>> {
-        let stored = call.parsed(entry)?;
+        let stored = call.parse_entry(entry)?;
         let storage = call.resource.stored_as.as_ref();
         let mut is_outdated = storage.is_some_and(|(group, version)| {
             stored["apiVersion"] != *api::registry::api_version(group, version)
@@ -89,7 +89,7 @@ impl<'a> StoredObject<'a> {
 }
 
 /// Returns the part of an object that the request path addresses.
-pub(crate) fn part(call: &RequestContext<'_>) -> ObjectPart {
+pub(crate) fn requested_part(call: &RequestContext<'_>) -> ObjectPart {
     match call.subresource() {
         "" => ObjectPart::Main,
         "status" => ObjectPart::Sub("status"),
@@ -113,7 +113,7 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
     call.check_name(new)?;
     conversion::to_storage_version(call.resource, new);
 
-    let part = part(call);
+    let part = requested_part(call);
     let Some(entry) = call.state.snapshot.get(&call.key(call.name())) else {
         return create_on_update(call, ids, decoded, part);
     };
@@ -209,10 +209,10 @@ pub(crate) fn replace(
         Op::Put {
             key,
             value: value.clone(),
-            expires_at_ms: create::expiry(call),
+            expires_at_ms: create::expires_at_ms(call),
         },
     );
-    let reply: ResponseTemplate = create::stored(call, value, StatusCode::OK, headers)?;
+    let reply: ResponseTemplate = create::response_template(call, value, StatusCode::OK, headers)?;
     Ok(RequestPlan::Commit(CommitPlan { txn, reply }))
 }
 
@@ -232,7 +232,7 @@ pub(crate) fn prepare_update(
 
     // Set defaults first. A field that is omitted and gets its default again does not count as a
     // change, and must not increase the generation.
-    resource_ops::default(resource, new)?;
+    resource_ops::set_defaults(resource, new)?;
     warnings.extend(api::validation::finalizers::warnings(
         resource,
         new,

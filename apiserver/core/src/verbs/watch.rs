@@ -30,7 +30,7 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     let options = call.options();
     let snapshot = call.state.snapshot;
     let selector = parse_selector(call)?;
-    let output = call.output();
+    let output = call.encoder();
     let prefix = call.prefix();
 
     let (initial, after) = match watch_start(call)? {
@@ -80,12 +80,12 @@ fn initial_events(
 ) -> PlanResult<InitialEvents> {
     let converted = read::convert_candidates(call, selector, prefix, prefix)?;
     let objects = read::candidates(call, selector, prefix, prefix)
-        .filter_map(|(key, entry)| read::selected(selector, &converted, key, entry))
+        .filter_map(|(key, entry)| read::object_if_selected(selector, &converted, key, entry))
         .collect();
 
     let options = call.options();
     let bookmark = if options.send_initial_events == Some(true) && options.bookmarks {
-        let output = call.output();
+        let output = call.encoder();
         let bookmark = output.bookmark(call.state.snapshot.revision(), true);
         Some(output.frame("BOOKMARK", bookmark.to_string().as_bytes()))
     } else {

@@ -56,7 +56,7 @@ impl<'a> DryRun<'a> {
     pub fn apply(&mut self, entry: &Entry<'_>) -> PlanResult<()> {
         let mut desired = app::desired_object(self.app, entry.object, self.next_revision(entry));
         if entry.id.is_job() {
-            return self.send(entry, Method::POST, "", &desired);
+            return self.simulate_request(entry, Method::POST, "", &desired);
         }
         if let Some(source) = entry.object["metadata"]["annotations"][DATA_FROM].as_str()
             && entry.is(kinds::SECRET)
@@ -74,29 +74,30 @@ impl<'a> DryRun<'a> {
                 }
             }
         }
-        if let Some(live) = self.live(entry, &entry.id.name) {
+        if let Some(live) = self.stored_object(entry, &entry.id.name) {
             self.check_not_shared(entry, &live)?;
+            // The cluster IP is immutable, so a change to or from headless replaces the Service.
             if entry.is(kinds::SERVICE) && app::is_headless(&live) != app::is_headless(&desired) {
                 entry.authorize(self.call, self.app, "delete")?;
-                self.send(entry, Method::DELETE, &entry.id.name, &Value::Null)?;
+                self.simulate_request(entry, Method::DELETE, &entry.id.name, &Value::Null)?;
             } else {
                 app::keep_live_fields(&mut desired, &live);
             }
         }
-        self.send(entry, Method::PATCH, &entry.id.name, &desired)
+        self.simulate_request(entry, Method::PATCH, &entry.id.name, &desired)
     }
 
     /// Tries the deletion of the object of an entry, if the App has created or adopted one.
     pub fn prune(&mut self, entry: &Entry<'_>) -> PlanResult<()> {
         let mut runs = self.app.status.iter().flat_map(|status| &status.jobs);
         let run = runs.find(|run| entry.id.is_job() && run.name == entry.id.name);
-        let name = run.map_or_else(
-            || entry.id.name.clone(),
-            |run| app::job_name(&run.name, run.revision),
-        );
-        match self.live(entry, &name) {
+        let name = match run {
+            Some(run) => app::job_name(&run.name, run.revision),
+            None => entry.id.name.clone(),
+        };
+        match self.stored_object(entry, &name) {
             Some(live) if live["metadata"]["labels"][APP_LABEL] == name_of(self.app) => {
-                self.send(entry, Method::DELETE, &name, &Value::Null)
+                self.simulate_request(entry, Method::DELETE, &name, &Value::Null)
             }
             _ => Ok(()),
         }
@@ -113,7 +114,8 @@ impl<'a> DryRun<'a> {
         }
     }
 
-    fn live(&self, entry: &Entry<'_>, name: &str) -> Option<Value> {
+    /// Returns an object of the entry's resource from the copy of the store.
+    fn stored_object(&self, entry: &Entry<'_>, name: &str) -> Option<Value> {
         object::parse(
             &self
                 .store
@@ -134,7 +136,7 @@ impl<'a> DryRun<'a> {
         let mut number = last.map_or(0, |revision| revision.number).saturating_add(1);
         while entry.id.is_job()
             && self
-                .live(entry, &app::job_name(&entry.id.name, number))
+                .stored_object(entry, &app::job_name(&entry.id.name, number))
                 .is_some()
         {
             number += 1;
@@ -166,14 +168,14 @@ impl<'a> DryRun<'a> {
     }
 
     /// Plans a request and commits it to the copy.
-    fn send(
+    fn simulate_request(
         &mut self,
         entry: &Entry<'_>,
         method: Method,
         name: &str,
         object: &Value,
     ) -> PlanResult<()> {
-        let request = self.request(entry, &method, name, object)?;
+        let request = self.build_request(entry, &method, name, object)?;
         let response = match self.plan(entry, &request) {
             Ok(RequestPlan::Respond(response)) => response,
             Ok(RequestPlan::Commit(commit)) => {
@@ -191,7 +193,8 @@ impl<'a> DryRun<'a> {
             }
             Err(PlanError::Rejected(response)) => *response,
         };
-        // The object may need one that waits for a webhook. It is tried again after the calls.
+        // The object may depend on an entry that still waits for a webhook. So ignore a failure
+        // for now; all entries are tried again after the calls.
         if !response.status.is_success() && self.pending.is_empty() {
             return Err(entry.refusal(self.call, self.app, &response).into());
         }
@@ -220,14 +223,14 @@ impl<'a> DryRun<'a> {
             is_nested: true,
             ..*self.call
         };
-        // The response of a webhook fits only the same object, whichever others were committed
-        // before it.
+        // Seed the UIDs and names from the entry alone. A recorded webhook response is found only
+        // if the next plan produces the same object, whichever entries were committed before.
         let seed = ring::digest::digest(&ring::digest::SHA256, entry.id.to_string().as_bytes());
         let mut rng = StdRng::from_seed(seed.as_ref().try_into().unwrap_or_default());
         (call.plan_object)(&call, &mut IdGenerator::new(&mut rng))
     }
 
-    fn request(
+    fn build_request(
         &self,
         entry: &Entry<'_>,
         method: &Method,

@@ -32,7 +32,7 @@ pub(super) struct Entry<'a> {
     pub object: &'a Value,
     pub id: ObjectId,
     pub resource: ServedResource,
-    /// How messages name it.
+    /// Name of the entry in messages, such as `spec.objects[0] (Service "web")`.
     subject: String,
 }
 
@@ -50,7 +50,7 @@ impl<'a> Entry<'a> {
         let api_version = object["apiVersion"].as_str().unwrap_or_default();
         let (group, version) = split_api_version(api_version);
         let subject = format!("spec.objects[{index}] ({})", describe(&id));
-        let why = match resource_of(call, group, version, &id.kind)
+        let why = match find_resource(call, group, version, &id.kind)
             .filter(|resource| resource.api_version() == api_version)
         {
             Some(resource) if !resource.namespaced() => {
@@ -76,7 +76,7 @@ impl<'a> Entry<'a> {
     pub fn removed(call: &RequestContext<'_>, object: &'a Value) -> Option<Self> {
         let id = ObjectId::of(object);
         let (_, version) = split_api_version(object["apiVersion"].as_str().unwrap_or_default());
-        let resource = resource_of(call, &id.group, version, &id.kind).or_else(|| {
+        let resource = find_resource(call, &id.group, version, &id.kind).or_else(|| {
             let group = call
                 .state
                 .groups()
@@ -85,7 +85,7 @@ impl<'a> Entry<'a> {
             group
                 .versions
                 .iter()
-                .find_map(|version| resource_of(call, &id.group, version, &id.kind))
+                .find_map(|version| find_resource(call, &id.group, version, &id.kind))
         })?;
         Some(Self {
             object,
@@ -134,15 +134,15 @@ impl<'a> Entry<'a> {
 
     /// Returns its position in the order of dry runs. What the admission of other objects reads
     /// comes first.
-    pub fn rank(&self) -> usize {
-        let first = [
+    pub fn dry_run_order(&self) -> usize {
+        let prerequisites = [
             ("", "ServiceAccount"),
             (kinds::ROLE.names.group, kinds::ROLE.names.kind),
         ];
-        first
+        prerequisites
             .iter()
             .position(|(group, kind)| self.id.is(group, kind))
-            .unwrap_or(first.len())
+            .unwrap_or(prerequisites.len())
     }
 
     /// Fails unless the author may do all that the controller may do for the entry. Whether the
@@ -159,7 +159,7 @@ impl<'a> Entry<'a> {
         }
         // A rollback deletes what its revision has added, and the run of a Job deletes the previous
         // one.
-        if self.id.is_job() || is_added && !self.id.is_claim() {
+        if self.id.is_job() || (is_added && !self.id.is_claim()) {
             self.authorize(call, app, "delete")?;
         }
 
@@ -213,7 +213,7 @@ impl<'a> Entry<'a> {
     }
 }
 
-fn resource_of(
+fn find_resource(
     call: &RequestContext<'_>,
     group: &str,
     version: &str,
@@ -305,7 +305,7 @@ pub(super) fn check_fields(path: &str, object: &Value, namespace: &str) -> Vec<F
     let mut forbid =
         |field: &str, why: &str| errors.push(FieldError::forbidden(format!("{path}.{field}"), why));
     let metadata = object["metadata"].as_object().into_iter().flatten();
-    for (field, value) in metadata.filter(|(_, value)| !is_empty(value)) {
+    for (field, value) in metadata.filter(|(_, value)| !is_zero_value(value)) {
         match field.as_str() {
             "name" | "labels" | "annotations" => {}
             "namespace" if value == namespace => {}
@@ -316,7 +316,7 @@ pub(super) fn check_fields(path: &str, object: &Value, namespace: &str) -> Vec<F
             ),
         }
     }
-    if !is_empty(&object["status"]) {
+    if !is_zero_value(&object["status"]) {
         forbid("status", "cannot be set in an App; remove it");
     }
     if !annotations[RESTORE].is_null() {
@@ -335,9 +335,9 @@ pub(super) fn check_fields(path: &str, object: &Value, namespace: &str) -> Vec<F
 
 /// Whether a value has only the zero values that generated manifests have, such as
 /// `status: {loadBalancer: {}}`.
-fn is_empty(value: &Value) -> bool {
+fn is_zero_value(value: &Value) -> bool {
     match value {
-        Value::Object(fields) => fields.values().all(is_empty),
+        Value::Object(fields) => fields.values().all(is_zero_value),
         Value::Array(items) => items.is_empty(),
         Value::Null => true,
         scalar => *scalar == 0 || *scalar == "",

@@ -18,42 +18,42 @@ pub(super) fn check(
     entry: &Entry<'_>,
 ) -> Result<(), ApiError> {
     let names = &kinds::ROLE.names;
-    let reference = &entry.object["roleRef"];
-    let for_entry = RequestContext {
+    let role_ref = &entry.object["roleRef"];
+    let entry_call = RequestContext {
         resource: &entry.resource,
         served: &entry.resource,
         ..*call
     };
     let refusal = |response: ApiError| entry.refusal(call, app, &response);
-    if !entry.is(kinds::ROLE_BINDING) || reference["kind"] != names.kind {
-        return escalation::check(&for_entry, entry.object, None).map_err(refusal);
+    if !entry.is(kinds::ROLE_BINDING) || role_ref["kind"] != names.kind {
+        return escalation::check(&entry_call, entry.object, None).map_err(refusal);
     }
     let id = ObjectId::new(
         names.group,
         names.kind,
-        reference["name"].as_str().unwrap_or_default(),
+        role_ref["name"].as_str().unwrap_or_default(),
     );
-    if escalation::may_bind(&for_entry, names.plural, &id.name) {
+    if escalation::may_bind(&entry_call, names.plural, &id.name) {
         return Ok(());
     }
 
     // The author needs the permissions of each version of the Role that the binding can meet.
-    let mut versions = Vec::new();
+    let mut role_versions = Vec::new();
     if let Some(stored) = entry::stored(call, kinds::ROLE, &id.name) {
-        versions.push(stored);
+        role_versions.push(stored);
     }
     let reachable = reachable_specs(call, app).map_err(|why| entry.invalid(app, why))?;
     let objects = [&app.spec, previous]
         .into_iter()
         .chain(&reachable)
         .flat_map(|spec| &spec.objects);
-    versions.extend(objects.filter(|object| ObjectId::of(object) == id).cloned());
-    if versions.is_empty() {
+    role_versions.extend(objects.filter(|object| ObjectId::of(object) == id).cloned());
+    if role_versions.is_empty() {
         return Err(entry.invalid(app, format!("its Role {:?} does not exist", id.name)));
     }
-    versions
+    role_versions
         .iter()
-        .try_for_each(|role| escalation::check_binding_to(&for_entry, entry.object, role))
+        .try_for_each(|role| escalation::check_binding_to(&entry_call, entry.object, role))
         .map_err(refusal)
 }
 
@@ -65,8 +65,8 @@ pub(super) fn check(
 )]
 struct Unverified(i64);
 
-/// Returns the specs that the controller can still apply: from the one that a failure would return
-/// to.
+/// Returns the specs that the controller can still apply. These start at the target revision or at
+/// the revision to which a failure would roll back, whichever is older.
 fn reachable_specs(call: &RequestContext<'_>, app: &App) -> Result<Vec<AppSpec>, Unverified> {
     let Some(status) = &app.status else {
         return Ok(Vec::new());
@@ -74,11 +74,11 @@ fn reachable_specs(call: &RequestContext<'_>, app: &App) -> Result<Vec<AppSpec>,
     let fallback = status
         .fallback(i64::MAX)
         .map_or(i64::MAX, |revision| revision.number);
-    let first = fallback.min(status.target_revision);
+    let oldest_reachable = fallback.min(status.target_revision);
     let reachable = status
         .revisions
         .iter()
-        .filter(|revision| revision.number >= first);
+        .filter(|revision| revision.number >= oldest_reachable);
     reachable
         .map(|revision| entry::stored_spec(call, revision).ok_or(Unverified(revision.number)))
         .collect()

@@ -31,15 +31,16 @@ pub(super) fn check(
         .last()
         .filter(|last| last.phase.is_rolling_out());
     let digest = previous.digest();
-    for revision in status
-        .fallback(i64::MAX)
+    // `i64::MAX` stands for the new revision, which is later than all existing revisions.
+    let fallback = status.fallback(i64::MAX);
+    for revision in fallback
         .into_iter()
         .chain(unfinished)
         .filter(|revision| revision.digest != digest)
     {
         let number = revision.number;
         match entry::stored_spec(call, revision) {
-            Some(target) => check_return(call, app, previous, number, &target)?,
+            Some(target) => check_rollback_to(call, app, previous, number, &target)?,
             None if has_all_permissions(call) => {}
             // The ControllerRevision can be created again before the rollback.
             None => {
@@ -59,14 +60,14 @@ pub(super) fn check(
 }
 
 /// Checks the writes that lead from the `previous` spec to `target`, the spec of revision `number`.
-fn check_return(
+fn check_rollback_to(
     call: &RequestContext<'_>,
     app: &App,
     previous: &AppSpec,
     number: i64,
     target: &AppSpec,
 ) -> Result<(), ApiError> {
-    let mut before: BTreeMap<ObjectId, &Value> = previous
+    let mut previous_objects: BTreeMap<ObjectId, &Value> = previous
         .objects
         .iter()
         .map(|object| (ObjectId::of(object), object))
@@ -77,13 +78,13 @@ fn check_return(
         .filter_map(|object| Entry::for_rollback(call, number, object))
     {
         // Jobs do not run in a rollback.
-        if before.remove(&entry.id) != Some(entry.object) && !entry.id.is_job() {
+        if previous_objects.remove(&entry.id) != Some(entry.object) && !entry.id.is_job() {
             entry.authorize_writes(call, app, false)?;
             authorize_data(call, app, entry.object)?;
             grants::check(call, app, previous, &entry)?;
         }
     }
-    let pruned = before
+    let pruned = previous_objects
         .into_values()
         .filter_map(|object| Entry::for_rollback(call, number, object));
     pruned

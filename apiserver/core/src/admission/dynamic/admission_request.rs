@@ -20,7 +20,7 @@ pub(crate) struct RequestKind<'r> {
     /// `None` for kinds that are never a body, such as `PodExecOptions`.
     pub schema: Option<TypeId>,
     /// Whether the body is an object of the resource itself. Other kinds have only one version.
-    pub is_own: bool,
+    pub is_resource_kind: bool,
 }
 
 // === impl RequestKind ===
@@ -34,7 +34,7 @@ impl<'r> RequestKind<'r> {
             kind: &resource.kind,
             schemas: resource.schemas(),
             schema: Some(resource.schema),
-            is_own: true,
+            is_resource_kind: true,
         };
         match resource
             .subresource(call.subresource())
@@ -50,7 +50,7 @@ impl<'r> RequestKind<'r> {
                     kind: &subresource.kind,
                     schemas: schema::builtin(),
                     schema: subresource.schema,
-                    is_own: false,
+                    is_resource_kind: false,
                 }
             }
             _ => resource_kind,
@@ -76,7 +76,7 @@ pub(crate) fn build_request(
     }: &AdmissionAttributes<'_>,
     matched: &Resource,
 ) -> Map<String, Value> {
-    let path = |resource: &Resource| {
+    let resource_json = |resource: &Resource| {
         json!({
             "group": resource.group,
             "version": resource.version,
@@ -92,13 +92,13 @@ pub(crate) fn build_request(
 
     let fields = [
         ("kind", RequestKind::for_resource(call, matched).to_json()),
-        ("resource", path(matched)),
+        ("resource", resource_json(matched)),
         ("subResource", subresource.into()),
         (
             "requestKind",
             RequestKind::for_resource(call, call.resource).to_json(),
         ),
-        ("requestResource", path(call.resource)),
+        ("requestResource", resource_json(call.resource)),
         ("requestSubResource", subresource.into()),
         ("name", name.into()),
         ("namespace", namespace.into()),

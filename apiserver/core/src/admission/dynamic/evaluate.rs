@@ -113,15 +113,15 @@ impl<'a> CelInput<'a> {
         compiled: &'v CompiledPolicy,
         params: &'v Value,
     ) -> CelVariables<'v> {
-        let read = |value: &'v Value| Cel::from_json(value);
+        let to_cel = |value: &'v Value| Cel::from_json(value);
         let predefined = [
-            read(&self.object),
-            read(&self.old),
-            read(&self.request),
-            read(&self.namespace),
+            to_cel(&self.object),
+            to_cel(&self.old),
+            to_cel(&self.request),
+            to_cel(&self.namespace),
             Cel::authorizer(&self.authorizer),
             Cel::request_resource(&self.authorizer, self.request_attributes.clone()),
-            read(params),
+            to_cel(params),
         ];
         let cache = RefCell::new(vec![None; compiled.variables.len()]);
         CelVariables {
@@ -182,7 +182,7 @@ impl<'a> CelVariables<'a> {
     /// # Errors
     ///
     /// Fails if the evaluation fails, or costs more than the rest of `budget`.
-    pub fn value(
+    pub fn evaluate(
         &self,
         program: &Program,
         text: &str,
@@ -205,13 +205,16 @@ impl<'a> CelVariables<'a> {
     /// # Errors
     ///
     /// Fails if a condition cannot be evaluated, unless another condition is false.
-    pub fn all_hold(&self, conditions: &[CompiledExpression]) -> Result<bool, ConditionErrors> {
+    pub fn all_conditions_hold(
+        &self,
+        conditions: &[CompiledExpression],
+    ) -> Result<bool, ConditionErrors> {
         let mut budget = CelBudget {
             remaining: CONDITIONS_BUDGET,
         };
         let mut errors = Vec::new();
         for condition in conditions {
-            match self.value(&condition.program, &condition.text, &mut budget) {
+            match self.evaluate(&condition.program, &condition.text, &mut budget) {
                 Ok(Cel::Bool(true)) => {}
                 Ok(_) => return Ok(false),
                 Err(error) => errors.push(error),

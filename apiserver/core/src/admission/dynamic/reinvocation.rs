@@ -19,7 +19,7 @@ pub(crate) struct Reinvocation {
     is_second_round: bool,
     is_changed: bool,
     /// The object after each mutator that may run again.
-    results: BTreeMap<Mutator, Value>,
+    last_seen_objects: BTreeMap<Mutator, Value>,
 }
 
 // === impl Reinvocation ===
@@ -36,11 +36,12 @@ impl Reinvocation {
         u8::from(self.is_second_round)
     }
 
-    /// Whether a mutator runs in the current round.
+    /// Whether a mutator runs in the current round. In the second round it runs only if it asks for
+    /// reinvocation, and the object has changed since its first run.
     pub fn should_run(&self, mutator: Mutator, object: &Value) -> bool {
         !self.is_second_round
             || self
-                .results
+                .last_seen_objects
                 .get(&mutator)
                 .is_some_and(|result| result != object)
     }
@@ -59,7 +60,7 @@ impl Reinvocation {
             *object = result;
         }
         if is_reinvoked && !self.is_second_round {
-            self.results.insert(mutator, object.clone());
+            self.last_seen_objects.insert(mutator, object.clone());
         }
     }
 }

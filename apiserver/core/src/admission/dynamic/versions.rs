@@ -42,7 +42,7 @@ impl Matcher<'_> {
 
     fn convert(&self, resource: &Resource, object: &Value) -> PlanResult<Value> {
         // Bodies of subresources, such as `Scale`, have only one version.
-        if object.is_null() || !RequestKind::for_resource(self.call, resource).is_own {
+        if object.is_null() || !RequestKind::for_resource(self.call, resource).is_resource_kind {
             return Ok(object.clone());
         }
         if needs_webhook(self.call, resource) {
@@ -71,7 +71,7 @@ impl Matcher<'_> {
             kind,
             schemas,
             schema,
-            is_own,
+            is_resource_kind,
         } = RequestKind::for_resource(call, matched);
         let Some(schema) = schema else {
             return Ok(object);
@@ -85,26 +85,24 @@ impl Matcher<'_> {
         };
 
         // Custom objects are pruned with the schema of the requested version.
-        let is_custom = is_own && matched.crd_version.is_some();
+        let is_custom = is_resource_kind && matched.crd_version.is_some();
         if is_custom && needs_webhook(call, matched) {
             object = crd_conversion::convert_object(call, call.resource, &object)?;
         }
-        redecode(
-            if is_custom {
-                ExpectedKind::for_resource(call.resource)
-            } else {
-                expected
-            },
-            &mut object,
-        )?;
+        let expected = if is_custom {
+            ExpectedKind::for_resource(call.resource)
+        } else {
+            expected
+        };
+        redecode(expected, &mut object)?;
 
-        if is_own {
+        if is_resource_kind {
             call.check_namespace(&mut object)?;
             conversion::to_storage_version(
                 if is_custom { call.resource } else { matched },
                 &mut object,
             );
-            resource_ops::default(call.storage_resource(), &mut object)?;
+            resource_ops::set_defaults(call.storage_resource(), &mut object)?;
         }
         Ok(object)
     }

@@ -44,7 +44,7 @@ impl<'a> Matcher<'a> {
             let input = CelInput::for_webhook(self, objects.clone());
             match input
                 .variables(&CompiledPolicy::default(), &Value::Null)
-                .all_hold(&hook.conditions)
+                .all_conditions_hold(&hook.conditions)
             {
                 Ok(true) => {}
                 Err(why) if !hook.ignore_failures => {

@@ -29,7 +29,7 @@ pub(crate) fn update_policy_status(
         return;
     }
 
-    let warnings = warnings(call, &new["spec"]);
+    let warnings = expression_warnings(call, &new["spec"]);
     let generation = new["metadata"]["generation"].as_i64().unwrap_or(1);
     let type_checking = if warnings.is_empty() {
         json!({})
@@ -41,10 +41,10 @@ pub(crate) fn update_policy_status(
     status.insert("typeChecking".into(), type_checking);
 }
 
-fn warnings(call: &RequestContext<'_>, spec: &Value) -> Vec<Value> {
-    let constraints = MatchConstraints::read(&spec["matchConstraints"], "resourceRules");
+fn expression_warnings(call: &RequestContext<'_>, spec: &Value) -> Vec<Value> {
+    let constraints = MatchConstraints::parse(&spec["matchConstraints"], "resourceRules");
     let served = constraints
-        .named()
+        .explicit_resources()
         .into_iter()
         .filter_map(|(group, version, plural)| call.state.resource(&group, &version, &plural));
     let params = param_type(call, spec);

@@ -124,7 +124,7 @@ impl Jwk {
             return None;
         }
 
-        let part = |name: &str| {
+        let decode_field = |name: &str| {
             // Error ignored: RFC 7517, section 5, says to skip a key that is not understood.
             BASE64
                 .decode(key[name].as_str()?.trim_end_matches('='))
@@ -132,11 +132,21 @@ impl Jwk {
         };
         let material = match (key["kty"].as_str()?, key["crv"].as_str()) {
             ("RSA", _) => PublicKey::Rsa {
-                modulus: part("n")?,
-                exponent: part("e")?,
+                modulus: decode_field("n")?,
+                exponent: decode_field("e")?,
             },
-            ("EC", Some("P-256")) => curve(JwsAlgorithm::ES256, 32, &part("x")?, &part("y")?)?,
-            ("EC", Some("P-384")) => curve(JwsAlgorithm::ES384, 48, &part("x")?, &part("y")?)?,
+            ("EC", Some("P-256")) => curve(
+                JwsAlgorithm::ES256,
+                32,
+                &decode_field("x")?,
+                &decode_field("y")?,
+            )?,
+            ("EC", Some("P-384")) => curve(
+                JwsAlgorithm::ES384,
+                48,
+                &decode_field("x")?,
+                &decode_field("y")?,
+            )?,
             _ => return None,
         };
         Some(Jwk {
@@ -148,10 +158,15 @@ impl Jwk {
 
 /// Returns the uncompressed point (SEC 1), or `None` if a coordinate has the wrong length for the
 /// curve.
-fn curve(algorithm: JwsAlgorithm, length: usize, x: &[u8], y: &[u8]) -> Option<PublicKey> {
+fn curve(
+    algorithm: JwsAlgorithm,
+    coordinate_bytes: usize,
+    x: &[u8],
+    y: &[u8],
+) -> Option<PublicKey> {
     const UNCOMPRESSED_TAG: u8 = 4;
 
-    if x.len() != length || y.len() != length {
+    if x.len() != coordinate_bytes || y.len() != coordinate_bytes {
         return None;
     }
     let point = [&[UNCOMPRESSED_TAG], x, y].concat();

@@ -4,7 +4,7 @@
 use api::component::pod_references;
 use serde_json::Value;
 
-use super::{allow, authorize_referenced, check_reference, no_opinion, no_relationship};
+use super::{allow, allow_if_pod_refers, authorize_referenced, no_opinion, no_relationship};
 use crate::authz::{AuthzAttributes, AuthzDecision};
 use crate::cluster_state::ClusterState;
 use crate::object::{self, meta};
@@ -30,7 +30,7 @@ pub(super) fn authorize_claim(
 ) -> AuthzDecision {
     match (attributes.subresource, attributes.verb) {
         ("status", "update" | "patch") if !attributes.namespace.is_empty() => {
-            check_reference(state, node, attributes)
+            allow_if_pod_refers(state, node, attributes)
         }
         _ => authorize_referenced(state, node, attributes),
     }
@@ -46,7 +46,7 @@ pub(super) fn authorize_volume(
         return no_opinion("can only read individual resources of this type");
     }
 
-    let volume = stored(state, VOLUMES, "", attributes.name);
+    let volume = stored_or_null(state, VOLUMES, "", attributes.name);
     let text = |field: &str| {
         volume["spec"]["claimRef"][field]
             .as_str()
@@ -58,11 +58,11 @@ pub(super) fn authorize_volume(
         name: text("name"),
         ..*attributes
     };
-    let stored_claim = stored(state, CLAIMS, claim.namespace, claim.name);
+    let stored_claim = stored_or_null(state, CLAIMS, claim.namespace, claim.name);
     if !is_reserved_for(&volume, &stored_claim) {
         return no_relationship(node);
     }
-    check_reference(state, node, &claim)
+    allow_if_pod_refers(state, node, &claim)
 }
 
 /// Returns whether the request reads a Secret that the node needs for a volume of its pods.
@@ -77,14 +77,14 @@ pub(super) fn needs_secret(
 
     // Only parse pods with claims. Both `persistentVolumeClaim` and `volumeClaimTemplate` contain
     // this text.
-    let mention = memchr::memmem::Finder::new("olumeClaim");
+    let required_text = memchr::memmem::Finder::new("olumeClaim");
     let pods = state
         .derived
         .pods_of(node)
         .filter_map(|key| state.snapshot.get(key));
     let pods = pods
         .map(|entry| entry.value())
-        .filter(|pod| mention.find(pod).is_some());
+        .filter(|pod| required_text.find(pod).is_some());
     pods.filter_map(|pod| object::parse(&pod))
         .filter(|pod| !pod_references::is_mirror(pod))
         .any(|pod| {
@@ -108,9 +108,9 @@ fn claim_needs_secret(
     claim_name: &str,
     requested: &AuthzAttributes<'_>,
 ) -> bool {
-    let claim = stored(state, CLAIMS, namespace, claim_name);
+    let claim = stored_or_null(state, CLAIMS, namespace, claim_name);
     let volume_name = claim["spec"]["volumeName"].as_str().unwrap_or_default();
-    let volume = stored(state, VOLUMES, "", volume_name);
+    let volume = stored_or_null(state, VOLUMES, "", volume_name);
     if !is_reserved_for(&volume, &claim) {
         return false;
     }
@@ -171,6 +171,6 @@ fn is_reserved_for(volume: &Value, claim: &Value) -> bool {
 }
 
 /// Returns a stored object of the core group, or null if it does not exist.
-fn stored(state: &ClusterState<'_>, plural: &str, namespace: &str, name: &str) -> Value {
+fn stored_or_null(state: &ClusterState<'_>, plural: &str, namespace: &str, name: &str) -> Value {
     object::find(state.snapshot, "", plural, namespace, name).unwrap_or_default()
 }

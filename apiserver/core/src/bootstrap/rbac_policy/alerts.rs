@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use super::{EVENTS, RoleRuleSpec, binding, cluster_role, kube_system_role, rule, rules_of, user};
 use crate::user::ALERTS;
 
-/// A root cause can be in any object. `get` has no wildcard, which would include subresources such
-/// as `nodes/proxy`.
+/// Permissions to explain a problem, whose cause can be in any object. Only `list` has a wildcard:
+/// for `get` it would include subresources such as `nodes/proxy`.
 const READS: &[RoleRuleSpec] = &[
     (&["*"], &["*"], &["list"]),
     (

@@ -48,8 +48,8 @@ fn app() -> Definition {
             json!({"name": "Revision", "type": "integer", "jsonPath": ".status.targetRevision"}),
             column("Phase", ".status.phase"),
             condition_column("Ready"),
-            age(),
-            wide(column(
+            age_column(),
+            wide_only(column(
                 "Message",
                 ".status.conditions[?(@.type==\"Ready\")].message",
             )),
@@ -72,8 +72,8 @@ fn image() -> Definition {
             column("Size", ".status.size"),
             condition_column("Available"),
             condition_column("Replicated"),
-            age(),
-            wide(column("Repository", ".spec.repository")),
+            age_column(),
+            wide_only(column("Repository", ".spec.repository")),
         ],
     }
 }
@@ -91,9 +91,9 @@ fn build() -> Definition {
             column("Phase", ".status.phase"),
             column("Image", ".spec.tags[0]"),
             column("Node", ".status.node"),
-            age(),
-            wide(column("Digest", ".status.digest")),
-            wide(column("Message", ".status.failure.message")),
+            age_column(),
+            wide_only(column("Digest", ".status.digest")),
+            wide_only(column("Message", ".status.failure.message")),
         ],
     }
 }
@@ -109,11 +109,12 @@ fn condition_column(name: &str) -> Value {
     )
 }
 
-fn age() -> Value {
+fn age_column() -> Value {
     json!({"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"})
 }
 
-fn wide(mut column: Value) -> Value {
+/// Makes a column appear only in `kubectl get -o wide`.
+fn wide_only(mut column: Value) -> Value {
     column["priority"] = 1.into();
     column
 }

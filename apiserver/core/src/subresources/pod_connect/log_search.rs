@@ -8,7 +8,7 @@ use crate::authz::{self, AuthzAttributes};
 use crate::errors::{ApiError, bad_request};
 use crate::plan_types::connect_plan::LogSearchPlan;
 use crate::request_context::RequestContext;
-use crate::unstored_resources::history::{namespace_created, texts, visible_nodes};
+use crate::unstored_resources::history::{all_node_names, namespace_created, visible_nodes};
 
 /// Maximum size of a query as JSON.
 const MAX_QUERY_BYTES: usize = 16 * 1024;
@@ -61,7 +61,7 @@ pub(super) fn plan(call: &RequestContext<'_>, json: &str) -> Result<LogSearchPla
             pod: call.name().to_owned(),
             with_secrets,
         },
-        nodes: texts(call, kinds::NODE, "", &["metadata", "name"]),
+        nodes: all_node_names(call),
         visible_nodes: visible_nodes(call),
         exceeds_retention,
     })

@@ -120,20 +120,20 @@ fn without_hop_by_hop(headers: &HeaderMap) -> HeaderMap {
 /// references stay unchanged.
 pub(super) fn rewrite_location(location: &str, proxied: &ProxyRequest, host: &str) -> String {
     // Split the URL into scheme, authority and path.
-    let authority_at = match location.split_once("://") {
+    let authority_start = match location.split_once("://") {
         Some((scheme, _)) if scheme.bytes().all(|byte| byte.is_ascii_alphanumeric()) => {
             scheme.len() + "://".len()
         }
         _ if location.starts_with("//") => "//".len(),
         _ => 0,
     };
-    let (start, rest) = location.split_at(authority_at);
-    let path_at = if start.is_empty() {
+    let (scheme_prefix, rest) = location.split_at(authority_start);
+    let authority_len = if scheme_prefix.is_empty() {
         0
     } else {
         rest.find(['/', '?', '#']).unwrap_or(rest.len())
     };
-    let (authority, path) = rest.split_at(path_at);
+    let (authority, path) = rest.split_at(authority_len);
 
     let is_backend = match &proxied.backend {
         ProxyBackend::Address { ip, port, .. } => {
@@ -145,7 +145,7 @@ pub(super) fn rewrite_location(location: &str, proxied: &ProxyRequest, host: &st
     let origin = if authority.is_empty() || is_backend {
         ""
     } else if authority == host {
-        &location[..authority_at + path_at]
+        &location[..authority_start + authority_len]
     } else {
         return location.to_owned();
     };

@@ -56,16 +56,16 @@ pub fn rewrite_links(page: &[u8], proxied: &ProxyRequest, host: &str) -> Option<
 
     let mut scanner = Scanner { page, offset: 0 };
     let mut out = Vec::with_capacity(page.len());
-    let mut copied = 0;
+    let mut copied_until = 0;
     while let Some(element) = scanner.next_start_tag() {
         while let Some((attribute, value)) = scanner.next_attribute() {
             let is_url = URL_ATTRIBUTES.iter().any(|(name, elements)| {
                 is_one_of(attribute, &[name]) && is_one_of(element, elements)
             });
             if is_url && let Ok(url) = std::str::from_utf8(&page[value.clone()]) {
-                out.extend_from_slice(&page[copied..value.start]);
+                out.extend_from_slice(&page[copied_until..value.start]);
                 out.extend_from_slice(rewrite_location(url, &proxied, host).as_bytes());
-                copied = value.end;
+                copied_until = value.end;
             }
             if out.len() > MAX_PAGE_BYTES {
                 return None;
@@ -76,7 +76,7 @@ pub fn rewrite_links(page: &[u8], proxied: &ProxyRequest, host: &str) -> Option<
         }
     }
 
-    out.extend_from_slice(&page[copied..]);
+    out.extend_from_slice(&page[copied_until..]);
     if page.len() > MAX_PAGE_BYTES || out.len() > MAX_PAGE_BYTES {
         return None;
     }
@@ -97,7 +97,7 @@ impl<'a> Scanner<'a> {
         loop {
             self.skip_past(b"<");
             if self.peek()?.is_ascii_alphabetic() {
-                return Some(&self.page[self.word(b"/>")]);
+                return Some(&self.page[self.take_word(b"/>")]);
             }
             if self.page[self.offset..].starts_with(b"!--") {
                 self.skip_past(b"-->");
@@ -113,7 +113,7 @@ impl<'a> Scanner<'a> {
             return None;
         }
 
-        let name = &self.page[self.word(b"=/>")];
+        let name = &self.page[self.take_word(b"=/>")];
         self.take_while(|byte| byte.is_ascii_whitespace());
         if self.peek()? != b'=' {
             return Some((name, self.offset..self.offset));
@@ -122,7 +122,7 @@ impl<'a> Scanner<'a> {
         self.offset += 1;
         self.take_while(|byte| byte.is_ascii_whitespace());
         let quote @ (b'"' | b'\'') = self.peek()? else {
-            return Some((name, self.word(b">")));
+            return Some((name, self.take_word(b">")));
         };
         self.offset += 1;
         let value = self.take_while(|byte| byte != quote);
@@ -135,7 +135,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Advances to the next white space or one of `ends`.
-    fn word(&mut self, ends: &[u8]) -> Range<usize> {
+    fn take_word(&mut self, ends: &[u8]) -> Range<usize> {
         self.take_while(|byte| !byte.is_ascii_whitespace() && !ends.contains(&byte))
     }
 
