@@ -140,7 +140,8 @@ pub(crate) fn grow(file: &File) -> io::Result<()> {
     }
 
     let blocks = layout(file)?.usable_blocks(file.metadata()?.len())?;
-    if (1..blocks).contains(&superblock.u32(S_BLOCKS_COUNT)) {
+    let old_blocks = superblock.u32(S_BLOCKS_COUNT);
+    if old_blocks > 0 && old_blocks < blocks {
         add_blocks(file, superblock, blocks)
     } else {
         Ok(())
@@ -161,7 +162,8 @@ pub(crate) fn grow_mounted(directory: &impl AsRawFd, bytes: u64) -> io::Result<(
 /// Returns whether a file system has the features of [`format`]. Someone may have changed them with
 /// `tune2fs`.
 fn has_known_format(superblock: &Record) -> bool {
-    superblock.u32(S_FEATURE_INCOMPAT) & !(FEATURE_RECOVER | FEATURE_LARGE_DIR) == FEATURES_INCOMPAT
+    let optional_features = FEATURE_RECOVER | FEATURE_LARGE_DIR;
+    superblock.u32(S_FEATURE_INCOMPAT) & !optional_features == FEATURES_INCOMPAT
         && superblock.u32(S_FEATURE_RO_COMPAT) == FEATURES_RO_COMPAT
         && first_group(superblock).is_valid()
 }

@@ -116,7 +116,7 @@ impl LoopDevice {
 
     /// Returns the device whose backing file is at `path`.
     pub fn find(path: &Path) -> io::Result<Option<Self>> {
-        let wanted = fs::metadata(path)?;
+        let file_metadata = fs::metadata(path)?;
         for entry in fs::read_dir("/sys/block")? {
             let entry = entry?;
             // Only attached loop devices have this file. The path in it may belong to another mount
@@ -129,10 +129,13 @@ impl LoopDevice {
             }
 
             match Self::open(entry.file_name().to_string_lossy().into_owned()) {
-                Ok((device, info)) if (info.device, info.inode) == (wanted.dev(), wanted.ino()) => {
+                Ok((device, info))
+                    if (info.device, info.inode) == (file_metadata.dev(), file_metadata.ino()) =>
+                {
                     return Ok(Some(device));
                 }
                 Err(error) if !is_detached(&error) => return Err(error),
+                // The device has another file with the same name, or was detached meanwhile.
                 _ => {}
             }
         }
@@ -160,6 +163,11 @@ impl LoopDevice {
     /// Returns the path of a setting of the ext4 file system that is mounted from the device.
     pub fn ext4_setting(&self, name: &str) -> PathBuf {
         Path::new("/sys/fs/ext4").join(&self.name).join(name)
+    }
+
+    /// Returns whether an ext4 file system is mounted from the device, in any mount namespace.
+    pub fn has_mounted_ext4(&self) -> io::Result<bool> {
+        Path::new("/sys/fs/ext4").join(&self.name).try_exists()
     }
 
     /// Returns the open device.

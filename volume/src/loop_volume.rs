@@ -41,8 +41,8 @@ const VOLUMES_DIR: &str = "local-volumes";
 pub const REPLICAS_DIR: &str = "replicas";
 /// Extension of the file of a volume that is being created.
 const PARTIAL: &str = "partial";
-/// The kernel releases the file of a device only when its last user, for example udev, has closed
-/// it.
+/// Number of attempts to lock a file. A detached device keeps the lock until its last user, for
+/// example udev, has closed the device.
 const LOCK_ATTEMPTS: u32 = 500;
 const LOCK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -170,7 +170,7 @@ impl LoopVolume {
     /// # Errors
     /// `ResourceBusy` while the source is attached.
     pub fn create_copy(&self, bytes: u64, source: &LoopVolume) -> io::Result<()> {
-        source.require(self.content)?;
+        source.require_content(self.content)?;
         self.create_with(|file| {
             let locked = lock(source.open()?)?;
             if locked.metadata()?.len() > bytes {
@@ -220,6 +220,7 @@ impl LoopVolume {
             .create(self.dir())
     }
 
+    /// Syncs the directory of the file, and also its parent, since the directory may be new.
     fn sync_dirs(&self) -> io::Result<()> {
         self.dir()
             .ancestors()
@@ -303,10 +304,11 @@ impl LoopVolume {
     /// If this is a block volume, if it cannot be attached or mounted, or if the space that a thin
     /// volume needs cannot be allocated.
     pub fn mount(&self, target: &Path, flags: MsFlags, options: &str) -> io::Result<()> {
-        self.require(Content::Ext4)?;
+        self.require_content(Content::Ext4)?;
         let device = self.attach()?;
 
-        if fs::metadata(target)?.dev() != device.file().metadata()?.rdev() {
+        let is_mounted = fs::metadata(target)?.dev() == device.file().metadata()?.rdev();
+        if !is_mounted {
             // Without `noinit_itable`, the kernel would punch holes in the background after an
             // expansion.
             let options = format!("{options},nodiscard,noinit_itable");
@@ -332,7 +334,7 @@ impl LoopVolume {
     /// # Errors
     /// If this is not a block volume, or it cannot be attached.
     pub fn attach_block(&self) -> io::Result<PathBuf> {
-        self.require(Content::Block)?;
+        self.require_content(Content::Block)?;
         let device = self.attach()?;
 
         // Everyone who can open a loop device may detach it. A pod could do that, and wait until
@@ -397,6 +399,7 @@ impl LoopVolume {
         if let Err(error) = device.set_discard(true) {
             debug!(%error, device = device.name(), "cannot enable discards; detaching anyway");
         }
+        // A block volume has a second device: see `attach_block`.
         if let Some(holder) = LoopDevice::find(&device.path())? {
             holder.detach()?;
         }
@@ -427,7 +430,7 @@ impl LoopVolume {
         Ok(device)
     }
 
-    fn require(&self, content: Content) -> io::Result<()> {
+    fn require_content(&self, content: Content) -> io::Result<()> {
         if self.content != content {
             return Err(io::Error::other(
                 "the volume was created with another volumeMode",

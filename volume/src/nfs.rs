@@ -110,7 +110,8 @@ pub fn serve(
     let export = root.join(format!("{key:032x}"));
 
     host.run(|| {
-        // A server in the network namespace of an earlier sandbox cannot be reached.
+        // Start over if the export is missing, or if this network namespace knows no clients. A
+        // server that still runs is then in the namespace of an earlier sandbox, and unreachable.
         if !is_mount_point(&export)? || read_clients()?.is_empty() {
             stop(dir)?;
             mount_new("nfsd", &control, "")?;

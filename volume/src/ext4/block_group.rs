@@ -109,14 +109,14 @@ impl Group {
     /// Reads the bitmap of the blocks. `None` if it does not have the checksum in the descriptor,
     /// for example because the kernel has added the group and has not used it yet.
     pub fn read_block_bitmap(self, file: &File) -> io::Result<Option<Record>> {
-        let offset = self.descriptor_offset() + self.position() as u64;
+        let offset = self.descriptor_offset() + self.descriptor_position() as u64;
         let descriptor = Record::read(file, offset, DESCRIPTOR_SIZE as usize)?;
         let bitmap = Record::read(file, offset_of(descriptor.u32(BG_BLOCK_BITMAP)), BLOCK_SIZE)?;
 
-        let stored = (descriptor.u32(BG_BLOCK_BITMAP_CSUM_LO) & 0xFFFF)
+        let stored_checksum = (descriptor.u32(BG_BLOCK_BITMAP_CSUM_LO) & 0xFFFF)
             | (descriptor.u32(BG_BLOCK_BITMAP_CSUM_HI) << 16);
         let is_initialized = descriptor.u32(0x12) & BLOCK_UNINIT == 0; // bg_flags
-        if !is_initialized || stored != self.checksum_of(&bitmap) {
+        if !is_initialized || stored_checksum != self.checksum_of(&bitmap) {
             return Ok(None);
         }
         Ok(Some(bitmap))
@@ -130,12 +130,12 @@ impl Group {
     }
 
     /// Returns how many of the first `blocks` blocks of the file system are in this group.
-    fn share_of(self, blocks: u32) -> u32 {
+    fn blocks_in_group(self, blocks: u32) -> u32 {
         (blocks - self.number * self.blocks).min(self.blocks)
     }
 
     /// Returns the offset of the descriptor in its block.
-    fn position(self) -> usize {
+    fn descriptor_position(self) -> usize {
         (self.number % META_GROUP_SIZE * DESCRIPTOR_SIZE) as usize
     }
 
@@ -170,11 +170,11 @@ impl Group {
         descriptor.set_split(0x1A, 0x3A, self.checksum.update(&bitmap.0).0); // bg_inode_bitmap_csum
         bitmap.0.resize(BLOCK_SIZE, u8::MAX);
         file.write_all_at(&bitmap.0, offset_of(inode_bitmap))?;
-        descriptors.set(self.position(), &descriptor.0);
+        descriptors.set(self.descriptor_position(), &descriptor.0);
 
         // Write the block bitmap. Blocks after the end of the group count as used.
-        let used = self.share_of(self.first_data_block() + data_blocks);
-        let size = self.share_of(blocks);
+        let used = self.blocks_in_group(self.first_data_block() + data_blocks);
+        let size = self.blocks_in_group(blocks);
         let mut bitmap = Record::zeroed(BLOCK_SIZE);
         bitmap.set_bits(0..used, true);
         bitmap.set_bits(size..BLOCKS_PER_GROUP, true);
@@ -191,10 +191,10 @@ impl Group {
         blocks: u32,
         descriptors: &mut Record,
     ) -> io::Result<u32> {
-        let old_size = self.share_of(old_blocks);
-        let size = self.share_of(blocks);
+        let old_size = self.blocks_in_group(old_blocks);
+        let size = self.blocks_in_group(blocks);
         if old_size < size {
-            let offset = offset_of(descriptors.u32(self.position() + BG_BLOCK_BITMAP));
+            let offset = offset_of(descriptors.u32(self.descriptor_position() + BG_BLOCK_BITMAP));
             let mut bitmap = Record::read(file, offset, BLOCK_SIZE)?;
             bitmap.set_bits(old_size..size, false);
             self.write_block_bitmap(file, &bitmap, descriptors)?;
@@ -209,7 +209,7 @@ impl Group {
         bitmap: &Record,
         descriptors: &mut Record,
     ) -> io::Result<()> {
-        let start = self.position();
+        let start = self.descriptor_position();
         let free_blocks = bitmap.0.iter().map(|byte| byte.count_zeros()).sum();
         descriptors.set_u16(start + 0xC, free_blocks); // bg_free_blocks_count
         descriptors.set_split(

@@ -16,13 +16,13 @@ pub(super) const JOURNAL: u32 = 8;
 pub(super) const EXTRA_SIZE: u32 = 32;
 
 /// Returns the number of blocks of the journal.
-pub(super) fn journal_blocks(file: &File, first: Group) -> io::Result<u32> {
-    Ok(read_journal_inode(file, first)?.u32(0x4) / BLOCK_SIZE as u32) // i_size_lo
+pub(super) fn journal_blocks(file: &File, first_group: Group) -> io::Result<u32> {
+    Ok(read_journal_inode(file, first_group)?.u32(0x4) / BLOCK_SIZE as u32) // i_size_lo
 }
 
 /// Returns the blocks of the journal after its superblock. `None` unless the journal is one extent.
-pub(super) fn journal_records(file: &File, first: Group) -> io::Result<Option<Range<u32>>> {
-    let inode = read_journal_inode(file, first)?;
+pub(super) fn journal_records(file: &File, first_group: Group) -> io::Result<Option<Range<u32>>> {
+    let inode = read_journal_inode(file, first_group)?;
     // eh_magic and eh_entries; eh_depth.
     let is_one_extent = inode.u32(0x28) == 0x1_F30A && inode.u32(0x2C) >> 16 == 0;
     if !is_one_extent {
@@ -34,22 +34,22 @@ pub(super) fn journal_records(file: &File, first: Group) -> io::Result<Option<Ra
     Ok(Some(start.saturating_add(1)..start.saturating_add(blocks)))
 }
 
-fn read_journal_inode(file: &File, first: Group) -> io::Result<Record> {
-    let offset = offset_of(first.inode_table()) + u64::from((JOURNAL - 1) * INODE_SIZE);
+fn read_journal_inode(file: &File, first_group: Group) -> io::Result<Record> {
+    let offset = offset_of(first_group.inode_table()) + u64::from((JOURNAL - 1) * INODE_SIZE);
     Record::read(file, offset, INODE_SIZE as usize)
 }
 
-/// Writes both files to the `first` group of a file system. Returns how many data blocks they use.
+/// Writes both files to the first group of a file system. Returns how many data blocks they use.
 pub(super) fn write(
     file: &File,
-    first: Group,
+    first_group: Group,
     journal_blocks: u32,
     uuid: &[u8; 16],
     time: u32,
 ) -> io::Result<u32> {
-    let root = first.first_data_block();
+    let root = first_group.first_data_block();
     let journal = root + 1..root + 1 + journal_blocks;
-    file.write_all_at(&root_directory(first).0, offset_of(root))?;
+    file.write_all_at(&root_directory(first_group).0, offset_of(root))?;
     file.write_all_at(
         &journal_superblock(journal_blocks, uuid).0,
         offset_of(journal.start),
@@ -60,18 +60,25 @@ pub(super) fn write(
         (JOURNAL, 0o100_600, 1, journal),
     ] {
         let mut inode = inode(mode, links, extent, time);
-        inode.set_split(0x7C, 0x82, checksum_of(first, number).update(&inode.0).0); // i_checksum
+        inode.set_split(
+            0x7C,
+            0x82,
+            checksum_seed(first_group, number).update(&inode.0).0,
+        ); // i_checksum
         file.write_all_at(
             &inode.0,
-            offset_of(first.inode_table()) + u64::from((number - 1) * INODE_SIZE),
+            offset_of(first_group.inode_table()) + u64::from((number - 1) * INODE_SIZE),
         )?;
     }
     Ok(1 + journal_blocks)
 }
 
 /// Returns the start of the checksums of an inode of generation 0, and of its blocks.
-fn checksum_of(first: Group, inode: u32) -> Checksum {
-    first.checksum.update(&inode.to_le_bytes()).update(&[0; 4])
+fn checksum_seed(first_group: Group, inode: u32) -> Checksum {
+    first_group
+        .checksum
+        .update(&inode.to_le_bytes())
+        .update(&[0; 4])
 }
 
 /// Returns an inode whose data is one extent of blocks. Its checksum is not set yet.
@@ -99,7 +106,7 @@ fn inode(mode: u32, links: u32, extent: Range<u32>, time: u32) -> Record {
 }
 
 /// Returns a block with the entries `.` and `..`, and a last entry that contains the checksum.
-fn root_directory(first: Group) -> Record {
+fn root_directory(first_group: Group) -> Record {
     const ENTRY: usize = 12;
     const TAIL: usize = BLOCK_SIZE - ENTRY;
     const TYPE_DIRECTORY: u8 = 2;
@@ -119,7 +126,7 @@ fn root_directory(first: Group) -> Record {
 
     block.set_u32(
         TAIL + 8,
-        checksum_of(first, ROOT).update(&block.0[..TAIL]).0,
+        checksum_seed(first_group, ROOT).update(&block.0[..TAIL]).0,
     );
     block
 }

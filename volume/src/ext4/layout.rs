@@ -75,7 +75,9 @@ impl Layout {
             ..Self::full(bytes)
         };
         if bytes > disk_bytes.max(SMALL_BYTES) {
-            let inodes = blocks_in(disk_bytes) / 4 / blocks_in(bytes).div_ceil(BLOCKS_PER_GROUP);
+            // Spread one inode per 16 KiB of the disk over the groups of the volume.
+            let groups = blocks_in(bytes).div_ceil(BLOCKS_PER_GROUP);
+            let inodes = blocks_in(disk_bytes) / 4 / groups;
             layout.inodes_per_group = inodes
                 .next_multiple_of(INODES_PER_BLOCK)
                 .max(2 * INODES_PER_BLOCK);
@@ -153,11 +155,9 @@ impl Layout {
                 ));
             }
         };
-        if blocks
-            .div_ceil(self.blocks_per_group)
-            .checked_mul(self.inodes_per_group)
-            .is_none()
-        {
+
+        let groups = blocks.div_ceil(self.blocks_per_group);
+        if groups.checked_mul(self.inodes_per_group).is_none() {
             return Err(io::Error::other(
                 "the file system would have too many inodes; choose a smaller size",
             ));

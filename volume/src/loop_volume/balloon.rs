@@ -108,7 +108,7 @@ impl Balloon {
     /// # Errors
     /// If the file system cannot be inspected.
     pub fn is_adjustable(&self) -> io::Result<bool> {
-        Ok(!self.is_read_only()? && !self.is_full()?)
+        Ok(!self.is_read_only()? && !self.must_stay_allocated()?)
     }
 
     /// Allocates up to `bytes` on the host, and makes them free space of the volume.
@@ -150,6 +150,7 @@ impl Balloon {
 
         let file = self.lock()?;
         self.punch_from(&file, 0)?;
+        // Move free space into the balloon instead of allocating all of it on the host.
         if self.missing_bytes()? > MIN_FREE_BYTES {
             self.inflate_locked(&file, self.usage()?.free.saturating_sub(MIN_FREE_BYTES))?;
         }
@@ -180,7 +181,7 @@ impl Balloon {
         if is_full {
             self.open_file(FULL_MARKER, OFlags::CREATE)?;
             self.deflate(u64::MAX)?;
-        } else if self.is_full()? {
+        } else if self.must_stay_allocated()? {
             rustix::fs::unlinkat(&self.root, FULL_MARKER, AtFlags::empty())?;
         }
         Ok(())
@@ -190,24 +191,24 @@ impl Balloon {
     /// the blocks are allocated first, one group at a time.
     pub(super) fn grow_file_system(&self) -> io::Result<()> {
         let mut size = ext4::size(self.device.file())?;
-        let wanted = ext4::max_size(&self.image)?;
+        let target_size = ext4::max_size(&self.image)?;
         let group_bytes = ext4::layout(&self.image)?.group_bytes();
 
-        while size < wanted {
+        while size < target_size {
             // Fails before anything is allocated if the process may not grow a file system.
             ext4::grow_mounted(&self.root, size)?;
             let file = self.lock()?;
-            let added = size..(size + 1).next_multiple_of(group_bytes).min(wanted);
+            let added = size..(size + 1).next_multiple_of(group_bytes).min(target_size);
             let free = self.usage()?.free;
 
             extents::allocate(&self.image, slice::from_ref(&added))?;
             ext4::grow_mounted(&self.root, added.end)?;
             // The kernel has written zeros to the inode table, which punches a hole.
             extents::allocate(&self.image, slice::from_ref(&added))?;
-            self.inflate_locked(
-                &file,
-                self.usage()?.free.saturating_sub(free.max(MIN_FREE_BYTES)),
-            )?;
+
+            // Move the new free space into the balloon.
+            let excess = self.usage()?.free.saturating_sub(free.max(MIN_FREE_BYTES));
+            self.inflate_locked(&file, excess)?;
             size = added.end;
         }
         Ok(())
@@ -235,7 +236,7 @@ impl Balloon {
     }
 
     fn inflate_locked(&self, file: &File, bytes: u64) -> io::Result<()> {
-        if bytes < BLOCK_BYTES || self.is_full()? {
+        if bytes < BLOCK_BYTES || self.must_stay_allocated()? {
             return Ok(());
         }
 
@@ -284,7 +285,7 @@ impl Balloon {
             .contains(StatVfsMountFlags::RDONLY))
     }
 
-    fn is_full(&self) -> io::Result<bool> {
+    fn must_stay_allocated(&self) -> io::Result<bool> {
         match rustix::fs::statat(&self.root, FULL_MARKER, AtFlags::empty()) {
             Ok(_) => Ok(true),
             Err(Errno::NOENT) => Ok(false),

@@ -45,6 +45,14 @@ pub(super) struct BlockCopy {
     pub copied: Vec<Range<u64>>,
 }
 
+/// What the target holds in the ranges that are about to be copied.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TargetContent {
+    /// Chunks of zeros need not be written.
+    Holes,
+    OutdatedData,
+}
+
 /// Writes to a device.
 struct Writes {
     device_name: String,
@@ -55,7 +63,7 @@ struct Writes {
 
 /// Syncs the file systems and repeats `round` until little is left for a last round under a freeze.
 /// `round` returns how many bytes it copied.
-pub(super) fn until_small(
+pub(super) fn repeat_until_small(
     roots: &[OwnedFd],
     mut round: impl FnMut() -> io::Result<u64>,
 ) -> io::Result<()> {
@@ -132,12 +140,12 @@ impl BlockCopy {
     pub fn update(&mut self, needed: Vec<Range<u64>>, is_cancelled: Cancel<'_>) -> io::Result<u64> {
         // A write that completes after this line is part of the next round.
         let written = self.writes.as_ref().and_then(|writes| writes.lock().take());
-        let current = match written {
+        let unchanged = match written {
             Some(written) => extents::subtract(&self.copied, &written),
             None => Vec::new(),
         };
         let added = extents::subtract(&needed, &self.copied);
-        let outdated = extents::subtract(&extents::subtract(&needed, &added), &current);
+        let outdated = extents::subtract(&extents::subtract(&needed, &added), &unchanged);
 
         // The volume may have been expanded.
         let source_size = self.source.metadata()?.len();
@@ -145,8 +153,8 @@ impl BlockCopy {
         self.target.set_len(source_size.max(target_size))?;
 
         extents::punch(&self.target, &extents::subtract(&self.copied, &needed))?;
-        self.copy(&added, true, is_cancelled)?;
-        self.copy(&outdated, false, is_cancelled)?;
+        self.copy(&added, TargetContent::Holes, is_cancelled)?;
+        self.copy(&outdated, TargetContent::OutdatedData, is_cancelled)?;
         self.copied = needed;
 
         let bytes = extents::total(&added) + extents::total(&outdated);
@@ -157,13 +165,12 @@ impl BlockCopy {
         Ok(bytes)
     }
 
-    /// Copies ranges. `are_holes` says that the target has only zeros there. Unlike `io::copy`, it
-    /// never shares blocks between both files, which would need free space when they are
-    /// overwritten.
+    /// Copies ranges. Unlike `io::copy`, it never shares blocks between both files, because
+    /// overwriting a shared block needs free space.
     fn copy(
         &mut self,
         ranges: &[Range<u64>],
-        are_holes: bool,
+        target_content: TargetContent,
         is_cancelled: Cancel<'_>,
     ) -> io::Result<()> {
         let zeros = vec![0; CHUNK];
@@ -175,7 +182,9 @@ impl BlockCopy {
                 let chunk = self
                     .reader
                     .read(offset..range.end.min(offset + CHUNK as u64))?;
-                if !(are_holes && zeros.starts_with(chunk)) {
+                let can_stay_hole =
+                    target_content == TargetContent::Holes && zeros.starts_with(chunk);
+                if !can_stay_hole {
                     self.target.write_all_at(chunk, offset)?;
                 }
             }
@@ -190,8 +199,8 @@ impl Writes {
     /// Starts a thread that reads the events until the result is dropped, also while the caller
     /// waits or lists files.
     fn start(device: &LoopDevice, inode: u64) -> io::Result<Arc<Mutex<Self>>> {
-        // Two copies of a volume use the same name, and the kernel protects an instance only when
-        // its pipe is open.
+        // Two copies of a volume use the same name for their trace instance. Start one at a time,
+        // because the second could remove the instance until the first has opened its pipe.
         static STARTING: Mutex<()> = Mutex::new(());
         let _starting = STARTING.lock();
         let writes = Arc::new(Mutex::new(Self {

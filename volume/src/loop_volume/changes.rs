@@ -243,6 +243,7 @@ impl State {
             size: metadata.len(),
             changed,
         };
+        // The first call has nothing to compare with, so it finds no change.
         let previous = self.known.file.replace(file).unwrap_or(file);
         if previous.inode != file.inode {
             self.known.record_gap(Gap::Replaced);
@@ -304,16 +305,16 @@ impl Reader {
 
         let file_size = self.file.metadata()?.len();
         let available = file_size.saturating_sub(range.start).min(length as u64) as usize;
-        let mut done = 0;
-        while done < available {
-            let offset = range.start + done as u64;
-            let count = self.file.read_at(&mut data[done..], offset)?;
+        let mut read_bytes = 0;
+        while read_bytes < available {
+            let offset = range.start + read_bytes as u64;
+            let count = self.file.read_at(&mut data[read_bytes..], offset)?;
             if count == 0 {
                 return Err(ErrorKind::UnexpectedEof.into());
             }
-            done += count;
+            read_bytes += count;
         }
-        data[done..].fill(0);
+        data[read_bytes..].fill(0);
 
         if !self.is_direct {
             fadvise(

@@ -84,6 +84,7 @@ pub(super) fn subtract(ranges: &[Range<u64>], removed: &[Range<u64>]) -> Vec<Ran
         rest.push(start..range.end);
     }
 
+    // A removed range that covers either end of a range has left an empty or reversed range.
     rest.retain(|range| !range.is_empty());
     rest
 }

@@ -122,7 +122,7 @@ impl Freezer {
     }
 
     /// Freezes the file systems with these root directories, runs `work`, and thaws them. The
-    /// argument of `work` is set when its result is no longer needed.
+    /// argument of `work` is a cancellation flag, which is set just before the thaw.
     ///
     /// # Errors
     /// `TimedOut` if the file systems would have to stay frozen for longer than `timeout`.
@@ -159,7 +159,7 @@ impl Freezer {
             let freeze = |root| {
                 let frozen = freeze_within(root, timeout.saturating_sub(began.elapsed()))?
                     .ok_or_else(timed_out)?;
-                self.running()?.frozen.push(frozen);
+                self.lock_unless_stopped()?.frozen.push(frozen);
                 Ok(())
             };
             let result = roots.into_iter().try_for_each(freeze).and_then(|()| {
@@ -182,12 +182,12 @@ impl Freezer {
 
     /// Fails if [`Freezer::stop`] has thawed the file systems earlier.
     fn thaw(&self) -> io::Result<()> {
-        self.running()?.frozen.clear();
+        self.lock_unless_stopped()?.frozen.clear();
         Ok(())
     }
 
     /// Locks the state, or fails with `Interrupted` after [`Freezer::stop`].
-    fn running(&self) -> io::Result<MutexGuard<'_, FreezerState>> {
+    fn lock_unless_stopped(&self) -> io::Result<MutexGuard<'_, FreezerState>> {
         let state = self.state.lock();
         if state.is_stopped {
             return Err(ErrorKind::Interrupted.into());

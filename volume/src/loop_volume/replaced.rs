@@ -18,8 +18,8 @@ const REPLACED_DIR: &str = "replaced";
 pub struct ReplacedFile {
     /// Path of the file.
     pub path: PathBuf,
-    /// Seconds since 1970 at which it was replaced, or more if that is needed to exceed all earlier
-    /// numbers.
+    /// Identifies and orders the files. It is the time of the replacement in seconds since 1970,
+    /// raised if necessary to exceed the numbers of all earlier files.
     pub number: u64,
     /// Space that it occupies on the disk.
     pub bytes: u64,

@@ -65,6 +65,7 @@ impl Files {
         })
     }
 
+    /// Returns the path of the state file with this extension, beside the replica.
     fn path(&self, extension: &str) -> PathBuf {
         self.replica.path.with_extension(extension)
     }

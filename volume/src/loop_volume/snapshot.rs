@@ -173,7 +173,7 @@ fn write_files(
     let mut files = Vec::new();
     let mut copies = Vec::new();
     for Snapshot { source, target } in snapshots {
-        source.require(target.content)?;
+        source.require_content(target.content)?;
         let file = target.create_partial()?;
         let device = devices.get(&source.path);
         let mut copy = BlockCopy::new(source, device, file.try_clone()?)?;
@@ -188,7 +188,7 @@ fn write_files(
     }
 
     // Copy as much as possible while pods write, and only the rest during the freeze.
-    block_copy::until_small(&roots, || {
+    block_copy::repeat_until_small(&roots, || {
         let mut bytes = 0;
         for (copy, device) in &mut copies {
             if copy.is_tracked() {

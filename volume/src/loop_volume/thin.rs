@@ -29,6 +29,8 @@ fn initial_bytes(layout: Layout, bytes: u64) -> io::Result<u64> {
     if !layout.is_thin {
         return Ok(bytes);
     }
+
+    // The kernel reserves 2% of a file system, up to a limit.
     let free = MIN_FREE_BYTES + KERNEL_RESERVE_BYTES.min(bytes / 50);
     Ok((extents::total(&layout.metadata(0, bytes)?) + free).min(bytes))
 }

@@ -24,11 +24,11 @@ pub struct Client {
 pub struct Upload<'a> {
     client: &'a mut Client,
     /// First path of each file with several hard links, by inode number.
-    linked: HashMap<u64, Vec<u8>>,
+    first_path_by_inode: HashMap<u64, Vec<u8>>,
     unchecked_bytes: usize,
 }
 
-fn unexpected() -> io::Error {
+fn invalid_response() -> io::Error {
     io::Error::other("the node has sent an invalid response")
 }
 
@@ -41,8 +41,12 @@ fn may_follow(entries: &[Entry], entry: &Entry) -> bool {
     };
 
     let path = entry.path();
-    let is_directory = previous.file_type() == FileType::Directory;
-    let mut open_directories = previous.path().ancestors().skip(usize::from(!is_directory));
+    // In sorted order, the parent is the previous entry or a directory above that entry.
+    let mut open_directories = previous.path().ancestors();
+    if previous.file_type() != FileType::Directory {
+        open_directories.next();
+    }
+
     entry.path.len() <= MAX_PATH_BYTES
         && path > previous.path()
         && path
@@ -69,7 +73,7 @@ impl Client {
     pub fn exists(&mut self, volume: &VolumeId) -> io::Result<bool> {
         match self.call(&Request::Exists(volume.clone()))?.0 {
             Response::Exists(exists) => Ok(exists),
-            _ => Err(unexpected()),
+            _ => Err(invalid_response()),
         }
     }
 
@@ -121,7 +125,7 @@ impl Client {
     pub fn replaced(&mut self, volume: &VolumeId) -> io::Result<Vec<u64>> {
         match self.call(&Request::ListReplaced(volume.clone()))?.0 {
             Response::Replaced(numbers) => Ok(numbers),
-            _ => Err(unexpected()),
+            _ => Err(invalid_response()),
         }
     }
 
@@ -157,19 +161,22 @@ impl Client {
         let (mut response, _) = self.call(&request)?;
 
         loop {
-            let is_last = listings.len() == volumes.len();
+            let has_all_volumes = listings.len() == volumes.len();
             match (response, listings.last_mut()) {
                 (Response::Entry(entry), Some(listing)) if may_follow(&listing.entries, &entry) => {
-                    budget = budget.checked_sub(entry.memory()).ok_or_else(unexpected)?;
+                    budget = budget
+                        .checked_sub(entry.memory())
+                        .ok_or_else(invalid_response)?;
                     listing.entries.push(entry);
                 }
-                (_, Some(listing)) if listing.entries.is_empty() => return Err(unexpected()),
-                (Response::Volume(size), _) if !is_last => listings.push(Listing {
+                // Every listing must at least contain its root directory.
+                (_, Some(listing)) if listing.entries.is_empty() => return Err(invalid_response()),
+                (Response::Volume(size), _) if !has_all_volumes => listings.push(Listing {
                     size,
                     entries: Vec::new(),
                 }),
-                (Response::Done, _) if is_last => return Ok(listings),
-                _ => return Err(unexpected()),
+                (Response::Done, _) if has_all_volumes => return Ok(listings),
+                _ => return Err(invalid_response()),
             }
             (response, _) = self.receive()?;
         }
@@ -194,7 +201,7 @@ impl Client {
         })? {
             (Response::Done, data) if !data.is_empty() => Ok(Some(data)),
             (Response::Changed, _) => Ok(None),
-            _ => Err(unexpected()),
+            _ => Err(invalid_response()),
         }
     }
 
@@ -211,7 +218,7 @@ impl Client {
         let listing = self
             .list(std::slice::from_ref(source), Duration::MAX)?
             .pop()
-            .ok_or_else(unexpected)?;
+            .ok_or_else(invalid_response)?;
         let mut upload = destination.create(target, listing.size, false)?;
 
         for (index, entry) in listing.entries.iter().enumerate() {
@@ -250,7 +257,7 @@ impl Client {
         })?;
         Ok(Upload {
             client: self,
-            linked: HashMap::new(),
+            first_path_by_inode: HashMap::new(),
             unchecked_bytes: 0,
         })
     }
@@ -258,7 +265,7 @@ impl Client {
     fn execute(&mut self, request: &Request) -> io::Result<()> {
         match self.call(request)? {
             (Response::Done, _) => Ok(()),
-            _ => Err(unexpected()),
+            _ => Err(invalid_response()),
         }
     }
 
@@ -293,7 +300,7 @@ impl Upload<'_> {
     pub fn add(&mut self, entry: &Entry) -> io::Result<bool> {
         if entry.links > 1 && entry.file_type() != FileType::Directory {
             let existing = self
-                .linked
+                .first_path_by_inode
                 .entry(entry.inode)
                 .or_insert_with(|| entry.path.clone());
             if *existing != entry.path {

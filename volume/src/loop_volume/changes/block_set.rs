@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// Size of a block in bytes.
 pub const BLOCK: u64 = 4096;
+/// The bitmap is stored in *pages* of this many 64-bit words, with one bit for each block.
 const PAGE_WORDS: usize = 32;
 const PAGE_BLOCKS: u64 = PAGE_WORDS as u64 * 64;
 

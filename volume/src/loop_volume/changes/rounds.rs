@@ -92,10 +92,10 @@ pub fn copy(
     for _ in 0..ATTEMPTS {
         let mut began = sync(volumes)?;
         let mut limit = u64::MAX;
-        while let remaining = rounds.remaining()?
+        while let remaining = rounds.drain_and_count_bytes()?
             && (LAST_ROUNDS_BYTES..limit).contains(&remaining)
         {
-            rounds.round(sink, &|| false)?;
+            rounds.copy_round(sink, &|| false)?;
             // Another round is only worthwhile if this round reduces the remainder by a tenth.
             limit = remaining / 10 * 9;
             // Otherwise, the page cache collects more than the last rounds can hold.
@@ -139,7 +139,7 @@ fn with_roots(
         };
         if changes.volume.content == Content::Block {
             device.file().sync_all()?;
-        } else if device.ext4_setting("").try_exists()? {
+        } else if device.has_mounted_ext4()? {
             roots.push(open_file_system(&device)?);
         }
         devices.push(device);
@@ -161,7 +161,7 @@ fn too_fast() -> io::Error {
 
 impl Rounds<'_> {
     /// Reads the latest write events, and returns the number of bytes that remain to be copied.
-    fn remaining(&self) -> io::Result<u64> {
+    fn drain_and_count_bytes(&self) -> io::Result<u64> {
         let mut bytes = 0;
         for changes in self.volumes {
             changes.drain()?;
@@ -178,8 +178,8 @@ impl Rounds<'_> {
 
     /// Copies the changed blocks of each volume once, in ascending order. Stops early when
     /// `is_over` returns `true`.
-    fn round(&mut self, sink: &mut Sink<'_>, is_over: &dyn Fn() -> bool) -> io::Result<()> {
-        let mut drained = Instant::now();
+    fn copy_round(&mut self, sink: &mut Sink<'_>, is_over: &dyn Fn() -> bool) -> io::Result<()> {
+        let mut drained_at = Instant::now();
         for (index, changes) in self.volumes.iter().enumerate() {
             // A writer that stays ahead of the offset must not prolong the round for ever.
             let mut budget = changes.bytes();
@@ -188,9 +188,9 @@ impl Rounds<'_> {
                 if self.options.is_cancelled.load(Ordering::Relaxed) {
                     return Err(ErrorKind::Interrupted.into());
                 }
-                if drained.elapsed() > DRAIN_INTERVAL {
-                    self.remaining()?;
-                    drained = Instant::now();
+                if drained_at.elapsed() > DRAIN_INTERVAL {
+                    self.drain_and_count_bytes()?;
+                    drained_at = Instant::now();
                 }
 
                 let Some(range) = changes.state.lock().known.blocks.pop(offset, READ_BYTES) else {
@@ -226,7 +226,7 @@ impl Rounds<'_> {
     }
 
     /// Copies until no write is in flight, and none has completed since the last round began.
-    fn until_quiet(&mut self, sink: &mut Sink<'_>, timeout: Duration) -> io::Result<()> {
+    fn copy_until_quiet(&mut self, sink: &mut Sink<'_>, timeout: Duration) -> io::Result<()> {
         let began = Instant::now();
         loop {
             let mut is_busy = false;
@@ -236,8 +236,8 @@ impl Rounds<'_> {
                 }
             }
 
-            if self.remaining()? > 0 {
-                self.round(sink, &|| began.elapsed() > timeout)?;
+            if self.drain_and_count_bytes()? > 0 {
+                self.copy_round(sink, &|| began.elapsed() > timeout)?;
             } else if is_busy {
                 std::thread::sleep(IN_FLIGHT_INTERVAL);
             } else {
@@ -251,10 +251,10 @@ impl Rounds<'_> {
     }
 
     /// Copies the remaining blocks while the file systems are frozen.
-    fn freeze(&mut self, sink: &mut Sink<'_>) -> io::Result<()> {
+    fn copy_while_frozen(&mut self, sink: &mut Sink<'_>) -> io::Result<()> {
         // A freeze is useless if its blocks would not fit.
         sync(self.volumes)?;
-        if self.remaining()? > MAX_HELD_BYTES - MAX_QUIET_BYTES {
+        if self.drain_and_count_bytes()? > MAX_HELD_BYTES - MAX_QUIET_BYTES {
             return Err(too_fast());
         }
 
@@ -264,7 +264,7 @@ impl Rounds<'_> {
         with_roots(self.volumes, |roots| {
             let (_, marker) = snapshot::create_freeze_marker(node_dir)?;
             let copied = freezer.while_frozen(roots, FREEZE_TIMEOUT, |_| {
-                self.until_quiet(sink, FREEZE_TIMEOUT)
+                self.copy_until_quiet(sink, FREEZE_TIMEOUT)
             });
             fs::remove_file(marker).and(copied)
         })
@@ -273,15 +273,13 @@ impl Rounds<'_> {
     /// Runs the last rounds. They are held in memory, so that a slow sink does not prolong them.
     fn finish(&mut self, sink: &mut Sink<'_>) -> io::Result<()> {
         let mut held = Vec::new();
-        let mut finished = self.until_quiet(&mut hold(&mut held, MAX_QUIET_BYTES), QUIET_TIMEOUT);
+        let mut finished =
+            self.copy_until_quiet(&mut holding_sink(&mut held, MAX_QUIET_BYTES), QUIET_TIMEOUT);
 
         // Do not wait for the freezer, because a backup can hold it for minutes.
-        if finished
-            .as_ref()
-            .is_err_and(|error| error.kind() == ErrorKind::TimedOut)
-            && let Some(_reserved) = self.options.freezer.try_reserve()
-        {
-            finished = self.freeze(&mut hold(&mut held, MAX_HELD_BYTES));
+        let has_timed_out = matches!(&finished, Err(error) if error.kind() == ErrorKind::TimedOut);
+        if has_timed_out && let Some(_reserved) = self.options.freezer.try_reserve() {
+            finished = self.copy_while_frozen(&mut holding_sink(&mut held, MAX_HELD_BYTES));
         }
 
         // After the first error of the sink, mark the remaining blocks for the next copy.
@@ -304,7 +302,7 @@ impl Rounds<'_> {
 }
 
 /// Returns a sink that appends to `held`, and fails with `TimedOut` beyond a total of `max_bytes`.
-fn hold(
+fn holding_sink(
     held: &mut Vec<HeldBlocks>,
     max_bytes: u64,
 ) -> impl FnMut(usize, u64, &[u8]) -> io::Result<()> + Send {

@@ -87,12 +87,12 @@ fn mount_tracefs() -> io::Result<OwnedFd> {
 
     let needed = "have the trace event block_rq_complete (CONFIG_EVENT_TRACING), \
                   without lockdown=confidentiality";
-    File::open(root(&tracefs).join(EVENT).join("enable"))
+    File::open(tracefs_path(&tracefs).join(EVENT).join("enable"))
         .map_err(|error| unsupported(needed, error))?;
     Ok(tracefs)
 }
 
-fn root(tracefs: &OwnedFd) -> PathBuf {
+fn tracefs_path(tracefs: &OwnedFd) -> PathBuf {
     format!("/proc/self/fd/{}", tracefs.as_raw_fd()).into()
 }
 
@@ -102,7 +102,8 @@ fn root(tracefs: &OwnedFd) -> PathBuf {
 /// If tracefs cannot be mounted, or its instances cannot be listed.
 pub fn remove_detached_trackers() -> io::Result<()> {
     let tracefs = mount_tracefs()?;
-    remove_leftovers(&root(&tracefs).join("instances"), "", "")
+    // No device has the empty name, so the instances of all attached devices stay.
+    remove_leftovers(&tracefs_path(&tracefs).join("instances"), "", "")
 }
 
 /// Removes the instances that killed processes left behind: the instances of detached devices, and
@@ -130,7 +131,8 @@ fn remove_leftovers(instances: &Path, device: &str, prefix: &str) -> io::Result<
     Ok(())
 }
 
-/// Returns a value that changes when a device loses its file. `None` if it has none.
+/// Identifies the current attachment of a device: its sequence number and the name of its backing
+/// file. Returns `None` if the device is detached.
 fn attachment(device: &Path) -> Option<String> {
     // Error ignored: only attached devices have this file.
     let backing = fs::read_to_string(device.join("loop/backing_file")).ok()?;
@@ -157,7 +159,7 @@ impl Tracker {
     /// Begins to record the writes to a device whose file has this inode.
     pub fn start(device: &LoopDevice, inode: u64, purpose: &str) -> io::Result<Self> {
         let tracefs = mount_tracefs()?;
-        let instances = root(&tracefs).join("instances");
+        let instances = tracefs_path(&tracefs).join("instances");
         let prefix = format!("orlop-{}-{inode}-", device.name());
         remove_leftovers(&instances, device.name(), &prefix)?;
 
@@ -181,6 +183,7 @@ impl Tracker {
         // The kernel's own device numbers have 20 bits for the minor number.
         let number = device.file().metadata()?.rdev();
         let number = rustix::fs::major(number) << 20 | rustix::fs::minor(number);
+        // Record the requests of this device that have sectors and are not reads.
         let filter = format!("dev == {number} && nr_sector > 0 && !(rwbs ~ \"R*\")");
         let buffer_kib =
             (BUFFERS_KIB / std::thread::available_parallelism()?.get()).clamp(128, 1024);
@@ -194,7 +197,7 @@ impl Tracker {
         if fs::read(&statistics)?.starts_with(b"0") {
             fs::write(statistics, "1")?;
         }
-        tracker.position.sectors = tracker.counter()?;
+        tracker.position.sectors = tracker.written_sectors()?;
         Ok(tracker)
     }
 
@@ -204,7 +207,7 @@ impl Tracker {
     }
 
     fn open(tracefs: OwnedFd, position: Position) -> io::Result<Self> {
-        let path = root(&tracefs)
+        let path = tracefs_path(&tracefs)
             .join("instances")
             .join(&position.name)
             .join("trace_pipe");
@@ -242,7 +245,7 @@ impl Tracker {
     /// Adds the blocks whose writes have completed to a set. Returns `false` if events were lost.
     pub fn drain(&mut self, blocks: &mut BlockSet) -> io::Result<bool> {
         // The kernel records a write before it counts it.
-        let counted = self.counter()?;
+        let counted = self.written_sectors()?;
         let previous_sectors = self.position.sectors;
         let mut is_complete = self.read_events(blocks)?;
         if self.position.sectors < counted {
@@ -253,7 +256,7 @@ impl Tracker {
 
         // Align the sum with the counter again. That is only exact while nothing is written.
         if !is_complete {
-            self.position.sectors = self.counter()?;
+            self.position.sectors = self.written_sectors()?;
             self.position.is_estimate = true;
         } else if self.position.is_estimate
             && self.position.sectors == previous_sectors
@@ -290,7 +293,7 @@ impl Tracker {
     }
 
     /// Returns the number of sectors that were written, zeroed or discarded.
-    fn counter(&self) -> io::Result<u64> {
+    fn written_sectors(&self) -> io::Result<u64> {
         self.sum_columns("stat", &[STAT_WRITTEN_SECTORS, STAT_DISCARDED_SECTORS])
     }
 
@@ -309,7 +312,7 @@ impl Tracker {
 impl Drop for Instance {
     fn drop(&mut self) {
         if let Some(name) = &self.name {
-            let dir = root(&self.tracefs).join("instances").join(name);
+            let dir = tracefs_path(&self.tracefs).join("instances").join(name);
             if let Err(error) = fs::remove_dir(dir) {
                 tracing::debug!(%error, name, "cannot remove a trace instance; leaving it");
             }

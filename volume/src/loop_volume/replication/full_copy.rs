@@ -89,6 +89,8 @@ impl FullCopyLog {
 
         if self.started.is_none() {
             self.started = Some(Instant::now());
+
+            // A takeover or a new replica explains the copy better than the recorded cause.
             if self.is_promoted && (!is_replica_complete || cause == Cause::CutMismatch) {
                 cause = Cause::Takeover;
             } else if !is_replica_complete {

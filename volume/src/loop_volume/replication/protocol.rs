@@ -45,16 +45,18 @@ pub(super) enum Request {
     /// and the replicas have the cuts that their sources expect, this is the whole cut.
     Begin {
         volumes: Vec<Offer>,
+        /// Time since the source found the group unchanged. `None` if the group has changes.
         idle_for: Option<Duration>,
     },
-    /// Asks which chunks, given by their offsets, have another hash.
+    /// Asks which chunks, given by their offsets, have a different hash in the replica.
     Compare {
         index: usize,
         hashes: Vec<(u64, u128)>,
     },
     /// Stages blocks, in this order.
     Write(Vec<Extent>),
-    /// Makes the staged blocks of all volumes a cut.
+    /// Makes the staged blocks of all volumes a cut. `age` is the time since the volumes had
+    /// that state.
     Commit { cuts: Vec<Cut>, age: Duration },
 }
 

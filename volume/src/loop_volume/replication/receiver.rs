@@ -39,7 +39,8 @@ pub trait Receiver {
 
 struct Connection<'a> {
     receiver: &'a dyn Receiver,
-    /// Higher for later connections.
+    /// Increases with each connection. A replica refuses an older connection once a newer
+    /// connection has used it.
     number: u64,
     group: Vec<Offer>,
 }

@@ -71,6 +71,7 @@ struct Inner {
     /// Whether `cut` was read from the disk, and no commit is unfinished.
     is_recovered: bool,
     exists: bool,
+    /// Last committed cut and its time. `None` until the first copy is complete.
     cut: Option<(Cut, SystemTime)>,
     cut_at: Option<Instant>,
     /// Number of the latest connection.
@@ -135,6 +136,7 @@ pub(super) fn commit(
             is_thin: offer.is_thin,
             staged,
         };
+        // If anything below fails, the next user of the replica recovers it from the disk.
         replica.inner.is_recovered = false;
         replica.files.write(PREPARED, &record)?;
         records.push(record);
@@ -199,14 +201,14 @@ fn create(path: &Path) -> io::Result<File> {
 }
 
 /// Writes a file to the disk, and removes it from the page cache.
-fn flush(file: &File) -> io::Result<()> {
+fn sync_and_uncache(file: &File) -> io::Result<()> {
     file.sync_all()?;
     Ok(fadvise(file, 0, None, Advice::DontNeed)?)
 }
 
 /// Resizes the file of a replica to the size of its volume. Unless the volume is thin, also
 /// allocates the whole file.
-fn fit(file: &File, size: u64, is_thin: bool) -> io::Result<()> {
+fn resize_replica(file: &File, size: u64, is_thin: bool) -> io::Result<()> {
     if file.metadata()?.len() != size {
         file.set_len(size)?;
     }
@@ -306,6 +308,7 @@ impl Replica {
             let record = Record {
                 cut,
                 time: SystemTime::now(),
+                // Only the record of a prepared cut needs a commit file.
                 commit: 0,
                 size,
                 is_thin,
@@ -376,11 +379,12 @@ impl Replica {
 impl Locked<'_> {
     /// Prepares for the blocks of a source. It writes nothing if the replica is complete.
     pub fn begin(&mut self, offer: &Offer, require_space: RequireSpace<'_>) -> io::Result<Holding> {
-        if self
+        // The replica is ahead if the source has lost cuts, for example with a restored disk.
+        let is_ahead = self
             .inner
             .cut
-            .is_some_and(|(cut, _)| cut.number > offer.number)
-        {
+            .is_some_and(|(cut, _)| cut.number > offer.number);
+        if is_ahead {
             self.files.require_few_kept()?;
             let kept_number = self.keep()?;
             tracing::warn!(
@@ -411,7 +415,7 @@ impl Locked<'_> {
                 missing_bytes(&file, offer.size)?
             };
             require_space(needed_bytes)?;
-            fit(&file, offer.size, offer.is_thin)?;
+            resize_replica(&file, offer.size, offer.is_thin)?;
         }
 
         self.inner.staging = Some(staging);
@@ -489,6 +493,7 @@ impl Locked<'_> {
         let target = staged.as_ref().unwrap_or(&replica);
         for (range, data) in pieces {
             let changed = if data.is_empty() {
+                // A hole only changes the parts of the range in which the replica has data.
                 extents::punch(target, &extents::data_within(target, range.clone())?)?;
                 extents::data_within(&replica, range.clone())?
             } else {
@@ -501,7 +506,7 @@ impl Locked<'_> {
                 }
             }
         }
-        flush(target)
+        sync_and_uncache(target)
     }
 
     /// Returns the disk space that applying the staged blocks takes at most.
@@ -604,8 +609,8 @@ impl Locked<'_> {
         }
 
         crash_point()?;
-        fit(&replica, record.size, record.is_thin)?;
-        flush(&replica)?;
+        resize_replica(&replica, record.size, record.is_thin)?;
+        sync_and_uncache(&replica)?;
 
         fs::rename(self.files.path(PREPARED), self.files.path(CUT))?;
         self.files.replica.sync_dirs()?;

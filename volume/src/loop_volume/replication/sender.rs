@@ -33,7 +33,7 @@ const MAX_MESSAGE_CHARS: usize = 500;
 struct Sender<'a> {
     stream: &'a mut dyn Stream,
     members: Vec<Member<'a>>,
-    /// Blocks that the replica does not have yet.
+    /// Blocks that wait for the next `Write` request. `data` is their content.
     extents: Vec<Extent>,
     data: Vec<u8>,
 }
@@ -114,9 +114,9 @@ impl Sender<'_> {
             .iter()
             .map(|member| &member.source.changes)
             .collect();
-        let synced = changes::sync(&volumes)?;
-        if self.begin(synced)? {
-            return Ok(synced);
+        let synced_at = changes::sync(&volumes)?;
+        if self.begin(synced_at)? {
+            return Ok(synced_at);
         }
 
         // Starting a comparison forgets all changes, including a restore that replaced the file
@@ -133,8 +133,9 @@ impl Sender<'_> {
             if self.members[index].progress.base.is_none() {
                 self.compare_all(index, options.is_cancelled)?;
             } else {
-                // A chunk at random finds differences that no write explains.
-                let offset = random()? % self.members[index].size.max(1) / CHUNK * CHUNK;
+                // Compare one random chunk, to find differences that no write explains.
+                let random_byte = random()? % self.members[index].size.max(1);
+                let offset = random_byte / CHUNK * CHUNK;
                 self.members[index].progress.difference = None;
                 self.compare(index, offset, 1)?;
                 if self.members[index].is_thin {
@@ -150,7 +151,7 @@ impl Sender<'_> {
                 .progress
                 .difference
                 .take_if(|chunk| chunk.start < end && offset < chunk.end);
-            self.add(index, offset..end, data)
+            self.queue_blocks(index, offset..end, data)
         };
         let began = changes::copy(&volumes, &mut sink, options)?;
         self.flush()?;
@@ -160,7 +161,7 @@ impl Sender<'_> {
 
     /// Offers the volumes to the replica's node. Returns `true` if that completed the cut, because
     /// nothing has changed.
-    fn begin(&mut self, synced: Instant) -> io::Result<bool> {
+    fn begin(&mut self, synced_at: Instant) -> io::Result<bool> {
         let mut volumes = Vec::new();
         let mut is_idle = true;
         for Member {
@@ -186,7 +187,7 @@ impl Sender<'_> {
         }
 
         let idle_for = if is_idle {
-            Some(synced.elapsed())
+            Some(synced_at.elapsed())
         } else {
             None
         };
@@ -240,7 +241,7 @@ impl Sender<'_> {
                 Some(data_offset) => (data_offset / CHUNK * CHUNK).clamp(offset, end),
                 None => end,
             };
-            self.add(index, offset..start, &[])?;
+            self.queue_hole(index, offset..start)?;
             offset = end.min(start + CHUNK);
             if start < end {
                 let chunk = self.members[index].reader.read(start..offset)?;
@@ -290,7 +291,7 @@ impl Sender<'_> {
         };
 
         let data = reader.read(chunk.clone())?.to_vec();
-        self.add(index, chunk, &data)
+        self.queue_blocks(index, chunk, &data)
     }
 
     /// Sends the next holes, in rotation. The balloon punches them without a write to the device.
@@ -311,11 +312,8 @@ impl Sender<'_> {
             let is_last = end == *size;
             progress.next_hole = end;
 
-            self.add(
-                index,
-                start.next_multiple_of(BLOCK)..end / BLOCK * BLOCK,
-                &[],
-            )?;
+            let whole_blocks = start.next_multiple_of(BLOCK)..end / BLOCK * BLOCK;
+            self.queue_hole(index, whole_blocks)?;
             if is_last {
                 break;
             }
@@ -323,13 +321,17 @@ impl Sender<'_> {
         Ok(())
     }
 
+    fn queue_hole(&mut self, index: usize, range: Range<u64>) -> io::Result<()> {
+        self.queue_blocks(index, range, &[])
+    }
+
     /// Adds blocks to the next request. Without data, they are a hole.
-    fn add(&mut self, index: usize, range: Range<u64>, data: &[u8]) -> io::Result<()> {
+    fn queue_blocks(&mut self, index: usize, range: Range<u64>, data: &[u8]) -> io::Result<()> {
         if range.is_empty() {
             return Ok(());
         }
         if range.end > self.members[index].size.next_multiple_of(BLOCK) {
-            return Err(grown());
+            return Err(expanded_error());
         }
         if self.extents.len() == MAX_EXTENTS || self.data.len() + data.len() > MAX_DATA_BYTES {
             self.flush()?;
@@ -347,7 +349,7 @@ impl Sender<'_> {
         Ok(())
     }
 
-    /// Sends the blocks that [`Sender::add`] collected.
+    /// Sends the blocks that [`Sender::queue_blocks`] collected.
     fn flush(&mut self) -> io::Result<()> {
         if !self.extents.is_empty() {
             let data = std::mem::take(&mut self.data);
@@ -370,7 +372,7 @@ impl Sender<'_> {
         } in &mut self.members
         {
             if reader.file.metadata()?.len() != *size {
-                return Err(grown());
+                return Err(expanded_error());
             }
             source.require_no_errors(progress)?;
             let cut = Cut {
@@ -422,6 +424,6 @@ impl Sender<'_> {
     }
 }
 
-fn grown() -> io::Error {
+fn expanded_error() -> io::Error {
     io::Error::other("the volume was expanded while it was copied")
 }

@@ -257,7 +257,7 @@ impl Source {
     pub(super) fn require_no_errors(&self, progress: &mut Progress) -> io::Result<()> {
         if self.files.id.content == Content::Ext4
             && let Some(device) = LoopDevice::find(&self.files.volume.path)?
-            && device.ext4_setting("").try_exists()?
+            && device.has_mounted_ext4()?
         {
             // Compare times, because `errors_count` includes the errors of earlier mounts.
             let text = fs::read_to_string(device.ext4_setting("last_error_time"))?;
@@ -266,7 +266,9 @@ impl Source {
             device
                 .file()
                 .read_exact_at(&mut mount_time, MOUNT_TIME_OFFSET)?;
-            progress.has_errors = error_time >= u64::from(u32::from_le_bytes(mount_time)).max(1);
+            let mount_time = u64::from(u32::from_le_bytes(mount_time));
+            // The time is 0 if there has never been an error.
+            progress.has_errors = error_time > 0 && error_time >= mount_time;
         }
 
         if progress.has_errors {
@@ -352,6 +354,7 @@ impl Source {
 
         self.changes.reset();
         self.changes.drain()?;
+        // No peer has acknowledged this cut to this node, so the name is empty and matches none.
         let acknowledged = Some((String::new(), locked.metadata()?.len()));
         *progress = Progress {
             base: Some(cut),

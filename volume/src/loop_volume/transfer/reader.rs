@@ -44,6 +44,7 @@ pub(super) struct Reader {
     sources: Vec<Source>,
     /// Result of the last listing, for each source.
     listings: Vec<Listing>,
+    /// Time of the first listing. Files with this or a later `ctime` count as changed.
     first_listed: Option<Time>,
     /// Copy of the blocks of the changed files of the last listing, by the index of their source.
     copies: HashMap<usize, (File, Mappings)>,
@@ -142,8 +143,8 @@ fn check_cancelled(is_cancelled: &AtomicBool) -> io::Result<()> {
     }
 }
 
-/// Reads a part of a file from a copy of its blocks. `data` keeps its zeros where the file has
-/// none.
+/// Reads a part of a file from a copy of its blocks. `data` must be zeroed, because the holes of
+/// the file are skipped.
 fn read_mapped(
     blocks: &File,
     mappings: &[Mapping],
@@ -213,7 +214,7 @@ impl Reader {
         let roots = roots.collect::<io::Result<Vec<_>>>()?;
 
         let mut copies = self.begin_copies(node)?;
-        block_copy::until_small(&roots, || self.prepare(node, &mut copies))?;
+        block_copy::repeat_until_small(&roots, || self.prepare(node, &mut copies))?;
 
         // Freeze the file systems, list them, and complete the copies.
         let (_, marker) = snapshot::create_freeze_marker(node.dir)?;
@@ -290,6 +291,8 @@ impl Reader {
         let mut copies = Vec::new();
         for (index, Source { volume, root }) in self.sources.iter().enumerate() {
             if root.is_some() && self.first_listed.is_some() {
+                // The marker only serves as a temporary file. Without a name, it cannot be left
+                // behind.
                 let (file, path) = snapshot::create_freeze_marker(node.dir)?;
                 fs::remove_file(path)?;
                 copies.push((
@@ -354,10 +357,11 @@ impl Reader {
         let mut budget = MAX_EXTENTS;
         let mut files = Mappings::new();
         for (inode, entry) in changed.collect::<HashMap<_, _>>() {
-            let locked = || io::Error::other(format!("a pod holds a lease on {:?}", entry.path()));
+            let lease_error =
+                || io::Error::other(format!("a pod holds a lease on {:?}", entry.path()));
             let file = self.sources[index]
                 .open(entry)
-                .and_then(|file| file.ok_or_else(locked));
+                .and_then(|file| file.ok_or_else(lease_error));
             let mappings = match file.and_then(|file| extents::mappings(&file, 0, budget)) {
                 // A pod may have replaced the file. It is left for a later round.
                 Err(error) if !is_frozen => {

@@ -94,6 +94,7 @@ impl Session<'_> {
             }
             Request::CheckSpace { bytes } => (self.node.check_space)(bytes)?,
             Request::SetAside { volume, name } => {
+                // The reader would keep the volume attached.
                 self.reader = None;
                 self.volume(&volume)?
                     .set_aside(&self.volume(&VolumeId { name, ..volume })?)?;
@@ -144,11 +145,11 @@ impl Session<'_> {
                 let identity = (self.node.new_identity)();
                 self.writer = Ok(Writer::create(volume, size, replace, &identity)?);
             }
-            Request::Add(entry) => return self.write(|writer| writer.add(entry)),
+            Request::Add(entry) => return self.with_writer(|writer| writer.add(entry)),
             Request::Link { path, existing } => {
-                return self.write(|writer| writer.link(&path, &existing));
+                return self.with_writer(|writer| writer.link(&path, &existing));
             }
-            Request::Append => return self.write(|writer| writer.append(data)),
+            Request::Append => return self.with_writer(|writer| writer.append(data)),
             Request::Check => {
                 if let Err(error) = &self.writer {
                     return Err(io::Error::other(error.clone()));
@@ -210,7 +211,7 @@ impl Session<'_> {
     }
 
     /// Executes a request without a response. An error discards the new volume.
-    fn write<T>(
+    fn with_writer<T>(
         &mut self,
         work: impl FnOnce(&mut Writer) -> io::Result<()>,
     ) -> io::Result<Option<T>> {

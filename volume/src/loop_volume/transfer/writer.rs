@@ -48,8 +48,8 @@ struct OpenFile {
     written: u64,
 }
 
-/// Returns the open parent directory of a path, and a location of the path that is valid while it
-/// is open.
+/// Returns the open parent directory of a path, and a path to the same file through the
+/// directory's descriptor in `/proc`. The caller must keep the directory open while it uses that.
 fn locate(root: &OwnedFd, path: &Path) -> io::Result<(OwnedFd, PathBuf)> {
     let parent = open_beneath(
         root,
