@@ -43,7 +43,7 @@ const RECLAIM_HOLD: Duration = Duration::from_secs(2);
 
 /// Disk with the local volumes of a node. Dropping it ends its threads.
 pub(crate) struct LocalDisk {
-    accounts: Arc<Accounts>,
+    ledger: Arc<DiskLedger>,
     /// One thread for each thin volume in use, by the path of its file: a frozen volume must not
     /// delay the others.
     threads: Mutex<BTreeMap<PathBuf, BalancerThread>>,
@@ -63,7 +63,7 @@ struct BalancerThread {
 }
 
 /// Numbers that the threads share.
-struct Accounts {
+struct DiskLedger {
     data_dir: PathBuf,
     state: Mutex<State>,
 }
@@ -72,16 +72,22 @@ struct Accounts {
 struct State {
     volumes: BTreeMap<PathBuf, ThinVolume>,
     /// Bytes that volumes are allocating.
-    growing: u64,
-    /// Free bytes of the disk that a caller of [`LocalDisk::require_space`] needs, and until when.
-    demand: Option<(u64, Instant)>,
+    growing_bytes: u64,
+    demand: Option<Demand>,
     /// Last result of [`LocalDisk::measure`].
     measured: Option<Observation>,
 }
 
+/// Space for which a caller of [`LocalDisk::require_space`] waits.
+struct Demand {
+    /// Free space that the disk must have, including its reserve.
+    bytes: u64,
+    expires_at: Instant,
+}
+
 /// Adjusts the free space of one thin volume.
 struct Balancer {
-    accounts: Arc<Accounts>,
+    ledger: Arc<DiskLedger>,
     path: PathBuf,
     balloon: Balloon,
     detector: FillDetector,
@@ -102,12 +108,12 @@ fn attached_volumes(data_dir: &Path) -> Vec<LoopVolume> {
 
 impl LocalDisk {
     pub(crate) fn new(data_dir: &Path) -> Self {
-        let accounts = Accounts {
+        let ledger = DiskLedger {
             data_dir: data_dir.to_owned(),
             state: Mutex::default(),
         };
         Self {
-            accounts: Arc::new(accounts),
+            ledger: Arc::new(ledger),
             threads: Mutex::default(),
             inherited: (attached_volumes(data_dir).into_iter())
                 .map(|volume| (volume.path().to_owned(), Mutex::new(Some(volume))))
@@ -155,10 +161,10 @@ impl LocalDisk {
             return Ok(());
         }
 
-        let accounts = self.accounts.clone();
+        let ledger = self.ledger.clone();
         let detector = FillDetector::default();
         let mut balancer = Balancer {
-            accounts,
+            ledger,
             path: path.clone(),
             balloon,
             detector,
@@ -207,9 +213,9 @@ impl LocalDisk {
     /// Measures the disk. What thin volumes would give back counts as available.
     pub(crate) fn measure(&self) -> io::Result<Observation> {
         let disk = self.disk_without_holes()?;
-        let mut state = self.accounts.state.lock();
+        let mut state = self.ledger.state.lock();
         let measured = Observation {
-            available: state.shared(disk, 0).free(),
+            available: state.shared_disk(disk, 0).free(),
             ..disk
         };
         state.measured = Some(measured);
@@ -218,7 +224,7 @@ impl LocalDisk {
 
     /// Returns the last result of [`LocalDisk::measure`], without waiting for the disk.
     pub(crate) fn last_measured(&self) -> Option<Observation> {
-        self.accounts.state.lock().measured
+        self.ledger.state.lock().measured
     }
 
     /// Fails unless the disk has room for this many more bytes of volumes, besides its reserve.
@@ -233,26 +239,26 @@ impl LocalDisk {
 
     /// Like [`LocalDisk::require_space`], but frees nothing.
     pub(crate) fn check_space(&self, bytes: u64) -> io::Result<()> {
-        let freed: u64 = replaced::list(&self.accounts.data_dir)?
+        let freeable_bytes: u64 = replaced::list(&self.ledger.data_dir)?
             .iter()
             .map(|file| file.bytes)
             .sum();
         let disk = self.disk_without_holes()?;
         let shared = self
-            .accounts
+            .ledger
             .state
             .lock()
-            .shared(disk, volume_reserve(disk.capacity));
+            .shared_disk(disk, volume_reserve(disk.capacity));
 
         shared
-            .check_fit(bytes.saturating_sub(freed))
+            .check_fit(bytes.saturating_sub(freeable_bytes))
             .map(drop)
             .map_err(io::Error::other)
     }
 
     /// Deletes the oldest replaced file of a volume if it has expired, or if the disk is short.
     pub(crate) fn expire_replaced(&self) -> io::Result<()> {
-        let files = replaced::list(&self.accounts.data_dir)?;
+        let files = replaced::list(&self.ledger.data_dir)?;
         let Some(oldest) = files.first() else {
             return Ok(());
         };
@@ -286,17 +292,18 @@ impl LocalDisk {
     /// Deletes replaced files, the oldest first, until `bytes` fit. Deletes nothing if `bytes`
     /// would not fit even without all of these files.
     fn reclaim_replaced(&self, bytes: u64, reserve_of: fn(u64) -> u64) -> io::Result<()> {
-        let files = replaced::list(&self.accounts.data_dir)?;
+        let files = replaced::list(&self.ledger.data_dir)?;
         for (index, file) in files.iter().enumerate() {
             let disk = self.disk_without_holes()?;
             let spare = self
-                .accounts
+                .ledger
                 .state
                 .lock()
-                .shared(disk, reserve_of(disk.capacity))
+                .shared_disk(disk, reserve_of(disk.capacity))
                 .spare();
-            let freed: u64 = files[index..].iter().map(|file| file.bytes).sum();
-            if bytes <= spare || bytes > spare + freed {
+            let freeable_bytes: u64 = files[index..].iter().map(|file| file.bytes).sum();
+            // Stop if the bytes fit now, or would not fit even without the remaining files.
+            if bytes <= spare || bytes > spare + freeable_bytes {
                 break;
             }
             self.delete_replaced(file, Expiry::Space)?;
@@ -312,15 +319,18 @@ impl LocalDisk {
         let started = Instant::now();
         while started.elapsed() < RECLAIM_TIMEOUT {
             let disk = self.disk_without_holes()?;
-            let mut state = self.accounts.state.lock();
+            let mut state = self.ledger.state.lock();
             let reserve = reserve_of(disk.capacity);
-            let shared = state.shared(disk, reserve);
+            let shared = state.shared_disk(disk, reserve);
             let fits_now = shared.check_fit(bytes).map_err(io::Error::other)?;
             if fits_now {
                 return Ok(());
             }
 
-            state.demand = Some((reserve + bytes, Instant::now() + RECLAIM_HOLD));
+            state.demand = Some(Demand {
+                bytes: reserve + bytes,
+                expires_at: Instant::now() + RECLAIM_HOLD,
+            });
             drop(state);
             std::thread::sleep(RECLAIM_INTERVAL);
         }
@@ -333,7 +343,7 @@ impl LocalDisk {
     /// their space is not free.
     fn disk_without_holes(&self) -> io::Result<Observation> {
         let mut holes = 0;
-        for volume in loop_volume::list(&self.accounts.data_dir)? {
+        for volume in loop_volume::list(&self.ledger.data_dir)? {
             match volume.hole_bytes() {
                 Ok(bytes) => holes += bytes,
                 // The volume may have been deleted since it was listed.
@@ -341,7 +351,7 @@ impl LocalDisk {
             }
         }
 
-        let disk = self.accounts.disk()?;
+        let disk = self.ledger.disk()?;
         Ok(Observation {
             available: disk.available.saturating_sub(holes),
             ..disk
@@ -349,9 +359,9 @@ impl LocalDisk {
     }
 }
 
-// === impl Accounts ===
+// === impl DiskLedger ===
 
-impl Accounts {
+impl DiskLedger {
     fn disk(&self) -> io::Result<Observation> {
         machine::disk(&self.data_dir)
             .ok_or_else(|| io::Error::other("the free space of the disk is unknown"))
@@ -361,7 +371,7 @@ impl Accounts {
 // === impl State ===
 
 impl State {
-    fn shared(&self, disk: Observation, reserve: u64) -> SharedDisk {
+    fn shared_disk(&self, disk: Observation, reserve: u64) -> SharedDisk {
         let volumes = self.volumes.values().copied().collect();
         SharedDisk {
             available: disk.available,
@@ -403,7 +413,9 @@ impl Balancer {
 
             if Instant::now() >= repair_at {
                 repair_at = Instant::now() + REPAIR_INTERVAL;
-                if let Some(error) = self.balloon.fill_holes().err().or(failure.take()) {
+                let repair_failure = self.balloon.fill_holes().err();
+                let adjust_failure = failure.take();
+                if let Some(error) = repair_failure.or(adjust_failure) {
                     warn!(path = ?self.path, %error, "cannot adjust the space of a local volume");
                 }
             }
@@ -422,7 +434,7 @@ impl Balancer {
     /// Makes one change if one is needed. Returns the time until the next call.
     fn adjust(&mut self) -> io::Result<Duration> {
         let usage = self.balloon.usage()?;
-        let disk = self.accounts.disk()?;
+        let disk = self.ledger.disk()?;
         let is_filling = self.detector.observe(usage.used, self.started.elapsed());
         let volume = ThinVolume {
             used: usage.used,
@@ -431,13 +443,13 @@ impl Balancer {
             is_filling,
         };
 
-        let mut state = self.accounts.state.lock();
+        let mut state = self.ledger.state.lock();
         state.volumes.insert(self.path.clone(), volume);
-        let demand = match state.demand {
-            Some((bytes, until)) if Instant::now() < until => bytes,
+        let demand = match &state.demand {
+            Some(demand) if Instant::now() < demand.expires_at => demand.bytes,
             _ => 0,
         };
-        let mut shared = state.shared(disk, volume_reserve(disk.capacity).max(demand));
+        let mut shared = state.shared_disk(disk, volume_reserve(disk.capacity).max(demand));
 
         match shared.adjustment(volume) {
             None => return Ok(shared.check_interval(volume)),
@@ -447,24 +459,26 @@ impl Balancer {
             }
             Some(Adjustment::Grow(_)) => {
                 // Two volumes must not count on the same free space.
-                shared.reserve += state.growing;
+                shared.reserve += state.growing_bytes;
                 let Some(Adjustment::Grow(bytes)) = shared.adjustment(volume) else {
                     return Ok(RECLAIM_INTERVAL);
                 };
-                state.growing += bytes;
+                state.growing_bytes += bytes;
                 drop(state);
                 let deflated = self.balloon.deflate(bytes);
-                self.accounts.state.lock().growing -= bytes;
+                self.ledger.state.lock().growing_bytes -= bytes;
                 deflated?;
             }
         }
+
+        // One change may not have been enough, so check again at once.
         Ok(Duration::from_millis(1))
     }
 }
 
 impl Drop for Balancer {
     fn drop(&mut self) {
-        self.accounts.state.lock().volumes.remove(&self.path);
+        self.ledger.state.lock().volumes.remove(&self.path);
     }
 }
 

@@ -69,12 +69,12 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
             tracing::warn!(%error, "cannot delete the replaced files of local volumes");
         }
 
-        let stored = node
+        let node_requests = node
             .own_node()
             .map(|cached| NodeRequests::of(&cached))
             .unwrap_or_default();
-        snapshotter.take_requested(&node, &stored).await;
-        execute_pending(&node, &stored, is_retry).await;
+        snapshotter.take_requested(&node, &node_requests).await;
+        execute_pending(&node, &node_requests, is_retry).await;
 
         report_deleted_files(&node);
         // Without a report, a new node can take no replica and no moved volume.
@@ -107,12 +107,12 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
 
 /// Executes the requests without a response, except for snapshots. With `is_retry`, also repeats
 /// the requests that failed.
-async fn execute_pending(node: &Arc<KubeletContext>, stored: &NodeRequests, is_retry: bool) {
-    for (name, request) in &stored.requests {
+async fn execute_pending(node: &Arc<KubeletContext>, node_requests: &NodeRequests, is_retry: bool) {
+    for (name, request) in &node_requests.requests {
         if matches!(request, Request::Snapshot(_)) {
             continue;
         }
-        let is_due = match stored.result(name, request) {
+        let is_due = match node_requests.result(name, request) {
             None => true,
             Some(Err(_)) => is_retry,
             Some(Ok(())) => false,
@@ -149,16 +149,16 @@ async fn respond(node: &KubeletContext, responses: Vec<(String, Response)>) {
     let Some(cached) = node.own_node() else {
         return;
     };
-    let stored = NodeRequests::of(&cached);
+    let node_requests = NodeRequests::of(&cached);
     let mut annotations = Map::new();
     for (name, response) in responses {
-        if stored.requests.get(&name) != Some(&response.request) {
+        if node_requests.requests.get(&name) != Some(&response.request) {
             continue;
         }
 
         // Compare only success and failure. The text of an error changes with the free space, and
         // every new text would be sent to all nodes.
-        let is_reported = stored
+        let is_reported = node_requests
             .result(&name, &response.request)
             .is_some_and(|result| result.is_err() == response.error.is_some());
         if !is_reported {
@@ -273,6 +273,7 @@ fn execute(node: &KubeletContext, name: &str, request: &Request) -> io::Result<(
             extend(node, &target, *bytes)
         }
         Request::Expand { bytes } => {
+            // The request does not say what the volume contains, so look which file exists.
             let file_system = volume(name, Content::Ext4)?;
             let target = if file_system.size()?.is_some() {
                 file_system
@@ -292,34 +293,36 @@ fn execute(node: &KubeletContext, name: &str, request: &Request) -> io::Result<(
     }
 }
 
-/// Creates a volume, unless it exists.
+/// Creates a volume, unless it exists: a copy of `source`, or else an empty volume.
 fn create(
     node: &KubeletContext,
     volume: &LoopVolume,
     bytes: u64,
     source: Option<&LoopVolume>,
-    is_full: bool,
+    is_fully_allocated: bool,
 ) -> io::Result<()> {
     if volume.size()?.is_none() {
         // Frees the space of an interrupted attempt.
         volume.delete()?;
-        let needed_bytes = match source {
-            _ if is_full => bytes,
-            Some(source) => source.bytes_to_copy(bytes)?,
-            None => volume.bytes_to_create_thin(bytes)?,
+        let needed_bytes = if is_fully_allocated {
+            bytes
+        } else if let Some(source) = source {
+            source.bytes_to_copy(bytes)?
+        } else {
+            volume.bytes_to_create_thin(bytes)?
         };
         node.volumes.local_disk.require_space(needed_bytes)?;
     }
 
     match source {
         Some(source) => volume.create_copy(bytes, source),
-        None if is_full => volume.create(bytes, &new_identity()),
+        None if is_fully_allocated => volume.create(bytes, &new_identity()),
         None => volume.create_thin(bytes, &new_identity()),
     }
 }
 
 /// Takes snapshots at one point in time, unless all of them exist. Returns that time.
-fn take_group(
+fn take_snapshot_group(
     node: &KubeletContext,
     freezer: &Freezer,
     requests: &[(String, SnapshotRequest)],
@@ -390,14 +393,14 @@ fn fill_holes(node: &KubeletContext) -> io::Result<()> {
 impl Snapshotter {
     /// Takes the snapshots that have no result yet, group by group, and sends the results that the
     /// Node lacks.
-    async fn take_requested(&mut self, node: &Arc<KubeletContext>, stored: &NodeRequests) {
+    async fn take_requested(&mut self, node: &Arc<KubeletContext>, node_requests: &NodeRequests) {
         self.responses
-            .retain(|name, response| stored.requests.get(name) == Some(&response.request));
+            .retain(|name, response| node_requests.requests.get(name) == Some(&response.request));
 
         let mut groups: BTreeMap<String, Vec<(String, SnapshotRequest)>> = BTreeMap::new();
-        for (name, request) in &stored.requests {
+        for (name, request) in &node_requests.requests {
             if let Request::Snapshot(snapshot) = request
-                && stored.result(name, request).is_none()
+                && node_requests.result(name, request).is_none()
                 && !self.responses.contains_key(name)
             {
                 groups
@@ -410,7 +413,10 @@ impl Snapshotter {
         for group in groups.into_values() {
             let requests = group.clone();
             let freezer = self.freezer.clone();
-            let taken = blocking(node, move |node| take_group(node, &freezer, &requests)).await;
+            let taken = blocking(node, move |node| {
+                take_snapshot_group(node, &freezer, &requests)
+            })
+            .await;
             let (time, error) = match taken {
                 Ok(time) => (Some(time), None),
                 Err(error) => (None, Some(error.to_string())),

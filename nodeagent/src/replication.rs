@@ -92,8 +92,8 @@ impl Replication {
 
         let mut progress = BTreeMap::new();
         for (name, state) in states {
-            let is_copied = state.sends_to().is_some() || state.is_target();
-            if is_copied && let Some(volume) = volumes.get(&name) {
+            let has_role_in_copy = state.sends_to().is_some() || state.is_target();
+            if has_role_in_copy && let Some(volume) = volumes.get(&name) {
                 progress.insert(name, volume.progress(&state, now));
             }
         }

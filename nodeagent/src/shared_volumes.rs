@@ -41,7 +41,7 @@ enum ServeError {
 /// Runs until the task is dropped. Does nothing periodically without NFS, or until a pod has used a
 /// claim.
 pub(crate) async fn run(pods: Arc<PodManager>) {
-    let supported = hostfs::blocking::run(|| {
+    let support_by_label = hostfs::blocking::run(|| {
         [
             (CLIENT_LABEL, kernel_supports(Role::Client)),
             (SERVER_LABEL, kernel_supports(Role::Server)),
@@ -49,7 +49,10 @@ pub(crate) async fn run(pods: Arc<PodManager>) {
     });
 
     let follow_pods = async {
-        if !supported.iter().any(|(_, is_supported)| *is_supported) {
+        if !support_by_label
+            .iter()
+            .any(|(_, is_supported)| *is_supported)
+        {
             return;
         }
         pods.node.kubelet_dir.prepared().await;
@@ -59,7 +62,7 @@ pub(crate) async fn run(pods: Arc<PodManager>) {
             tokio::time::sleep(INTERVAL).await;
         }
     };
-    tokio::join!(keep_labels(&pods.node, supported), follow_pods);
+    tokio::join!(keep_labels(&pods.node, support_by_label), follow_pods);
 }
 
 fn kernel_supports(role: Role) -> bool {
@@ -70,10 +73,10 @@ fn kernel_supports(role: Role) -> bool {
 }
 
 /// Keeps the Node labeled with what its kernel supports.
-async fn keep_labels(node: &KubeletContext, supported: [(&'static str, bool); 2]) {
+async fn keep_labels(node: &KubeletContext, support_by_label: [(&'static str, bool); 2]) {
     let mut changes = node.own_node_informer().subscribe();
     loop {
-        if !label_node(node, supported).await {
+        if !label_node(node, support_by_label).await {
             // Check again after the next change, or after the interval if the patch was lost.
             let _ = tokio::time::timeout(INTERVAL, changes.next()).await;
         } else if changes.next().await.is_none() {
@@ -83,13 +86,13 @@ async fn keep_labels(node: &KubeletContext, supported: [(&'static str, bool); 2]
 }
 
 /// Corrects the labels of the Node. Returns whether they were right.
-async fn label_node(node: &KubeletContext, supported: [(&'static str, bool); 2]) -> bool {
+async fn label_node(node: &KubeletContext, support_by_label: [(&'static str, bool); 2]) -> bool {
     let Some(own_node) = node.own_node() else {
         return false;
     };
 
     let mut labels: Map<String, Value> = Map::new();
-    for (label, is_supported) in supported {
+    for (label, is_supported) in support_by_label {
         // In a merge patch, `null` removes the label.
         let value = if is_supported { Some("true") } else { None };
         if own_node.label(label) != value {

@@ -72,8 +72,8 @@ pub(crate) struct VolumeManager {
     recorder: client::event_recorder::EventRecorder,
     dir: Arc<KubeletDir>,
     state: Mutex<State>,
-    /// Locked while the table is saved. `state` is not, so that a stalled disk does not block its
-    /// readers.
+    /// Locked while the table is saved. `state` is unlocked meanwhile, so that a stalled disk does
+    /// not block the readers of `state`.
     table_file: Mutex<()>,
     /// Serializes the calls to the fence, so that the last one has the latest leases.
     fence_update: Mutex<()>,
@@ -114,14 +114,16 @@ pub(crate) struct Published {
     /// pod.
     pub(crate) request: Request,
     policy: DriverPolicy,
-    /// State of its claim. `None` for an inline volume.
-    claim: Option<Mutex<ClaimState>>,
+    /// `None` for an inline volume, which has no claim.
+    claim_state: Option<Mutex<ClaimState>>,
 }
 
+/// What this node remembers about the volume of a claim between two refreshes.
 struct ClaimState {
     key: ObjectKey,
     /// Size to which this node has expanded the volume.
     bytes: i64,
+    /// Last measurement. `None` if it has failed, or the driver reports no usage.
     usage: Option<VolumeUsage>,
     /// `None` unless the claim asks to be expanded when it fills.
     fullness: Option<FullnessWatch>,
@@ -192,6 +194,23 @@ impl Published {
     }
 }
 
+// === impl ClaimState ===
+
+impl ClaimState {
+    /// Includes the volume in the frequent measurements for automatic expansion.
+    fn start_watching_fullness(&mut self) {
+        self.fullness.get_or_insert_default();
+    }
+
+    fn stop_watching_fullness(&mut self) {
+        self.fullness = None;
+    }
+
+    fn is_watching_fullness(&self) -> bool {
+        self.fullness.is_some()
+    }
+}
+
 // === impl VolumeManager ===
 
 impl VolumeManager {
@@ -254,7 +273,7 @@ impl VolumeManager {
             let volume = &published.request.volume;
             volume.driver == local_volume::DRIVER && volume.handle == handle
         })?;
-        let claim = published.claim.as_ref()?.lock();
+        let claim = published.claim_state.as_ref()?.lock();
         Some(claim.key.clone())
     }
 
@@ -276,7 +295,7 @@ impl VolumeManager {
     pub(crate) fn claim_usage(&self) -> BTreeMap<ObjectKey, VolumeUsage> {
         let state = self.state();
         let claims = state.published.values().filter_map(|volume| {
-            let claim = volume.claim.as_ref()?.lock();
+            let claim = volume.claim_state.as_ref()?.lock();
             Some((claim.key.clone(), claim.usage?))
         });
         claims.collect()

@@ -48,6 +48,8 @@ pub(crate) async fn follow_server_clocks(pods: Arc<PodManager>) {
             handle.send(PodEvent::VolumesOutdated);
         }
     }
+
+    // No further steps will be reported. Wait until the task is dropped.
     std::future::pending().await
 }
 
@@ -63,7 +65,7 @@ pub(crate) async fn follow_drivers(pods: Arc<PodManager>) {
     };
     let expand = async {
         loop {
-            for uid in volumes.next_filled().await {
+            for uid in volumes.wait_for_pods_with_full_volumes().await {
                 if let Some(handle) = pods.workers().get(&uid) {
                     handle.send(PodEvent::VolumesOutdated);
                 }

@@ -203,6 +203,7 @@ impl VolumeContext<'_> {
             tmpfs::mount_for_files(&self.dir)?;
         }
 
+        // Only the files in a tmpfs need the ids of the pod's user namespace.
         let ids = if in_memory { self.ids } else { None };
         atomic_writer::write(&self.dir, &files, self.fs_group(), ids)?;
         Ok(())
@@ -231,6 +232,7 @@ pub(crate) async fn set_up(
     let dir = node.pod_dir(pod.uid());
     let volumes = pod::spec(pod).volumes.as_deref().unwrap_or_default();
     record_volumes(&dir, volumes).map_err(|error| MountVolumesError {
+        // The error concerns no particular volume.
         volume: String::new(),
         cause: Arc::new(error),
     })?;

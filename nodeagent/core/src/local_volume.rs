@@ -84,6 +84,7 @@ pub struct FillDetector {
 /// Returns whether a node's space differs so much from what it has reported that a write of the
 /// Node is justified.
 pub fn must_report(reported: Option<Space>, current: Space) -> bool {
+    // A change counts if it exceeds both a quarter of the smaller value and 64 MiB.
     let differs = |a: u64, b: u64| a.abs_diff(b) > (a.min(b) / 4).max(64 * MIB);
     reported.is_none_or(|reported| {
         differs(reported.available_bytes, current.available_bytes)
@@ -162,8 +163,8 @@ impl SharedDisk {
         Duration::from_millis(milliseconds.clamp(MIN_CHECK_MILLISECONDS, MAX_CHECK_MILLISECONDS))
     }
 
-    /// Returns a volume's part of the spare space. One half of it is for all volumes, the other for
-    /// those that fill.
+    /// Returns a volume's part of the spare space. Half of that space is divided among the volumes
+    /// that are filling. Any other volume gets the other half divided by the number of all volumes.
     fn share(&self, volume: ThinVolume) -> u64 {
         let size = volume.used + volume.free + volume.unallocated;
         let limit = (size / 5).max(IDLE_FREE_BYTES);
@@ -194,8 +195,8 @@ impl FillDetector {
             self.filling_until = now + FILLING_DURATION;
         }
 
-        let is_over = now >= start + Duration::from_secs(1);
-        self.window = Some(if is_over {
+        let is_window_over = now >= start + Duration::from_secs(1);
+        self.window = Some(if is_window_over {
             (now, used)
         } else {
             (start, min_used.min(used))

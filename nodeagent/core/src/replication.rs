@@ -41,7 +41,7 @@ const RESTORE_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Saved {
     /// Last assignment that a server has listed.
     pub assignment: Assignment,
-    /// Promise for its epoch.
+    /// State of this node's promise. It only applies to the epoch of `assignment`.
     pub fence: Fence,
     /// UID of the Node that had the assignment.
     pub node_uid: String,
@@ -52,7 +52,7 @@ pub struct Saved {
 pub struct Files {
     /// Whether there is a file that pods can mount.
     pub has_volume: bool,
-    /// Whether that file is detached, and has not changed since the last acknowledged cut.
+    /// Whether the mountable file is detached, and unchanged since the last acknowledged cut.
     pub is_copied: bool,
     /// [`File::Missing`], [`File::Partial`] or [`File::Replica`].
     pub replica: File,
@@ -63,9 +63,9 @@ pub struct Files {
 pub enum Step {
     /// Makes the replica the file that pods mount.
     Promote,
-    /// Makes that file a replica. It fails if the file has changed since the last cut.
+    /// Makes the mountable file a replica. Fails if the file has changed since the last cut.
     Demote,
-    /// Keeps that file for the user, under another name. It fails while pods use it.
+    /// Keeps the mountable file for the user, under another name. Fails while pods use it.
     KeepVolume,
     /// Keeps the replica for the user, under another name.
     KeepReplica,

@@ -45,9 +45,8 @@ pub fn is_used(pod: &Pod, name: &str) -> bool {
     })
 }
 
-/// Returns a deleted pod among `others` that may still write to a path of the node that a pod of an
-/// App writes to. A controller replaces such a pod at once, so the replacement must wait, as it
-/// does for a claim.
+/// Returns a terminating pod among `others` that may still write to a `hostPath` that `pod` writes
+/// to. A controller replaces a terminating pod at once, so `pod` must wait to avoid two writers.
 pub fn stopping_host_writer<'a>(
     pod: &Pod,
     mut others: impl Iterator<Item = &'a Pod>,

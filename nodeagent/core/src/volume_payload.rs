@@ -260,6 +260,7 @@ pub fn set_default_owner(files: &mut VolumePayload, default_user: Option<i64>) {
 pub fn validate_path(path: &str) -> Result<String, VolumePayloadError> {
     let invalid = path.is_empty()
         || path.starts_with('/')
+        // Names such as `..data` are reserved for the atomic update of the files.
         || path.starts_with("..")
         || path.split('/').any(|part| matches!(part, ".." | "." | ""));
     if invalid {

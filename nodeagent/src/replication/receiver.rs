@@ -10,8 +10,10 @@ use volume_store::loop_volume::replication::{Receiver, Replica, Stream, VolumeId
 use super::Replication;
 use super::volume::Volume;
 
-/// Connection of another node. The replica itself refuses blocks while this node has the volume, so
-/// [`Files`] are not read.
+/// Connection from another node.
+///
+/// Its checks pass empty [`Files`] instead of reading the disk. That is safe because [`Replica`]
+/// itself refuses blocks while this node has the file that pods mount.
 struct Peer<'a> {
     replication: &'a Replication,
     name: &'a str,

@@ -1,5 +1,8 @@
 //! Applies the assignments of the Node: saves them, starts the copies and the steps, and produces
 //! the reports.
+//!
+//! An *assignment* gives this node a role for one volume. A *step* changes the volume's files to
+//! suit that role. [`nodeagent_core::replication`] defines *cuts*, *leases* and *promises*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -128,14 +131,14 @@ impl Reconciler {
     /// Applies the current assignments once, and returns the time until the next call.
     fn reconcile(&mut self) -> Duration {
         let node = self.replication.node.clone();
-        let listed = node.own_node();
-        let is_empty = node.volumes.with_assignments(|assignments, mounts, now| {
-            if let Some(own_node) = &listed {
+        let cached_node = node.own_node();
+        let has_no_volumes = node.volumes.with_assignments(|assignments, mounts, now| {
+            if let Some(own_node) = &cached_node {
                 assignments.handle_node(&node.config.node_name, own_node, mounts, now);
             }
             assignments.volumes.is_empty()
         });
-        if is_empty && self.memory.is_idle {
+        if has_no_volumes && self.memory.is_idle {
             // The Node may have a report that an earlier agent has left.
             self.reports.send_replace(Reports::new());
             return QUIET_INTERVAL;
@@ -143,7 +146,7 @@ impl Reconciler {
 
         // A promise is enforced and saved before it is reported. If that fails, it is released
         // instead.
-        let mut unfenced = self.tick();
+        let mut fence_obstacles = self.update_promises();
         let enforced = node.volumes.enforce_access();
         let saved = self.save();
         if let Some(error) = saved.as_ref().err().or(enforced.as_ref().err()) {
@@ -151,10 +154,10 @@ impl Reconciler {
                 .memory
                 .failure
                 .replace((Instant::now(), error.to_string()));
-            if previous.is_none() && !is_empty {
+            if previous.is_none() && !has_no_volumes {
                 tracing::warn!(%error, "cannot apply the roles of replicated volumes, will retry");
             }
-            unfenced = self.tick();
+            fence_obstacles = self.update_promises();
         }
 
         let assignments = node
@@ -179,7 +182,7 @@ impl Reconciler {
                     (Err(error), _, _) => Some(problem(error)),
                     (_, Err(error), _) if state.is_target() => Some(problem(error)),
                     (_, _, Err(error)) => Some(problem(error)),
-                    _ => unfenced.remove(name).map(|message| Problem {
+                    _ => fence_obstacles.remove(name).map(|message| Problem {
                         reason: Reason::Unfenced,
                         message,
                     }),
@@ -196,7 +199,7 @@ impl Reconciler {
             previous_images != *images
         });
 
-        self.memory.is_idle = is_empty && saved.is_ok() && !assignments.is_unknown;
+        self.memory.is_idle = has_no_volumes && saved.is_ok() && !assignments.is_unknown;
         let mut records = assignments.volumes.values().map(ReplicatedVolume::record);
         let is_busy = records.any(|record| record.replica.is_some() || record.takeover.is_some());
         if is_busy {
@@ -229,7 +232,7 @@ impl Reconciler {
     }
 
     /// Makes and releases promises. Returns why each primary that should make one cannot.
-    fn tick(&mut self) -> BTreeMap<String, String> {
+    fn update_promises(&mut self) -> BTreeMap<String, String> {
         let node = &self.replication.node;
         let Memory {
             servers, failure, ..
@@ -237,7 +240,7 @@ impl Reconciler {
         *servers = node.acks.borrow().cluster_size().or(*servers);
         failure.take_if(|(since, _)| since.elapsed() >= PROMISE_BACKOFF);
 
-        let is_needed = node.volumes.with_assignments(|assignments, _, _| {
+        let wants_fence = node.volumes.with_assignments(|assignments, _, _| {
             assignments
                 .volumes
                 .values()
@@ -245,7 +248,9 @@ impl Reconciler {
         });
         let obstacle = match (failure, &node.config.pod_fence) {
             (Some((_, message)), _) => Some(message.clone()),
-            (None, Some(fence)) if is_needed => fence.check().err().map(|error| error.to_string()),
+            (None, Some(fence)) if wants_fence => {
+                fence.check().err().map(|error| error.to_string())
+            }
             (None, Some(_)) => None,
             (None, None) => Some("this node cannot isolate pods".to_owned()),
         };
@@ -260,7 +265,9 @@ impl Reconciler {
         let saved = node
             .volumes
             .with_assignments(|assignments, _, _| assignments.saved());
-        if let Some(changed) = saved.filter(|saved| on_disk.lock().as_ref() != Some(saved)) {
+        if let Some(changed) = saved
+            && on_disk.lock().as_ref() != Some(&changed)
+        {
             replicated::save(&node.config.data_dir, &changed).map_err(|error| {
                 io::Error::new(
                     error.kind(),
@@ -328,24 +335,27 @@ impl Reconciler {
     /// Keeps one thread for each group, and reads the kernel's lists of writes.
     fn update_senders(&mut self, assignments: &Assignments, reports: &Reports) {
         let node = &self.replication.node;
-        let mut sent = self.replication.volumes.lock().clone();
-        sent.retain(|name, _| {
+
+        // Mounts are traced for every volume that this node should send, even before it has a file.
+        let mut outgoing_volumes = self.replication.volumes.lock().clone();
+        outgoing_volumes.retain(|name, _| {
             assignments
                 .volumes
                 .get(name)
                 .is_some_and(|state| state.sends_to().is_some())
         });
-        *node.volumes.sources.lock() = sent
+        *node.volumes.sources.lock() = outgoing_volumes
             .iter()
             .map(|(name, volume)| (name.clone(), volume.source.clone()))
             .collect();
 
-        sent.retain(|name, _| {
+        // Only volumes whose files exist can be sent.
+        outgoing_volumes.retain(|name, _| {
             reports
                 .get(name)
                 .is_some_and(|report| report.file == File::Volume)
         });
-        for (name, volume) in &sent {
+        for (name, volume) in &outgoing_volumes {
             if let Err(error) = volume.source.drain() {
                 tracing::debug!(%error, name, "cannot read write events; left to the next cut");
             }
@@ -353,11 +363,11 @@ impl Reconciler {
 
         // The senders that remain in `previous` are dropped, which cancels them.
         let mut previous = std::mem::take(&mut self.memory.senders);
-        for group in assignments.groups(&|name| sent.contains_key(name)) {
+        for group in assignments.groups(&|name| outgoing_volumes.contains_key(name)) {
             let volumes = group
                 .volumes
                 .iter()
-                .filter_map(|name| sent.get(name).cloned())
+                .filter_map(|name| outgoing_volumes.get(name).cloned())
                 .collect();
             let sender = match previous.remove(&group) {
                 Some(sender) => Ok(sender),

@@ -23,8 +23,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Reports by the names of their volumes.
 pub(super) type Reports = BTreeMap<String, Report>;
 
-/// Keeps the annotations of the Node equal to `reports`, which is marked as changed when the Node
-/// has changed too.
+/// Keeps the annotations of the Node equal to `reports`. It need not watch the Node, because the
+/// reconciler sends the reports again after each change of the Node.
 pub(super) async fn run(node: &KubeletContext, mut reports: watch::Receiver<Reports>) {
     loop {
         let body = node

@@ -112,7 +112,7 @@ impl Task {
 
             if sent.is_ok() {
                 backoff = MIN_BACKOFF;
-                self.wait(started + CUT_INTERVAL);
+                self.wait_for_next_cut(started + CUT_INTERVAL);
             } else {
                 self.socket.lock().take();
                 thread::park_timeout(backoff);
@@ -141,7 +141,7 @@ impl Task {
 
     /// Waits until the next cut is due. In a switchover, that is as soon as the last pod has
     /// released a volume.
-    fn wait(&self, until: Instant) {
+    fn wait_for_next_cut(&self, until: Instant) {
         let interval = if self.group.is_switchover {
             DETACH_INTERVAL
         } else {

@@ -74,7 +74,9 @@ pub(crate) fn connect(
         socket.set_read_timeout(None)?;
         io::Result::Ok(StreamOwned::new(tls, socket))
     };
-    connect().map_err(|error| failed(&format!("connect to node {node} at {address}"), &error))
+    connect().map_err(|error| {
+        error_with_context(&format!("connect to node {node} at {address}"), &error)
+    })
 }
 
 /// Listens on the first address of this node, and runs `handler` on a thread for each connection of
@@ -92,7 +94,7 @@ pub(crate) fn listen(config: &KubeletConfig, handler: Handler) -> io::Result<Lis
     socket.set_freebind_v4(true)?;
     socket
         .bind(&address.into())
-        .map_err(|error| failed(&format!("listen on {address}"), &error))?;
+        .map_err(|error| error_with_context(&format!("listen on {address}"), &error))?;
     socket.listen(LISTEN_BACKLOG)?;
     socket.set_read_timeout(Some(CHECK_INTERVAL))?;
 
@@ -128,7 +130,7 @@ fn configure(socket: &TcpStream) -> io::Result<()> {
     socket.set_tcp_user_timeout(Some(TIMEOUT))
 }
 
-fn failed(what: &str, error: &io::Error) -> io::Error {
+fn error_with_context(what: &str, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("cannot {what}: {error}"))
 }
 
@@ -153,6 +155,7 @@ impl Acceptor {
                 .and_then(|(socket, peer)| self.start(socket, peer.ip()))
             {
                 Ok(()) => {}
+                // No connection has arrived within `CHECK_INTERVAL`.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 // The listener was shut down.
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => break,

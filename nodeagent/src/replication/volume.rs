@@ -35,7 +35,9 @@ pub(super) struct Volume {
 
 #[derive(Default)]
 struct Activity {
+    /// Whether a thread is executing a [`Step`].
     is_stepping: bool,
+    /// When and why the last step has failed. `None` if it has succeeded, or no step is needed.
     step_failure: Option<(Instant, Problem)>,
     copy_failure: Option<CopyFailure>,
     /// Reason of the last warning about the copy. `None` if a copy has succeeded since.

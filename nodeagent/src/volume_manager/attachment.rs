@@ -33,9 +33,9 @@ impl VolumeManager {
         let name = volume.unique_name();
         let mut node = self.report_volumes_in_use().await?;
         if !attached(&node).contains(&name) {
-            let mut changes = self.own_node().subscribe();
+            let mut changes = self.node_informer().subscribe();
             let wait = async {
-                while !self.cached(attached).contains(&name) {
+                while !self.cached_volumes(attached).contains(&name) {
                     if changes.next().await.is_none() {
                         break;
                     }
@@ -68,22 +68,23 @@ impl VolumeManager {
 
     /// Keeps `volumesInUse` up to date, and announces new attachments.
     pub(super) async fn follow_attachments(&self) {
-        let mut changes = self.own_node().subscribe();
-        let mut attached_volumes = self.cached(attached);
+        let mut changes = self.node_informer().subscribe();
+        let mut attached_volumes = self.cached_volumes(attached);
         let mut released = false;
         loop {
             let previously_attached =
-                std::mem::replace(&mut attached_volumes, self.cached(attached));
+                std::mem::replace(&mut attached_volumes, self.cached_volumes(attached));
             if !attached_volumes.is_subset(&previously_attached) {
                 self.became_available.notify_one();
             }
 
-            let wanted = self.state().table.volumes_in_use();
-            if (released || self.cached(in_use) != wanted)
+            let used_volumes = self.state().table.volumes_in_use();
+            if (released || self.cached_volumes(in_use) != used_volumes)
                 && let Err(error) = self.report_volumes_in_use().await
             {
                 tracing::debug!(%error, "cannot report the volumes in use, will retry");
                 tokio::time::sleep(RETRY_INTERVAL).await;
+                // The next attempt covers the changes that were queued during the sleep.
                 while changes.try_next().is_some() {}
                 continue;
             }
@@ -95,14 +96,14 @@ impl VolumeManager {
         }
     }
 
-    fn own_node(&self) -> SharedInformer<Node> {
+    fn node_informer(&self) -> SharedInformer<Node> {
         self.informers.get(ListScope::name(&self.config.node_name))
     }
 
     /// Returns a list of volumes of the cached Node.
-    fn cached(&self, list: fn(&Node) -> BTreeSet<String>) -> BTreeSet<String> {
+    fn cached_volumes(&self, list: fn(&Node) -> BTreeSet<String>) -> BTreeSet<String> {
         let key = ObjectKey::cluster(self.config.node_name.as_str());
-        self.own_node()
+        self.node_informer()
             .find(&key)
             .map(|node| list(&node))
             .unwrap_or_default()
@@ -114,15 +115,15 @@ impl VolumeManager {
         let name = &self.config.node_name;
         loop {
             let node: Node = self.client.get(None, name).await?;
-            let wanted = self.state().table.volumes_in_use();
-            if in_use(&node) == wanted {
+            let used_volumes = self.state().table.volumes_in_use();
+            if in_use(&node) == used_volumes {
                 return Ok(node);
             }
 
-            let volumes_in_use = if wanted.is_empty() {
+            let volumes_in_use = if used_volumes.is_empty() {
                 None
             } else {
-                Some(wanted)
+                Some(used_volumes)
             };
             let status = json!({"volumesInUse": volumes_in_use});
             // With the resource version, a delayed request cannot overwrite a later one.
@@ -130,6 +131,7 @@ impl VolumeManager {
                 json!({"metadata": {"resourceVersion": node.resource_version()}, "status": status});
             let patch = Patch::new(PatchType::Merge, body).with_subresource("status");
             match self.client.patch(None, name, &patch).await {
+                // The Node has changed since it was read, so read it again.
                 Err(error) if error.is_conflict() => {}
                 outcome => return outcome,
             }

@@ -122,6 +122,8 @@ impl From<io::Error> for DriverError {
 
 /// Runs blocking work on a path in a thread. Fails while earlier work on the same path has not
 /// returned, so that a file system that hangs occupies only one thread.
+///
+/// `path` only identifies the work. It is not accessed, and need not exist.
 pub(crate) fn blocking<T: Send + 'static>(
     path: &Path,
     work: impl FnOnce() -> Result<T, DriverError> + Send + 'static,

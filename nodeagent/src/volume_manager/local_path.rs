@@ -115,7 +115,7 @@ fn grow_file_system(device: &str, mount_point: &Path) -> io::Result<()> {
 /// Creates a file system on a device that has no known content, and returns the type to mount.
 fn format_if_empty(volume: &VolumeSpec) -> io::Result<String> {
     let device = volume.attribute("path");
-    let wanted = volume.fs_type.as_str();
+    let requested_type = volume.fs_type.as_str();
 
     // Check that the device is readable, because blkid reports an unreadable device as empty.
     io::Read::read_exact(&mut fs::File::open(device)?, &mut [0; 4096])?;
@@ -129,11 +129,19 @@ fn format_if_empty(volume: &VolumeSpec) -> io::Result<String> {
         .lines()
         .all(|line| line.starts_with("DEVNAME=") || line.starts_with("PART_ENTRY_"));
     if !is_empty {
-        let fs_type = if wanted.is_empty() { "auto" } else { wanted };
+        let fs_type = if requested_type.is_empty() {
+            "auto"
+        } else {
+            requested_type
+        };
         return Ok(fs_type.to_owned());
     }
 
-    let fs_type = if wanted.is_empty() { "ext4" } else { wanted };
+    let fs_type = if requested_type.is_empty() {
+        "ext4"
+    } else {
+        requested_type
+    };
     if !fs_type.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
         return Err(io::Error::other(format!(
             "fsType {fs_type:?} is not the name of a file system"

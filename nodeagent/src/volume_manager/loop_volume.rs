@@ -17,8 +17,8 @@ use super::driver::{Capabilities, DriverFuture, NodeDriver, Request, blocking, f
 use super::mount;
 use crate::local_disk::LocalDisk;
 
-/// Sources of replicas, by the names of their volumes. They must see the writes of a mount and of
-/// an unmount.
+/// Sources of replicas, by the names of their volumes. Mounting and unmounting write to a volume,
+/// so both run through its source, which records these writes.
 pub(crate) type Sources = Arc<Mutex<BTreeMap<String, Arc<Source>>>>;
 
 /// Driver `local.orlop.dev`.
@@ -53,13 +53,13 @@ fn manage_space(disk: &LocalDisk, volume: &LoopVolume, request: &Request) -> io:
     };
 
     // A restore or a copy can create a thin volume even if its class demands full allocation.
-    let is_full = has_full_allocation(Some(&request.volume.attributes));
-    if is_full && let Err(error) = disk.require_space(balloon.usage()?.unallocated) {
+    let is_fully_allocated = has_full_allocation(Some(&request.volume.attributes));
+    if is_fully_allocated && let Err(error) = disk.require_space(balloon.usage()?.unallocated) {
         return Err(io::Error::other(format!(
             "cannot allocate the whole volume, as its class demands: {error}"
         )));
     }
-    balloon.set_full(is_full)?;
+    balloon.set_full(is_fully_allocated)?;
     disk.manage(volume, balloon)
 }
 
@@ -197,10 +197,10 @@ impl NodeDriver for LoopVolumeDriver {
             if let Some(balloon) = volume?.balloon()?
                 && let Some(bytes) = &mut usage.bytes
             {
-                let thin = balloon.usage()?;
-                let obtainable = thin.free.max(disk.space()?.available_bytes);
-                bytes.used = thin.used;
-                bytes.available = obtainable.min(thin.free + thin.unallocated);
+                let balloon_usage = balloon.usage()?;
+                let obtainable = balloon_usage.free.max(disk.space()?.available_bytes);
+                bytes.used = balloon_usage.used;
+                bytes.available = obtainable.min(balloon_usage.free + balloon_usage.unallocated);
             }
             Ok(Some(usage))
         })

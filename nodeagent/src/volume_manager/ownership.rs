@@ -28,15 +28,15 @@ pub(super) fn give_to_group(root: &Path, group: u32, trust_root: bool) -> io::Re
     }
 
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
-    let directory = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let entry_itself = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let directory_flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let entry_flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
 
     let mut failure = None;
     // Directories share the path of their parent, which bounds the memory.
     let mut pending = vec![(Rc::<Path>::from(Path::new("")), PathBuf::from("."))];
     while let Some((parent, name)) = pending.pop() {
         let path: Rc<Path> = parent.join(name).into();
-        let dir = match openat2(&root, &*path, directory, Mode::empty(), resolve) {
+        let dir = match openat2(&root, &*path, directory_flags, Mode::empty(), resolve) {
             Ok(dir) => dir,
             Err(error) => {
                 debug!(%error, ?path, "cannot open a directory for fsGroup; skipping it");
@@ -49,7 +49,7 @@ pub(super) fn give_to_group(root: &Path, group: u32, trust_root: bool) -> io::Re
             if name == "." || name == ".." {
                 continue;
             }
-            let opened = openat2(&dir, name, entry_itself, Mode::empty(), resolve);
+            let opened = openat2(&dir, name, entry_flags, Mode::empty(), resolve);
             let (stat, file) = match opened.and_then(|file| Ok((fstat(&file)?, file))) {
                 Ok(opened) => opened,
                 Err(error) => {

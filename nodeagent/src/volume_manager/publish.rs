@@ -94,6 +94,7 @@ impl VolumeManager {
         self.set_up(pod_volume, volume, None).await.map(drop)
     }
 
+    /// Publishes a volume of either kind. `claim` is `None` for an inline volume.
     async fn set_up(
         &self,
         pod_volume: PodVolume<'_>,
@@ -179,7 +180,7 @@ impl VolumeManager {
         let published = Arc::new(Published {
             request,
             policy,
-            claim: claim.map(Mutex::new),
+            claim_state: claim.map(Mutex::new),
         });
         self.state().published.insert(
             (uid.to_owned(), pod_volume.name.to_owned()),
@@ -218,7 +219,7 @@ impl VolumeManager {
             return Ok(());
         }
 
-        let store = self.informers.get::<Pod>(self.own_pods()).store();
+        let store = self.informers.get::<Pod>(self.own_pods_scope()).store();
         let pods: Vec<&Pod> = store.iter().collect();
         let state = self.state();
         let Some(uid) = state.table.stopping_writer(record, &pods) else {
@@ -236,14 +237,14 @@ impl VolumeManager {
         if pod.label(APP_LABEL).is_none() {
             return Ok(());
         }
-        let store = self.informers.get::<Pod>(self.own_pods()).store();
+        let store = self.informers.get::<Pod>(self.own_pods_scope()).store();
         match stopping_host_writer(pod, store.iter()) {
             Some(writer) => Err(still_in_use(writer.name())),
             None => Ok(()),
         }
     }
 
-    fn own_pods(&self) -> client::ListScope {
+    fn own_pods_scope(&self) -> client::ListScope {
         client::ListScope::fields(format!("spec.nodeName={}", self.config.node_name))
     }
 
@@ -259,8 +260,9 @@ impl VolumeManager {
             return Ok(());
         };
         if self.state().staged.contains(staging) {
+            // The driver has nothing to do, but the table must show that this pod shares the mount.
             return self
-                .enter(Phase::Staged, record, Box::pin(async { Ok(()) }))
+                .enter_phase(Phase::Staged, record, Box::pin(async { Ok(()) }))
                 .await;
         }
 
@@ -272,7 +274,7 @@ impl VolumeManager {
         let dir = staging.clone();
         with_timeout(blocking(staging, move || Ok(create_dirs(&dir)?))).await?;
 
-        self.enter(Phase::Staged, record, driver.stage(&request))
+        self.enter_phase(Phase::Staged, record, driver.stage(&request))
             .await?;
         self.state().staged.insert(staging.clone());
         Ok(())
@@ -298,9 +300,10 @@ impl VolumeManager {
         // are.
         let is_in_use = with_timeout(was_mounted).await? && self.phase(record) == Phase::Ready;
         if !is_in_use && self.phase(record) == Phase::Ready {
+            // The mount is gone, for example after a reboot, so the ownership must be set again.
             self.update_table(|table| table.set_phase(&record.paths.target, Phase::Published))?;
         }
-        self.enter(Phase::Published, record, driver.publish(&request))
+        self.enter_phase(Phase::Published, record, driver.publish(&request))
             .await?;
 
         if let Some(group) = pod::fs_group(pod_volume.pod)
@@ -336,9 +339,10 @@ impl VolumeManager {
             .map_or(Phase::InUse, |record| record.phase)
     }
 
-    /// Records a phase, then makes its call. If that has certainly had no effect, the phase is
-    /// taken back, so that the pod can be deleted without the driver.
-    async fn enter(
+    /// Records a phase in the table, and then makes the driver's `call` for it. If the call has
+    /// certainly had no effect, the phase is reverted, so that the pod can be deleted without the
+    /// driver.
+    async fn enter_phase(
         &self,
         phase: Phase,
         record: &Record,

@@ -30,52 +30,20 @@ impl VolumeManager {
         claim: PersistentVolumeClaim,
         volume: &PersistentVolume,
     ) {
-        let Some(state) = &published.claim else {
+        let Some(state) = &published.claim_state else {
             return;
         };
 
         let node_bytes = state.lock().bytes;
-        let due = expansion::due(&claim, volume, node_bytes);
-        if let Some(reason) = due {
-            let name = volume.name();
-            match self
+        let due_expansion = expansion::due(&claim, volume, node_bytes);
+        if let Some(reason) = due_expansion {
+            let outcome = self
                 .expand(pod_volume, &published.request, &claim, volume, reason)
-                .await
-            {
-                Ok(()) => {
-                    state.lock().bytes = storage::capacity_bytes(volume);
-                    let node = &self.config.node_name;
-                    let message = format!(
-                        "MountVolume.NodeExpandVolume succeeded for volume {name:?} {node}"
-                    );
-                    self.recorder.event(
-                        pod_volume.pod,
-                        EventType::Normal,
-                        "FileSystemResizeSuccessful",
-                        &message,
-                    );
-                    self.recorder.event(
-                        &claim,
-                        EventType::Normal,
-                        "FileSystemResizeSuccessful",
-                        message,
-                    );
-                }
-                // Another pod of the node, or the resizer, has changed the claim. The next refresh
-                // sees that.
-                Err(MountError::Api(error)) if error.is_conflict() => {}
-                Err(error) => {
-                    let message = format!(
-                        "MountVolume.NodeExpandVolume failed for volume {name:?} : {error}"
-                    );
-                    self.recorder.event(
-                        pod_volume.pod,
-                        EventType::Warning,
-                        "VolumeResizeFailed",
-                        message,
-                    );
-                }
+                .await;
+            if outcome.is_ok() {
+                state.lock().bytes = storage::capacity_bytes(volume);
             }
+            self.record_expansion_events(pod_volume, &claim, volume, outcome);
         }
 
         let usage = match tokio::time::timeout(USAGE_TIMEOUT, self.measure(published)).await {
@@ -96,19 +64,53 @@ impl VolumeManager {
         }
 
         if api_typed::auto_expand::is_enabled(&claim) {
-            state.lock().fullness.get_or_insert_default();
+            state.lock().start_watching_fullness();
             self.auto_expand_requested.notify_one();
         } else {
-            state.lock().fullness = None;
+            state.lock().stop_watching_fullness();
         }
 
         // After an expansion, `claim` is outdated, so leave the report to the next refresh.
-        if due.is_none()
+        if due_expansion.is_none()
             && let Some(usage) = usage
         {
             // Some drivers expand a volume without the node.
             state.lock().bytes = node_bytes.max(expansion::claim_bytes(&claim));
             self.report_fullness(&claim, &usage).await;
+        }
+    }
+
+    /// Records the outcome of an expansion as an event of the pod. A success is also recorded for
+    /// the claim.
+    fn record_expansion_events(
+        &self,
+        pod_volume: PodVolume<'_>,
+        claim: &PersistentVolumeClaim,
+        volume: &PersistentVolume,
+        outcome: Result<(), MountError>,
+    ) {
+        let pod = pod_volume.pod;
+        let name = volume.name();
+        match outcome {
+            Ok(()) => {
+                let node = &self.config.node_name;
+                let reason = "FileSystemResizeSuccessful";
+                let message =
+                    format!("MountVolume.NodeExpandVolume succeeded for volume {name:?} {node}");
+                self.recorder
+                    .event(pod, EventType::Normal, reason, &message);
+                self.recorder
+                    .event(claim, EventType::Normal, reason, message);
+            }
+            // Another pod of the node, or the resizer, has changed the claim. The next refresh
+            // works with the changed claim.
+            Err(MountError::Api(error)) if error.is_conflict() => {}
+            Err(error) => {
+                let message =
+                    format!("MountVolume.NodeExpandVolume failed for volume {name:?} : {error}");
+                self.recorder
+                    .event(pod, EventType::Warning, "VolumeResizeFailed", message);
+            }
         }
     }
 
@@ -127,26 +129,29 @@ impl VolumeManager {
         }
     }
 
-    /// Measures the volumes whose claims are expanded when they fill, and returns the uids of the
-    /// pods whose volumes need a refresh for that. Waits for the next interval, or until there is
-    /// such a claim.
-    pub(crate) async fn next_filled(&self) -> Vec<String> {
+    /// Waits for one interval, and then measures the volumes with automatic expansion. Returns the
+    /// uids of the pods that need a refresh because one of these volumes is full.
+    ///
+    /// If no volume has automatic expansion, waits until a claim enables it, and returns no pods.
+    /// The next call then measures that volume.
+    pub(crate) async fn wait_for_pods_with_full_volumes(&self) -> Vec<String> {
         tokio::time::sleep(CHECK_INTERVAL).await;
 
         let mut watched = self.state().published.clone();
         watched.retain(|_, published| {
-            let claim = published.claim.as_ref();
-            claim.is_some_and(|claim| claim.lock().fullness.is_some())
+            let state = published.claim_state.as_ref();
+            state.is_some_and(|state| state.lock().is_watching_fullness())
         });
         if watched.is_empty() {
             self.auto_expand_requested.notified().await;
+            return Vec::new();
         }
 
         let checks = watched.into_iter().map(async |((uid, _), published)| {
             let usage = self.current_usage(&published, CHECK_INTERVAL).await?;
-            let mut claim = published.claim.as_ref()?.lock();
-            let bytes = claim.bytes;
-            let needs_refresh = claim.fullness.as_mut()?.observe(&usage, bytes);
+            let mut state = published.claim_state.as_ref()?.lock();
+            let bytes = state.bytes;
+            let needs_refresh = state.fullness.as_mut()?.observe(&usage, bytes);
             if needs_refresh { Some(uid) } else { None }
         });
         futures::future::join_all(checks)
@@ -172,7 +177,7 @@ impl VolumeManager {
                     ?failure,
                     "cannot measure a volume; using the last usage"
                 );
-                published.claim.as_ref()?.lock().usage
+                published.claim_state.as_ref()?.lock().usage
             }
         }
     }
@@ -211,7 +216,7 @@ impl VolumeManager {
             };
         }
 
-        let claim = self.report(claim, Progress::Started).await?;
+        let claim = self.report_progress(claim, Progress::Started).await?;
         let outcome = with_timeout(driver.expand(&request, bytes)).await;
         let progress = match &outcome {
             Ok(()) => Progress::Finished(volume),
@@ -220,11 +225,11 @@ impl VolumeManager {
             }
             Err(DriverError::Infeasible(message)) => Progress::Infeasible(message),
         };
-        self.report(&claim, progress).await?;
+        self.report_progress(&claim, progress).await?;
         Ok(outcome?)
     }
 
-    async fn report(
+    async fn report_progress(
         &self,
         claim: &PersistentVolumeClaim,
         progress: Progress<'_>,

@@ -121,17 +121,13 @@ impl VolumeManager {
         let is_in_use =
             self.phase(record) == Phase::Ready && hostfs::mounts::is_mount_point(&target)?;
 
-        let (checked, access) = self.with_assignments(|assignments, _, now| {
-            (
-                assignments.check_mount(record, now),
-                assignments
-                    .volumes
-                    .get(&record.handle)
-                    .map(ReplicatedVolume::access),
-            )
+        let (mount_check, access) = self.with_assignments(|assignments, _, now| {
+            let state = assignments.volumes.get(&record.handle);
+            let access = state.map(ReplicatedVolume::access);
+            (assignments.check_mount(record, now), access)
         });
         if !is_in_use {
-            checked.map_err(|refusal| MountError::Refused(refusal.to_string()))?;
+            mount_check.map_err(|refusal| MountError::Refused(refusal.to_string()))?;
 
             // A node that was lost during a move or a restore still has an outdated file.
             if let Some(node) = volume.attributes.get(NODE_ATTRIBUTE)
@@ -143,6 +139,7 @@ impl VolumeManager {
             self.check_takeover(volume)?;
         }
 
+        // The fence must know a pod with limited access before its containers start.
         if access.is_some_and(|access| access != Access::Unlimited) {
             self.enforce_access()?;
         }

@@ -162,14 +162,13 @@ impl VolumeManager {
     /// Fails all operations on the mount of a stopping pod if its server does not answer, until it
     /// is unmounted. Its processes could otherwise not even be killed.
     pub(crate) async fn abort_if_unanswered(&self, target: PathBuf) {
-        // An error of the server is an answer too. `blocking` fails while an earlier probe waits.
+        // The probe ends when the server answers, even with an error. `blocking` itself fails
+        // while an earlier probe still waits, which is not an answer.
         let probe = async {
             loop {
                 let path = target.clone();
-                if blocking(&target.join("probe"), move || Ok(file_system_usage(&path)))
-                    .await
-                    .is_ok()
-                {
+                let answer = blocking(&target.join("probe"), move || Ok(file_system_usage(&path)));
+                if answer.await.is_ok() {
                     break;
                 }
                 tokio::time::sleep(ABORT_INTERVAL).await;

@@ -69,7 +69,7 @@ impl VolumeManager {
         if record.phase >= Phase::Published {
             let driver = self.driver(&record.driver).await?;
             with_timeout(driver.unpublish(&record.handle, &root.join(target))).await?;
-            self.revert(|table| table.set_phase(target, Phase::Staged));
+            self.record_undone_step(|table| table.set_phase(target, Phase::Staged));
         }
         self.remove_path(target).await?;
 
@@ -80,12 +80,12 @@ impl VolumeManager {
                 let path = root.join(staging);
                 self.state().staged.remove(&path);
                 with_timeout(driver.unstage(&record.handle, &path)).await?;
-                self.revert(|table| table.set_phase(target, Phase::InUse));
+                self.record_undone_step(|table| table.set_phase(target, Phase::InUse));
             }
             self.remove_path(staging).await?;
         }
 
-        self.revert(|table| table.remove(target));
+        self.record_undone_step(|table| table.remove(target));
         Ok(())
     }
 
@@ -100,7 +100,7 @@ impl VolumeManager {
 
     /// Records that a step was undone. A failure to save is only logged: a full disk must not keep
     /// pods from being deleted, and a stale file only repeats idempotent calls.
-    fn revert(&self, change: impl FnOnce(&mut MountTable)) {
+    fn record_undone_step(&self, change: impl FnOnce(&mut MountTable)) {
         if let Err(error) = self.update_table(change) {
             tracing::warn!(%error, "cannot save the list of mounted volumes");
         }

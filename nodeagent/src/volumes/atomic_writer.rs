@@ -104,12 +104,14 @@ fn is_version(target: &Path) -> bool {
 /// changed, so that it is written again.
 fn is_unchanged(version: &Path, files: &VolumePayload) -> bool {
     let has_same_content = files.iter().all(|(path, file)| {
+        // Read one byte more than expected, to notice a file that is longer.
         container_file::read(&version.join(path), file.content.len() as u64 + 1)
             .is_ok_and(|content| content == file.content)
     });
     has_same_content && count_files(version) == files.len()
 }
 
+/// Counts the files below `dir`. Entries that cannot be read are not counted.
 fn count_files(dir: &Path) -> usize {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries

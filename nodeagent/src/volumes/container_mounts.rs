@@ -38,6 +38,13 @@ pub(crate) enum ContainerMountError {
     SubPath { volume: String, cause: DriverError },
 }
 
+/// The way in which a container uses a volume.
+#[derive(Clone, Copy)]
+enum UsedAs {
+    Mount,
+    Device,
+}
+
 /// Returns the mounts for a container's `volumeMounts`. `environment` has the variables for
 /// `subPathExpr`.
 pub(crate) async fn container_mounts(
@@ -55,7 +62,7 @@ pub(crate) async fn container_mounts(
         let source = source(volume).ok_or_else(not_found)?;
 
         let (mut host_path, read_only) = if has_driver(volume) {
-            published(node, pod, &volume.name, false)?
+            published_path(node, pod, &volume.name, UsedAs::Mount)?
         } else {
             let path = source.host_path(&volume_dir(pod_dir, &volume.name));
             (node.config.host_path(&path), false)
@@ -113,7 +120,8 @@ pub(crate) fn container_devices(
 ) -> Result<Vec<Device>, ContainerMountError> {
     let mut devices = Vec::new();
     for device in container.volume_devices.iter().flatten() {
-        let (host_path, is_published_read_only) = published(node, pod, &device.name, true)?;
+        let (host_path, is_published_read_only) =
+            published_path(node, pod, &device.name, UsedAs::Device)?;
         let source = find_volume(pod, &device.name).and_then(source);
         let read_only = is_published_read_only || source.is_some_and(VolumeSource::is_read_only);
 
@@ -134,19 +142,23 @@ fn find_volume<'a>(pod: &'a Pod, name: &str) -> Option<&'a Volume> {
 }
 
 /// Returns where a driver has published a volume, and whether it is read-only.
-fn published(
+fn published_path(
     node: &KubeletContext,
     pod: &Pod,
     name: &str,
-    as_device: bool,
+    used_as: UsedAs,
 ) -> Result<(PathBuf, bool), ContainerMountError> {
-    let published = node.volumes.published(pod.uid(), name);
-    let request = &published
-        .ok_or_else(|| ContainerMountError::NotMounted(name.to_owned()))?
-        .request;
-    match (request.volume.is_block, as_device) {
-        (true, false) => Err(ContainerMountError::BlockAsMount(name.to_owned())),
-        (false, true) => Err(ContainerMountError::FilesystemAsDevice(name.to_owned())),
+    let Some(published) = node.volumes.published(pod.uid(), name) else {
+        return Err(ContainerMountError::NotMounted(name.to_owned()));
+    };
+
+    let request = &published.request;
+    let is_block = request.volume.is_block;
+    match used_as {
+        UsedAs::Mount if is_block => Err(ContainerMountError::BlockAsMount(name.to_owned())),
+        UsedAs::Device if !is_block => {
+            Err(ContainerMountError::FilesystemAsDevice(name.to_owned()))
+        }
         _ => Ok((request.target.clone(), request.volume.read_only)),
     }
 }

@@ -32,17 +32,22 @@ pub(crate) fn disk_usage(dir: &Path, deadline: Option<Instant>) -> io::Result<Di
 
 /// Returns the size of the files in a directory that were modified at or after a Unix time, as far
 /// as they are found by the `deadline`. Hidden files, such as the history of a shell, do not count.
-pub(crate) fn written_bytes(dir: &Path, since: i64, deadline: Instant) -> io::Result<u64> {
-    Ok(measure(dir, Some(deadline), Some(since))?.bytes)
+pub(crate) fn written_bytes(dir: &Path, modified_since: i64, deadline: Instant) -> io::Result<u64> {
+    Ok(measure(dir, Some(deadline), Some(modified_since))?.bytes)
 }
 
-/// Walks a directory: for [`written_bytes`] if `since` is set, and otherwise for [`disk_usage`].
-fn measure(dir: &Path, deadline: Option<Instant>, since: Option<i64>) -> io::Result<DiskUsage> {
+/// Walks a directory: for [`written_bytes`] if `modified_since` is set, and otherwise for
+/// [`disk_usage`].
+fn measure(
+    dir: &Path,
+    deadline: Option<Instant>,
+    modified_since: Option<i64>,
+) -> io::Result<DiskUsage> {
     let root = openat(CWD, dir, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
 
-    let mut bytes = if since.is_some() {
+    let mut bytes = if modified_since.is_some() {
         0
     } else {
         i128::from(fstat(&root)?.st_blocks) * STAT_BLOCK_BYTES
@@ -54,8 +59,8 @@ fn measure(dir: &Path, deadline: Option<Instant>, since: Option<i64>) -> io::Res
     let mut pending = vec![(Rc::<Path>::from(Path::new("")), OsString::from("."))];
     'directories: while let Some((parent, name)) = pending.pop() {
         let path: Rc<Path> = parent.join(name).into();
-        let current = match openat2(&root, &*path, flags, Mode::empty(), resolve) {
-            Ok(current) => current,
+        let directory = match openat2(&root, &*path, flags, Mode::empty(), resolve) {
+            Ok(directory) => directory,
             // Such deep directories are only made to hide files.
             Err(Errno::NAMETOOLONG) => return Ok(UNLIMITED),
             Err(error) => {
@@ -64,19 +69,19 @@ fn measure(dir: &Path, deadline: Option<Instant>, since: Option<i64>) -> io::Res
             }
         };
 
-        for entry in Dir::read_from(&current)?.flatten() {
+        for entry in Dir::read_from(&directory)?.flatten() {
             let name = OsStr::from_bytes(entry.file_name().to_bytes());
             if name == "." || name == ".." {
                 continue;
             }
             if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
-                if since.is_some() {
+                if modified_since.is_some() {
                     break 'directories;
                 }
                 return Ok(UNLIMITED);
             }
 
-            let Ok(stat) = statat(&current, name, AtFlags::SYMLINK_NOFOLLOW) else {
+            let Ok(stat) = statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW) else {
                 // A container may have deleted the file since it was listed.
                 continue;
             };
@@ -88,7 +93,7 @@ fn measure(dir: &Path, deadline: Option<Instant>, since: Option<i64>) -> io::Res
             inodes += 1;
 
             if FileType::from_raw_mode(stat.st_mode) == FileType::Directory {
-                if since.is_none() {
+                if modified_since.is_none() {
                     bytes += used;
                 }
                 pending.push((path.clone(), name.to_owned()));
@@ -96,8 +101,8 @@ fn measure(dir: &Path, deadline: Option<Instant>, since: Option<i64>) -> io::Res
             }
 
             let is_hidden = name.as_bytes().starts_with(b".");
-            if let Some(since) = since
-                && (modified < i128::from(since) || is_hidden)
+            if let Some(modified_since) = modified_since
+                && (modified < i128::from(modified_since) || is_hidden)
             {
                 continue;
             }

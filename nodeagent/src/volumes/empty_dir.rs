@@ -64,11 +64,11 @@ fn create(source: &EmptyDirVolumeSource, volume: &VolumeContext<'_>) -> io::Resu
     }
 
     // The kubelet leaves the sticky bit that a new tmpfs has.
-    let default = if source.is_in_memory() { 0o1777 } else { 0o777 };
+    let default_mode = if source.is_in_memory() { 0o1777 } else { 0o777 };
     let mut mode = source
         .mode
         .and_then(|mode| u32::try_from(mode).ok())
-        .unwrap_or(default);
+        .unwrap_or(default_mode);
     if fs_group.is_some() {
         mode |= FS_GROUP_BITS;
     }

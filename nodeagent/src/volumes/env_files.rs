@@ -28,6 +28,7 @@ pub(crate) fn read_env_files(
     container: &Container,
     sources: &mut EnvSources,
 ) -> Result<(), EnvFileError> {
+    // The limit applies to all files of the container together.
     let mut remaining_bytes = MAX_FILE_BYTES;
     for reference in env::referenced_files(container) {
         let volume = &reference.volume_name;
@@ -37,10 +38,7 @@ pub(crate) fn read_env_files(
             continue;
         }
 
-        let mut volumes = pod::spec(pod).volumes.iter().flatten();
-        let content = if volumes
-            .any(|candidate| candidate.name == *volume && candidate.empty_dir.is_some())
-        {
+        let content = if has_empty_dir(pod, volume) {
             read(&volume_dir(pod_dir, volume), path, remaining_bytes)
         } else {
             Err(io::Error::other(
@@ -57,6 +55,11 @@ pub(crate) fn read_env_files(
         sources.files.insert(name, content);
     }
     Ok(())
+}
+
+fn has_empty_dir(pod: &Pod, name: &str) -> bool {
+    let mut volumes = pod::spec(pod).volumes.iter().flatten();
+    volumes.any(|volume| volume.name == name && volume.empty_dir.is_some())
 }
 
 /// Returns the content of a file with at most `limit` bytes, or `None` if it does not exist.

@@ -56,28 +56,14 @@ async fn files(
 ) -> Result<VolumePayload, VolumeError> {
     let mut payload = VolumePayload::new();
     if let Some(source) = &projection.config_map {
-        payload.extend(
-            config_map::files(
-                volume,
-                &source.name,
-                source.items.as_deref(),
-                source.optional,
-                mode,
-            )
-            .await?,
-        );
+        let items = source.items.as_deref();
+        let files = config_map::files(volume, &source.name, items, source.optional, mode).await?;
+        payload.extend(files);
     }
     if let Some(source) = &projection.secret {
-        payload.extend(
-            secret::files(
-                volume,
-                &source.name,
-                source.items.as_deref(),
-                source.optional,
-                mode,
-            )
-            .await?,
-        );
+        let items = source.items.as_deref();
+        let files = secret::files(volume, &source.name, items, source.optional, mode).await?;
+        payload.extend(files);
     }
     if let Some(source) = &projection.downward_api {
         payload.extend(downward_api::files(volume, source.items.as_deref(), mode)?);
@@ -114,14 +100,8 @@ async fn credential_files(
 
     if let Some(source) = &projection.service_account_token {
         let audience = source.audience.as_deref().unwrap_or_default();
-        let token = node
-            .tokens
-            .get(
-                pod,
-                audience,
-                source.expiration_seconds.unwrap_or(DEFAULT_TOKEN_SECONDS),
-            )
-            .await?;
+        let seconds = source.expiration_seconds.unwrap_or(DEFAULT_TOKEN_SECONDS);
+        let token = node.tokens.get(pod, audience, seconds).await?;
         add(&source.path, &token.value, source.user)?;
     }
 

@@ -18,6 +18,7 @@ pub(crate) fn open(root: &Path, path: &str) -> io::Result<OwnedFd> {
     let root = &root.canonicalize()?;
     let base = openat(CWD, root, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
 
+    // Open one component at a time, so that each missing directory is created in a checked parent.
     let mut current = base.try_clone()?;
     let mut walked = root.clone();
     for part in Path::new(path).components() {

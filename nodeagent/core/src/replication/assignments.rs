@@ -1,4 +1,6 @@
 //! All replicated volumes of a node, and what follows from them for its pods.
+//!
+//! The [parent module](super) defines *cuts*, *leases* and *promises*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -60,7 +62,10 @@ pub struct Group {
 }
 
 /// Returns the uses of a local volume by pods.
-fn uses<'a>(mounts: &'a MountTable, volume: &'a str) -> impl Iterator<Item = &'a Record> {
+fn mounts_of_volume<'a>(
+    mounts: &'a MountTable,
+    volume: &'a str,
+) -> impl Iterator<Item = &'a Record> {
     mounts
         .records()
         .filter(move |record| record.driver == DRIVER && record.handle == volume)
@@ -98,7 +103,7 @@ impl Assignments {
         // volumes of fenced pods in that case, so that the pods stay fenced.
         self.volumes.retain(|volume, state| {
             let is_fenced = state.access() != Access::Unlimited
-                && uses(mounts, volume).any(|record| record.phase >= Phase::Published);
+                && mounts_of_volume(mounts, volume).any(|record| record.phase >= Phase::Published);
             assignments.contains_key(volume) || (is_fenced && state.saved.node_uid != node.uid())
         });
 
@@ -132,7 +137,7 @@ impl Assignments {
                 Some(format!(
                     "automatic failover needs {MIN_SERVERS} servers, but the cluster has {count}"
                 ))
-            } else if uses(mounts, name).any(|record| record.cannot_be_isolated) {
+            } else if mounts_of_volume(mounts, name).any(|record| record.cannot_be_isolated) {
                 let message = "a pod of the volume has hostNetwork or an interface on the LAN, \
                                and cannot be isolated";
                 Some(message.to_owned())
@@ -181,9 +186,9 @@ impl Assignments {
                     is_switchover,
                     volumes: BTreeSet::new(),
                 };
-                let group = groups
-                    .entry((&record.group, peer, state.cut_at.is_some()))
-                    .or_insert(empty_group);
+                let has_cut = state.cut_at.is_some();
+                let key = (&record.group, peer, has_cut);
+                let group = groups.entry(key).or_insert(empty_group);
                 group.volumes.insert(name.clone());
             }
         }
@@ -216,10 +221,11 @@ impl Assignments {
     pub fn pod_access(&self, mounts: &MountTable) -> BTreeMap<String, Access> {
         let mut pods = BTreeMap::new();
         for (name, volume) in &self.volumes {
-            for record in uses(mounts, name) {
+            for record in mounts_of_volume(mounts, name) {
                 let access = pods
                     .entry(record.pod_uid.clone())
                     .or_insert(Access::Unlimited);
+                // A pod with several volumes gets the most restrictive access.
                 *access = volume.access().min(*access);
             }
         }

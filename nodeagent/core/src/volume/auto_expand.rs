@@ -46,8 +46,8 @@ impl FullnessWatch {
 
 /// Whether a volume whose claim has a size of `bytes` needs to grow.
 fn is_full(usage: &VolumeUsage, bytes: i64) -> bool {
-    // A larger claim does not help a directory of a shared file system, nor a file system that has
-    // not grown with it.
+    // Only expand a file system that has roughly the size of its claim. Any other is either shared
+    // with other volumes or has not grown with the claim, so a larger claim would not help.
     let size = bytes.unsigned_abs();
     let has_claimed_size = usage
         .bytes

@@ -17,7 +17,7 @@ const NOT_REQUIRED: &str = "volume.kubernetes.io/node-expansion-not-required";
 const FILE_SYSTEM_PENDING: &str = "FileSystemResizePending";
 const NODE_ERROR: &str = "NodeResizeError";
 /// Conditions that are removed when an expansion finishes.
-const CONDITIONS: [&str; 5] = [
+const RESIZE_CONDITIONS: [&str; 5] = [
     FILE_SYSTEM_PENDING,
     NODE_ERROR,
     "Resizing",
@@ -99,6 +99,7 @@ pub fn due(
         return None;
     }
 
+    // The claim has its new size, but this node may not have expanded a shared volume yet.
     let is_shared = storage::claim_access_modes(claim)
         .iter()
         .any(|mode| mode == "ReadWriteMany");
@@ -113,7 +114,7 @@ fn remaining_conditions(
     claim: &PersistentVolumeClaim,
 ) -> Option<Vec<PersistentVolumeClaimCondition>> {
     let mut conditions = claim.conditions().to_vec();
-    conditions.retain(|condition| !CONDITIONS.contains(&condition.type_.as_str()));
+    conditions.retain(|condition| !RESIZE_CONDITIONS.contains(&condition.type_.as_str()));
     if conditions.is_empty() {
         None
     } else {

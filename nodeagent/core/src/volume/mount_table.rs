@@ -38,7 +38,7 @@ pub struct Record {
     pub driver: String,
     /// Id of the volume within its driver.
     pub handle: String,
-    /// Where it is staged and published.
+    /// Where the volume is staged and published.
     pub paths: VolumePaths,
     /// Whether the volume is attached to the node, so that it belongs in `volumesInUse`.
     pub attach: bool,

@@ -118,12 +118,12 @@ impl DriverPolicy {
                 .access_modes
                 .iter()
                 .any(|mode| mode.starts_with("ReadWriteOnce"));
-        let selected = match self.fs_group {
+        let policy_applies = match self.fs_group {
             FsGroupPolicy::None => false,
             FsGroupPolicy::File => true,
             FsGroupPolicy::ReadWriteOnceWithFsType => is_for_one_node && !volume.fs_type.is_empty(),
         };
-        selected && !volume.read_only && !volume.is_block
+        policy_applies && !volume.read_only && !volume.is_block
     }
 
     /// Returns the attributes that describe the pod to the driver.

@@ -1,9 +1,9 @@
-//! Usage of the volumes of claims, and the warning that one is nearly full.
+//! Usage of the volumes of claims, and the warning that a volume is nearly full.
 
 use api_typed::observation;
 
 /// Percentage of bytes or inodes from which a volume is reported as nearly full.
-const NEARLY_FULL: u64 = 85;
+const NEARLY_FULL_PERCENT: u64 = 85;
 
 /// Usage of one resource of a volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,7 +58,7 @@ fn nearly_full_message(resource: &str, amount: Option<Amount>) -> Option<String>
     let amount = amount?;
     let usable = amount.used.saturating_add(amount.available);
     let percent = amount.used.saturating_mul(100).checked_div(usable)?;
-    if percent < NEARLY_FULL {
+    if percent < NEARLY_FULL_PERCENT {
         return None;
     }
 

@@ -74,6 +74,8 @@ impl Credentials {
         let mut tls = ClientConnection::new(config.into(), name).map_err(io::Error::other)?;
 
         tls.complete_io(socket)?;
+
+        // The verifier accepts any node of the cluster, so check that this is the intended node.
         let peer = peer_name(&tls)?;
         if peer == node {
             Ok(tls)

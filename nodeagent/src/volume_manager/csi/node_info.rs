@@ -77,7 +77,7 @@ impl VolumeManager {
             .state()
             .plugins
             .iter()
-            .map(|plugin| (plugin.name.clone(), plugin.entry()))
+            .map(|plugin| (plugin.name.clone(), plugin.csi_node_entry()))
             .collect();
         let drivers: Vec<_> = by_name.into_values().collect();
 
@@ -144,7 +144,7 @@ impl Plugin {
     }
 
     /// Returns the entry of the driver in the CSINode.
-    fn entry(&self) -> CSINodeDriver {
+    fn csi_node_entry(&self) -> CSINodeDriver {
         let count = i32::try_from(self.info.max_volumes_per_node).unwrap_or(i32::MAX);
         let allocatable = if count > 0 {
             Some(VolumeNodeResources { count: Some(count) })

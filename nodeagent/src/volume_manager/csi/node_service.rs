@@ -73,24 +73,24 @@ impl NodeService {
         let method = |channel, request| method(NodeClient::new(channel), request);
         unix_grpc::call(&self.socket, message, DRIVER_TIMEOUT, method)
             .await
-            .map_err(|status| classify(&status))
+            .map_err(|status| classify_error(&status))
     }
 
-    fn has(&self, capability: Capability) -> bool {
+    fn has_capability(&self, capability: Capability) -> bool {
         self.capabilities.contains(&capability)
     }
 
     /// Returns a path as the driver's container sees it.
-    fn path(&self, host_path: &Path) -> String {
+    fn driver_path(&self, host_path: &Path) -> String {
         self.dir.node_path(host_path).to_string_lossy().into_owned()
     }
 
     /// Returns the staging path for the driver, which is empty if the volume is not staged.
-    fn staging(&self, request: &Request) -> String {
+    fn staging_path(&self, request: &Request) -> String {
         request
             .staging
             .as_deref()
-            .map(|path| self.path(path))
+            .map(|path| self.driver_path(path))
             .unwrap_or_default()
     }
 
@@ -100,7 +100,7 @@ impl NodeService {
         let mode = match volume.access_modes.first().map(String::as_str) {
             Some("ReadOnlyMany") => Mode::MultiNodeReaderOnly,
             Some("ReadWriteMany") => Mode::MultiNodeMultiWriter,
-            _ if !self.has(Capability::SingleNodeMultiWriter) => Mode::SingleNodeWriter,
+            _ if !self.has_capability(Capability::SingleNodeMultiWriter) => Mode::SingleNodeWriter,
             Some("ReadWriteOncePod") => Mode::SingleNodeSingleWriter,
             _ => Mode::SingleNodeMultiWriter,
         };
@@ -128,8 +128,8 @@ impl NodeService {
 impl NodeDriver for NodeService {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
-            stage: self.has(Capability::StageUnstageVolume),
-            mount_group: self.has(Capability::VolumeMountGroup),
+            stage: self.has_capability(Capability::StageUnstageVolume),
+            mount_group: self.has_capability(Capability::VolumeMountGroup),
         }
     }
 
@@ -141,7 +141,7 @@ impl NodeDriver for NodeService {
         let message = csi::NodeStageVolumeRequest {
             volume_id: request.volume.handle.clone(),
             publish_context: request.publish_context.clone(),
-            staging_target_path: self.staging(request),
+            staging_target_path: self.staging_path(request),
             volume_capability: self.volume_capability(request),
             secrets: request.secrets.clone(),
             volume_context: request.volume.attributes.clone(),
@@ -156,7 +156,7 @@ impl NodeDriver for NodeService {
     fn unstage<'a>(&'a self, handle: &'a str, staging: &'a Path) -> DriverFuture<'a, ()> {
         let message = csi::NodeUnstageVolumeRequest {
             volume_id: handle.to_owned(),
-            staging_target_path: self.path(staging),
+            staging_target_path: self.driver_path(staging),
         };
         self.call(message, |mut node, request| async move {
             node.node_unstage_volume(request).await
@@ -169,8 +169,8 @@ impl NodeDriver for NodeService {
         let message = csi::NodePublishVolumeRequest {
             volume_id: request.volume.handle.clone(),
             publish_context: request.publish_context.clone(),
-            staging_target_path: self.staging(request),
-            target_path: self.path(&request.target),
+            staging_target_path: self.staging_path(request),
+            target_path: self.driver_path(&request.target),
             volume_capability: self.volume_capability(request),
             readonly: request.volume.read_only,
             secrets: request.secrets.clone(),
@@ -186,7 +186,7 @@ impl NodeDriver for NodeService {
     fn unpublish<'a>(&'a self, handle: &'a str, target: &'a Path) -> DriverFuture<'a, ()> {
         let message = csi::NodeUnpublishVolumeRequest {
             volume_id: handle.to_owned(),
-            target_path: self.path(target),
+            target_path: self.driver_path(target),
         };
         self.call(message, |mut node, request| async move {
             node.node_unpublish_volume(request).await
@@ -196,18 +196,18 @@ impl NodeDriver for NodeService {
     }
 
     fn expand<'a>(&'a self, request: &'a Request, bytes: i64) -> DriverFuture<'a, ()> {
-        if !self.has(Capability::ExpandVolume) {
+        if !self.has_capability(Capability::ExpandVolume) {
             let message = "the driver cannot expand volumes on a node".to_owned();
             return async { Err(DriverError::Infeasible(message)) }.boxed();
         }
 
         let message = csi::NodeExpandVolumeRequest {
             volume_id: request.volume.handle.clone(),
-            volume_path: self.path(&request.target),
+            volume_path: self.driver_path(&request.target),
             capacity_range: Some(csi::CapacityRange {
                 required_bytes: bytes,
             }),
-            staging_target_path: self.staging(request),
+            staging_target_path: self.staging_path(request),
             volume_capability: self.volume_capability(request),
             secrets: request.secrets.clone(),
         };
@@ -220,16 +220,16 @@ impl NodeDriver for NodeService {
 
     fn usage<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, Option<VolumeUsage>> {
         async {
-            if !self.has(Capability::GetVolumeStats) {
+            if !self.has_capability(Capability::GetVolumeStats) {
                 return Ok(None);
             }
 
             let volume_id = request.volume.handle.clone();
-            let volume_path = self.path(&request.target);
+            let volume_path = self.driver_path(&request.target);
             let message = csi::NodeGetVolumeStatsRequest {
                 volume_id,
                 volume_path,
-                staging_target_path: self.staging(request),
+                staging_target_path: self.staging_path(request),
             };
             let stats = self
                 .call(message, |mut node, request| async move {
@@ -257,7 +257,7 @@ fn amount_in(usages: &[csi::VolumeUsage], unit: Unit) -> Option<Amount> {
 }
 
 /// Interprets the status codes as the kubelet does.
-fn classify(status: &Status) -> DriverError {
+fn classify_error(status: &Status) -> DriverError {
     let message = unix_grpc::describe(status);
     match status.code() {
         Code::Cancelled
