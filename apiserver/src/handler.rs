@@ -277,6 +277,7 @@ impl ServerState {
 
         // Requests that fail to authenticate are audited too, without a user.
         if let Some(log) = &self.audit_log {
+            // Error ignored: it is returned below.
             let caller = authentication.as_ref().ok();
             let user = caller.map(|caller| &*caller.user);
             let queue = caller.and_then(|caller| caller.limit.user_key());

@@ -388,12 +388,8 @@ impl Client {
                 let start = Instant::now();
                 let response = send(request).await;
                 // Error ignored: the response is returned with its error.
-                request_metrics::record(
-                    &method,
-                    None,
-                    response.as_ref().ok().map(Response::status),
-                    start,
-                );
+                let status = response.as_ref().ok().map(Response::status);
+                request_metrics::record(&method, None, status, start);
                 response.map_err(ClientError::Transport)
             }
         }

@@ -123,9 +123,8 @@ fn attribute<'a>(value: &Value) -> EvalResult<'a> {
 
 fn capacity<'a>(value: &Value) -> EvalResult<'a> {
     // Error ignored: the API server has validated the quantity.
-    Ok(CelValue::Opaque(OpaqueValue::Quantity(
-        Quantity::from_json(&value["value"]).unwrap_or_default(),
-    )))
+    let quantity = Quantity::from_json(&value["value"]).unwrap_or_default();
+    Ok(CelValue::Opaque(OpaqueValue::Quantity(quantity)))
 }
 
 #[cfg(test)]

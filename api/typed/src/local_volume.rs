@@ -275,12 +275,11 @@ impl NodeRequests {
         fn decode<T: DeserializeOwned>(node: &Node, prefix: &str) -> BTreeMap<String, T> {
             let annotations = node.metadata.annotations.iter().flatten();
             let decoded = annotations.filter_map(|(key, value)| {
+                let name = key.strip_prefix(prefix)?;
                 // Error ignored: nothing is executed or confirmed for such an entry, and a request that is still wanted
                 // is written again.
-                Some((
-                    key.strip_prefix(prefix)?.to_owned(),
-                    serde_json::from_str(value).ok()?,
-                ))
+                let request = serde_json::from_str(value).ok()?;
+                Some((name.to_owned(), request))
             });
             decoded.collect()
         }

@@ -278,13 +278,8 @@ impl Proxy {
 
 async fn read_body(body: Incoming) -> Option<Bytes> {
     // Error ignored: the caller refuses a request whose body cannot be read.
-    Some(
-        Limited::new(body, MAX_BODY_BYTES)
-            .collect()
-            .await
-            .ok()?
-            .to_bytes(),
-    )
+    let collected = Limited::new(body, MAX_BODY_BYTES).collect().await.ok()?;
+    Some(collected.to_bytes())
 }
 
 /// Returns the rest of a path after a prefix of whole segments, starting with a slash.

@@ -113,6 +113,7 @@ async fn try_run(shared: &Shared, request: &Request) -> Result<(), ClientError> 
     let timeout = TIMEOUT + request.dns().map(|dns| dns.propagation).unwrap_or_default();
     let outcome = match contents {
         Contents::Foreign => Err(Failure::not_owned()),
+        // Error ignored: the timeout becomes a failure with a clearer message.
         _ => tokio::time::timeout(timeout, attempt.obtain())
             .await
             .unwrap_or_else(|_| {

@@ -366,10 +366,8 @@ impl BaseImage {
             loop {
                 tokio::time::sleep(PROGRESS_INTERVAL).await;
                 // Error ignored: the file does not exist before the first bytes arrive.
-                received.store(
-                    tokio::fs::metadata(path).await.map_or(0, |file| file.len()),
-                    Ordering::Relaxed,
-                );
+                let bytes = tokio::fs::metadata(path).await.map_or(0, |file| file.len());
+                received.store(bytes, Ordering::Relaxed);
             }
         };
         tokio::select! {

@@ -174,8 +174,8 @@ fn lasting_claims(cluster: &Cluster<'_>) -> BTreeMap<String, PersistentVolumeCla
         .state()
         .snapshot
         .prefix(storage_keys::prefix("", "persistentvolumeclaims").as_bytes());
-    // Error ignored: the API server has validated the claim.
     let claims = claims.filter_map(|(_, entry)| {
+        // Error ignored: the API server has validated the claim.
         api_typed::json::decode::<PersistentVolumeClaim>(&entry.value()).ok()
     });
     claims

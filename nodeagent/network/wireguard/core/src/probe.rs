@@ -53,8 +53,8 @@ impl Probe {
     /// Returns the probe in a payload. `None` for an IP packet, and for a message of a later
     /// version.
     pub fn decode(payload: &[u8]) -> Option<Probe> {
-        // Error ignored: later versions may send messages that this one does not know.
         if payload.first() == Some(&b'{') {
+            // Error ignored: later versions may send messages that this one does not know.
             serde_json::from_slice(payload).ok()
         } else {
             None
