@@ -1,6 +1,6 @@
 //! Finds dependencies whose name does not occur in the sources of their package.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use cargo_metadata::Metadata;
 
 use crate::dependency_rules;
@@ -15,10 +15,10 @@ pub fn check() -> Result<Vec<String>> {
     let folders: Vec<String> = packages
         .map(|it| sources::package_folder(&metadata, it))
         .collect::<Result<_>>()?;
-    Ok(violations(&metadata, &folders, &sources))
+    violations(&metadata, &folders, &sources)
 }
 
-fn violations(metadata: &Metadata, folders: &[String], sources: &[Source]) -> Vec<String> {
+fn violations(metadata: &Metadata, folders: &[String], sources: &[Source]) -> Result<Vec<String>> {
     let mut found = Vec::new();
     for (package, folder) in metadata.workspace_packages().into_iter().zip(folders) {
         if package.name == WORKSPACE_HACK {
@@ -39,6 +39,8 @@ fn violations(metadata: &Metadata, folders: &[String], sources: &[Source]) -> Ve
                     .any(|other| source.path.starts_with(other.as_str()))
             })
             .collect();
+        let code = with_included_modules(&own)?;
+
         for dependency in package
             .dependencies
             .iter()
@@ -49,7 +51,7 @@ fn violations(metadata: &Metadata, folders: &[String], sources: &[Source]) -> Ve
                 .as_ref()
                 .unwrap_or(&dependency.name)
                 .replace('-', "_");
-            if !own.iter().any(|source| contains_word(&source.text, &name)) {
+            if !contains_word(&code, &name) {
                 found.push(format!(
                     "{folder}Cargo.toml: {} is not used",
                     dependency.name
@@ -57,7 +59,24 @@ fn violations(metadata: &Metadata, folders: &[String], sources: &[Source]) -> Ve
             }
         }
     }
-    found
+    Ok(found)
+}
+
+/// Returns the text of the files, and of the modules that they include with the attribute `path`.
+fn with_included_modules(files: &[&Source]) -> Result<String> {
+    let mut code = String::new();
+    for file in files {
+        code.push_str(&file.text);
+        for line in file.text.lines() {
+            if let Some(rest) = line.strip_prefix("#[path = \"") {
+                let relative = rest.trim_end_matches("\"]");
+                let path = sources::root().join(&file.path).with_file_name(relative);
+                code += &std::fs::read_to_string(&path)
+                    .with_context(|| format!("cannot read {}", path.display()))?;
+            }
+        }
+    }
+    Ok(code)
 }
 
 /// Whether a text contains a name that is not part of a longer one.
