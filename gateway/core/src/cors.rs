@@ -120,7 +120,7 @@ impl CorsPolicy {
                 (header::ACCESS_CONTROL_MAX_AGE, Some(&self.max_age)),
             ] {
                 if let Some(value) = value {
-                    headers.insert(name, value.clone());
+                    headers.append(name, value.clone());
                 }
             }
         }
