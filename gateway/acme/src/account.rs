@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Secret;
 use tokio::sync::Mutex;
 use tracing::warn;
 
-use crate::failure::{self, interrupted};
+use crate::failure::{self, to_interruption};
 use crate::transport::Transport;
 
 /// Key of the account's URL and private key in its Secret.
@@ -34,51 +34,56 @@ pub(crate) async fn load_or_register(
     let stored = client
         .get_opt::<Secret>(Some(storage::NAMESPACE), &name)
         .await;
-    if let Some(secret) = stored.map_err(interrupted("cannot read the account"))? {
+    if let Some(secret) = stored.map_err(to_interruption("cannot read the account"))? {
         drop(guard);
-        // Discard the decoder's error, because it could quote the key.
-        let damaged = |_| {
+        // Discard the decoder's error, because it could quote the key. The failure counts as an
+        // interruption, so the order is retried and continues once the Secret is deleted.
+        let to_damage_failure = |_| {
             Failure::interrupted(format!(
                 "the account is damaged; delete the Secret {}/{name}",
                 storage::NAMESPACE
             ))
         };
         let credentials = serde_json::from_slice(storage::value(&secret, KEY).unwrap_or_default())
-            .map_err(damaged)?;
+            .map_err(to_damage_failure)?;
         return builder
             .from_credentials(credentials)
             .await
-            .map_err(failure::of_issuer);
+            .map_err(failure::from_issuer_error);
     }
 
     let contact = issuer.email.as_ref().map(|email| format!("mailto:{email}"));
     let contact = contact.as_deref();
-    let new = NewAccount {
+    let new_account = NewAccount {
         contact: contact.as_slice(),
         terms_of_service_agreed: true,
         only_return_existing: false,
     };
-    let external = issuer
+    let external_key = issuer
         .external_account
         .as_ref()
         .map(|(id, key)| ExternalAccountKey::new(id.clone(), key));
     let registered = builder
-        .create(&new, issuer.directory.clone(), external.as_ref())
+        .create(
+            &new_account,
+            issuer.directory.clone(),
+            external_key.as_ref(),
+        )
         .await;
-    let (account, credentials) = registered.map_err(failure::of_issuer)?;
+    let (account, credentials) = registered.map_err(failure::from_issuer_error)?;
 
     let json =
-        serde_json::to_vec(&credentials).map_err(interrupted("cannot encode the account"))?;
+        serde_json::to_vec(&credentials).map_err(to_interruption("cannot encode the account"))?;
     client
         .create(&storage::secret(&name, KEY, json))
         .await
-        .map_err(interrupted("cannot store the account"))?;
+        .map_err(to_interruption("cannot store the account"))?;
     Ok(account)
 }
 
 /// Returns the failure for an error of a new order. Deletes the account if the issuer does not know
 /// it any more, so that the next attempt registers a new account.
-pub(crate) async fn order_failure(
+pub(crate) async fn handle_order_error(
     client: &Client,
     issuer: &Issuer,
     error: instant_acme::Error,
@@ -97,5 +102,5 @@ pub(crate) async fn order_failure(
             warn!(%error, account = name, "cannot delete an unknown ACME account, will retry");
         }
     }
-    failure::of_issuer(error)
+    failure::from_issuer_error(error)
 }

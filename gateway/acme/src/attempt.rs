@@ -33,12 +33,12 @@ use tokio::sync::Mutex;
 use tracing::{debug, warn};
 
 use crate::dns::{self, Change};
-use crate::failure::{self, interrupted};
+use crate::failure::{self, to_interruption};
 use crate::transport::{RetryAfter, Transport};
 use crate::{account, challenges};
 
 /// Maximum number of TXT records whose removal has failed, and is tried again.
-const MAX_LEFT_RECORDS: usize = 200;
+const MAX_LEFTOVER_TXT_RECORDS: usize = 200;
 /// Maximum duration of an attempt, without the time that DNS may need.
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// Time between two reads of an order, unless the issuer asks for more.
@@ -59,7 +59,7 @@ struct Attempt<'a> {
     request: &'a Request,
     record: Record,
     /// Secret of the record, as it was last read or written.
-    stored: Option<Secret>,
+    record_secret: Option<Secret>,
     retry_after: RetryAfter,
 }
 
@@ -76,14 +76,14 @@ pub(crate) async fn run(shared: Arc<Shared>, request: Request) {
 }
 
 async fn try_run(shared: &Shared, request: &Request) -> Result<(), ClientError> {
-    let stored = shared
+    let record_secret = shared
         .client
         .get_opt(
             Some(storage::NAMESPACE),
             &record::secret_name(&request.secret),
         )
         .await?;
-    let record = stored
+    let record = record_secret
         .as_ref()
         .map(Record::decode)
         .unwrap_or_default()
@@ -92,7 +92,7 @@ async fn try_run(shared: &Shared, request: &Request) -> Result<(), ClientError> 
         shared,
         request,
         record,
-        stored,
+        record_secret,
         retry_after: RetryAfter::default(),
     };
 
@@ -101,11 +101,13 @@ async fn try_run(shared: &Shared, request: &Request) -> Result<(), ClientError> 
     if attempt.record.is_backing_off(Timestamp::now()) {
         return Ok(());
     }
-    let contents = Contents::of(attempt.tls_secret().await?.as_ref(), request);
+    let contents = Contents::of(attempt.read_tls_secret().await?.as_ref(), request);
     let is_current = contents.is_current(Timestamp::now());
     if is_current && request.is_cleanup {
         return attempt.clean_up().await;
     }
+    // The plan is outdated: it asked to order a certificate that is current, or to clean up after a
+    // certificate that is not.
     if is_current || request.is_cleanup {
         return Ok(());
     }
@@ -114,7 +116,7 @@ async fn try_run(shared: &Shared, request: &Request) -> Result<(), ClientError> 
     let outcome = match contents {
         Contents::Foreign => Err(Failure::not_owned()),
         // Error ignored: the timeout becomes a failure with a clearer message.
-        _ => tokio::time::timeout(timeout, attempt.obtain())
+        _ => tokio::time::timeout(timeout, attempt.obtain_certificate())
             .await
             .unwrap_or_else(|_| {
                 Err(Failure::interrupted(
@@ -138,19 +140,20 @@ async fn try_run(shared: &Shared, request: &Request) -> Result<(), ClientError> 
 
     // A failure is already logged, and a later attempt removes the remaining records.
     let _ = attempt.remove_dns_records().await;
-    challenges::withdraw(&shared.client, attempt.save().await?).await
+    let record_secret = attempt.save_record().await?;
+    challenges::withdraw(&shared.client, record_secret).await
 }
 
 // === impl Attempt ===
 
 impl Attempt<'_> {
     /// Gets the certificate from the issuer, and writes it to the TLS Secret.
-    async fn obtain(&mut self) -> Result<(), Failure> {
+    async fn obtain_certificate(&mut self) -> Result<(), Failure> {
         let Self {
             shared, request, ..
         } = *self;
         let transport = Transport::new(&request.issuer, self.retry_after.clone());
-        let transport = transport.map_err(interrupted(
+        let transport = transport.map_err(to_interruption(
             "cannot load the CA certificates for the issuer",
         ))?;
         let account = account::load_or_register(
@@ -162,7 +165,7 @@ impl Attempt<'_> {
         .await?;
 
         let (mut order, key) = self.open_order(&account).await?;
-        let chain = self.complete(&mut order, &key).await?;
+        let chain = self.complete_order(&mut order, &key).await?;
         tls_secret::check_issued(
             request,
             &chain,
@@ -171,17 +174,18 @@ impl Attempt<'_> {
         )
         .map_err(|error| Failure::rejected(error.to_string()))?;
 
+        // In the messages below, "it" is the TLS Secret, whose name the plan puts in front.
         let existing = self
-            .tls_secret()
+            .read_tls_secret()
             .await
-            .map_err(interrupted("cannot read it"))?;
+            .map_err(to_interruption("cannot read it"))?;
         let write = tls_secret::write(request, existing.as_ref(), &chain, &key.serialize_pem());
         let write = write.ok_or_else(Failure::not_owned)?;
         shared
             .client
             .write(write, &shared.recorder)
             .await
-            .map_err(interrupted("cannot write it"))?;
+            .map_err(to_interruption("cannot write it"))?;
         Ok(())
     }
 
@@ -193,17 +197,17 @@ impl Attempt<'_> {
             let order = account
                 .order(url.clone())
                 .await
-                .map_err(failure::of_issuer)?;
+                .map_err(failure::from_issuer_error)?;
             return Ok((order, key));
         }
 
         // Count the order before sending it, so that it counts towards the limits even after a
         // crash.
-        let key = KeyPair::generate().map_err(interrupted("cannot create a key"))?;
+        let key = KeyPair::generate().map_err(to_interruption("cannot create a key"))?;
         self.record.count_order(Timestamp::now());
-        self.save()
+        self.save_record()
             .await
-            .map_err(interrupted("cannot record the order"))?;
+            .map_err(to_interruption("cannot record the order"))?;
 
         let identifiers: Vec<Identifier> = self
             .request
@@ -216,7 +220,7 @@ impl Attempt<'_> {
             Ok(order) => order,
             Err(error) => {
                 let client = &self.shared.client;
-                return Err(account::order_failure(client, &self.request.issuer, error).await);
+                return Err(account::handle_order_error(client, &self.request.issuer, error).await);
             }
         };
 
@@ -224,14 +228,18 @@ impl Attempt<'_> {
             url: order.url().to_owned(),
             key_pem: key.serialize_pem(),
         });
-        self.save()
+        self.save_record()
             .await
-            .map_err(interrupted("cannot record the order"))?;
+            .map_err(to_interruption("cannot record the order"))?;
         Ok((order, key))
     }
 
     /// Brings an order from any state to its end. Returns the certificate chain, PEM.
-    async fn complete(&mut self, order: &mut Order, key: &KeyPair) -> Result<String, Failure> {
+    async fn complete_order(
+        &mut self,
+        order: &mut Order,
+        key: &KeyPair,
+    ) -> Result<String, Failure> {
         if order.state().status == OrderStatus::Pending {
             self.respond_to_challenges(order).await?;
         }
@@ -239,18 +247,21 @@ impl Attempt<'_> {
 
         if order.state().status == OrderStatus::Ready {
             let request = signing_request(self.request, key)
-                .map_err(interrupted("cannot create the request"))?;
+                .map_err(to_interruption("cannot create the request"))?;
             order
                 .finalize_csr(request.der())
                 .await
-                .map_err(failure::of_issuer)?;
+                .map_err(failure::from_issuer_error)?;
         }
         self.poll_while(order, OrderStatus::Processing).await?;
 
         if order.state().status == OrderStatus::Invalid {
             return Err(Failure::rejected(why_invalid(order).await));
         }
-        let chain = order.certificate().await.map_err(failure::of_issuer)?;
+        let chain = order
+            .certificate()
+            .await
+            .map_err(failure::from_issuer_error)?;
         chain.ok_or_else(|| Failure::interrupted("the issuer has not finished the order yet"))
     }
 
@@ -260,80 +271,89 @@ impl Attempt<'_> {
         let Self {
             shared, request, ..
         } = *self;
-        let (kind, name) = match request.challenge {
+        let (kind, challenge_name) = match request.challenge {
             Challenge::Http01 => (ChallengeType::Http01, "http-01"),
             Challenge::TlsAlpn01 => (ChallengeType::TlsAlpn01, "tls-alpn-01"),
             Challenge::Dns01 => (ChallengeType::Dns01, "dns-01"),
         };
 
         // Compute the response to each pending challenge.
-        let mut records = BTreeSet::new();
+        let mut txt_records = BTreeSet::new();
         let mut responses = AcmeChallenges::default();
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
-            let mut authorization = authorization.map_err(failure::of_issuer)?;
+            let mut authorization = authorization.map_err(failure::from_issuer_error)?;
             if authorization.status == AuthorizationStatus::Pending {
                 let challenge = authorization.challenge(kind.clone());
                 let challenge = challenge.ok_or_else(|| {
-                    Failure::rejected(format!("the issuer does not offer {name}"))
+                    Failure::rejected(format!("the issuer does not offer {challenge_name}"))
                 })?;
                 let hostname = challenge.identifier().to_string();
                 let token = challenge.token.clone();
-                let key = challenge.key_authorization();
+                let key_authorization = challenge.key_authorization();
                 match request.dns() {
                     Some(settings) => {
-                        records.insert(settings.record(&hostname, key.dns_value()));
+                        txt_records
+                            .insert(settings.record(&hostname, key_authorization.dns_value()));
                     }
-                    None => {
-                        challenges::add(&mut responses, request.challenge, hostname, token, &key)
-                            .map_err(interrupted("cannot create the response to a challenge"))?
-                    }
+                    None => challenges::add(
+                        &mut responses,
+                        request.challenge,
+                        hostname,
+                        token,
+                        &key_authorization,
+                    )
+                    .map_err(to_interruption("cannot create the response to a challenge"))?,
                 }
             }
         }
 
         // Publish the responses, and wait until they are visible.
         if let Some(settings) = request.dns() {
-            self.add_dns_records(settings, &records).await?;
+            self.add_dns_records(settings, &txt_records).await?;
         } else {
             let record = self
-                .save()
+                .save_record()
                 .await
-                .map_err(interrupted("cannot record the order"))?;
+                .map_err(to_interruption("cannot record the order"))?;
             challenges::publish(&shared.client, record, &responses)
                 .await
-                .map_err(interrupted("cannot publish the challenges"))?;
+                .map_err(to_interruption("cannot publish the challenges"))?;
             challenges::wait_until_served(&responses, &request.addresses).await;
         }
 
         // Ask the issuer to validate them.
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
-            let mut authorization = authorization.map_err(failure::of_issuer)?;
+            let mut authorization = authorization.map_err(failure::from_issuer_error)?;
             if authorization.status == AuthorizationStatus::Pending
                 && let Some(mut challenge) = authorization.challenge(kind.clone())
                 && challenge.status == ChallengeStatus::Pending
             {
-                challenge.set_ready().await.map_err(failure::of_issuer)?;
+                challenge
+                    .set_ready()
+                    .await
+                    .map_err(failure::from_issuer_error)?;
             }
         }
         Ok(())
     }
 
-    /// Adds all records before any is validated: a wildcard and its domain share a name, and
-    /// resolvers cache it.
+    /// Adds all TXT records, and waits until they are served. This must precede any validation: a
+    /// wildcard and its domain use the same record name, so the issuer's resolver could cache an
+    /// answer that lacks the second value.
     async fn add_dns_records(
         &mut self,
         settings: &DnsSettings,
         records: &BTreeSet<TxtRecord>,
     ) -> Result<(), Failure> {
         self.record.dns_records.extend(records.iter().cloned());
-        self.save()
+        self.save_record()
             .await
-            .map_err(interrupted("cannot record the order"))?;
+            .map_err(to_interruption("cannot record the order"))?;
 
-        for record in records {
-            dns::apply(&settings.provider, Change::Add, record).await?;
+        for txt_record in records {
+            dns::apply(&settings.provider, Change::Add, txt_record).await?;
         }
         dns::wait_until_served(settings, records).await;
         Ok(())
@@ -348,7 +368,7 @@ impl Attempt<'_> {
                 .record
                 .fail(failure, None, Timestamp::now(), rand::random()),
         }
-        self.save().await?;
+        self.save_record().await?;
         Ok(())
     }
 
@@ -364,11 +384,12 @@ impl Attempt<'_> {
         }
 
         let mut result = Ok(());
-        for record in std::mem::take(&mut self.record.dns_records) {
-            if let Err(failure) = dns::apply(&settings.provider, Change::Remove, &record).await {
+        for txt_record in std::mem::take(&mut self.record.dns_records) {
+            if let Err(failure) = dns::apply(&settings.provider, Change::Remove, &txt_record).await
+            {
                 warn!(secret = %request.secret, "{}", failure.message);
-                if self.record.dns_records.len() < MAX_LEFT_RECORDS {
-                    self.record.dns_records.insert(record);
+                if self.record.dns_records.len() < MAX_LEFTOVER_TXT_RECORDS {
+                    self.record.dns_records.insert(txt_record);
                 }
                 result = Err(failure);
             }
@@ -379,20 +400,20 @@ impl Attempt<'_> {
     /// Polls the order until it leaves `status`, and respects the issuer's `Retry-After`.
     async fn poll_while(&self, order: &mut Order, status: OrderStatus) -> Result<(), Failure> {
         while order.state().status == status {
-            let requested = self
+            let issuer_delay = self
                 .retry_after
                 .get()
                 .map(|time| Timestamp::now().duration_until(time));
-            let requested = requested
+            let issuer_delay = issuer_delay
                 .and_then(|delay| Duration::try_from(delay).ok())
                 .unwrap_or_default();
-            tokio::time::sleep(requested.clamp(POLL_INTERVAL, TIMEOUT)).await;
-            order.refresh().await.map_err(failure::of_issuer)?;
+            tokio::time::sleep(issuer_delay.clamp(POLL_INTERVAL, TIMEOUT)).await;
+            order.refresh().await.map_err(failure::from_issuer_error)?;
         }
         Ok(())
     }
 
-    async fn tls_secret(&self) -> Result<Option<Secret>, ClientError> {
+    async fn read_tls_secret(&self) -> Result<Option<Secret>, ClientError> {
         self.shared
             .client
             .get_opt(
@@ -403,22 +424,22 @@ impl Attempt<'_> {
     }
 
     /// Writes the record, and returns its Secret. Fails if someone else has changed or deleted it.
-    async fn save(&mut self) -> Result<&Secret, ClientError> {
+    async fn save_record(&mut self) -> Result<&Secret, ClientError> {
         let client = &self.shared.client;
         let secret = self.record.encode();
-        let written = match &self.stored {
-            Some(stored) if stored.data == secret.data => stored.clone(),
-            Some(stored) => {
+        let written = match &self.record_secret {
+            Some(record_secret) if record_secret.data == secret.data => record_secret.clone(),
+            Some(record_secret) => {
                 client
                     .replace(&Secret {
-                        metadata: stored.metadata.clone(),
+                        metadata: record_secret.metadata.clone(),
                         ..secret
                     })
                     .await?
             }
             None => client.create(&secret).await?,
         };
-        Ok(self.stored.insert(written))
+        Ok(self.record_secret.insert(written))
     }
 }
 

@@ -64,7 +64,8 @@ pub(crate) fn add(
     Ok(())
 }
 
-/// Publishes the responses for an order. `record` is the Secret of its record, and owns them.
+/// Publishes the responses for an order. `record` is the Secret that stores the state of the order.
+/// It becomes the owner of the responses, so they are garbage collected with it.
 pub(crate) async fn publish(
     client: &Client,
     record: &Secret,
@@ -146,11 +147,12 @@ async fn is_served(responses: &AcmeChallenges, address: IpAddr) -> bool {
         return tls_alpn::probe(SocketAddr::new(address, 443), hostname, certificate).await;
     }
 
-    let first = responses
+    let first_response = responses
         .http01
         .iter()
         .find_map(|(hostname, tokens)| Some((hostname, tokens.first_key_value()?)));
-    let Some((hostname, (token, expected))) = first else {
+    let Some((hostname, (token, expected))) = first_response else {
+        // No challenge is pending, so there is nothing to wait for.
         return true;
     };
     match probe_http(address, hostname, token, expected).await {

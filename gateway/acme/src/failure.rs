@@ -6,7 +6,7 @@ use acme_core::record::Failure;
 use instant_acme::Problem;
 
 /// Returns the failure for an error of a request to the issuer.
-pub(crate) fn of_issuer(error: instant_acme::Error) -> Failure {
+pub(crate) fn from_issuer_error(error: instant_acme::Error) -> Failure {
     match error {
         instant_acme::Error::Api(problem) => {
             let message = format!("the issuer refused the request: {}", describe(&problem));
@@ -16,13 +16,13 @@ pub(crate) fn of_issuer(error: instant_acme::Error) -> Failure {
                 message,
             )
         }
-        error => interrupted("the request to the issuer failed")(error),
+        error => to_interruption("the request to the issuer failed")(error),
     }
 }
 
 /// Returns a function that converts an error into a temporary failure. The message is `what`,
 /// followed by the root cause of the error.
-pub(crate) fn interrupted<E: Error + 'static>(what: &str) -> impl Fn(E) -> Failure {
+pub(crate) fn to_interruption<E: Error + 'static>(what: &str) -> impl Fn(E) -> Failure {
     move |error| {
         let mut cause: &dyn Error = &error;
         while let Some(source) = cause.source() {

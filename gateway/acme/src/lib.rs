@@ -29,7 +29,8 @@ use tracing::{Instrument as _, debug, error_span, warn};
 use crate::attempt::Shared;
 use crate::watches::Watches;
 
-/// ServiceAccount and permissions. The shared informers have their own.
+/// ServiceAccount and permissions. It needs no `list` or `watch`, because the shared informers use
+/// a different identity.
 pub const ROLE: ComponentRole = ComponentRole {
     service_account: "acme-controller",
     rules: &[
@@ -93,7 +94,8 @@ async fn reconcile_forever(client: Client, informers: InformerFactory) {
             running.insert(task.id(), secret);
         }
 
-        let mut delay = plan
+        // Time until the next plan. With `None`, only a change or the end of an attempt causes it.
+        let mut timeout = plan
             .requeue_at
             .map(|time| time_until(time).min(MAX_INTERVAL));
         for (write, event) in plan.writes {
@@ -110,8 +112,8 @@ async fn reconcile_forever(client: Client, informers: InformerFactory) {
                 }
                 Err(error) => {
                     warn!(%object, %error, "cannot update the state of a certificate, will retry");
-                    if delay.is_none_or(|delay| delay > RETRY_INTERVAL) {
-                        delay = Some(RETRY_INTERVAL);
+                    if timeout.is_none_or(|timeout| timeout > RETRY_INTERVAL) {
+                        timeout = Some(RETRY_INTERVAL);
                     }
                 }
             }
@@ -120,7 +122,7 @@ async fn reconcile_forever(client: Client, informers: InformerFactory) {
         // Wait for a reason to plan again.
         tokio::select! {
             () = watches.changed() => {}
-            () = tokio::time::sleep(delay.unwrap_or_default()), if delay.is_some() => {}
+            () = tokio::time::sleep(timeout.unwrap_or_default()), if timeout.is_some() => {}
             Some(ended) = attempts.join_next_with_id() => match ended {
                 Ok((id, ())) => {
                     running.remove(&id);

@@ -21,8 +21,8 @@ use tracing::debug;
 
 /// Name of the CRD of Gateways.
 const GATEWAY_DEFINITION: &str = "gateways.gateway.networking.k8s.io";
-/// Time to wait for the first list of Gateways. It never comes if their CRD has only other
-/// versions.
+/// Time to wait for the first list of Gateways. The list never arrives if the CRD does not serve
+/// the API version that Orlop reads.
 const GATEWAY_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Informers for the plans.
@@ -51,9 +51,9 @@ impl Watches {
     /// Starts the informers that are always needed, and waits until they are synced.
     pub async fn start(informers: InformerFactory) -> Self {
         let changed = Arc::new(Notify::new());
-        let stored = ListScope {
+        let storage_scope = ListScope {
             namespace: Some(storage::NAMESPACE.to_owned()),
-            ..of_type(storage::SECRET_TYPE)
+            ..secrets_of_type(storage::SECRET_TYPE)
         };
         let crds = RestMapping::new(
             "apiextensions.k8s.io",
@@ -64,7 +64,7 @@ impl Watches {
         );
 
         let ingresses = Watch::new(informers.get(ListScope::all()), &changed);
-        let storage = Watch::new(informers.get(stored), &changed);
+        let storage = Watch::new(informers.get(storage_scope), &changed);
         let definitions = Watch::new(informers.metadata(crds, ListScope::all()), &changed);
         tokio::join!(
             ingresses.informer.synced(),
@@ -127,9 +127,9 @@ impl Watches {
         if self.secrets.is_none() && sources.iter().any(Source::has_issuer) {
             let fragments = ListScope {
                 namespace: Some(fragment::NAMESPACE.to_owned()),
-                ..of_type(fragment::SECRET_TYPE)
+                ..secrets_of_type(fragment::SECRET_TYPE)
             };
-            let scopes = [of_type(tls_secret::TYPE), fragments];
+            let scopes = [secrets_of_type(tls_secret::TYPE), fragments];
             let watches = scopes.map(|scope| Watch::new(self.informers.get(scope), &self.changed));
             for watch in &watches {
                 watch.informer.synced().await;
@@ -149,7 +149,7 @@ impl Watches {
     }
 }
 
-fn of_type(secret_type: &str) -> ListScope {
+fn secrets_of_type(secret_type: &str) -> ListScope {
     ListScope::fields(format!("type={secret_type}"))
 }
 

@@ -33,7 +33,7 @@ pub(crate) struct Condition {
 }
 
 /// Returns the write that sets or removes the condition of a source. `None` if nothing changes.
-pub(crate) fn write(
+pub(crate) fn update(
     source: &Source,
     condition: Option<&Condition>,
     now: Timestamp,
@@ -91,14 +91,14 @@ impl Condition {
         } else {
             "False"
         };
-        let new = json!({
+        let new_condition = json!({
             "type": CONDITION,
             "status": status,
             "reason": format!("{:?}", self.reason),
             "message": self.message,
             "observedGeneration": source.generation.unwrap_or_default(),
         });
-        condition::replacing(new, existing, &api::time::format(now))
+        condition::replacing(new_condition, existing, &api::time::format(now))
     }
 
     /// Returns the event that reports this condition.

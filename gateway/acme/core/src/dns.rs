@@ -100,7 +100,7 @@ pub struct SettingError {
 /// Reads the keys of an issuer's Secret.
 struct Reader<'a>(&'a dyn Fn(&str) -> Option<String>);
 
-fn dns_name(text: &str) -> Option<String> {
+fn parse_dns_name(text: &str) -> Option<String> {
     let name = text.trim_end_matches('.').to_ascii_lowercase();
     // Unlike Kubernetes names, DNS names may contain underscores.
     if api::names::is_dns1123_subdomain(&name.replace('_', "a")) {
@@ -111,7 +111,7 @@ fn dns_name(text: &str) -> Option<String> {
 }
 
 /// Parses an IP address with an optional port.
-fn socket_address(text: &str) -> Option<SocketAddr> {
+fn parse_socket_address(text: &str) -> Option<SocketAddr> {
     if let Ok(address) = text.parse() {
         return Some(address);
     }
@@ -119,25 +119,27 @@ fn socket_address(text: &str) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, PORT))
 }
 
-fn socket_addresses(list: &str) -> Option<Vec<SocketAddr>> {
+fn parse_socket_addresses(list: &str) -> Option<Vec<SocketAddr>> {
     list.split(',')
-        .map(|item| socket_address(item.trim()))
+        .map(|item| parse_socket_address(item.trim()))
         .collect()
 }
 
-fn propagation_seconds(text: &str) -> Option<u64> {
+fn parse_propagation_seconds(text: &str) -> Option<u64> {
     text.parse()
         .ok()
         .filter(|seconds| *seconds <= MAX_PROPAGATION_SECONDS)
 }
 
-fn host_and_port(text: &str) -> Option<String> {
-    match (socket_address(text), text.split_once(':')) {
+fn parse_host_and_port(text: &str) -> Option<String> {
+    match (parse_socket_address(text), text.split_once(':')) {
         (Some(address), _) => Some(address.to_string()),
-        (None, Some((host, port))) => {
-            Some(format!("{}:{}", dns_name(host)?, port.parse::<u16>().ok()?))
-        }
-        (None, None) => Some(format!("{}:{PORT}", dns_name(text)?)),
+        (None, Some((host, port))) => Some(format!(
+            "{}:{}",
+            parse_dns_name(host)?,
+            port.parse::<u16>().ok()?
+        )),
+        (None, None) => Some(format!("{}:{PORT}", parse_dns_name(text)?)),
     }
 }
 
@@ -156,7 +158,7 @@ fn token(text: &str) -> Option<String> {
 }
 
 /// Parses a name such as `hmac-sha256`, or cert-manager's spelling `HMACSHA256`.
-fn tsig_algorithm(text: &str) -> Option<TsigAlgorithm> {
+fn parse_tsig_algorithm(text: &str) -> Option<TsigAlgorithm> {
     match text.to_ascii_lowercase().replace(['-', '.'], "").as_str() {
         "hmacsha256" => Some(TsigAlgorithm::Sha256),
         "hmacsha384" => Some(TsigAlgorithm::Sha384),
@@ -165,7 +167,7 @@ fn tsig_algorithm(text: &str) -> Option<TsigAlgorithm> {
     }
 }
 
-fn tsig_secret(text: &str) -> Option<Vec<u8>> {
+fn parse_tsig_secret(text: &str) -> Option<Vec<u8>> {
     // Error ignored: it could quote the secret, and the caller reports the invalid setting.
     let secret = STANDARD.decode(text).ok()?;
     if secret.is_empty() {
@@ -178,28 +180,30 @@ fn tsig_secret(text: &str) -> Option<Vec<u8>> {
 // === impl DnsSettings ===
 
 impl DnsSettings {
-    /// Reads the settings; `None` if they name no provider. `text` returns the value of a key.
-    pub(crate) fn new(text: &dyn Fn(&str) -> Option<String>) -> Result<Option<Self>, SettingError> {
-        let read = Reader(text);
-        let provider = match text("dns-provider").as_deref() {
+    /// Reads the settings; `None` if they name no provider. `lookup` returns the value of a key.
+    pub(crate) fn new(
+        lookup: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<Option<Self>, SettingError> {
+        let reader = Reader(lookup);
+        let provider = match lookup("dns-provider").as_deref() {
             None => return Ok(None),
             Some("rfc2136") => Provider::Rfc2136 {
-                server: read.required(
+                server: reader.required(
                     "dns-server",
                     "a host, or a host and a port",
-                    host_and_port,
+                    parse_host_and_port,
                 )?,
-                key: read.tsig_key()?,
+                key: reader.tsig_key()?,
             },
             Some("cloudflare") => Provider::Cloudflare {
-                url: read
+                url: reader
                     .optional("dns-url", "a URL", url)?
                     .unwrap_or_else(|| CLOUDFLARE_URL.to_owned()),
-                token: read.required("dns-token", "an API token", token)?,
+                token: reader.required("dns-token", "an API token", token)?,
             },
             Some("webhook") => Provider::Webhook {
-                url: read.required("dns-url", "a URL", url)?,
-                token: read.optional("dns-token", "a bearer token", token)?,
+                url: reader.required("dns-url", "a URL", url)?,
+                token: reader.optional("dns-token", "a bearer token", token)?,
             },
             Some(_) => {
                 return Err(SettingError {
@@ -209,16 +213,16 @@ impl DnsSettings {
             }
         };
 
-        let seconds = read.optional(
+        let seconds = reader.optional(
             "dns-propagation-seconds",
             "a number up to 1800",
-            propagation_seconds,
+            parse_propagation_seconds,
         )?;
-        let alias = read.optional("dns-alias", "a DNS name", dns_name)?;
-        let resolvers = read.optional(
+        let alias = reader.optional("dns-alias", "a DNS name", parse_dns_name)?;
+        let resolvers = reader.optional(
             "dns-resolvers",
             "IP addresses, separated by commas",
-            socket_addresses,
+            parse_socket_addresses,
         )?;
 
         Ok(Some(Self {
@@ -256,6 +260,7 @@ impl TxtRecord {
 // === impl Reader ===
 
 impl Reader<'_> {
+    /// Parses the value of `key`, if it is set. `expected` describes a valid value in the error.
     fn optional<T>(
         &self,
         key: &'static str,
@@ -284,15 +289,15 @@ impl Reader<'_> {
         let algorithm = self.optional(
             "tsig-algorithm",
             "hmac-sha256, hmac-sha384 or hmac-sha512",
-            tsig_algorithm,
+            parse_tsig_algorithm,
         )?;
         Ok(TsigKey {
-            name: self.required("tsig-key-name", "the name of the key", dns_name)?,
+            name: self.required("tsig-key-name", "the name of the key", parse_dns_name)?,
             algorithm: algorithm.unwrap_or(TsigAlgorithm::Sha256),
             secret: self.required(
                 "tsig-secret",
                 "the secret of the key in base64",
-                tsig_secret,
+                parse_tsig_secret,
             )?,
         })
     }

@@ -10,14 +10,15 @@ use crate::storage;
 
 /// Name of the issuer that `kubernetes.io/tls-acme` selects.
 pub(crate) const DEFAULT: &str = "default";
-/// Issuer that [`DEFAULT`] stands for unless it has its own Secret. This keeps tenants from using
-/// `default` to bypass the restrictions on `letsencrypt`.
-pub(crate) const DEFAULT_ALIAS: &str = "letsencrypt";
+/// Issuer that is used in place of [`DEFAULT`] while the Secret `acme-issuer-default` does not
+/// exist. If an administrator has disabled `letsencrypt` or limited it to some namespaces, tenants
+/// therefore cannot get around that by asking for `default`.
+pub(crate) const DEFAULT_FALLBACK: &str = "letsencrypt";
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 /// Names and directories of the issuers that need no configuration.
 const BUILT_IN: [(&str, &str); 3] = [
     (DEFAULT, LETS_ENCRYPT),
-    (DEFAULT_ALIAS, LETS_ENCRYPT),
+    (DEFAULT_FALLBACK, LETS_ENCRYPT),
     (
         "letsencrypt-staging",
         "https://acme-staging-v02.api.letsencrypt.org/directory",
@@ -27,7 +28,7 @@ const BUILT_IN: [(&str, &str); 3] = [
 /// ACME server, with the settings of the cluster's account there.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Issuer {
-    /// URL of the directory.
+    /// URL of the ACME directory, which lists the endpoints of the server.
     pub directory: String,
     /// Contact address of the account.
     pub email: Option<String>,
@@ -88,11 +89,11 @@ impl Issuer {
     /// Fails if the issuer does not exist, is disabled, or has an invalid setting. Tenants see the
     /// message, so it never quotes the Secret.
     pub fn new(name: &str, secret: Option<&Secret>) -> Result<Self, IssuerError> {
-        let text = |key: &str| {
+        let setting = |key: &str| {
             let bytes = storage::value(secret?, key)?;
             Some(String::from_utf8_lossy(bytes).trim().to_owned())
         };
-        let built_in = BUILT_IN
+        let built_in_directory = BUILT_IN
             .iter()
             .find(|(known, _)| *known == name)
             .map(|(_, url)| (*url).to_owned());
@@ -101,7 +102,7 @@ impl Issuer {
             problem,
         };
 
-        let directory = match text("directory").or(built_in) {
+        let directory = match setting("directory").or(built_in_directory) {
             None => return Err(unusable(IssuerProblem::Missing)),
             Some(url) if url.is_empty() => return Err(unusable(IssuerProblem::Disabled)),
             Some(url) if !url.starts_with("https://") => {
@@ -110,23 +111,25 @@ impl Issuer {
             Some(url) => url,
         };
 
-        let key = text("eab-hmac-key").map(|key| URL_SAFE_NO_PAD.decode(key.trim_end_matches('=')));
-        let external_account = match (text("eab-key-id"), key) {
+        let key =
+            setting("eab-hmac-key").map(|key| URL_SAFE_NO_PAD.decode(key.trim_end_matches('=')));
+        let external_account = match (setting("eab-key-id"), key) {
             (None, None) => None,
             (Some(id), Some(Ok(key))) => Some((id, key)),
             _ => return Err(unusable(IssuerProblem::ExternalAccount)),
         };
 
-        let allows_shared_hostnames = text("shared-hostnames").is_some_and(|value| value == "true");
+        let allows_shared_hostnames =
+            setting("shared-hostnames").is_some_and(|value| value == "true");
         Ok(Self {
             directory,
-            email: text("email"),
-            ca_pem: text("ca.crt"),
+            email: setting("email"),
+            ca_pem: setting("ca.crt"),
             external_account,
             allows_shared_hostnames,
-            namespaces: text("namespaces")
+            namespaces: setting("namespaces")
                 .map(|list| list.split(',').map(|name| name.trim().to_owned()).collect()),
-            dns: DnsSettings::new(&text).map_err(|error| unusable(IssuerProblem::Dns(error)))?,
+            dns: DnsSettings::new(&setting).map_err(|error| unusable(IssuerProblem::Dns(error)))?,
         })
     }
 

@@ -80,9 +80,10 @@ pub struct Plan {
 struct Planner<'a> {
     snapshot: &'a Snapshot<'a>,
     now: Timestamp,
+    /// Which namespace has claimed which hostname, among the sources that Orlop serves.
     owners: Owners,
-    /// Sources that Orlop does not serve, which therefore have no claims, each with a hostname. The
-    /// key is that hostname without its first label.
+    /// Hostnames of the sources that Orlop does not serve, which are missing from `owners`. They
+    /// are grouped by parent domain, so that a wildcard is next to the names that it covers.
     unserved: BTreeMap<&'a str, Vec<(&'a str, &'a Source)>>,
     /// Namespace of each recent order, and the time until which it counts.
     orders: Vec<(String, Timestamp)>,
@@ -104,7 +105,7 @@ pub fn plan(snapshot: &Snapshot<'_>, now: Timestamp) -> Plan {
     // Ingress.
     let mut sources = Vec::new();
     for source in snapshot.sources {
-        if source.is_implicit && !planner.owners.has_record(source.uid()) {
+        if source.has_implicit_issuer && !planner.owners.has_record(source.uid()) {
             sources.push(source.without_issuer());
         } else {
             sources.push(source.clone());
@@ -119,7 +120,7 @@ pub fn plan(snapshot: &Snapshot<'_>, now: Timestamp) -> Plan {
             .map(|(_, record)| record)
             .unwrap_or_default();
         let (reason, message) = match request {
-            Ok(request) => planner.certificate(record.for_request(&request), request),
+            Ok(request) => planner.plan_certificate(record.for_request(&request), request),
             Err(error) => (Reason::InvalidRequest, error.to_string()),
         };
         let name: String = secret.name.chars().take(MAX_NAME_CHARS).collect();
@@ -128,7 +129,7 @@ pub fn plan(snapshot: &Snapshot<'_>, now: Timestamp) -> Plan {
     }
 
     for source in &sources {
-        planner.report(source, &conditions);
+        planner.update_condition(source, &conditions);
     }
 
     // Nothing asks for the remaining records. Delete them once they are no longer needed.
@@ -136,7 +137,7 @@ pub fn plan(snapshot: &Snapshot<'_>, now: Timestamp) -> Plan {
         for (secret, record) in records.into_values() {
             if record
                 .needed_until()
-                .is_none_or(|time| planner.is_due(time))
+                .is_none_or(|time| planner.is_due_or_requeue(time))
             {
                 planner.plan.writes.push((ApiWrite::delete(secret), None));
             }
@@ -146,7 +147,7 @@ pub fn plan(snapshot: &Snapshot<'_>, now: Timestamp) -> Plan {
 }
 
 /// Returns a hostname without its first label.
-fn parent(hostname: &str) -> &str {
+fn parent_domain(hostname: &str) -> &str {
     let (_, domain) = hostname.split_once('.').unwrap_or_default();
     domain
 }
@@ -179,7 +180,7 @@ impl<'a> Planner<'a> {
             }
             for hostname in &source.hostnames {
                 unserved
-                    .entry(parent(hostname))
+                    .entry(parent_domain(hostname))
                     .or_default()
                     .push((hostname.as_str(), source));
             }
@@ -205,42 +206,45 @@ impl<'a> Planner<'a> {
     }
 
     /// Starts an attempt for a request if it needs one, and returns the state of its certificate.
-    fn certificate(&mut self, record: Record, request: Request) -> (Reason, String) {
+    fn plan_certificate(&mut self, record: Record, request: Request) -> (Reason, String) {
         let secret = self.snapshot.tls_secrets.get(&request.secret);
         let certificate = match Contents::of(secret, &request) {
             Contents::Foreign => return (Reason::SecretNotOwned, Failure::not_owned().message),
-            Contents::Missing => return self.order(&record, request),
+            Contents::Missing => return self.plan_order(&record, request),
             Contents::Certificate(certificate) => certificate,
         };
 
-        let valid = format!("the certificate is valid until {}", certificate.not_after);
-        if !self.is_due(certificate.renew_at) {
-            let mut message = format!("{valid}, and is renewed at {}", certificate.renew_at);
-            if let Some(problem) = self.clean_up(&record, request) {
+        let validity = format!("the certificate is valid until {}", certificate.not_after);
+        if !self.is_due_or_requeue(certificate.renew_at) {
+            let mut message = format!("{validity}, and is renewed at {}", certificate.renew_at);
+            if let Some(problem) = self.plan_dns_cleanup(&record, request) {
                 message = format!("{message}; {problem}");
             }
             return (Reason::Issued, message);
         }
 
-        let (reason, why) = self.order(&record, request);
-        if self.is_due(certificate.not_after) {
-            (reason, format!("the certificate has expired; {why}"))
+        let (reason, explanation) = self.plan_order(&record, request);
+        if self.is_due_or_requeue(certificate.not_after) {
+            (
+                reason,
+                format!("the certificate has expired; {explanation}"),
+            )
         } else if reason == Reason::Pending {
-            (Reason::Issued, format!("{valid}; {why}"))
+            (Reason::Issued, format!("{validity}; {explanation}"))
         } else {
-            (Reason::RenewalFailed, format!("{valid}; {why}"))
+            (Reason::RenewalFailed, format!("{validity}; {explanation}"))
         }
     }
 
     /// Starts an attempt unless something prevents it, and returns the state of the order.
-    fn order(&mut self, record: &Record, request: Request) -> (Reason, String) {
-        if let Some(why) = self.conflict(record, &request) {
-            return (Reason::HostnameConflict, why);
+    fn plan_order(&mut self, record: &Record, request: Request) -> (Reason, String) {
+        if let Some(explanation) = self.find_conflict(record, &request) {
+            return (Reason::HostnameConflict, explanation);
         }
         if request.addresses.is_empty() && request.dns().is_none() {
-            let why =
+            let explanation =
                 "waiting for an IP address in the status; check that the class is served by Orlop";
-            return (Reason::Pending, why.to_owned());
+            return (Reason::Pending, explanation.to_owned());
         }
 
         // Unlike the other challenges, DNS-01 does not prove that requests for a name reach the
@@ -252,9 +256,9 @@ impl<'a> Planner<'a> {
                 .is_none()
         };
         if needs_claims && let Some(name) = request.hostnames.iter().find(is_unclaimed) {
-            let why =
+            let explanation =
                 format!("waiting until {name} is served; check that the class is served by Orlop");
-            return (Reason::Pending, why);
+            return (Reason::Pending, explanation);
         }
 
         if self.may_start(record, &request) {
@@ -272,7 +276,7 @@ impl<'a> Planner<'a> {
                     format!("there were {limit}; next attempt at {until}"),
                 );
             }
-            self.start(request);
+            self.start_within_limits(request);
         }
 
         let Some((failure, retry_at)) = record.failure() else {
@@ -291,12 +295,12 @@ impl<'a> Planner<'a> {
 
     /// Starts an attempt that removes the TXT records of a finished order, if any are left. Returns
     /// its last failure.
-    fn clean_up<'r>(&mut self, record: &'r Record, request: Request) -> Option<&'r str> {
+    fn plan_dns_cleanup<'r>(&mut self, record: &'r Record, request: Request) -> Option<&'r str> {
         if record.dns_records.is_empty() || request.issuer.dns.is_none() {
             return None;
         }
         if self.may_start(record, &request) {
-            self.start(Request {
+            self.start_within_limits(Request {
                 is_cleanup: true,
                 ..request
             });
@@ -309,13 +313,13 @@ impl<'a> Planner<'a> {
         let is_due = !record.is_backing_off(self.now)
             || record
                 .failure()
-                .is_none_or(|(_, retry_at)| self.is_due(*retry_at));
+                .is_none_or(|(_, retry_at)| self.is_due_or_requeue(*retry_at));
         is_due && !self.snapshot.running.contains(&request.secret)
     }
 
     /// Returns why a hostname of the request may belong to another tenant, or `None` if there is no
     /// conflict.
-    fn conflict(&self, record: &Record, request: &Request) -> Option<String> {
+    fn find_conflict(&self, record: &Record, request: &Request) -> Option<String> {
         if request.issuer.allows_shared_hostnames {
             return None;
         }
@@ -351,8 +355,9 @@ impl<'a> Planner<'a> {
         }
 
         // Look for an older object in another namespace that another controller serves.
+        // The rank gives the age of this namespace's claim. Without a claim, any object is older.
         let rank = self.owners.certificate_rank(namespace, hostname);
-        for &(name, source) in self.unserved.get(parent(hostname))? {
+        for &(name, source) in self.unserved.get(parent_domain(hostname))? {
             let overlaps = name == hostname || name.starts_with('*') || hostname.starts_with('*');
             let is_older = rank.is_none_or(|rank| source.created < rank);
             if overlaps && is_older && *source.target.key.namespace != *namespace {
@@ -379,7 +384,7 @@ impl<'a> Planner<'a> {
 
     /// Starts an attempt, unless too many are running. That needs no timer, because the end of any
     /// attempt triggers the next plan.
-    fn start(&mut self, request: Request) {
+    fn start_within_limits(&mut self, request: Request) {
         let planned = self.plan.attempts.iter().map(|attempt| &attempt.secret);
         let running = self.snapshot.running.iter().chain(planned);
         let in_cluster = running.clone().count();
@@ -393,21 +398,21 @@ impl<'a> Planner<'a> {
     }
 
     /// Updates the condition of a source from the states of its certificates.
-    fn report(&mut self, source: &Source, certificates: &BTreeMap<ObjectKey, Condition>) {
+    fn update_condition(&mut self, source: &Source, certificates: &BTreeMap<ObjectKey, Condition>) {
         let condition = if source.has_issuer() {
             Some(worst_condition(source, certificates))
         } else {
             None
         };
 
-        if let Some(write) = condition::write(source, condition.as_ref(), self.now) {
+        if let Some(write) = condition::update(source, condition.as_ref(), self.now) {
             let event = condition.map(|condition| condition.event(source));
             self.plan.writes.push((write, event));
         }
     }
 
     /// Returns whether a time has come. If not, requests a plan for that time.
-    fn is_due(&mut self, time: Timestamp) -> bool {
+    fn is_due_or_requeue(&mut self, time: Timestamp) -> bool {
         self.requeue_at(time);
         time <= self.now
     }

@@ -52,8 +52,8 @@ pub struct Record {
     request: String,
     /// Order that the next attempt continues.
     pub order: Option<PendingOrder>,
-    /// Records of challenges that may exist in DNS. They are noted before they are added, and
-    /// removed after the order.
+    /// TXT records that may exist in DNS. Each is listed here before it is created, so that it is
+    /// removed after the order even if the server crashes in between.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub dns_records: BTreeSet<TxtRecord>,
     /// Times of the recent orders.
@@ -118,8 +118,9 @@ fn add_delay(time: Timestamp, delay: Duration) -> Timestamp {
     time.unwrap_or(Timestamp::MAX)
 }
 
-/// Returns whether an order that counts against the limits `until` a time still counts. An order
-/// that was recorded in the future, because a clock was ahead, does not count.
+/// Returns whether an order still counts against the limits. `until` is the end of its
+/// [`ORDER_WINDOW`]. An order that was recorded in the future, because a clock was ahead, does not
+/// count.
 pub(crate) fn is_counted(until: Timestamp, now: Timestamp) -> bool {
     now < until && until <= add_delay(now, ORDER_WINDOW + MAX_CLOCK_SKEW)
 }
@@ -171,10 +172,10 @@ impl Record {
     /// Whether the delay after a failure still lasts. It ends if the failure was recorded while the
     /// clock was ahead.
     pub fn is_backing_off(&self, now: Timestamp) -> bool {
-        let was_set_back = self
+        let clock_was_set_back = self
             .failed_at
             .is_some_and(|time| time > add_delay(now, MAX_CLOCK_SKEW));
-        !was_set_back
+        !clock_was_set_back
             && self
                 .failure
                 .as_ref()
@@ -212,7 +213,7 @@ impl Record {
         }
 
         // Back off exponentially, and add up to 20% of jitter.
-        let ((first, longest), count) = match failure.kind {
+        let ((initial_delay, max_delay), count) = match failure.kind {
             FailureKind::Interrupted | FailureKind::NotOwned => {
                 (INTERRUPTION_BACKOFF, &mut self.interruptions)
             }
@@ -220,11 +221,11 @@ impl Record {
                 (REJECTION_BACKOFF, &mut self.rejections)
             }
         };
-        let delay = exponential(first, longest, *count).mul_f64(1.0 + jitter / 5.0);
+        let delay = exponential(initial_delay, max_delay, *count).mul_f64(1.0 + jitter / 5.0);
         *count = count.saturating_add(1);
 
         // Wait at least as long as the issuer asked. The added second makes up for rounding down.
-        let requested = match retry_after {
+        let issuer_retry_at = match retry_after {
             Some(time) => {
                 add_delay(time, Duration::from_secs(1)).min(add_delay(now, MAX_RETRY_AFTER))
             }
@@ -233,7 +234,7 @@ impl Record {
 
         failure.message = failure.message.chars().take(MAX_MESSAGE_CHARS).collect();
         self.failed_at = Some(now);
-        self.failure = Some((failure, add_delay(now, delay).max(requested)));
+        self.failure = Some((failure, add_delay(now, delay).max(issuer_retry_at)));
     }
 
     /// Returns the times until which the orders count against the limits.
@@ -243,13 +244,13 @@ impl Record {
             .map(|time| add_delay(*time, ORDER_WINDOW))
     }
 
-    /// Returns the time until which the record is needed without a request: deleting an Ingress
-    /// must not reset limits.
+    /// Returns until when the record must be kept after nothing asks for its certificate any more,
+    /// or `None` if it can be deleted now. Otherwise recreating an Ingress would reset its limits.
     pub(crate) fn needed_until(&self) -> Option<Timestamp> {
-        let counted = self.counted_until().max()?;
+        let counted_until = self.counted_until().max()?;
         match &self.failure {
-            Some((_, retry_at)) => Some(counted.max(*retry_at)),
-            None => Some(counted),
+            Some((_, retry_at)) => Some(counted_until.max(*retry_at)),
+            None => Some(counted_until),
         }
     }
 }

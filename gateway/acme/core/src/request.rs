@@ -36,7 +36,8 @@ pub struct Request {
     pub addresses: BTreeSet<IpAddr>,
     /// Whether the certificate exists, and the attempt only removes the TXT records of its order.
     pub is_cleanup: bool,
-    /// UID of the first source that is a Gateway.
+    /// UID of the first source that is a Gateway, or `None` if all are Ingresses. A Gateway may get
+    /// certificates for the hostnames of its routes in other namespaces.
     pub(crate) gateway: Option<String>,
 }
 
@@ -99,10 +100,12 @@ pub(crate) fn collect(
         }
     }
 
-    let mut counts = BTreeMap::new();
+    let mut count_by_namespace = BTreeMap::new();
     let mut requests = BTreeMap::new();
     for (secret, users) in users {
-        let count = counts.entry(secret.namespace.clone()).or_insert(0);
+        let count = count_by_namespace
+            .entry(secret.namespace.clone())
+            .or_insert(0);
         *count += 1;
         let request = if *count > MAX_PER_NAMESPACE {
             Err(RequestError::TooMany)
@@ -144,27 +147,32 @@ impl Request {
                 .iter()
                 .filter_map(|source| source.secrets.get(&*secret.name))
         };
-        let mut names = wanted()
+        let mut issuer_names = wanted()
             .flat_map(|wanted| &wanted.issuers)
             .map(String::as_str);
         let mut challenges = sources.iter().map(|source| source.challenge.as_deref());
-        let name = names.next();
+        let issuer_name = issuer_names.next();
         let challenge = challenges.next().flatten();
-        if names.any(|other| Some(other) != name) || challenges.any(|other| other != challenge) {
+        if issuer_names.any(|other| Some(other) != issuer_name)
+            || challenges.any(|other| other != challenge)
+        {
             return Err(RequestError::ConflictingSettings);
         }
 
         // Look up the issuer, and check that the namespace may use it.
-        let name = name.filter(|name| api::names::is_dns1123_label(name));
-        let name = name.ok_or(RequestError::IssuerName)?;
-        let configuration =
-            |name: &str| settings.get_by_name(storage::NAMESPACE, &issuer::secret_name(name));
-        let name = if name == issuer::DEFAULT && configuration(name).is_none() {
-            issuer::DEFAULT_ALIAS
-        } else {
-            name
+        let issuer_name =
+            issuer_name.filter(|issuer_name| api::names::is_dns1123_label(issuer_name));
+        let issuer_name = issuer_name.ok_or(RequestError::IssuerName)?;
+        let issuer_secret = |issuer_name: &str| {
+            settings.get_by_name(storage::NAMESPACE, &issuer::secret_name(issuer_name))
         };
-        let issuer = Issuer::new(name, configuration(name))?;
+        let issuer_name = if issuer_name == issuer::DEFAULT && issuer_secret(issuer_name).is_none()
+        {
+            issuer::DEFAULT_FALLBACK
+        } else {
+            issuer_name
+        };
+        let issuer = Issuer::new(issuer_name, issuer_secret(issuer_name))?;
         if let Some(allowed) = &issuer.namespaces
             && !allowed
                 .iter()

@@ -42,7 +42,7 @@ pub struct Source {
     has_issuer: bool,
     /// Whether only [`TLS_ACME_ANNOTATION`] asks for certificates, which other controllers obey
     /// too.
-    pub(crate) is_implicit: bool,
+    pub(crate) has_implicit_issuer: bool,
     /// Value of [`CHALLENGE_ANNOTATION`].
     pub(crate) challenge: Option<String>,
     /// All hostnames, also those without TLS.
@@ -84,7 +84,7 @@ impl Source {
             generation: object.metadata().generation,
             created: object.creation_timestamp().as_second(),
             has_issuer: annotation(ISSUER_ANNOTATION).is_some() && !object.is_terminating(),
-            is_implicit: false,
+            has_implicit_issuer: false,
             challenge: annotation(CHALLENGE_ANNOTATION),
             hostnames: BTreeSet::new(),
             secrets: BTreeMap::new(),
@@ -116,14 +116,14 @@ impl Source {
 
         // `kubernetes.io/tls-acme` selects the default issuer, unless the Ingress is meant for
         // cert-manager.
-        let named = ingress.annotation(ISSUER_ANNOTATION);
-        source.is_implicit = named.is_none()
+        let named_issuer = ingress.annotation(ISSUER_ANNOTATION);
+        source.has_implicit_issuer = named_issuer.is_none()
             && ingress.annotation(TLS_ACME_ANNOTATION) == Some("true")
             && CERT_MANAGER_ANNOTATIONS
                 .iter()
                 .all(|name| ingress.annotation(name).is_none());
-        source.has_issuer |= source.is_implicit && !ingress.is_terminating();
-        let issuer = named.unwrap_or(issuer::DEFAULT);
+        source.has_issuer |= source.has_implicit_issuer && !ingress.is_terminating();
+        let issuer = named_issuer.unwrap_or(issuer::DEFAULT);
 
         for tls in spec.tls.iter().flatten() {
             let hosts = || tls.hosts.iter().flatten().cloned();
@@ -132,18 +132,18 @@ impl Source {
                 && let Some(secret) = &tls.secret_name
                 && !secret.is_empty()
             {
-                source.request(secret, issuer, hosts());
+                source.add_certificate(secret, issuer, hosts());
             }
         }
 
-        let points = ingress
+        let load_balancers = ingress
             .status
             .as_ref()
             .and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
-        source.addresses = points
+        source.addresses = load_balancers
             .into_iter()
             .flatten()
-            .filter_map(|point| point.ip.as_ref()?.parse().ok())
+            .filter_map(|load_balancer| load_balancer.ip.as_ref()?.parse().ok())
             .collect();
         source
     }
@@ -179,10 +179,11 @@ impl Source {
             let Some(reference) = listener.tls.certificate_refs.first() else {
                 continue;
             };
-            let is_own_secret = (reference.is("", "Secret") || reference.is("", ""))
+            // The empty group is the core API group, and an empty kind defaults to Secret.
+            let is_local_secret = (reference.is("", "Secret") || reference.is("", ""))
                 && reference.namespace_or(gateway.namespace()) == gateway.namespace();
-            if is_own_secret && listener.tls.mode != "Passthrough" {
-                source.request(&reference.name, issuer, hostnames);
+            if is_local_secret && listener.tls.mode != "Passthrough" {
+                source.add_certificate(&reference.name, issuer, hostnames);
             }
         }
 
@@ -193,7 +194,12 @@ impl Source {
         source
     }
 
-    fn request(&mut self, secret: &str, issuer: &str, hostnames: impl IntoIterator<Item = String>) {
+    fn add_certificate(
+        &mut self,
+        secret: &str,
+        issuer: &str,
+        hostnames: impl IntoIterator<Item = String>,
+    ) {
         let wanted = self.secrets.entry(secret.to_owned()).or_default();
         wanted.hostnames.extend(hostnames);
         wanted.issuers.insert(issuer.to_owned());

@@ -79,16 +79,16 @@ pub fn check_issued(
 ) -> Result<(), ChainError> {
     match Certificate::parse(chain_pem.as_bytes(), request) {
         None => Err(ChainError::MissingHostnames),
-        // Issuers return the same order for the same hostnames, also if another Secret has started
-        // it.
+        // An issuer reuses an order for the same hostnames. If another Secret has completed that
+        // order, the certificate has the key of that Secret.
         Some(issued) if issued.public_key != public_key => Err(ChainError::OtherKey),
         Some(issued) if issued.renew_at <= now => Err(ChainError::DueForRenewal),
         Some(_) => Ok(()),
     }
 }
 
-/// Returns the write that stores a certificate. It fails if the Secret is no longer `existing`.
-/// `None` if the Secret belongs to someone else.
+/// Returns the write that stores a certificate. The API server rejects the write if the Secret has
+/// changed since `existing` was read. Returns `None` if the Secret belongs to someone else.
 pub fn write(
     request: &Request,
     existing: Option<&Secret>,

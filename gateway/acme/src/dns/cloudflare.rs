@@ -22,21 +22,21 @@ pub(super) async fn apply(
     record: &TxtRecord,
 ) -> Result<(), Failure> {
     let api = Api { url, token };
-    let records = format!("zones/{}/dns_records", api.zone(record).await?);
+    let records_path = format!("zones/{}/dns_records", api.find_zone_id(record).await?);
 
     // Look for the record first, so that repeating a change has no effect.
-    let query = format!("{records}?type=TXT&name={}&per_page=500", record.name);
+    let query = format!("{records_path}?type=TXT&name={}&per_page=500", record.name);
     let listed = api.call(Method::GET, &query, None).await?;
-    let existing = find_record_id(&listed, &record.value);
+    let existing_id = find_record_id(&listed, &record.value);
 
-    match (change, existing) {
+    match (change, existing_id) {
         (Change::Add, None) => {
             let content = format!("\"{}\"", record.value);
             let body = json!({"type": "TXT", "name": record.name, "content": content, "ttl": TTL});
-            api.call(Method::POST, &records, Some(body)).await?;
+            api.call(Method::POST, &records_path, Some(body)).await?;
         }
         (Change::Remove, Some(id)) => {
-            api.call(Method::DELETE, &format!("{records}/{id}"), None)
+            api.call(Method::DELETE, &format!("{records_path}/{id}"), None)
                 .await?;
         }
         (Change::Add, Some(_)) | (Change::Remove, None) => {}
@@ -62,7 +62,7 @@ fn find_record_id<'a>(records: &'a Value, value: &str) -> Option<&'a str> {
 impl Api<'_> {
     /// Returns the ID of the zone of a record. The API is asked, because the host's resolver may
     /// see another zone.
-    async fn zone(&self, record: &TxtRecord) -> Result<String, Failure> {
+    async fn find_zone_id(&self, record: &TxtRecord) -> Result<String, Failure> {
         for zone in record.zones() {
             // Skip top-level domains and names such as `_acme-challenge.example.com`.
             if !zone.contains('.') || zone.contains('_') {

@@ -13,12 +13,12 @@ use tokio::net::{TcpStream, ToSocketAddrs};
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Parses a name that has no final dot as a fully qualified name.
-pub(super) fn absolute(name: &str) -> io::Result<Name> {
+pub(super) fn fully_qualified(name: &str) -> io::Result<Name> {
     Name::from_ascii(format!("{name}.")).map_err(io::Error::other)
 }
 
 /// Returns a message with one question.
-pub(super) fn question(name: Name, kind: RecordType) -> Message {
+pub(super) fn query_message(name: Name, kind: RecordType) -> Message {
     let mut message = Message::query();
     message.queries.push(Query::query(name, kind));
     message

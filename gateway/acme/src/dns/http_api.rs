@@ -9,7 +9,7 @@ use http_body_util::{BodyExt as _, Limited};
 use serde_json::Value;
 use tracing::debug;
 
-use crate::failure::interrupted;
+use crate::failure::to_interruption;
 use crate::transport::client_builder;
 
 /// Timeout of a request.
@@ -32,7 +32,7 @@ pub(super) async fn send(
     }
     let mut request = builder
         .build()
-        .map_err(interrupted("cannot load the CA certificates"))?
+        .map_err(to_interruption("cannot load the CA certificates"))?
         .request(method, url);
     if let Some(token) = token {
         request = request.bearer_auth(token);
@@ -45,7 +45,7 @@ pub(super) async fn send(
 
     // Remove the URL from errors, because tenants see the message and the URL can contain a secret.
     let response = request.send().await.map_err(reqwest::Error::without_url);
-    let response = response.map_err(interrupted("no response from the DNS provider"))?;
+    let response = response.map_err(to_interruption("no response from the DNS provider"))?;
     let (head, body) = http::Response::<reqwest::Body>::from(response).into_parts();
     let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
     let body =

@@ -11,7 +11,7 @@ use hickory_server::proto::op::{Message, ResponseCode};
 use hickory_server::proto::rr::{Name, RData, RecordType};
 use tracing::{debug, warn};
 
-use super::exchange::{absolute, exchange, question};
+use super::exchange::{exchange, fully_qualified, query_message};
 
 /// Time between two checks of a record.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -65,7 +65,7 @@ async fn host_resolvers() -> Vec<SocketAddr> {
 
 /// Returns whether each name server of the zone has the record. A failed lookup counts as `false`.
 async fn is_served(resolvers: &[SocketAddr], record: &TxtRecord) -> bool {
-    let Ok(name) = absolute(&record.name) else {
+    let Ok(name) = fully_qualified(&record.name) else {
         debug!(
             name = record.name,
             "cannot look up a TXT record with an invalid name"
@@ -91,7 +91,7 @@ async fn server_has_record(
     name: &Name,
     value: &str,
 ) -> bool {
-    let Some(response) = ask(resolvers, server, RecordType::A).await else {
+    let Some(response) = query_any(resolvers, server, RecordType::A).await else {
         return false;
     };
     let addresses: Vec<_> = response
@@ -101,7 +101,7 @@ async fn server_has_record(
         .map(|address| SocketAddr::new(address, PORT))
         .collect();
 
-    let Some(response) = ask(&addresses, name, RecordType::TXT).await else {
+    let Some(response) = query_any(&addresses, name, RecordType::TXT).await else {
         return false;
     };
     response.answers.iter().any(|answer| match &answer.data {
@@ -113,8 +113,8 @@ async fn server_has_record(
 /// Returns the name servers of the most specific zone that contains the record.
 async fn name_servers(resolvers: &[SocketAddr], record: &TxtRecord) -> Option<Vec<Name>> {
     for zone in record.zones() {
-        let zone = absolute(zone).ok()?;
-        let response = ask(resolvers, &zone, RecordType::NS).await?;
+        let zone = fully_qualified(zone).ok()?;
+        let response = query_any(resolvers, &zone, RecordType::NS).await?;
         let servers = response
             .answers
             .iter()
@@ -131,8 +131,8 @@ async fn name_servers(resolvers: &[SocketAddr], record: &TxtRecord) -> Option<Ve
 }
 
 /// Asks the servers in order, and returns the first usable response. NXDOMAIN counts as usable.
-async fn ask(servers: &[SocketAddr], name: &Name, kind: RecordType) -> Option<Message> {
-    let mut message = question(name.clone(), kind);
+async fn query_any(servers: &[SocketAddr], name: &Name, kind: RecordType) -> Option<Message> {
+    let mut message = query_message(name.clone(), kind);
     message.metadata.recursion_desired = true;
     let request = message.to_vec().ok()?;
 

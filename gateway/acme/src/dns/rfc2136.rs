@@ -15,9 +15,9 @@ use hickory_server::proto::serialize::binary::BinEncoder;
 use jiff::Timestamp;
 use ring::hmac;
 
-use super::exchange::{absolute, exchange, question};
+use super::exchange::{exchange, fully_qualified, query_message};
 use super::{Change, TTL};
-use crate::failure::interrupted;
+use crate::failure::to_interruption;
 
 /// Permitted difference between the clocks, in seconds (RFC 8945, section 10).
 const FUDGE: u16 = 300;
@@ -30,9 +30,9 @@ pub(super) async fn apply(
     record: &TxtRecord,
 ) -> Result<(), Failure> {
     // An update names its zone in the question section, and its changes in the authority section.
-    let mut update = question(zone(server, key, record).await?, RecordType::SOA);
+    let mut update = query_message(find_zone(server, key, record).await?, RecordType::SOA);
     update.metadata.op_code = OpCode::Update;
-    let name = absolute(&record.name).map_err(interrupted("the name is invalid"))?;
+    let name = fully_qualified(&record.name).map_err(to_interruption("the name is invalid"))?;
     let mut txt = Record::from_rdata(name, TTL, RData::TXT(TXT::new(vec![record.value.clone()])));
     if change == Change::Remove {
         // The class NONE deletes exactly this record (RFC 2136, section 2.5.4).
@@ -41,7 +41,11 @@ pub(super) async fn apply(
     }
     update.authorities.push(txt);
 
-    match send(server, key, update).await?.metadata.response_code {
+    match send_signed(server, key, update)
+        .await?
+        .metadata
+        .response_code
+    {
         ResponseCode::NoError => Ok(()),
         code => Err(Failure::interrupted(format!(
             "the DNS server answers \"{code}\"; check that its update policy lets the key change \
@@ -50,12 +54,13 @@ pub(super) async fn apply(
     }
 }
 
-/// Returns the zone of a record. The questions are signed too, because a key can select a view of
-/// the server.
-async fn zone(server: &str, key: &TsigKey, record: &TxtRecord) -> Result<Name, Failure> {
+/// Returns the zone of a record. The questions are signed too, because a server with split-horizon
+/// DNS can show different zones to different keys.
+async fn find_zone(server: &str, key: &TsigKey, record: &TxtRecord) -> Result<Name, Failure> {
     for zone in record.zones() {
-        let zone = absolute(zone).map_err(interrupted("the name is invalid"))?;
-        let response = send(server, key, question(zone.clone(), RecordType::SOA)).await?;
+        let zone = fully_qualified(zone).map_err(to_interruption("the name is invalid"))?;
+        let response =
+            send_signed(server, key, query_message(zone.clone(), RecordType::SOA)).await?;
         // After a CNAME, the response has the SOA record of another name.
         if response
             .answers
@@ -70,12 +75,12 @@ async fn zone(server: &str, key: &TsigKey, record: &TxtRecord) -> Result<Name, F
     ))
 }
 
-async fn send(server: &str, key: &TsigKey, message: Message) -> Result<Message, Failure> {
+async fn send_signed(server: &str, key: &TsigKey, message: Message) -> Result<Message, Failure> {
     let request =
-        sign(message, key, Timestamp::now()).map_err(interrupted("cannot sign the message"))?;
+        sign(message, key, Timestamp::now()).map_err(to_interruption("cannot sign the message"))?;
     let response = exchange(server, &request)
         .await
-        .map_err(interrupted("no response from the DNS server"))?;
+        .map_err(to_interruption("no response from the DNS server"))?;
 
     if response.metadata.response_code == ResponseCode::NotAuth {
         return Err(Failure::interrupted(
@@ -93,9 +98,9 @@ pub(super) fn sign(mut message: Message, key: &TsigKey, now: Timestamp) -> io::R
         TsigAlgorithm::Sha384 => (tsig::TsigAlgorithm::HmacSha384, hmac::HMAC_SHA384),
         TsigAlgorithm::Sha512 => (tsig::TsigAlgorithm::HmacSha512, hmac::HMAC_SHA512),
     };
-    let name = absolute(&key.name)?;
+    let name = fully_qualified(&key.name)?;
     let time = now.as_second().unsigned_abs();
-    let mut data = TSIG::new(
+    let mut signature = TSIG::new(
         algorithm,
         time,
         FUDGE,
@@ -106,15 +111,16 @@ pub(super) fn sign(mut message: Message, key: &TsigKey, now: Timestamp) -> io::R
     );
 
     // The MAC covers the unsigned message, followed by the fields of the TSIG record.
-    let mut signed = message.to_vec().map_err(io::Error::other)?;
+    let mut mac_input = message.to_vec().map_err(io::Error::other)?;
     let mut variables = Vec::new();
-    data.emit_tsig_for_mac(&mut BinEncoder::new(&mut variables), &name)
+    signature
+        .emit_tsig_for_mac(&mut BinEncoder::new(&mut variables), &name)
         .map_err(io::Error::other)?;
-    signed.append(&mut variables);
-    data.mac = hmac::sign(&hmac::Key::new(hash, &key.secret), &signed)
+    mac_input.append(&mut variables);
+    signature.mac = hmac::sign(&hmac::Key::new(hash, &key.secret), &mac_input)
         .as_ref()
         .to_vec();
 
-    message.signature = Some(Box::new(tsig::make_tsig_record(name, data)));
+    message.signature = Some(Box::new(tsig::make_tsig_record(name, signature)));
     message.to_vec().map_err(io::Error::other)
 }

@@ -137,8 +137,10 @@ async fn webhook_gets_the_requests_of_lego() {
 
 #[test]
 fn signature_agrees_with_that_of_dnspython() {
-    let mut message =
-        exchange::question(exchange::absolute("shop.example").unwrap(), RecordType::SOA);
+    let mut message = exchange::query_message(
+        exchange::fully_qualified("shop.example").unwrap(),
+        RecordType::SOA,
+    );
     message.metadata.id = 7;
     let key = TsigKey {
         name: "key.shop.example".into(),
