@@ -59,8 +59,8 @@ pub enum NotServed {
 /// Returns the dialect of an Ingress with this `spec.ingressClassName` and [`CLASS_ANNOTATION`].
 ///
 /// The field has precedence, as in other controllers, unless it names one of Orlop's
-/// IngressClasses: admission sets it in an Ingress that is created without a class, and the
-/// annotation may have been added later.
+/// IngressClasses: admission fills the field in when an Ingress is created without a class, so an
+/// annotation that the user added later must be able to override it.
 ///
 /// # Errors
 /// Fails if the Ingress belongs to another controller, or its class does not exist.
@@ -70,13 +70,13 @@ pub fn dialect(
     classes: &[Class],
 ) -> Result<Dialect, NotServed> {
     let is_ours = |class: &Class| class.controller == CONTROLLER_NAME;
-    let is_overridden = |name: &&str| {
+    let yields_to_annotation = |name: &&str| {
         annotation.is_some()
             && classes
                 .iter()
                 .any(|class| class.name == *name && is_ours(class))
     };
-    let field = field.filter(|name| !is_overridden(name));
+    let field = field.filter(|name| !yields_to_annotation(name));
 
     // An Ingress without a class is served if there is a default class, and all default classes are
     // Orlop's.
@@ -90,12 +90,12 @@ pub fn dialect(
         };
     };
 
-    let implicit = IMPLICIT.iter().find(|(class, ..)| *class == name);
+    let implicit_class = IMPLICIT.iter().find(|(class, ..)| *class == name);
     if let Some(class) = classes.iter().find(|class| class.name == name) {
         if !is_ours(class) {
             return Err(NotServed::OtherController);
         }
-        return match implicit {
+        return match implicit_class {
             Some((_, _, dialect)) => Ok(*dialect),
             None => Ok(Dialect::Orlop),
         };
@@ -103,7 +103,7 @@ pub fn dialect(
 
     // If the usual controller is installed, it serves an Ingress with the annotation even without
     // an IngressClass of that name. Leave such an Ingress to it.
-    if let Some((_, usual_controller, dialect)) = implicit {
+    if let Some((_, usual_controller, dialect)) = implicit_class {
         let is_installed = classes
             .iter()
             .any(|class| class.controller == *usual_controller);

@@ -8,7 +8,7 @@ pub(crate) mod others;
 mod snippet;
 pub(crate) mod traefik;
 
-use crate::table::{Entry, Family, Handling, block, unknown};
+use crate::table::{Entry, Family, Handling, block, entry_for_unknown_name};
 
 /// All families. A key belongs to the first family that has its prefix.
 pub(crate) const FAMILIES: &[Family] = &[
@@ -28,7 +28,7 @@ pub(crate) const FAMILIES: &[Family] = &[
 ];
 
 /// Families whose controllers also take restrictions from the Service of a backend.
-const AT_SERVICE: [Family; 5] = [
+const FAMILIES_AT_SERVICE: [Family; 5] = [
     others::HAPROXY,
     others::KONG,
     others::AWS,
@@ -46,16 +46,21 @@ const RESTRICTIVE_NAMES: &str = "allowlist-source-range auth-secret auth-tls-sec
 pub(crate) fn find(key: &str) -> Option<Entry> {
     let (prefix, name) = key.split_once('/').unwrap_or(("", key));
     if let Some(family) = FAMILIES.iter().find(|family| family.has_prefix(prefix)) {
-        return Some(family.entry(name).unwrap_or_else(|| unknown(name)));
+        return Some(
+            family
+                .entry(name)
+                .unwrap_or_else(|| entry_for_unknown_name(name)),
+        );
     }
-    restriction(
+    restriction_by_name(
         name,
         "its prefix is unknown, and its name is that of a restriction of access",
     )
 }
 
-/// Returns the entry that blocks with this reason, if a name restricts access whatever its prefix.
-fn restriction(name: &str, reason: &'static str) -> Option<Entry> {
+/// If `name` restricts access under any prefix, returns an entry that blocks the Ingress with
+/// `reason`. The entry is never looked up by name, so its list of names can be empty.
+fn restriction_by_name(name: &str, reason: &'static str) -> Option<Entry> {
     let name = name.to_ascii_lowercase();
     let nginx_entry = nginx::FAMILY.entry(&name);
     if RESTRICTIVE_NAMES
@@ -91,7 +96,7 @@ pub(crate) fn find_restriction(key: &str, reason: &'static str) -> Option<Entry>
         return None;
     }
 
-    if let Some(entry) = restriction(name, reason) {
+    if let Some(entry) = restriction_by_name(name, reason) {
         return Some(entry);
     }
     if traefik::is_service_middlewares(key) {
@@ -104,8 +109,12 @@ pub(crate) fn find_restriction(key: &str, reason: &'static str) -> Option<Entry>
 /// controller than Traefik.
 pub(crate) fn find_restriction_at_service(key: &str) -> Option<Entry> {
     let (prefix, name) = key.split_once('/')?;
-    let family = AT_SERVICE.iter().find(|family| family.has_prefix(prefix))?;
-    let entry = family.entry(name).unwrap_or_else(|| unknown(name));
+    let family = FAMILIES_AT_SERVICE
+        .iter()
+        .find(|family| family.has_prefix(prefix))?;
+    let entry = family
+        .entry(name)
+        .unwrap_or_else(|| entry_for_unknown_name(name));
     match entry.handling {
         Handling::Block => Some(entry),
         _ => None,

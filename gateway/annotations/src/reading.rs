@@ -10,7 +10,7 @@ use crate::class::Dialect;
 pub use crate::families::traefik::is_service_middlewares;
 use crate::families::{self, nginx, traefik};
 use crate::settings::{Settings, Verification};
-use crate::table::{Entry, Handling, unknown};
+use crate::table::{Entry, Handling, entry_for_unknown_name};
 use crate::value::{Invalid, items};
 
 /// Annotation that lists the keys of other annotations, which are then treated as absent.
@@ -32,7 +32,8 @@ pub struct Reading {
 /// Setting that is not obeyed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// Name of the setting, such as `annotation KEY`. It is all that clients learn about a block.
+    /// Name of the setting, such as `annotation KEY`. The 503 response of a blocked Ingress shows
+    /// this name, but not the reason.
     pub subject: String,
     /// Explanation.
     pub reason: String,
@@ -58,20 +59,20 @@ pub fn read<'a>(
     dialect: Dialect,
 ) -> Reading {
     let mut reading = Reading::default();
-    for (key, value) in relevant(annotations) {
+    for (key, value) in without_ignored(annotations) {
         let prefix = key.split_once('/').map_or("", |(prefix, _)| prefix);
         let is_nginx = nginx::FAMILY.has_prefix(prefix);
         let is_traefik = traefik::FAMILY.has_prefix(prefix);
         reading.is_for_nginx |= is_nginx;
         reading.is_for_traefik |= is_traefik;
 
-        let is_foreign = match dialect {
+        let is_for_other_controller = match dialect {
             Dialect::Traefik => is_nginx,
             Dialect::Nginx => is_traefik,
             Dialect::Orlop => false,
         };
         if let Some(mut entry) = families::find(key) {
-            if is_foreign && entry.is_class_bound {
+            if is_for_other_controller && entry.is_skipped_in_foreign_class {
                 entry.handling = Handling::Report;
                 entry.note = "the Ingress has the class of another controller";
             }
@@ -94,7 +95,7 @@ pub fn read_service<'a>(
     dialect: Dialect,
 ) -> Reading {
     let mut reading = Reading::default();
-    for (key, value) in relevant(annotations) {
+    for (key, value) in without_ignored(annotations) {
         // ingress-nginx ignores the annotations of Services. Middlewares can restrict access, so
         // they apply in every class.
         if dialect == Dialect::Nginx && !is_service_middlewares(key) {
@@ -106,7 +107,7 @@ pub fn read_service<'a>(
         {
             let entry = traefik::SERVICE
                 .entry(name)
-                .unwrap_or_else(|| unknown(name));
+                .unwrap_or_else(|| entry_for_unknown_name(name));
             reading.apply(key, value, &entry);
         } else if dialect == Dialect::Orlop
             && let Some(entry) = families::find_restriction_at_service(key)
@@ -128,7 +129,7 @@ pub fn misplaced<'a>(
     advice: &'static str,
 ) -> Option<Finding> {
     let mut reading = Reading::default();
-    for (key, value) in relevant(annotations) {
+    for (key, value) in without_ignored(annotations) {
         if let Some(entry) = families::find_restriction(key, advice)
             && !value.is_empty()
             && !is_enforced(key, value)
@@ -147,7 +148,7 @@ pub fn misplaced<'a>(
 }
 
 /// Returns the annotations that [`IGNORE`] does not name, sorted by key.
-fn relevant<'a>(
+fn without_ignored<'a>(
     annotations: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> Vec<(&'a str, &'a str)> {
     let mut annotations: Vec<_> = annotations
@@ -184,9 +185,9 @@ fn check_combinations(settings: &Settings) -> Option<Finding> {
         return blocked("auth-secret", "auth-type is missing");
     }
 
-    let wants_server =
+    let wants_auth_server =
         access.forward.sign_in.is_some() || !access.forward.response_headers.is_empty();
-    if wants_server && access.forward.url.is_none() {
+    if wants_auth_server && access.forward.url.is_none() {
         return blocked(
             "auth-signin or auth-response-headers",
             "auth-url is missing",
@@ -231,11 +232,11 @@ impl Reading {
 
     /// Handles an annotation as its entry says: stores its value, or adds a finding.
     fn apply(&mut self, key: &str, value: &str, entry: &Entry) {
-        if (entry.is_inert)(value) {
+        if (entry.is_harmless_value)(value) {
             return;
         }
 
-        let blocks = if entry.is_host_wide {
+        let blocking_consequence = if entry.is_host_wide {
             Consequence::BlocksHosts
         } else {
             Consequence::BlocksIngress
@@ -249,13 +250,13 @@ impl Reading {
             },
             Handling::Enforce(parse) => match parse(&mut self.settings, value) {
                 Ok(()) => return,
-                Err(Invalid(reason)) => (reason, blocks),
+                Err(Invalid(reason)) => (reason, blocking_consequence),
             },
             Handling::Report => (entry.note, Consequence::Ignored),
             Handling::BlockUnless(restricts_nothing) if restricts_nothing(value) => {
                 (entry.note, Consequence::Ignored)
             }
-            Handling::Block | Handling::BlockUnless(_) => (entry.note, blocks),
+            Handling::Block | Handling::BlockUnless(_) => (entry.note, blocking_consequence),
         };
 
         let subject = format!("annotation {key}");

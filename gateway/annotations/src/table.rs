@@ -23,7 +23,7 @@ const RESTRICTIVE_WORDS: &str = "access acl allow api-key apikey auth blacklist 
     client-ca client-cert csrf deny entry-points firewall geo internal jwt ldap login middleware \
     mtls oidc passw plugin polic private protect restrict saml secur snippet source-range sso \
     verify waf white";
-/// Parts of names that contain such a word, and restrict nothing.
+/// Parts of names that cancel a match of [`RESTRICTIVE_WORDS`], as in `cors-allow-origin`.
 const UNRESTRICTIVE_WORDS: &str = "access-log cors secure-backends";
 
 /// Annotations of one controller.
@@ -50,13 +50,14 @@ pub(crate) struct Entry {
     /// Effect of an annotation that is obeyed, or else the reason why it has none.
     pub note: &'static str,
     /// Returns whether a value needs no handling, because it only asks for what Orlop does anyway.
-    pub is_inert: fn(&str) -> bool,
+    pub is_harmless_value: fn(&str) -> bool,
     /// Whether the annotation concerns all paths of the Ingress's hostnames, including the paths of
     /// other Ingresses.
     pub is_host_wide: bool,
-    /// Whether the annotation is only reported if the Ingress has the class of another controller,
-    /// which would ignore it too.
-    pub is_class_bound: bool,
+    /// Whether the annotation is reported instead of applied if the Ingress has another
+    /// controller's class. For example, Traefik ignores nginx's `rewrite-target`, so Orlop ignores
+    /// it in the class `traefik`.
+    pub is_skipped_in_foreign_class: bool,
 }
 
 /// Stores the value of an annotation.
@@ -101,7 +102,7 @@ pub(crate) const fn block(names: &'static str, reason: &'static str) -> Entry {
 }
 
 /// Returns the entry for a name that its family does not list.
-pub(crate) fn unknown(name: &str) -> Entry {
+pub(crate) fn entry_for_unknown_name(name: &str) -> Entry {
     let name = name.to_ascii_lowercase();
     let has_any = |words: &str| words.split_whitespace().any(|word| name.contains(word));
     if has_any(RESTRICTIVE_WORDS) && !has_any(UNRESTRICTIVE_WORDS) {
@@ -152,20 +153,23 @@ impl Entry {
             names,
             handling,
             note,
-            is_inert: |_| false,
+            is_harmless_value: |_| false,
             is_host_wide: false,
-            is_class_bound: false,
+            is_skipped_in_foreign_class: false,
         }
     }
 
-    /// Makes the annotation harmless with the values that `is_inert` accepts.
-    pub const fn unless(self, is_inert: fn(&str) -> bool) -> Entry {
-        Entry { is_inert, ..self }
+    /// Makes the annotation harmless with the values that `is_harmless_value` accepts.
+    pub const fn harmless_if(self, is_harmless_value: fn(&str) -> bool) -> Entry {
+        Entry {
+            is_harmless_value,
+            ..self
+        }
     }
 
-    pub const fn class_bound(self) -> Entry {
+    pub const fn skip_in_foreign_class(self) -> Entry {
         Entry {
-            is_class_bound: true,
+            is_skipped_in_foreign_class: true,
             ..self
         }
     }

@@ -24,7 +24,7 @@ pub(crate) fn set<T>(field: &mut T, value: Parsed<T>) -> Parsed {
 }
 
 /// Stores a value, unless another annotation has stored a different value.
-pub(crate) fn once<T: PartialEq>(field: &mut Option<T>, value: Parsed<T>) -> Parsed {
+pub(crate) fn set_once<T: PartialEq>(field: &mut Option<T>, value: Parsed<T>) -> Parsed {
     let value = value?;
     if field.as_ref().is_some_and(|earlier| *earlier != value) {
         return Err(Invalid(

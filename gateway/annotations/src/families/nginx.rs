@@ -8,11 +8,12 @@ use crate::settings::{Settings, Verification};
 use crate::table::{Entry, Family, Handling, block, enforce, harmless, obey, report};
 use crate::value::{
     Invalid, Parsed, allow, boolean, choice, deny, duration, is_off, items, line, location,
-    networks, nginx_size, number, once, protocol, reference, same_site, set, token, tokens, url,
+    networks, nginx_size, number, protocol, reference, same_site, set, set_once, token, tokens,
+    url,
 };
 
-const SNIPPET: &str = "snippets are never executed; to serve the Ingress without one, name its \
-    key in orlop.dev/ignore-annotations";
+const SNIPPET_NOTE: &str = "snippets are never executed; to serve the Ingress without one, name \
+    its key in orlop.dev/ignore-annotations";
 
 pub(crate) const FAMILY: Family = Family {
     title: "ingress-nginx",
@@ -62,33 +63,37 @@ const ENTRIES: &[Entry] = &[
         },
     ),
     enforce("auth-secret", "Secret with the users", |settings, value| {
-        once(&mut settings.access.basic.secret, reference(value))
+        set_once(&mut settings.access.basic.secret, reference(value))
     }),
-    enforce("auth-secret-type", "`auth-file` or `auth-map`", secret_type),
+    enforce(
+        "auth-secret-type",
+        "`auth-file` or `auth-map`",
+        set_secret_type,
+    ),
     obey(
         "auth-realm",
         "realm of basic authentication",
-        |settings, value| once(&mut settings.access.basic.realm, line(value)),
+        |settings, value| set_once(&mut settings.access.basic.realm, line(value)),
     ),
     enforce(
         "auth-url",
         "server that allows or refuses each request",
-        |settings, value| once(&mut settings.access.forward.url, url(value)),
+        |settings, value| set_once(&mut settings.access.forward.url, url(value)),
     ),
     enforce(
         "auth-method",
         "method of the request to it",
-        |settings, value| once(&mut settings.access.forward.method, token(value)),
+        |settings, value| set_once(&mut settings.access.forward.method, token(value)),
     ),
     obey(
         "auth-signin",
         "location to which its status 401 redirects",
-        |settings, value| once(&mut settings.access.forward.sign_in, location(value)),
+        |settings, value| set_once(&mut settings.access.forward.sign_in, location(value)),
     ),
     obey(
         "auth-signin-redirect-param",
         "query parameter of that location with the original URL; `rd` by default",
-        |settings, value| once(&mut settings.access.forward.sign_in_parameter, token(value)),
+        |settings, value| set_once(&mut settings.access.forward.sign_in_parameter, token(value)),
     ),
     enforce(
         "auth-response-headers",
@@ -100,12 +105,12 @@ const ENTRIES: &[Entry] = &[
     obey(
         "auth-request-redirect",
         "value of `X-Auth-Request-Redirect`",
-        |settings, value| once(&mut settings.access.forward.request_redirect, line(value)),
+        |settings, value| set_once(&mut settings.access.forward.request_redirect, line(value)),
     ),
     enforce(
         "auth-proxy-set-headers",
         "ConfigMap with headers for that server",
-        |settings, value| once(&mut settings.access.forward.set_headers, reference(value)),
+        |settings, value| set_once(&mut settings.access.forward.set_headers, reference(value)),
     ),
     harmless(
         "auth-always-set-cookie",
@@ -123,11 +128,11 @@ const ENTRIES: &[Entry] = &[
         "enable-global-auth",
         "there is no global authentication; set auth-url",
     )
-    .unless(is_off),
+    .harmless_if(is_off),
     enforce(
         "auth-tls-secret",
         "Secret with the CA of client certificates, for all paths of the hostnames",
-        client_ca,
+        set_client_ca,
     )
     .host_wide(),
     enforce(
@@ -139,13 +144,13 @@ const ENTRIES: &[Entry] = &[
     enforce(
         "auth-tls-match-cn",
         "regular expression for the subject; other clients get status 403",
-        |settings, value| once(&mut settings.access.client.subject_pattern, line(value)),
+        |settings, value| set_once(&mut settings.access.client.subject_pattern, line(value)),
     )
     .host_wide(),
     obey(
         "auth-tls-error-page",
         "location for clients without a valid certificate",
-        |settings, value| once(&mut settings.access.client.error_page, location(value)),
+        |settings, value| set_once(&mut settings.access.client.error_page, location(value)),
     ),
     obey(
         "auth-tls-pass-certificate-to-upstream",
@@ -162,13 +167,13 @@ const ENTRIES: &[Entry] = &[
             )
         },
     )
-    .unless(str::is_empty)
+    .harmless_if(str::is_empty)
     .host_wide(),
     block(
         "enable-modsecurity enable-owasp-core-rules modsecurity-snippet",
         "there is no web application firewall",
     )
-    .unless(is_off),
+    .harmless_if(is_off),
     harmless(
         "modsecurity-transaction-id",
         "it only names entries of ModSecurity's log",
@@ -176,23 +181,23 @@ const ENTRIES: &[Entry] = &[
     Entry::new(
         "auth-snippet",
         Handling::BlockUnless(restricts_nothing),
-        SNIPPET,
+        SNIPPET_NOTE,
     )
-    .unless(sets_usual_auth_headers),
+    .harmless_if(sets_usual_auth_headers),
     Entry::new(
         "configuration-snippet",
         Handling::BlockUnless(restricts_nothing),
-        SNIPPET,
+        SNIPPET_NOTE,
     )
-    .unless(str::is_empty),
+    .harmless_if(str::is_empty),
     Entry::new(
         "server-snippet",
         Handling::BlockUnless(restricts_nothing),
-        SNIPPET,
+        SNIPPET_NOTE,
     )
-    .unless(str::is_empty)
+    .harmless_if(str::is_empty)
     .host_wide(),
-    report("stream-snippet", SNIPPET).unless(str::is_empty),
+    report("stream-snippet", SNIPPET_NOTE).harmless_if(str::is_empty),
     // Limits.
     enforce(
         "limit-rps",
@@ -210,14 +215,14 @@ const ENTRIES: &[Entry] = &[
     obey(
         "limit-burst-multiplier",
         "burst as a multiple of the rate; 5 by default",
-        |settings, value| once(&mut settings.limits.burst_multiplier, number(value)),
+        |settings, value| set_once(&mut settings.limits.burst_multiplier, number(value)),
     ),
     obey(
         "limit-allowlist limit-whitelist",
         "clients without these limits",
         |settings, value| set(&mut settings.limits.exempt, networks(value)),
     ),
-    report("limit-rate limit-rate-after", "bandwidth is not limited").unless(is_off),
+    report("limit-rate limit-rate-after", "bandwidth is not limited").harmless_if(is_off),
     report(
         "global-rate-limit*",
         "ingress-nginx has removed it; use limit-rps",
@@ -225,7 +230,7 @@ const ENTRIES: &[Entry] = &[
     obey(
         "proxy-body-size",
         "larger requests get status 413; `0` means no limit; 1m by default in the class `nginx`",
-        |settings, value| once(&mut settings.max_body_bytes, nginx_size(value)),
+        |settings, value| set_once(&mut settings.max_body_bytes, nginx_size(value)),
     ),
     // Paths and redirects.
     enforce(
@@ -233,32 +238,32 @@ const ENTRIES: &[Entry] = &[
         "all paths of the hostnames are regular expressions that ignore case",
         |settings, value| set(&mut settings.routing.uses_regex, boolean(value)),
     )
-    .unless(str::is_empty)
-    .class_bound(),
+    .harmless_if(str::is_empty)
+    .skip_in_foreign_class(),
     enforce(
         "rewrite-target",
         "path for the backend, or URL to redirect to, with `$1` to `$9`; implies `use-regex`",
-        |settings, value| once(&mut settings.routing.rewrite_target, line(value)),
+        |settings, value| set_once(&mut settings.routing.rewrite_target, line(value)),
     )
-    .unless(str::is_empty)
-    .class_bound(),
+    .harmless_if(str::is_empty)
+    .skip_in_foreign_class(),
     obey(
         "x-forwarded-prefix",
         "value of `X-Forwarded-Prefix` in rewritten requests",
-        |settings, value| once(&mut settings.routing.forwarded_prefix, line(value)),
+        |settings, value| set_once(&mut settings.routing.forwarded_prefix, line(value)),
     )
-    .class_bound(),
+    .skip_in_foreign_class(),
     obey(
         "upstream-vhost",
         "`Host` header for the backend",
-        |settings, value| once(&mut settings.routing.upstream_host, line(value)),
+        |settings, value| set_once(&mut settings.routing.upstream_host, line(value)),
     )
-    .class_bound(),
-    obey("app-root", "path to which `/` is redirected", app_root).class_bound(),
+    .skip_in_foreign_class(),
+    obey("app-root", "path to which `/` is redirected", app_root).skip_in_foreign_class(),
     obey(
         "ssl-redirect",
         "redirects to HTTPS if the hostname has a certificate; true by default with `spec.tls`",
-        |settings, value| once(&mut settings.redirects.to_https, boolean(value)),
+        |settings, value| set_once(&mut settings.redirects.to_https, boolean(value)),
     ),
     obey(
         "force-ssl-redirect",
@@ -272,14 +277,14 @@ const ENTRIES: &[Entry] = &[
     enforce(
         "permanent-redirect",
         "location for all requests",
-        |settings, value| once(&mut settings.redirects.permanent, url(value)),
+        |settings, value| set_once(&mut settings.redirects.permanent, url(value)),
     )
-    .unless(str::is_empty),
+    .harmless_if(str::is_empty),
     obey(
         "permanent-redirect-code",
         "its status; 301 by default",
         |settings, value| {
-            once(
+            set_once(
                 &mut settings.redirects.permanent_status,
                 redirect_status(value),
             )
@@ -288,14 +293,14 @@ const ENTRIES: &[Entry] = &[
     enforce(
         "temporal-redirect",
         "location for all requests",
-        |settings, value| once(&mut settings.redirects.temporary, url(value)),
+        |settings, value| set_once(&mut settings.redirects.temporary, url(value)),
     )
-    .unless(str::is_empty),
+    .harmless_if(str::is_empty),
     obey(
         "temporal-redirect-code",
         "its status; 302 by default",
         |settings, value| {
-            once(
+            set_once(
                 &mut settings.redirects.temporary_status,
                 redirect_status(value),
             )
@@ -310,8 +315,8 @@ const ENTRIES: &[Entry] = &[
         "relative-redirects use-port-in-redirects",
         "redirects have absolute URLs with the default port",
     )
-    .unless(is_off),
-    report("server-alias", "add a rule for each hostname").unless(str::is_empty),
+    .harmless_if(is_off),
+    report("server-alias", "add a rule for each hostname").harmless_if(str::is_empty),
     // Canaries and sticky cookies.
     enforce(
         "canary",
@@ -321,22 +326,22 @@ const ENTRIES: &[Entry] = &[
     obey(
         "canary-by-header",
         "header whose values `always` and `never` decide",
-        |settings, value| once(&mut settings.canary.header, token(value)),
+        |settings, value| set_once(&mut settings.canary.header, token(value)),
     ),
     obey(
         "canary-by-header-value",
         "value of that header which selects the canary",
-        |settings, value| once(&mut settings.canary.header_value, line(value)),
+        |settings, value| set_once(&mut settings.canary.header_value, line(value)),
     ),
     obey(
         "canary-by-header-pattern",
         "regular expression for that value",
-        |settings, value| once(&mut settings.canary.header_pattern, line(value)),
+        |settings, value| set_once(&mut settings.canary.header_pattern, line(value)),
     ),
     obey(
         "canary-by-cookie",
         "cookie whose values `always` and `never` decide",
-        |settings, value| once(&mut settings.canary.cookie, token(value)),
+        |settings, value| set_once(&mut settings.canary.cookie, token(value)),
     ),
     obey(
         "canary-weight",
@@ -366,21 +371,21 @@ const ENTRIES: &[Entry] = &[
         "affinity-canary-behavior",
         "a session also stays with a canary",
     )
-    .unless(|value| value == "sticky"),
+    .harmless_if(|value| value == "sticky"),
     obey(
         "session-cookie-name",
         "name of the cookie; `INGRESSCOOKIE` by default",
-        |settings, value| once(&mut settings.session.name, token(value)),
+        |settings, value| set_once(&mut settings.session.name, token(value)),
     ),
     obey(
         "session-cookie-path",
         "its `Path`; that of the rule by default",
-        |settings, value| once(&mut settings.session.path, line(value)),
+        |settings, value| set_once(&mut settings.session.path, line(value)),
     ),
     obey(
         "session-cookie-domain",
         "its `Domain`",
-        |settings, value| once(&mut settings.session.domain, token(value)),
+        |settings, value| set_once(&mut settings.session.domain, token(value)),
     ),
     // In the order of the keys, `max-age` comes later. So it has precedence, as in browsers.
     obey(
@@ -396,7 +401,7 @@ const ENTRIES: &[Entry] = &[
     obey(
         "session-cookie-samesite",
         "its `SameSite`",
-        |settings, value| once(&mut settings.session.same_site, same_site(value)),
+        |settings, value| set_once(&mut settings.session.same_site, same_site(value)),
     ),
     obey(
         "session-cookie-secure",
@@ -411,17 +416,17 @@ const ENTRIES: &[Entry] = &[
         "session-cookie-conditional-samesite-none",
         "all browsers get the same cookie",
     )
-    .unless(is_off),
+    .harmless_if(is_off),
     obey(
         "upstream-hash-by",
         "value whose hash selects the pod",
-        |settings, value| once(&mut settings.backend.hash_by, line(value)),
+        |settings, value| set_once(&mut settings.backend.hash_by, line(value)),
     ),
     report(
         "upstream-hash-by-subset upstream-hash-by-subset-size",
         "a hash selects one pod",
     )
-    .unless(is_off),
+    .harmless_if(is_off),
     harmless(
         "load-balance service-upstream",
         "the gateway balances requests between the ready pods itself",
@@ -430,19 +435,19 @@ const ENTRIES: &[Entry] = &[
     obey(
         "backend-protocol",
         "`HTTP`, `HTTPS`, `GRPC` or `GRPCS`; others are reported",
-        |settings, value| once(&mut settings.backend.protocol, protocol(value)),
+        |settings, value| set_once(&mut settings.backend.protocol, protocol(value)),
     )
-    .class_bound(),
+    .skip_in_foreign_class(),
     enforce(
         "ssl-passthrough",
         "the backend of the path `/` terminates TLS for the hostname",
         |settings, value| set(&mut settings.backend.is_passthrough, boolean(value)),
     )
-    .class_bound(),
+    .skip_in_foreign_class(),
     enforce(
         "proxy-ssl-secret",
         "Secret with the CA of the backend, and a client certificate",
-        |settings, value| once(&mut settings.backend.tls_secret, reference(value)),
+        |settings, value| set_once(&mut settings.backend.tls_secret, reference(value)),
     ),
     enforce(
         "proxy-ssl-verify",
@@ -461,7 +466,7 @@ const ENTRIES: &[Entry] = &[
     obey(
         "proxy-ssl-name",
         "server name of the backend",
-        |settings, value| once(&mut settings.backend.server_name, line(value)),
+        |settings, value| set_once(&mut settings.backend.server_name, line(value)),
     ),
     harmless("proxy-ssl-server-name", "`proxy-ssl-name` is always sent"),
     report(
@@ -476,7 +481,7 @@ const ENTRIES: &[Entry] = &[
         "proxy-read-timeout",
         "seconds without data from the backend until status 504; 60 by default in the class \
          `nginx`",
-        |settings, value| once(&mut settings.backend.read_timeout, duration(value)),
+        |settings, value| set_once(&mut settings.backend.read_timeout, duration(value)),
     ),
     harmless(
         "proxy-connect-timeout proxy-send-timeout",
@@ -485,7 +490,7 @@ const ENTRIES: &[Entry] = &[
     obey(
         "default-backend",
         "Service for the requests while the backend has no ready pod",
-        |settings, value| once(&mut settings.backend.fallback_service, reference(value)),
+        |settings, value| set_once(&mut settings.backend.fallback_service, reference(value)),
     ),
     report(
         "proxy-next-upstream proxy-next-upstream-timeout proxy-next-upstream-tries",
@@ -500,7 +505,7 @@ const ENTRIES: &[Entry] = &[
         "proxy-request-buffering",
         "`off` forwards a request without waiting for the first MiB of its body",
         |settings, value| {
-            once(
+            set_once(
                 &mut settings.buffers_requests,
                 choice(
                     value,
@@ -510,7 +515,7 @@ const ENTRIES: &[Entry] = &[
             )
         },
     ),
-    report("proxy-http-version", "the gateway uses HTTP/1.1").unless(|value| value == "1.1"),
+    report("proxy-http-version", "the gateway uses HTTP/1.1").harmless_if(|value| value == "1.1"),
     harmless(
         "connection-proxy-header",
         "connections are kept alive, and upgrades are passed on",
@@ -529,12 +534,12 @@ const ENTRIES: &[Entry] = &[
         "allows cross-origin requests",
         |settings, value| set(&mut settings.cors.is_enabled, boolean(value)),
     ),
-    enforce("cors-allow-origin", "their origins", origins).unless(str::is_empty),
+    enforce("cors-allow-origin", "their origins", origins).harmless_if(str::is_empty),
     obey("cors-allow-methods", "their methods", |settings, value| {
-        once(&mut settings.cors.methods, tokens(value))
+        set_once(&mut settings.cors.methods, tokens(value))
     }),
     obey("cors-allow-headers", "their headers", |settings, value| {
-        once(&mut settings.cors.headers, tokens(value))
+        set_once(&mut settings.cors.headers, tokens(value))
     }),
     obey(
         "cors-expose-headers",
@@ -544,23 +549,23 @@ const ENTRIES: &[Entry] = &[
     enforce(
         "cors-allow-credentials",
         "whether they may have credentials",
-        |settings, value| once(&mut settings.cors.credentials, boolean(value)),
+        |settings, value| set_once(&mut settings.cors.credentials, boolean(value)),
     ),
     obey(
         "cors-max-age",
         "lifetime of preflight responses",
-        |settings, value| once(&mut settings.cors.max_age_seconds, number(value)),
+        |settings, value| set_once(&mut settings.cors.max_age_seconds, number(value)),
     ),
     obey(
         "custom-headers",
         "ConfigMap with headers for responses",
-        |settings, value| once(&mut settings.response_headers, reference(value)),
+        |settings, value| set_once(&mut settings.response_headers, reference(value)),
     ),
     report(
         "custom-http-errors",
         "clients get the error responses of the backend",
     )
-    .unless(str::is_empty),
+    .harmless_if(str::is_empty),
     harmless(
         "disable-proxy-intercept-errors",
         "errors are never intercepted",
@@ -569,7 +574,7 @@ const ENTRIES: &[Entry] = &[
         "proxy-cookie-domain proxy-cookie-path proxy-redirect-from proxy-redirect-to",
         "cookies and locations in responses are not rewritten",
     )
-    .unless(is_off),
+    .harmless_if(is_off),
     harmless("http2-push-preload", "browsers have removed server push"),
     // Logs and traces.
     report(
@@ -582,10 +587,10 @@ const ENTRIES: &[Entry] = &[
          opentelemetry-trust-incoming-span opentracing-trust-incoming-span",
         "the gateway creates no spans, and passes trace headers on",
     )
-    .unless(is_off),
+    .harmless_if(is_off),
 ];
 
-fn secret_type(settings: &mut Settings, text: &str) -> Parsed {
+fn set_secret_type(settings: &mut Settings, text: &str) -> Parsed {
     let choices = [("auth-file", false), ("auth-map", true)];
     set(
         &mut settings.access.basic.is_map,
@@ -593,9 +598,10 @@ fn secret_type(settings: &mut Settings, text: &str) -> Parsed {
     )
 }
 
-fn client_ca(settings: &mut Settings, text: &str) -> Parsed {
+fn set_client_ca(settings: &mut Settings, text: &str) -> Parsed {
+    // This is the default of `auth-tls-verify-depth`.
     settings.access.client.max_intermediates.get_or_insert(1);
-    once(&mut settings.access.client.secret, reference(text))
+    set_once(&mut settings.access.client.secret, reference(text))
 }
 
 fn verification(settings: &mut Settings, text: &str) -> Parsed {
@@ -610,7 +616,7 @@ fn verification(settings: &mut Settings, text: &str) -> Parsed {
         &choices,
         "the value must be on, off, optional or optional_no_ca",
     );
-    once(&mut settings.access.client.verification, chosen)
+    set_once(&mut settings.access.client.verification, chosen)
 }
 
 fn app_root(settings: &mut Settings, text: &str) -> Parsed {
@@ -619,7 +625,7 @@ fn app_root(settings: &mut Settings, text: &str) -> Parsed {
     } else {
         Err(Invalid("the value must begin with a slash"))
     };
-    once(&mut settings.redirects.app_root, path)
+    set_once(&mut settings.redirects.app_root, path)
 }
 
 fn redirect_status(text: &str) -> Parsed<u16> {
@@ -637,7 +643,7 @@ fn canary(settings: &mut Settings, text: &str) -> Parsed {
 }
 
 fn origins(settings: &mut Settings, text: &str) -> Parsed {
-    once(
+    set_once(
         &mut settings.cors.origins,
         items(text).map(origin).collect(),
     )

@@ -1,10 +1,10 @@
 //! Annotations of the controllers that Orlop does not imitate.
 //!
-//! For most names, [`unknown`](crate::table::unknown) guesses correctly whether they restrict
-//! access. These families list only the exceptions.
+//! For most names, [`entry_for_unknown_name`](crate::table::entry_for_unknown_name) guesses
+//! correctly whether they restrict access. These families list only the exceptions.
 
 use crate::table::{Family, block, harmless, obey, report};
-use crate::value::{boolean, is_off, nginx_size, once};
+use crate::value::{boolean, is_off, nginx_size, set_once};
 
 const RESTRICTS: &str = "it can restrict access, and Orlop does not support it";
 const UNSUPPORTED: &str = "Orlop does not support it";
@@ -72,8 +72,8 @@ pub(super) const AWS: Family = Family {
             "scheme",
             "an internal load balancer is not public, but the nodes may be",
         )
-        .unless(|value| value == "internet-facing"),
-        block("auth-type", RESTRICTS).unless(|value| value == "none"),
+        .harmless_if(|value| value == "internet-facing"),
+        block("auth-type", RESTRICTS).harmless_if(|value| value == "none"),
         block("actions.* conditions.*", RESTRICTS),
         report("ssl-policy", UNSUPPORTED),
     ],
@@ -89,7 +89,7 @@ pub(super) const APISIX: Family = Family {
     title: "APISIX",
     prefixes: "*.apisix.apache.org",
     entries: &[
-        block("enable-csrf", RESTRICTS).unless(is_off),
+        block("enable-csrf", RESTRICTS).harmless_if(is_off),
         block("svc-namespace", UNSUPPORTED),
     ],
 };
@@ -107,10 +107,10 @@ pub(super) const LEGACY: Family = Family {
         obey(
             "proxy-body-size",
             "as in ingress-nginx",
-            |settings, value| once(&mut settings.max_body_bytes, nginx_size(value)),
+            |settings, value| set_once(&mut settings.max_body_bytes, nginx_size(value)),
         ),
         obey("ssl-redirect", "as in ingress-nginx", |settings, value| {
-            once(&mut settings.redirects.to_https, boolean(value))
+            set_once(&mut settings.redirects.to_https, boolean(value))
         }),
         obey(
             "force-ssl-redirect",

@@ -2,7 +2,7 @@
 //! executed.
 
 /// Directives that only add headers to responses, or tune buffers, logs, compression and timeouts.
-const DIRECTIVES: &str = "access_log add_header charset chunked_transfer_encoding \
+const HARMLESS_DIRECTIVES: &str = "access_log add_header charset chunked_transfer_encoding \
     client_body_buffer_size client_body_timeout expires gzip gzip_comp_level gzip_min_length \
     gzip_proxied gzip_types gzip_vary keepalive_timeout large_client_header_buffers \
     more_set_headers proxy_buffer_size proxy_buffering proxy_buffers proxy_connect_timeout \
@@ -38,7 +38,7 @@ fn is_usual_auth_header(name: &str, value: &str) -> bool {
     })
 }
 
-/// Returns whether each line is a comment, or exactly one of [`DIRECTIVES`].
+/// Returns whether each line is a comment, or exactly one of [`HARMLESS_DIRECTIVES`].
 pub(super) fn restricts_nothing(snippet: &str) -> bool {
     snippet
         .lines()
@@ -46,7 +46,7 @@ pub(super) fn restricts_nothing(snippet: &str) -> bool {
         .all(|line| line.is_empty() || line.starts_with('#') || is_harmless_directive(line))
 }
 
-/// Returns whether a line consists of a single directive from [`DIRECTIVES`].
+/// Returns whether a line consists of a single directive from [`HARMLESS_DIRECTIVES`].
 fn is_harmless_directive(line: &str) -> bool {
     let Some(directive) = line.strip_suffix(';') else {
         return false;
@@ -57,18 +57,21 @@ fn is_harmless_directive(line: &str) -> bool {
 
     // Reject arguments that could hide a second directive. As in nginx, a quote only opens a string
     // at the start of an argument.
-    let mut quote = None;
+    let mut open_quote = None;
     let mut previous = ' ';
     for character in arguments.chars() {
-        match (quote, character) {
+        match (open_quote, character) {
             (_, '\\') | (None, ';' | '{' | '}' | '#') => return false,
-            (None, '"' | '\'') if previous == ' ' => quote = Some(character),
+            (None, '"' | '\'') if previous == ' ' => open_quote = Some(character),
             (None, '"' | '\'') => return false,
-            (Some(open), _) if open == character => quote = None,
+            (Some(open), _) if open == character => open_quote = None,
             _ => {}
         }
         previous = character;
     }
 
-    quote.is_none() && DIRECTIVES.split_whitespace().any(|known| known == name)
+    open_quote.is_none()
+        && HARMLESS_DIRECTIVES
+            .split_whitespace()
+            .any(|known| known == name)
 }

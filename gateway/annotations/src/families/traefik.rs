@@ -6,8 +6,8 @@
 use crate::settings::{PathMatcher, Settings};
 use crate::table::{Entry, Family, TRAEFIK_PREFIX, block, enforce, harmless, obey, report};
 use crate::value::{
-    Invalid, Parsed, boolean, choice, is_off, items, line, number, once, protocol, same_site, set,
-    token,
+    Invalid, Parsed, boolean, choice, is_off, items, line, number, protocol, same_site, set,
+    set_once, token,
 };
 
 /// Annotations of an Ingress.
@@ -32,32 +32,32 @@ const INGRESS_ENTRIES: &[Entry] = &[
     enforce(
         "router.entrypoints",
         "`web` or `http` is port 80, `websecure` or `https` is port 443; others block the Ingress",
-        entry_points,
+        set_entry_points,
     )
-    .unless(str::is_empty),
+    .harmless_if(str::is_empty),
     enforce(
         "frontend-entry-points",
         "the same in Traefik 1",
-        entry_points,
+        set_entry_points,
     )
-    .unless(str::is_empty),
+    .harmless_if(str::is_empty),
     enforce(
         "router.tls",
         "`true` serves the paths only over HTTPS",
         |settings, value| boolean(value).map(|is_tls| settings.routing.omits_http |= is_tls),
     )
-    .unless(str::is_empty),
+    .harmless_if(str::is_empty),
     enforce(
         "router.pathmatcher",
         "`Path`, `PathPrefix` or `PathRegexp`",
         path_matcher,
     )
-    .class_bound(),
+    .skip_in_foreign_class(),
     block(
         "router.tls.options",
         "a TLSOption can require client certificates; use orlop.dev/client-ca-secret",
     )
-    .unless(str::is_empty)
+    .harmless_if(str::is_empty)
     .host_wide(),
     report(
         "router.tls.certresolver router.tls.domains.*",
@@ -69,9 +69,10 @@ const INGRESS_ENTRIES: &[Entry] = &[
          regular expressions",
         priority,
     )
-    .unless(is_off)
-    .class_bound(),
-    report("router.rulesyntax", "paths have the syntax of Traefik 3").unless(|value| value == "v3"),
+    .harmless_if(is_off)
+    .skip_in_foreign_class(),
+    report("router.rulesyntax", "paths have the syntax of Traefik 3")
+        .harmless_if(|value| value == "v3"),
     report(
         "router.observability.*",
         "logs and metrics are settings of the nodes",
@@ -92,7 +93,7 @@ const SERVICE_ENTRIES: &[Entry] = &[
     obey(
         "service.serversscheme",
         "`http`, `https` or `h2c`; the certificate of the backend is not verified",
-        |settings, value| once(&mut settings.backend.protocol, protocol(value)),
+        |settings, value| set_once(&mut settings.backend.protocol, protocol(value)),
     ),
     report(
         "service.serverstransport",
@@ -102,7 +103,7 @@ const SERVICE_ENTRIES: &[Entry] = &[
         "service.passhostheader",
         "the backend gets the host of the request",
     )
-    .unless(|value| boolean(value) == Ok(true)),
+    .harmless_if(|value| boolean(value) == Ok(true)),
     harmless(
         "service.nativelb service.nodeportlb",
         "the gateway balances requests between the ready pods itself",
@@ -115,28 +116,28 @@ const SERVICE_ENTRIES: &[Entry] = &[
     obey(
         "service.sticky.cookie.name",
         "name of the cookie",
-        |settings, value| once(&mut settings.session.name, token(value)),
+        |settings, value| set_once(&mut settings.session.name, token(value)),
     ),
     obey(
         "service.sticky.cookie.path",
         "its `Path`",
-        |settings, value| once(&mut settings.session.path, line(value)),
+        |settings, value| set_once(&mut settings.session.path, line(value)),
     ),
     obey(
         "service.sticky.cookie.domain",
         "its `Domain`",
-        |settings, value| once(&mut settings.session.domain, token(value)),
+        |settings, value| set_once(&mut settings.session.domain, token(value)),
     ),
     obey(
         "service.sticky.cookie.maxage",
         "its `Max-Age`",
-        |settings, value| once(&mut settings.session.max_age_seconds, number(value)),
+        |settings, value| set_once(&mut settings.session.max_age_seconds, number(value)),
     )
-    .unless(is_off),
+    .harmless_if(is_off),
     obey(
         "service.sticky.cookie.samesite",
         "its `SameSite`",
-        |settings, value| once(&mut settings.session.same_site, same_site(value)),
+        |settings, value| set_once(&mut settings.session.same_site, same_site(value)),
     ),
     obey(
         "service.sticky.cookie.secure",
@@ -146,7 +147,7 @@ const SERVICE_ENTRIES: &[Entry] = &[
     obey(
         "service.sticky.cookie.httponly",
         "its `HttpOnly`",
-        |settings, value| once(&mut settings.session.http_only, boolean(value)),
+        |settings, value| set_once(&mut settings.session.http_only, boolean(value)),
     ),
 ];
 
@@ -167,7 +168,7 @@ fn middlewares(settings: &mut Settings, text: &str) -> Parsed {
     Ok(())
 }
 
-fn entry_points(settings: &mut Settings, text: &str) -> Parsed {
+fn set_entry_points(settings: &mut Settings, text: &str) -> Parsed {
     // Each entry point, and whether it uses TLS.
     let choices = [
         ("web", false),
@@ -180,13 +181,15 @@ fn entry_points(settings: &mut Settings, text: &str) -> Parsed {
         .map(|item| choice(item, &choices, problem))
         .collect::<Parsed<_>>()?;
 
-    settings.routing.omits_http |= !uses_tls.contains(&false);
-    settings.routing.omits_https |= !uses_tls.contains(&true);
+    let has_plain_entry_point = uses_tls.contains(&false);
+    let has_tls_entry_point = uses_tls.contains(&true);
+    settings.routing.omits_http |= !has_plain_entry_point;
+    settings.routing.omits_https |= !has_tls_entry_point;
     Ok(())
 }
 
 fn priority(settings: &mut Settings, text: &str) -> Parsed {
-    once(
+    set_once(
         &mut settings.routing.priority,
         text.parse()
             .map_err(|_| Invalid("the value must be a whole number")),
@@ -204,5 +207,5 @@ fn path_matcher(settings: &mut Settings, text: &str) -> Parsed {
         &choices,
         "the value must be Path, PathPrefix or PathRegexp",
     );
-    once(&mut settings.routing.path_matcher, chosen)
+    set_once(&mut settings.routing.path_matcher, chosen)
 }

@@ -148,7 +148,11 @@ fn markdown(family: &Family) -> String {
             Handling::Report => "reported",
             Handling::Block | Handling::BlockUnless(_) => "**blocks**",
         };
-        let mark = if entry.is_class_bound { " ¹" } else { "" };
+        let mark = if entry.is_skipped_in_foreign_class {
+            " ¹"
+        } else {
+            ""
+        };
         text += &format!(
             "| {} | {outcome}{mark} | {} |\n",
             code(entry.names),
