@@ -26,22 +26,23 @@ pub fn source_ranges(field: Option<&[String]>, annotation: Option<&str>) -> Opti
 pub struct OtherAddresses {
     /// Addresses on which the node also serves Gateways and load balancers.
     pub served: BTreeSet<IpAddr>,
-    /// Whether the host has any IPv6 address. Ingresses listen on all addresses.
+    /// Whether the host has any IPv6 address. If so, the wildcard listeners of Ingresses also
+    /// listen on `[::]`.
     pub has_ipv6: bool,
 }
 
 /// Returns `socket`, followed by the sockets that must serve the same hosts on the node's other
 /// addresses.
 ///
-/// A socket on the `main` address is repeated on each served address. A socket on `0.0.0.0` is
-/// repeated on `[::]` if the node has IPv6.
+/// A socket on the `main_address` address is repeated on each served address. A socket on `0.0.0.0`
+/// is repeated on `[::]` if the node has IPv6.
 pub fn equivalent_sockets(
     socket: SocketAddr,
-    main: Option<IpAddr>,
+    main_address: Option<IpAddr>,
     others: &OtherAddresses,
 ) -> Vec<SocketAddr> {
     let mut addresses = vec![socket.ip()];
-    if Some(socket.ip()) == main {
+    if Some(socket.ip()) == main_address {
         addresses.extend(&others.served);
     } else if socket.ip().is_unspecified() && others.has_ipv6 {
         addresses.push(Ipv6Addr::UNSPECIFIED.into());
@@ -56,14 +57,14 @@ pub fn equivalent_sockets(
 /// listener.
 pub fn add_listeners(config: &mut Config, others: &OtherAddresses) {
     let mut added = Vec::new();
-    let mut taken: BTreeSet<_> = config
+    let mut used_sockets: BTreeSet<_> = config
         .listeners
         .iter()
         .map(|listener| listener.address)
         .collect();
     for listener in &config.listeners {
         for address in equivalent_sockets(listener.address, config.node_address, others) {
-            if taken.insert(address) {
+            if used_sockets.insert(address) {
                 added.push(Listener {
                     address,
                     hosts: listener.hosts.clone(),

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use crate::client_share::{ClientKey, MAX_BUFFER_BYTES};
 
-/// Usage of the memory limit above which stalled connections are closed. New connections are still
-/// accepted then.
+/// Percentage of the memory limit above which stalled connections are closed. It is below the level
+/// at which new connections are refused, so stalled clients cannot lock out others.
 pub const STALLED_PERCENT: u64 = 70;
 /// Usage of the memory limit above which any connection with a backlog is closed.
 const BUSY_PERCENT: u64 = 85;
@@ -42,8 +42,9 @@ impl Backlog {
     /// Estimates the memory that closing the connection frees, including the buffers towards
     /// backends. Zero for a connection without a backlog.
     pub fn bytes(&self) -> u64 {
-        let is_full = self.send_queue >= MIN_SEND_QUEUE || self.receive_queue >= MIN_RECEIVE_QUEUE;
-        if self.responses == 0 && !is_full {
+        let has_long_queue =
+            self.send_queue >= MIN_SEND_QUEUE || self.receive_queue >= MIN_RECEIVE_QUEUE;
+        if self.responses == 0 && !has_long_queue {
             return 0;
         }
 
@@ -68,22 +69,22 @@ pub fn select<T>(
     // Order the candidates: stalled connections first, then by the total backlog of their client,
     // and then the newest first.
     connections.reverse();
-    let mut totals = BTreeMap::<_, u64>::new();
+    let mut bytes_by_client = BTreeMap::<_, u64>::new();
     for (client, backlog, _) in &connections {
-        *totals.entry(*client).or_default() += backlog.bytes();
+        *bytes_by_client.entry(*client).or_default() += backlog.bytes();
     }
     connections.sort_by_key(|(client, backlog, _)| {
-        Reverse((backlog.is_stalled(), totals.get(client).copied()))
+        Reverse((backlog.is_stalled(), bytes_by_client.get(client).copied()))
     });
 
     let mut selected = Vec::new();
     for (_, backlog, connection) in connections {
-        let percent = if backlog.is_stalled() {
+        let threshold_percent = if backlog.is_stalled() {
             STALLED_PERCENT
         } else {
             BUSY_PERCENT
         };
-        if used <= limit / 100 * percent {
+        if used <= limit / 100 * threshold_percent {
             break;
         }
         used = used.saturating_sub(backlog.bytes());

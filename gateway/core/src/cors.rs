@@ -20,7 +20,7 @@ pub(crate) struct CorsPolicy {
     max_age: HeaderValue,
     /// Whether the policy follows ingress-nginx: see
     /// [`LiteralCors`](crate::model::Filter::LiteralCors).
-    is_literal: bool,
+    follows_nginx: bool,
 }
 
 impl CorsPolicy {
@@ -37,21 +37,22 @@ impl CorsPolicy {
             headers: list_header(&cors.allow_headers)?,
             expose_headers: list_header(&cors.expose_headers)?,
             max_age: cors.max_age_seconds.into(),
-            is_literal: false,
+            follows_nginx: false,
         })
     }
 
     /// Compiles a policy with the meaning that ingress-nginx gives to it.
     pub(crate) fn literal(cors: &Cors) -> Result<CorsPolicy, RouteError> {
         Ok(CorsPolicy {
-            is_literal: true,
+            follows_nginx: true,
             ..CorsPolicy::new(cors)?
         })
     }
 
-    /// Returns the `Origin` header of a request, if this origin is allowed.
+    /// Returns the value for `Access-Control-Allow-Origin`, or `None` if the request's origin is
+    /// not allowed.
     pub(crate) fn allowed_origin(&self, request: &Parts) -> Option<HeaderValue> {
-        if self.is_literal && self.origins.iter().any(|pattern| pattern == "*") {
+        if self.follows_nginx && self.origins.iter().any(|pattern| pattern == "*") {
             return Some(HeaderValue::from_static("*"));
         }
 
@@ -62,7 +63,7 @@ impl CorsPolicy {
                 continue;
             }
             // In ingress-nginx, a wildcard stands for exactly one label.
-            if !self.is_literal || pattern.matches('.').count() == origin.matches('.').count() {
+            if !self.follows_nginx || pattern.matches('.').count() == origin.matches('.').count() {
                 return Some(value.clone());
             }
         }
@@ -72,10 +73,11 @@ impl CorsPolicy {
     /// Returns the headers that only the response to a preflight request has. `None` for other
     /// requests.
     pub(crate) fn preflight_headers(&self, request: &Parts) -> Option<HeaderMap> {
-        if self.is_literal {
+        if self.follows_nginx {
             // ingress-nginx treats each OPTIONS request of an allowed origin as a preflight
             // request.
             if request.method == Method::OPTIONS && self.allowed_origin(request).is_some() {
+                // `apply` adds the headers, as it does for every response under this policy.
                 return Some(HeaderMap::new());
             }
             return None;
@@ -87,6 +89,7 @@ impl CorsPolicy {
         }
         let mut headers = HeaderMap::new();
         if self.allowed_origin(request).is_none() {
+            // A preflight response without CORS headers makes the browser refuse the request.
             return Some(headers);
         }
 
@@ -113,7 +116,7 @@ impl CorsPolicy {
         headers.append(header::VARY, HeaderValue::from_static("Origin"));
         let Some(origin) = origin else { return };
 
-        if self.is_literal {
+        if self.follows_nginx {
             for (name, value) in [
                 (header::ACCESS_CONTROL_ALLOW_METHODS, self.methods.as_ref()),
                 (header::ACCESS_CONTROL_ALLOW_HEADERS, self.headers.as_ref()),
@@ -127,7 +130,7 @@ impl CorsPolicy {
 
         // With credentials, browsers take `*` literally, so list the names instead.
         let exposed = match &self.expose_headers {
-            Some(list) if list == "*" && self.allow_credentials && !self.is_literal => {
+            Some(list) if list == "*" && self.allow_credentials && !self.follows_nginx => {
                 let names: Vec<&str> = headers.keys().map(|name| name.as_str()).collect();
                 HeaderValue::try_from(names.join(", ")).ok()
             }
@@ -183,6 +186,7 @@ fn matches_origin(pattern: &str, origin: &str) -> bool {
     let origin = without_default_port(origin);
     match pattern.split_once('*') {
         None => pattern == origin,
+        // The pattern is a bare `*`.
         Some(("", "")) => true,
         Some((scheme, suffix)) => {
             let labels = origin

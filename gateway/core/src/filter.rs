@@ -67,6 +67,7 @@ pub(crate) enum Filter {
     Respond(Page),
     /// Response for a route that cannot be served.
     Unavailable(Page),
+    /// Page that replaces the error response if the backend cannot be reached.
     UnavailablePage(Page),
     FallbackService(String),
     Session(SessionPolicy),
@@ -177,7 +178,7 @@ impl Filter {
     /// that must see the requests to protect a backend refuses all such connections.
     pub(crate) fn admits_connection(&self, client: IpAddr) -> bool {
         match self {
-            Filter::SourceRanges(ranges) => ranges.contains(client),
+            Filter::SourceRanges(ranges) => ranges.allows(client),
             Filter::BasicAuth(_)
             | Filter::ForwardAuth(_)
             | Filter::ClientCertificate(_)
@@ -193,13 +194,13 @@ impl Filter {
 
 impl SourceRanges {
     /// Returns whether a client is allowed.
-    fn contains(&self, client: IpAddr) -> bool {
-        let contains = |networks: &Vec<IpNet>| {
+    fn allows(&self, client: IpAddr) -> bool {
+        let contains_client = |networks: &Vec<IpNet>| {
             networks
                 .iter()
                 .any(|network| network.contains(&client.to_canonical()))
         };
-        self.allow.as_ref().is_none_or(contains) && !contains(&self.deny)
+        self.allow.as_ref().is_none_or(contains_client) && !contains_client(&self.deny)
     }
 }
 

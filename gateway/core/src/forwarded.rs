@@ -89,6 +89,8 @@ impl TrustedProxies {
                     && name.contains(|character| is_punctuation(character) && character != '-')
             });
             chain.extend(list_items(headers, &X_FORWARDED_FOR).map(str::to_owned));
+            // Each proxy appends its own peer. Walk back until the first untrusted address, because
+            // that sender could have forged all earlier items.
             for address in chain.iter().rev().map(|item| parse_address(item)) {
                 client = address;
                 if !self.sends_headers(address) {
@@ -148,7 +150,7 @@ fn original_port(
     headers: &HeaderMap,
     scheme: &str,
     host: &HeaderValue,
-    listener: u16,
+    listener_port: u16,
 ) -> HeaderValue {
     let host = headers.get(X_FORWARDED_HOST).unwrap_or(host);
     let forwarded_scheme = headers.get(X_FORWARDED_PROTO);
@@ -163,7 +165,7 @@ fn original_port(
     let port = match port_in_host(host) {
         Some(port) if port != misleading_port => port,
         _ if forwarded_scheme.is_some() => default_port,
-        _ => listener,
+        _ => listener_port,
     };
 
     // The usual ports need no allocation.

@@ -134,17 +134,17 @@ pub fn combine<'a>(
         .collect();
     attachments.sort_by_key(|attachment| attachment.is_fallback);
 
-    let hosts = virtual_hosts(&fragments, &attachments);
+    let hosts = merge_virtual_hosts(&fragments, &attachments);
     let mut config = Config {
         route_tables: route_tables(&hosts, &attachments),
-        listeners: listeners(hosts, node),
+        listeners: group_into_listeners(hosts, node),
         node_address: Some(node),
         ..Config::default()
     };
 
     // Merge the rest. The endpoints of a namespace are limited, but each Service keeps at least
     // one endpoint.
-    let mut remaining = BTreeMap::<&str, usize>::new();
+    let mut budget_by_namespace = BTreeMap::<&str, usize>::new();
     for fragment in fragments {
         config.certificates.extend(fragment.certificates.clone());
         config
@@ -168,13 +168,13 @@ pub fn combine<'a>(
         }
         for (key, port) in &fragment.services {
             config.services.entry(key.clone()).or_insert_with(|| {
-                let remaining = remaining
+                let endpoint_budget = budget_by_namespace
                     .entry(&port.namespace)
                     .or_insert(MAX_ENDPOINTS_PER_NAMESPACE);
                 let mut endpoints = endpoints(port);
-                endpoints.truncate((*remaining).max(1));
+                endpoints.truncate((*endpoint_budget).max(1));
                 endpoints.shrink_to_fit();
-                *remaining = remaining.saturating_sub(endpoints.len());
+                *endpoint_budget = endpoint_budget.saturating_sub(endpoints.len());
                 Service {
                     endpoints,
                     ..port.service.clone()
@@ -186,29 +186,29 @@ pub fn combine<'a>(
 }
 
 /// Returns the virtual hosts of all fragments, with their routes.
-fn virtual_hosts(fragments: &[&Fragment], attachments: &[&Attachment]) -> Vec<Host> {
+fn merge_virtual_hosts(fragments: &[&Fragment], attachments: &[&Attachment]) -> Vec<Host> {
     // Several fragments can define the same host. Merge their users and certificates into the first
     // definition.
     let mut hosts: BTreeMap<&str, Host> = BTreeMap::new();
     for host in fragments.iter().flat_map(|fragment| &fragment.hosts) {
-        let Some(first) = hosts.get_mut(&*host.id) else {
+        let Some(merged) = hosts.get_mut(&*host.id) else {
             hosts.insert(&host.id, host.clone());
             continue;
         };
         for user in &host.host.users {
-            if !first.host.users.contains(user) {
-                first.host.users.push(user.clone());
+            if !merged.host.users.contains(user) {
+                merged.host.users.push(user.clone());
             }
         }
 
-        if let (Protocol::Https(first, _), Protocol::Https(tls, _)) =
-            (&mut first.host.protocol, &host.host.protocol)
+        if let (Protocol::Https(merged, _), Protocol::Https(tls, _)) =
+            (&mut merged.host.protocol, &host.host.protocol)
         {
-            let is_new = |key: &&String| !first.certificates.contains(key);
+            let is_new = |key: &&String| !merged.certificates.contains(key);
             let added: Vec<String> = tls.certificates.iter().filter(is_new).cloned().collect();
-            first.certificates.extend(added);
-            if first.client_validation.is_none() {
-                first.client_validation.clone_from(&tls.client_validation);
+            merged.certificates.extend(added);
+            if merged.client_validation.is_none() {
+                merged.client_validation.clone_from(&tls.client_validation);
             }
         }
     }
@@ -254,7 +254,7 @@ fn route_tables(hosts: &[Host], attachments: &[&Attachment]) -> BTreeMap<String,
 }
 
 /// Groups virtual hosts by socket.
-fn listeners(hosts: Vec<Host>, node: IpAddr) -> Vec<Listener> {
+fn group_into_listeners(hosts: Vec<Host>, node: IpAddr) -> Vec<Listener> {
     let mut sockets: BTreeMap<SocketAddr, Vec<VirtualHost>> = BTreeMap::new();
     for host in hosts {
         add_if_compatible(sockets.entry(host.socket(node)).or_default(), host.host);
@@ -262,12 +262,12 @@ fn listeners(hosts: Vec<Host>, node: IpAddr) -> Vec<Listener> {
 
     // A socket on the node's address takes connections away from the wildcard socket on the same
     // port, so it must serve the hosts of the wildcard socket too.
-    let shadowing: Vec<SocketAddr> = sockets
+    let node_sockets: Vec<SocketAddr> = sockets
         .keys()
         .copied()
         .filter(|socket| socket.ip() == node)
         .collect();
-    for socket in shadowing {
+    for socket in node_sockets {
         let wildcard = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), socket.port());
         for host in sockets.get(&wildcard).cloned().unwrap_or_default() {
             add_if_compatible(sockets.entry(socket).or_default(), host);

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::hostname::HostnameMap;
 
-/// User that stands for the route tables of Ingresses, in which each route is checked on its own.
+/// User that stands for the route tables of Ingresses, which all namespaces share. The router
+/// additionally checks the namespace of each route in them.
 pub const INGRESSES: &str = "/ingresses";
 
 /// Start of the users that stand for Gateways.

@@ -68,8 +68,8 @@ pub(crate) fn parse(text: &str) -> BTreeMap<&str, Option<PasswordHash>> {
 /// unchanged, for example because it contains a colon.
 pub fn line(user: &str, password: &str) -> Option<String> {
     let line = format!("{user}:{{SHA}}{}", STANDARD.encode(Sha1::digest(password)));
-    let is_readable = parse(&line).into_keys().eq([user]);
-    if is_readable { Some(line) } else { None }
+    let round_trips = parse(&line).into_keys().eq([user]);
+    if round_trips { Some(line) } else { None }
 }
 
 // === impl PasswordHash ===
@@ -122,7 +122,7 @@ impl PasswordHash {
             Scheme::Bcrypt => bcrypt::verify(password, text).unwrap_or(false),
             Scheme::Md5Crypt => match text.split('$').collect::<Vec<_>>()[..] {
                 [_, id, salt, digest] => {
-                    is_equal(&md5_crypt(password, id, salt.as_bytes()), digest.as_bytes())
+                    constant_time_eq(&md5_crypt(password, id, salt.as_bytes()), digest.as_bytes())
                 }
                 _ => false,
             },
@@ -130,17 +130,17 @@ impl PasswordHash {
                 .is_ok_and(|hash| ShaCrypt::default().verify_password(password, hash).is_ok()),
             Scheme::Sha1 => sha1_parts(text).is_some_and(|(digest, salt)| {
                 let hasher = Sha1::new().chain_update(password).chain_update(salt);
-                is_equal(&hasher.finalize(), &digest)
+                constant_time_eq(&hasher.finalize(), &digest)
             }),
             Scheme::Plain => text
                 .strip_prefix("{PLAIN}")
-                .is_some_and(|expected| is_equal(expected.as_bytes(), password)),
+                .is_some_and(|expected| constant_time_eq(expected.as_bytes(), password)),
         }
     }
 }
 
 /// Compares in constant time, so that the duration does not reveal how many bytes match.
-fn is_equal(first: &[u8], second: &[u8]) -> bool {
+fn constant_time_eq(first: &[u8], second: &[u8]) -> bool {
     first.ct_eq(second).into()
 }
 

@@ -94,7 +94,8 @@ impl State {
     }
 
     /// Returns whether a node may use the endpoints of its EndpointSlices, whose highest resource
-    /// version is `revision`. Older ones can still list the pods that the last round has stopped.
+    /// version is `revision`. Slices from before the current round can still list the pods that the
+    /// last round has stopped.
     pub fn accepts_slices(&self, revision: u64) -> bool {
         revision >= self.slice_revision
     }
@@ -103,15 +104,16 @@ impl State {
 /// Returns the reports of a node.
 ///
 /// - `current` contains the reports of the serving gateway process.
-/// - `replaced` lists the Services for which replaced processes still have open requests. They are
+/// - `still_draining` lists the Services for which replaced processes still have open requests.
+/// They are
 ///   not idle.
 /// - `unrouted` lists the Services that no route uses.
 pub fn node_reports<'a>(
     mut current: Reports,
-    replaced: &BTreeSet<&String>,
+    still_draining: &BTreeSet<&String>,
     unrouted: impl IntoIterator<Item = (&'a String, &'a State)>,
 ) -> Reports {
-    current.retain(|name, report| report.usage == Usage::Needed || !replaced.contains(name));
+    current.retain(|name, report| report.usage == Usage::Needed || !still_draining.contains(name));
     for (name, state) in unrouted {
         current.insert(
             name.clone(),
@@ -126,14 +128,14 @@ pub fn node_reports<'a>(
     // dropped.
     let mut reports: Vec<_> = current.into_iter().collect();
     reports.sort_by_key(|(_, report)| report.usage);
-    let mut counts = BTreeMap::<String, usize>::new();
+    let mut count_by_namespace = BTreeMap::<String, usize>::new();
     let mut selected = Reports::new();
     for (name, report) in reports {
         if selected.len() == MAX_REPORTS {
             break;
         }
         let namespace = name.split('/').next().unwrap_or_default();
-        let count = counts.entry(namespace.to_owned()).or_default();
+        let count = count_by_namespace.entry(namespace.to_owned()).or_default();
         *count += 1;
         if *count <= MAX_REPORTS_PER_NAMESPACE {
             selected.insert(name, report);

@@ -40,20 +40,22 @@ impl Limiter {
                 period,
                 burst,
             } => {
+                // A rate of zero requests admits nothing.
                 let Some(time_per_token) = period.checked_div(requests) else {
                     return false;
                 };
-                let previous = zone.full_at.get(&client).copied();
-                let full_at = previous
+                let previous_full_at = zone.full_at.get(&client).copied();
+                let full_at = previous_full_at
                     .unwrap_or(now)
                     .max(now)
                     .saturating_add(time_per_token);
                 let time_to_fill_bucket = time_per_token.saturating_mul(burst.max(1));
+                // If refilling would take longer than for an empty bucket, no token was left.
                 if full_at - now > time_to_fill_bucket {
                     return false;
                 }
 
-                if previous.is_none() && zone.full_at.len() >= MAX_CLIENTS {
+                if previous_full_at.is_none() && zone.full_at.len() >= MAX_CLIENTS {
                     zone.full_at.pop_last();
                 }
                 zone.full_at.insert(client, full_at);

@@ -17,7 +17,8 @@ use crate::route_error::RouteError;
 #[derive(Debug)]
 pub(crate) struct Matcher {
     path: PathMatcher,
-    /// Decoded text of a condition that has the precedence of a prefix. Empty for others.
+    /// Text by which conditions of the rank [`PathRank::Prefix`] are ordered: the longer text wins.
+    /// It is empty for other ranks.
     prefix_text: Vec<u8>,
     method: Option<Method>,
     headers: Vec<(HeaderName, ValueMatcher)>,
@@ -110,11 +111,11 @@ impl PathMatch {
     pub fn expression(&self) -> Option<&str> {
         match self {
             PathMatch::Regex(text)
-                if text.ends_with(".*") && pattern::plain_start(text).is_some() =>
+                if text.ends_with(".*") && pattern::literal_prefix(text).is_some() =>
             {
                 None
             }
-            PathMatch::RegexPrefix(text) if pattern::plain_start(text).is_some() => None,
+            PathMatch::RegexPrefix(text) if pattern::literal_prefix(text).is_some() => None,
             PathMatch::Regex(text)
             | PathMatch::RegexPrefix(text)
             | PathMatch::RegexAnywhere(text) => Some(text),
@@ -134,7 +135,7 @@ impl PathMatcher {
             Some(normal) => normal.into_owned(),
             None => text.clone(),
         };
-        let start = |text: &str| pattern::plain_start(text).unwrap_or_default().to_owned();
+        let start = |text: &str| pattern::literal_prefix(text).unwrap_or_default().to_owned();
 
         // An expression such as `/api/.*` is matched as plain text, which saves compiling it.
         let is_plain = condition.expression().is_none();
@@ -191,11 +192,11 @@ impl Matcher {
             _ => Vec::new(),
         };
 
-        let method = |name: &String| {
+        let parse_method = |name: &String| {
             name.parse()
                 .map_err(|_| RouteError::Method(name.to_owned()))
         };
-        let method = conditions.method.as_ref().map(method).transpose()?;
+        let method = conditions.method.as_ref().map(parse_method).transpose()?;
 
         let mut matcher = Matcher {
             path,
@@ -220,7 +221,8 @@ impl Matcher {
         Ok(matcher)
     }
 
-    /// Compiles a match for paths in the form of [`path::fold`].
+    /// Compiles a match that ignores what lenient backends ignore, such as case. It must be given
+    /// paths that went through [`path::fold`].
     pub(crate) fn lenient(
         conditions: &Match,
         patterns: &mut Patterns,
@@ -278,7 +280,8 @@ impl Matcher {
         }
     }
 
-    /// Whether the condition for the path is met by `/`, or by a path that no route would name.
+    /// Guesses whether the condition is meant for all paths, by trying `/` and the arbitrary path
+    /// `/~/~`.
     pub(crate) fn is_catch_all(&self) -> bool {
         match &self.path {
             PathMatcher::Whole(value) | PathMatcher::Start(value) => {
@@ -290,7 +293,7 @@ impl Matcher {
     }
 
     /// Whether the literal path has a character that only some backends take for a separator.
-    pub(crate) fn names_separator(&self) -> bool {
+    pub(crate) fn has_ambiguous_separator(&self) -> bool {
         let (PathMatcher::Whole(ValueMatcher::Exact(text)) | PathMatcher::Prefix(text)) =
             &self.path
         else {
@@ -306,6 +309,7 @@ impl Matcher {
             PathMatcher::Prefix(prefix) => path
                 .strip_prefix(prefix.as_str())
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
+            // The path of a gRPC call is `/SERVICE/METHOD`.
             PathMatcher::GrpcMethod(method) => path.split('/').skip(2).eq([method.as_str()]),
         }
     }

@@ -10,15 +10,16 @@ use http::{Method, Response, StatusCode, Uri, Version};
 
 use crate::{path, upgrade};
 
-/// Maximum length of a DNS name with its final dot. Each label costs a lookup of a wildcard.
+/// Maximum length of a DNS name with its final dot. The limit also bounds the work of routing,
+/// which looks up one wildcard per label.
 const MAX_NAME_LENGTH: usize = 254;
 /// Header with an item for each proxy that a request has passed (RFC 8586). Unlike `Via`, it does
 /// not make backends turn off compression.
 pub(crate) const CDN_LOOP: HeaderName = HeaderName::from_static("cdn-loop");
 /// Item of the gateway in [`CDN_LOOP`].
 const PSEUDONYM: &str = "orlop";
-/// Maximum number of times that a request passes a gateway. Applications may themselves be proxies
-/// for other routes.
+/// Maximum number of times that a request passes a gateway. Several passes are legitimate, because
+/// an application can itself be a proxy for another route.
 const MAX_PASSES: usize = 10;
 
 /// Status codes of gRPC: <https://grpc.io/docs/guides/status-codes/>.
@@ -170,7 +171,8 @@ pub(crate) fn normalize_request(request: &mut Parts) -> Result<(HeaderValue, Uri
     if request.method == Method::CONNECT {
         return Err(Failure::Connect);
     }
-    let host = host(request).ok_or(Failure::BadRequest("it must name exactly one host"))?;
+    let host =
+        requested_host(request).ok_or(Failure::BadRequest("it must name exactly one host"))?;
     let headers = &mut request.headers;
     if has_ambiguous_length(headers) {
         return Err(Failure::BadRequest("the length of the body is ambiguous"));
@@ -186,7 +188,7 @@ pub(crate) fn normalize_request(request: &mut Parts) -> Result<(HeaderValue, Uri
     };
     let accepts_trailers = has_token(headers, &header::TE, "trailers");
     remove_hop_by_hop(headers);
-    remove_matching(headers, is_misleading);
+    remove_matching(headers, is_misleading_header);
     // Room for `CDN-Loop`, `Host` and the forwarding headers. Growing later would move more
     // entries.
     headers.reserve(7);
@@ -245,7 +247,7 @@ fn normalize_uri(request: &mut Parts) -> Result<Uri, Failure> {
 
 /// Whether a backend may take a header of a client for one that only the gateway sets. CGI and WSGI
 /// turn `Proxy` into the variable `HTTP_PROXY` (CVE-2016-5385).
-fn is_misleading(name: &str) -> bool {
+fn is_misleading_header(name: &str) -> bool {
     let is_alias = |other: &&str| name != *other && is_spelling_of(name, other);
     matches!(name, "proxy" | "http2-settings")
         || [
@@ -272,7 +274,7 @@ fn record_pass(headers: &mut HeaderMap) -> Result<(), Failure> {
 
 /// Returns the host from the URI or the `Host` header. Returns `None` if it is missing or repeated,
 /// or if the two disagree.
-fn host(request: &Parts) -> Option<HeaderValue> {
+fn requested_host(request: &Parts) -> Option<HeaderValue> {
     let mut values = request.headers.get_all(header::HOST).iter();
     let header = values.next();
     if values.next().is_some() {
@@ -373,9 +375,12 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
         return;
     }
 
-    let named = list_items(headers, &header::CONNECTION).filter(|name| headers.contains_key(*name));
-    let named: Vec<HeaderName> = named.filter_map(|name| name.parse().ok()).collect();
-    for name in named {
+    let connection_options =
+        list_items(headers, &header::CONNECTION).filter(|name| headers.contains_key(*name));
+    let connection_options: Vec<HeaderName> = connection_options
+        .filter_map(|name| name.parse().ok())
+        .collect();
+    for name in connection_options {
         headers.remove(name);
     }
 
@@ -391,7 +396,7 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
 /// punctuation with `_`.
 pub(crate) fn is_spelling_of(name: &str, other: &str) -> bool {
     let is_same =
-        |(a, b): (u8, u8)| a == b || !a.is_ascii_alphanumeric() && !b.is_ascii_alphanumeric();
+        |(a, b): (u8, u8)| a == b || (!a.is_ascii_alphanumeric() && !b.is_ascii_alphanumeric());
     name.len() == other.len() && name.bytes().zip(other.bytes()).all(is_same)
 }
 

@@ -157,7 +157,7 @@ pub struct Owners {
 ///
 /// The oldest rival of all levels decides first. If it allows the claim, so must the oldest rival
 /// of the more specific levels, and so on. A rival that these older owners do not allow has no say.
-fn refusal<'a>(
+fn refusing_owner<'a>(
     mut levels: &[Vec<&'a Holding>],
     namespace: &str,
     gateway: Option<&str>,
@@ -181,7 +181,9 @@ fn refusal<'a>(
                 }
             }
         }
-        let (level, owner) = rivals.into_iter().min_by_key(|(_, rival)| rival.age())?;
+        let (level, owner) = rivals
+            .into_iter()
+            .min_by_key(|(_, rival)| rival.seniority_key())?;
         if owner.claimant.namespace == namespace {
             return None;
         }
@@ -266,7 +268,7 @@ impl Claim {
 
 impl Holding {
     /// Returns the key that sorts holdings from oldest to newest. The namespace breaks ties.
-    fn age(&self) -> (i64, &str) {
+    fn seniority_key(&self) -> (i64, &str) {
         (self.rank, &self.claimant.namespace)
     }
 
@@ -290,7 +292,7 @@ impl Owners {
     pub fn add(&mut self, record: &Record) {
         self.claimants.insert(record.claimant.uid.clone());
         for (claim, rank) in &record.held {
-            self.hold(&record.claimant, claim, *rank);
+            self.add_holding(&record.claimant, claim, *rank);
         }
     }
 
@@ -318,30 +320,37 @@ impl Owners {
         let rank = self
             .rank_of(&claimant.namespace, &claim.name)
             .unwrap_or(rank);
-        let age = (rank, &*claimant.namespace);
-        let is_rival =
-            |other: &Holding| other.age() < age && other.claim.shares_address_with(claim);
+        let seniority_key = (rank, &*claimant.namespace);
+        let is_rival = |other: &Holding| {
+            other.seniority_key() < seniority_key && other.claim.shares_address_with(claim)
+        };
         let namespace = &*claimant.namespace;
         let gateway = claim.gateway.as_deref();
 
         let owner = match &claim.name {
-            Name::Hostname(hostname) => {
-                refusal(&self.covering(hostname), namespace, gateway, &is_rival)
-            }
+            Name::Hostname(hostname) => refusing_owner(
+                &self.holders_by_level(hostname),
+                namespace,
+                gateway,
+                &is_rival,
+            ),
             Name::TlsWildcard(_) => None,
             Name::Port(port, transport) => {
-                let others = [Transport::Http, Transport::Tls, Transport::Tcp].into_iter();
-                let others = others.filter(|other| other != transport);
-                let holdings = others.flat_map(|other| self.holders(&Name::Port(*port, other)));
+                let other_transports =
+                    [Transport::Http, Transport::Tls, Transport::Tcp].into_iter();
+                let other_transports = other_transports.filter(|other| other != transport);
+                let holdings =
+                    other_transports.flat_map(|other| self.holders(&Name::Port(*port, other)));
                 holdings
                     .filter(|other| other.claimant.uid != claimant.uid)
                     .find(|other| is_rival(other))
             }
-            // All Ingresses share one virtual host for these requests.
+            // Claims with the same Gateway are no rivals. Neither are two Ingresses, because all
+            // Ingresses share one virtual host for these requests.
             Name::OtherHostnames(_) => {
                 let is_rival =
                     |other: &Holding| is_rival(other) && other.claim.gateway != claim.gateway;
-                refusal(
+                refusing_owner(
                     &[self.holders(&claim.name).collect()],
                     namespace,
                     gateway,
@@ -360,7 +369,7 @@ impl Owners {
             return Err(Conflict::Kind(other.claimant.clone()));
         }
 
-        self.hold(claimant, claim, rank);
+        self.add_holding(claimant, claim, rank);
         Ok(rank)
     }
 
@@ -368,11 +377,15 @@ impl Owners {
     /// `rank`.
     pub fn older_ingress_wildcard(&self, hostname: &str, rank: i64) -> Option<&Claimant> {
         // Level 1 contains the holders of the wildcard that replaces the first label.
-        let holders = self.covering(hostname).into_iter().nth(1)?.into_iter();
+        let holders = self
+            .holders_by_level(hostname)
+            .into_iter()
+            .nth(1)?
+            .into_iter();
         let older =
             holders.filter(|holding| holding.claim.gateway.is_none() && holding.rank < rank);
         older
-            .min_by_key(|holding| holding.age())
+            .min_by_key(|holding| holding.seniority_key())
             .map(|holding| &holding.claimant)
     }
 
@@ -400,8 +413,13 @@ impl Owners {
         let rank = self
             .certificate_rank(namespace, hostname)
             .unwrap_or(i64::MAX);
-        let is_older = |other: &Holding| other.age() < (rank, namespace);
-        if let Some(owner) = refusal(&self.covering(hostname), namespace, gateway, &is_older) {
+        let is_older = |other: &Holding| other.seniority_key() < (rank, namespace);
+        if let Some(owner) = refusing_owner(
+            &self.holders_by_level(hostname),
+            namespace,
+            gateway,
+            &is_older,
+        ) {
             return Some(&owner.claimant);
         }
 
@@ -420,7 +438,7 @@ impl Owners {
             }
 
             let levels = [holdings.iter().collect()];
-            if let Some(owner) = refusal(&levels, namespace, gateway, &is_older) {
+            if let Some(owner) = refusing_owner(&levels, namespace, gateway, &is_older) {
                 return Some(&owner.claimant);
             }
         }
@@ -441,7 +459,8 @@ impl Owners {
                         holding.claimant.uid == claimant.uid && holding.claim == *claim
                     })
             }
-            // A default backend must not stop all routes of a listener.
+            // The default backend of an Ingress must not displace a Gateway's listener without a
+            // hostname, and with it all routes of that listener.
             Name::OtherHostnames(_) => is_gateway,
             _ => true,
         };
@@ -472,7 +491,7 @@ impl Owners {
             .min()
     }
 
-    fn hold(&mut self, claimant: &Claimant, claim: &Claim, rank: i64) {
+    fn add_holding(&mut self, claimant: &Claimant, claim: &Claim, rank: i64) {
         self.highest_rank = self.highest_rank.max(rank);
         let holdings = self.holdings.entry(claim.name.clone()).or_default();
         holdings.retain(|holding| holding.claimant.uid != claimant.uid || holding.claim != *claim);
@@ -485,11 +504,11 @@ impl Owners {
 
     /// Returns the holders by *level*: first the holders of the hostname itself, and then the
     /// holders of each matching wildcard, the most specific first.
-    fn covering(&self, hostname: &str) -> Vec<Vec<&Holding>> {
+    fn holders_by_level(&self, hostname: &str) -> Vec<Vec<&Holding>> {
         let exact_holders = self.holders(&Name::Hostname(hostname.to_owned()));
         let mut levels = vec![exact_holders.collect()];
 
-        for (labels, (dot, _)) in hostname.match_indices('.').enumerate() {
+        for (extra_labels, (dot, _)) in hostname.match_indices('.').enumerate() {
             let domain = &hostname[dot + 1..];
             if !domain.contains('.') && !PRIVATE_DOMAINS.contains(&domain) {
                 break;
@@ -498,7 +517,7 @@ impl Owners {
             // The wildcard of an Ingress stands for one label.
             levels.push(
                 holders
-                    .filter(|holding| labels == 0 || holding.claim.gateway.is_some())
+                    .filter(|holding| extra_labels == 0 || holding.claim.gateway.is_some())
                     .collect(),
             );
         }

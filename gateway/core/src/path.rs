@@ -60,7 +60,7 @@ pub(crate) fn normalize(path: &str) -> Option<Cow<'_, str>> {
     let decoded = normalize_escapes(path)?;
     let hides_parent = decoded
         .split('/')
-        .any(|segment| segment != ".." && names_parent(segment));
+        .any(|segment| segment != ".." && may_mean_parent(segment));
     if hides_parent {
         return None;
     }
@@ -69,12 +69,12 @@ pub(crate) fn normalize(path: &str) -> Option<Cow<'_, str>> {
 
 /// Whether a path is in normal form, and has no other reading.
 pub(crate) fn is_plain(path: &str) -> bool {
-    let is_plain = |pair: &[u8]| match pair {
+    let is_plain_pair = |pair: &[u8]| match pair {
         [b'/', b'/' | b'.'] => false,
         [_, byte] => *byte == b'/' || is_ordinary(*byte),
         _ => true,
     };
-    path.as_bytes().windows(2).all(is_plain)
+    path.as_bytes().windows(2).all(is_plain_pair)
 }
 
 /// Returns all readings of a valid path. The search stops early once it has found more than
@@ -90,8 +90,8 @@ pub(crate) fn readings(path: &str) -> BTreeSet<String> {
         let affected = readings
             .iter()
             .filter(|reading| triggers.iter().any(|trigger| reading.contains(trigger)));
-        let more: Vec<String> = affected.map(|reading| step(reading)).collect();
-        readings.extend(more);
+        let new_readings: Vec<String> = affected.map(|reading| step(reading)).collect();
+        readings.extend(new_readings);
         if readings.len() > MAX_READINGS {
             break;
         }
@@ -122,7 +122,8 @@ fn leaves_root(path: &str) -> bool {
 
 /// Whether a backend may find the segment `..` in a path.
 pub(crate) fn has_parent_segment(path: &str) -> bool {
-    !is_plain(path) && normalize_escapes(path).is_some_and(|path| path.split('/').any(names_parent))
+    !is_plain(path)
+        && normalize_escapes(path).is_some_and(|path| path.split('/').any(may_mean_parent))
 }
 
 /// Returns a path without the differences that lenient backends ignore: case, a trailing slash,
@@ -190,7 +191,7 @@ fn push_encoded(path: &mut String, byte: u8) {
 }
 
 /// Decodes ordinary characters, keeps separators as they are, and encodes other bytes with
-/// upper-case digits.
+/// upper-case digits. Returns `None` for a malformed escape, a NUL byte or a literal backslash.
 fn normalize_escapes(path: &str) -> Option<String> {
     let mut normal = String::with_capacity(path.len());
     let mut bytes = path.bytes();
@@ -210,7 +211,7 @@ fn normalize_escapes(path: &str) -> Option<String> {
 }
 
 /// Returns whether some backend finds `..` in a segment, as in `..;x` or `a%2F..`.
-fn names_parent(segment: &str) -> bool {
+fn may_mean_parent(segment: &str) -> bool {
     let mut parts = segment.split("%2F").flat_map(|part| part.split("%5C"));
     let is_ignored = |rest: &str| {
         rest.is_empty()

@@ -28,7 +28,7 @@ pub(crate) struct Patterns {
     /// Expressions of the previous configuration that this configuration has not needed so far.
     reusable: BTreeMap<String, Arc<Regex>>,
     /// Whether expressions are only validated. See [`Patterns::for_validation`].
-    only_checks: bool,
+    is_validation_only: bool,
 }
 
 // === impl Patterns ===
@@ -39,7 +39,7 @@ impl Patterns {
     /// reconcile.
     pub(crate) fn for_validation() -> Patterns {
         Patterns {
-            only_checks: true,
+            is_validation_only: true,
             ..Patterns::default()
         }
     }
@@ -57,8 +57,8 @@ impl Patterns {
         self.reusable.clear();
     }
 
-    /// Compiles a regular expression, without implied anchors. All uses share it, because each
-    /// clone has its own caches.
+    /// Compiles a regular expression, without implied anchors. Equal expressions share one `Arc`,
+    /// because each clone of a `Regex` would allocate its own caches.
     pub(crate) fn compile(&mut self, pattern: &str) -> Result<Arc<Regex>, RouteError> {
         if let Some(known) = self.compiled.get(pattern) {
             return Ok(Arc::clone(known));
@@ -69,7 +69,7 @@ impl Patterns {
         } else {
             check(pattern)?;
             // Paths are ASCII. With Unicode, each `\w` would need tens of kilobytes.
-            let mut builder = RegexBuilder::new(if self.only_checks { "" } else { pattern });
+            let mut builder = RegexBuilder::new(if self.is_validation_only { "" } else { pattern });
             builder.unicode(false).dfa_size_limit(CACHE_LIMIT);
             Arc::new(
                 builder
@@ -138,6 +138,7 @@ fn size(tree: &Ast) -> u64 {
         Ast::Concat(concat) => sum(&concat.asts),
         Ast::Alternation(alternation) => sum(&alternation.asts).saturating_add(1),
         Ast::ClassBracketed(class) => {
+            // A long class counts as one more state for each 16 bytes of its text.
             1 + (class.span.end.offset - class.span.start.offset) as u64 / 16
         }
         Ast::Repetition(repetition) => {
@@ -158,7 +159,7 @@ fn size(tree: &Ast) -> u64 {
 }
 
 /// Returns the text of an expression that is only plain text, followed by any number of `.*`.
-pub(crate) fn plain_start(pattern: &str) -> Option<&str> {
+pub(crate) fn literal_prefix(pattern: &str) -> Option<&str> {
     let start = pattern.trim_end_matches(".*");
     let is_plain = start
         .bytes()
@@ -173,7 +174,7 @@ pub(crate) fn for_normal_path(pattern: &str) -> Result<String, RouteError> {
     let mut translated = String::new();
     let mut characters = pattern.chars().peekable();
     // Nesting depth of character classes, and whether the outermost is negated.
-    let mut depth = 0_usize;
+    let mut class_depth = 0_usize;
     let mut is_negated = false;
 
     while let Some(first) = characters.next() {
@@ -185,18 +186,19 @@ pub(crate) fn for_normal_path(pattern: &str) -> Result<String, RouteError> {
 
         // Determine which character this token matches literally, if any.
         let literal = match (first, escaped) {
-            (_, Some('s')) if depth == 0 => Some(' '),
+            (_, Some('s')) if class_depth == 0 => Some(' '),
+            // `%` already starts an escape in the normal form, so it stays as it is.
             (_, Some('%')) => None,
             (_, Some(character)) => Some(character),
             ('[', None) => {
-                if depth == 0 {
+                if class_depth == 0 {
                     is_negated = characters.peek() == Some(&'^');
                 }
-                depth += 1;
+                class_depth += 1;
                 None
             }
             (']', None) => {
-                depth = depth.saturating_sub(1);
+                class_depth = class_depth.saturating_sub(1);
                 None
             }
             ('%' | '<' | '>' | '?' | '^' | '{' | '|' | '}', None) => None,
@@ -204,7 +206,7 @@ pub(crate) fn for_normal_path(pattern: &str) -> Result<String, RouteError> {
         };
 
         match literal.filter(|character| path::is_always_encoded(*character)) {
-            Some(character) if depth == 0 => {
+            Some(character) if class_depth == 0 => {
                 translated.push_str("(?:");
                 translated.extend(utf8_percent_encode(
                     &character.to_string(),

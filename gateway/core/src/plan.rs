@@ -102,9 +102,9 @@ struct Cursor<'a> {
     listener: SocketAddr,
     host: &'a VirtualHost,
     candidate: &'a Candidate,
-    /// Whether the request asks an authentication server. Only the backends of the route may get
-    /// it: a fallback Service would allow everybody, and with a canary or a session the client
-    /// would choose the server.
+    /// Whether the request asks an authentication server. Such a request ignores fallbacks,
+    /// canaries and sessions. A fallback Service might answer 200 and so allow everybody, and a
+    /// canary or session would let the client choose the server.
     is_auth_request: bool,
     /// Backend, once the filters of the route have run.
     backend: Option<&'a Backend>,
@@ -133,6 +133,7 @@ impl<'a> Plan<'a> {
             client,
             route: None,
             effects: Effects::default(),
+            // A placeholder, which the caller overwrites.
             action: Err(Failure::NoRoute),
         }
     }
@@ -156,7 +157,7 @@ impl<'a> Plan<'a> {
         request: &mut Parts,
         random: &mut impl FnMut() -> u64,
     ) {
-        self.action = self.run(pending.cursor, pending.matched, request, random);
+        self.action = self.run_filters(pending.cursor, pending.matched, request, random);
     }
 
     /// Validates the request, selects its route, and starts to run the filters.
@@ -197,7 +198,7 @@ impl<'a> Plan<'a> {
         }
 
         // Select the route.
-        let virtual_host = virtual_host(context.router, connection, &host_name)?;
+        let virtual_host = select_virtual_host(context.router, connection, &host_name)?;
         let candidate = virtual_host
             .find(&host_name, request)
             .ok_or(Failure::NoRoute)?;
@@ -251,11 +252,11 @@ impl<'a> Plan<'a> {
             backend: None,
             filters,
         };
-        self.run(cursor, matched, request, random)
+        self.run_filters(cursor, matched, request, random)
     }
 
     /// Runs filters, until one of them responds or needs a check.
-    fn run(
+    fn run_filters(
         &mut self,
         mut cursor: Cursor<'a>,
         matched: Matched<'_>,
@@ -306,6 +307,7 @@ impl<'a> Plan<'a> {
             let backend = backend.ok_or(Failure::InvalidRoute)?;
             self.effects.prepare(&backend.filters, request);
             cursor.backend = Some(backend);
+            // The empty second iterator only gives the chain the type of the field.
             cursor.filters = backend.filters.iter().chain(slice::Iter::default());
         };
 
@@ -388,7 +390,7 @@ impl<'a> Context<'a> {
 /// The connection's handshake must have used this host's current TLS settings. Otherwise a client
 /// could bypass the validation of its certificate, by sending another server name or by keeping an
 /// old connection open.
-fn virtual_host<'a>(
+fn select_virtual_host<'a>(
     router: &'a Router,
     connection: &Connection,
     name: &str,

@@ -11,7 +11,8 @@ use ppp::{v1, v2};
 /// Length of `PROXY UNKNOWN\r\n`, the shortest header.
 const MIN_LENGTH: usize = 15;
 const V1_MAX_LENGTH: usize = 107;
-/// Length of the signature, the command, the address family and the length of the rest.
+/// Size of the fixed start of a version 2 header: 12 bytes of signature, 1 for the command, 1 for
+/// the address family, and a length field of 2 bytes.
 const V2_FIXED_LENGTH: usize = 16;
 
 /// Result of parsing the first bytes of a connection.

@@ -40,9 +40,9 @@ pub struct Retries<'a> {
     policy: Option<&'a Retry>,
     is_idempotent: bool,
     /// Number of retries so far because of the policy.
-    by_policy: u32,
+    policy_retries: u32,
     /// Number of other retries so far.
-    by_default: usize,
+    default_retries: usize,
 }
 
 impl<'a> Retries<'a> {
@@ -51,27 +51,28 @@ impl<'a> Retries<'a> {
         Retries {
             policy,
             is_idempotent: method.is_idempotent(),
-            by_policy: 0,
-            by_default: 0,
+            policy_retries: 0,
+            default_retries: 0,
         }
     }
 
     /// Returns whether an attempt that fails with [`Outcome::ReusedConnectionLost`] would be
     /// followed by another.
     pub fn allows_lost_connection(&self) -> bool {
-        self.is_idempotent && self.policy.is_none() && self.by_default < DEFAULT_DELAYS.len()
+        self.is_idempotent && self.policy.is_none() && self.default_retries < DEFAULT_DELAYS.len()
     }
 
     /// Counts a retry, and returns the delay before it. Returns `None` if the outcome is final.
     pub fn next_delay(&mut self, outcome: Outcome) -> Option<Duration> {
         let is_harmless = match outcome {
             Outcome::NotProcessed => true,
-            // With a policy, the backend sees no more attempts than it allows.
+            // The backend may have seen the request, so a route with a policy counts this retry
+            // against the policy's limit.
             Outcome::ReusedConnectionLost => self.allows_lost_connection(),
             Outcome::Failed | Outcome::Response(_) => false,
         };
-        if is_harmless && let Some(delay) = DEFAULT_DELAYS.get(self.by_default) {
-            self.by_default += 1;
+        if is_harmless && let Some(delay) = DEFAULT_DELAYS.get(self.default_retries) {
+            self.default_retries += 1;
             return Some(*delay);
         }
 
@@ -82,7 +83,7 @@ impl<'a> Retries<'a> {
         }
 
         let policy = self.policy?;
-        if self.by_policy >= policy.attempts.min(MAX_RETRIES) {
+        if self.policy_retries >= policy.attempts.min(MAX_RETRIES) {
             return None;
         }
         if let Outcome::Response(status) = outcome
@@ -92,8 +93,12 @@ impl<'a> Retries<'a> {
         }
 
         // The delay doubles with each retry.
-        self.by_policy += 1;
-        Some(policy.backoff.saturating_mul(1 << (self.by_policy - 1)))
+        self.policy_retries += 1;
+        Some(
+            policy
+                .backoff
+                .saturating_mul(1 << (self.policy_retries - 1)),
+        )
     }
 }
 

@@ -43,7 +43,7 @@ pub struct Listener {
     /// Whether connections begin with a TLS handshake.
     pub uses_tls: bool,
     /// Whether one of its hosts relays whole connections.
-    relays: bool,
+    has_stream_hosts: bool,
     hosts: HostnameMap<VirtualHost>,
     /// Source ranges of all its hosts. `None` if one of them admits all clients.
     source_ranges: Option<Vec<model::IpNet>>,
@@ -65,7 +65,7 @@ pub struct VirtualHost {
     /// Value of [`model::VirtualHost::users`].
     users: Vec<String>,
     /// Whether the routes come from a route table, which all namespaces share.
-    is_shared: bool,
+    has_shared_table: bool,
     hostname_users: Arc<HostnameUsers>,
 }
 
@@ -76,7 +76,8 @@ type RouteTable = HostnameMap<Vec<Candidate>>;
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate {
     pub(crate) matcher: Arc<Matcher>,
-    /// Matcher for folded paths, if the route protects its backends.
+    /// Matcher that also accepts look-alike paths such as `/Admin` for `/admin`. Only protected
+    /// routes have it: see [`crate::spelling`].
     pub(crate) lenient_matcher: Option<Arc<Matcher>>,
     pub(crate) route: Arc<Route>,
     single_label_wildcard: bool,
@@ -84,7 +85,8 @@ pub(crate) struct Candidate {
     pub(crate) has_exact_hostname: bool,
     /// Whether the route has no conditions, like the default backend of an Ingress.
     pub(crate) is_default: bool,
-    /// Namespace of the route, if it has no exact hostname.
+    /// Namespace that must be allowed to serve the host of each request. `None` skips this check,
+    /// for a route whose hostnames are all exact.
     namespace: Option<Arc<str>>,
 }
 
@@ -161,7 +163,7 @@ impl Router {
             };
             for host in &listener.hosts {
                 compiled.uses_tls |= !matches!(host.protocol, Protocol::Http(_) | Protocol::Tcp(_));
-                compiled.relays |=
+                compiled.has_stream_hosts |=
                     !matches!(host.protocol, Protocol::Http(_) | Protocol::Https(..));
                 let table = host.route_table.as_ref().and_then(|name| tables.get(name));
                 compiled
@@ -196,7 +198,7 @@ impl Router {
         self.node_addresses.contains(&client)
             && self
                 .listener(endpoint)
-                .is_some_and(|listener| listener.relays)
+                .is_some_and(|listener| listener.has_stream_hosts)
     }
 
     fn compile_table(&mut self, routes: &[model::Route]) -> Arc<RouteTable> {
@@ -207,6 +209,7 @@ impl Router {
         }
 
         for route in routes.iter().filter(|route| route.canary.is_none()) {
+            // Computing the key allocates, so skip it if there are no canaries.
             let canary = if canaries.is_empty() {
                 None
             } else {
@@ -263,7 +266,7 @@ impl Router {
             candidates,
             source_ranges: host.source_ranges.clone(),
             users: host.users.clone(),
-            is_shared: shared.is_some(),
+            has_shared_table: shared.is_some(),
             hostname_users: self.hostname_users.clone(),
         }
     }
@@ -280,7 +283,7 @@ impl Router {
             self.add_canary(&mut compiled, canary);
         }
         let compiled = Arc::new(compiled);
-        let is_protected = compiled.is_closed() || !compiled.protections.is_empty();
+        let is_protected = compiled.fails_all_requests() || !compiled.protections.is_empty();
         let is_exact = !route.hostnames.is_empty()
             && !route.hostnames.iter().any(|name| name.starts_with('*'));
         let namespace: Option<Arc<str>> = if is_exact {
@@ -458,7 +461,7 @@ fn to_unconditional_route(route: &model::StreamRoute) -> model::Route {
 }
 
 /// Returns whether a client is in the source ranges. `None` allows all clients.
-fn is_in(ranges: Option<&[model::IpNet]>, client: IpAddr) -> bool {
+fn is_in_ranges(ranges: Option<&[model::IpNet]>, client: IpAddr) -> bool {
     ranges.is_none_or(|ranges| {
         ranges
             .iter()
@@ -501,7 +504,7 @@ fn canary_key(route: &model::Route) -> impl Ord + use<'_> {
 impl Listener {
     /// Returns whether a client may use any of its hosts.
     pub fn admits(&self, client: IpAddr) -> bool {
-        is_in(self.source_ranges.as_deref(), client)
+        is_in_ranges(self.source_ranges.as_deref(), client)
     }
 
     /// Returns the virtual host for a lower-case server name or host, which can be empty.
@@ -518,7 +521,7 @@ impl Listener {
 impl VirtualHost {
     /// Returns whether a client is in its source ranges.
     pub fn admits(&self, client: IpAddr) -> bool {
-        is_in(self.source_ranges.as_deref(), client)
+        is_in_ranges(self.source_ranges.as_deref(), client)
     }
 
     /// Returns whether this host may serve `name`. A wildcard host must not serve a name that
@@ -532,11 +535,12 @@ impl VirtualHost {
                 .any(|user| self.hostname_users.allows(name, user))
     }
 
-    /// Returns whether the routes of all namespaces may serve a name. A Gateway that gets a name
-    /// only because its namespace has it must not pass it on to the routes of others.
-    fn serves_with_all_routes(&self, name: &str) -> bool {
+    /// Returns whether the routes of all namespaces may serve a name. That requires the Gateway
+    /// itself to be a user of the name. If only the Gateway's namespace owns the name, routes from
+    /// other namespaces must not receive its requests.
+    fn allows_all_namespaces(&self, name: &str) -> bool {
         let mut gateways = self.users.iter().filter(|user| is_gateway(user));
-        !self.is_shared && gateways.all(|user| self.hostname_users.allows(name, user))
+        !self.has_shared_table && gateways.all(|user| self.hostname_users.allows(name, user))
     }
 
     /// Returns whether its own filters allow relaying a whole connection of a client.
@@ -583,7 +587,7 @@ impl VirtualHost {
         // A route without an exact hostname must not catch the hostnames of other namespaces.
         matching.filter(move |candidate| match &candidate.namespace {
             Some(namespace) => {
-                self.serves_with_all_routes(host_name)
+                self.allows_all_namespaces(host_name)
                     || self.hostname_users.allows(host_name, namespace)
             }
             None => true,
@@ -613,8 +617,9 @@ impl Route {
     /// Returns whether all requests get an error. Such a route counts as protected: naming a
     /// Service that does not exist is a common way to block a path, and a rule with an unsupported
     /// filter has no backends.
-    pub(crate) fn is_closed(&self) -> bool {
-        !self.forwards() && (!self.backends.is_empty() || self.redirects.is_empty())
+    pub(crate) fn fails_all_requests(&self) -> bool {
+        let only_redirects = self.backends.is_empty() && !self.redirects.is_empty();
+        !self.forwards() && !only_redirects
     }
 
     /// Returns the backend of the canary, if that gets a request.

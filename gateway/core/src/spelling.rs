@@ -84,20 +84,21 @@ impl Selection<'_> {
 
         // A rewrite can also split a segment. If `/api` is stripped, `/apiadmin` has the same
         // result as `/api/admin`, so that path must not belong to a protected route.
-        let common_suffix = matched
+        let common_suffix_len = matched
             .bytes()
             .rev()
             .zip(rewritten.bytes().rev())
             .take_while(|(a, b)| a == b)
             .count();
-        let Some((start, rest)) = matched.split_at_checked(matched.len() - common_suffix) else {
+        let Some((start, rest)) = matched.split_at_checked(matched.len() - common_suffix_len)
+        else {
             return Ok(());
         };
-        let is_split = !rest.is_empty()
+        let splits_segment = !rest.is_empty()
             && !rest.starts_with('/')
-            && rewritten.as_bytes()[..rewritten.len() - common_suffix].ends_with(b"/");
-        if is_split
-            && !all_readings(&format!("{start}/{rest}"), |reading| {
+            && rewritten.as_bytes()[..rewritten.len() - common_suffix_len].ends_with(b"/");
+        if splits_segment
+            && !all_readings_satisfy(&format!("{start}/{rest}"), |reading| {
                 !self.resembles_protected_route(reading)
             })
         {
@@ -112,7 +113,7 @@ impl Selection<'_> {
         if path::is_plain(path) {
             return !self.resembles_protected_route(path);
         }
-        all_readings(path, |reading| {
+        all_readings_satisfy(path, |reading| {
             self.is_treated_alike(reading) && !self.resembles_protected_route(reading)
         })
     }
@@ -123,8 +124,9 @@ impl Selection<'_> {
         let route = &self.candidate.route;
 
         // A route that names `%2F` or `;` in its own path exposes such readings on purpose.
-        let is_intended =
-            || self.candidate.matcher.names_separator() && !path::has_parent_segment(reading);
+        let is_intended = || {
+            self.candidate.matcher.has_ambiguous_separator() && !path::has_parent_segment(reading)
+        };
         let Some(rival) = self.host.find_path(self.host_name, self.request, reading) else {
             return is_intended();
         };
@@ -174,7 +176,7 @@ impl Selection<'_> {
     /// Returns whether the selected route is at least as protected as `other`.
     fn has_protections_of(&self, other: &Route) -> bool {
         let route = &self.candidate.route;
-        !other.is_closed()
+        !other.fails_all_requests()
             && other
                 .protections
                 .iter()
@@ -183,7 +185,7 @@ impl Selection<'_> {
 }
 
 /// Whether all readings of a path are known, and meet a condition.
-fn all_readings(path: &str, condition: impl Fn(&str) -> bool) -> bool {
+fn all_readings_satisfy(path: &str, condition: impl Fn(&str) -> bool) -> bool {
     if path.len() > MAX_IRREGULAR_LENGTH {
         return false;
     }

@@ -33,6 +33,7 @@ fn is_allowed(protocol: &str) -> bool {
 /// offered it.
 pub fn accepted(request: &HeaderMap, response: &HeaderMap) -> Option<HeaderValue> {
     let offered = request.get(header::UPGRADE)?;
+    // A response without the header is taken to accept the offer, if that is a single protocol.
     let accepted = response.get(header::UPGRADE).unwrap_or(offered);
 
     for protocol in offered.to_str().ok()?.split(", ") {

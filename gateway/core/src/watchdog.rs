@@ -7,8 +7,8 @@ use std::time::Duration;
 
 /// Time between two checks. The head of the first request must arrive before the first check.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// Number of checks without a request after which a connection is closed. Load balancers commonly
-/// wait 60 seconds.
+/// Number of checks without a request after which a connection is closed. These 80 seconds exceed
+/// the common 60 seconds of load balancers, so the load balancer closes first.
 const MAX_IDLE_CHECKS: u32 = 8;
 /// Number of checks after which a connection is closed if its client accepts no response data. With
 /// the flow control of HTTP/2, a client could otherwise stall forever.
@@ -46,8 +46,8 @@ pub struct Watchdog {
 }
 
 impl Watchdog {
-    /// Checks a connection. `writes` counts parts of responses. `is_obsolete` says that the client
-    /// should connect again.
+    /// Checks a connection. `writes` counts the parts of responses that were handed to the client.
+    /// `is_obsolete` means that the process is draining or the listener was removed.
     pub fn check(&mut self, requests: Progress, writes: Progress, is_obsolete: bool) -> Verdict {
         // The connection is idle if all its requests had already finished at the previous check.
         let is_idle = requests.started == self.requests.finished;

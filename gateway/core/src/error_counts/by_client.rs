@@ -54,7 +54,7 @@ impl ByClient {
         } else if self.clients.len() < MAX_CLIENTS {
             self.clients.push((client, 1));
         } else {
-            self.lower_all(1);
+            self.decrement_all(1);
         }
     }
 
@@ -78,12 +78,12 @@ impl ByClient {
         // If there are too many clients now, subtract just enough to drop the smallest counters.
         self.clients.sort_by_key(|(_, count)| Reverse(*count));
         if let Some(&(_, count)) = self.clients.get(MAX_CLIENTS) {
-            self.lower_all(count);
+            self.decrement_all(count);
         }
         self.clients.shrink_to(MAX_CLIENTS);
     }
 
-    fn lower_all(&mut self, amount: u64) {
+    fn decrement_all(&mut self, amount: u64) {
         self.uncertainty = self.uncertainty.saturating_add(amount);
         self.clients.retain_mut(|(_, count)| {
             *count = count.saturating_sub(amount);

@@ -11,8 +11,8 @@ const MIN_ERRORS: u64 = 10;
 /// Minimum rise of the share of errors.
 const MIN_RISE: f64 = 0.05;
 /// Minimum logarithm of the likelihood ratio of "the shares differ" to "they are the same". Chance
-/// reaches it less than once in a million comparisons, which leaves room for repeating them during
-/// an observation.
+/// reaches it less than once in a million comparisons, which keeps false alarms rare although a
+/// release is checked many times.
 const MIN_EVIDENCE: f64 = 12.0;
 /// A baseline with fewer requests is padded to this size with assumed requests.
 const MIN_BASELINE: f64 = 200.0;
@@ -87,6 +87,7 @@ fn classify(counts: &RouteCounts, periods: Periods, excluded: Option<ClientId>) 
             return Rise::OneClient;
         }
     }
+    // The errors may also come from a client that has no counter of its own.
     if !remains_without(None) {
         return Rise::OneClient;
     }
@@ -127,18 +128,20 @@ pub fn is_higher(before: Tally, during: Tally) -> bool {
     let known_errors = before.errors as f64;
     let plausible_errors = known_errors + 2.0 * known_errors.sqrt();
     let assumed_share = (plausible_errors / known_requests.max(1.0)).clamp(ASSUMED_SHARE, 1.0);
-    let baseline = known_requests.max(MIN_BASELINE);
-    let baseline_errors = known_errors + (baseline - known_requests) * assumed_share;
+    let baseline_requests = known_requests.max(MIN_BASELINE);
+    let baseline_errors = known_errors + (baseline_requests - known_requests) * assumed_share;
 
     let requests = during.requests() as f64;
     let errors = during.errors as f64;
-    if during.errors < MIN_ERRORS || share(during) < baseline_errors / baseline + MIN_RISE {
+    if during.errors < MIN_ERRORS || share(during) < baseline_errors / baseline_requests + MIN_RISE
+    {
         return false;
     }
 
     // Check that two separate shares explain the requests much better than one common share.
-    let separate = log_likelihood(baseline_errors, baseline) + log_likelihood(errors, requests);
-    let common = log_likelihood(baseline_errors + errors, baseline + requests);
+    let separate =
+        log_likelihood(baseline_errors, baseline_requests) + log_likelihood(errors, requests);
+    let common = log_likelihood(baseline_errors + errors, baseline_requests + requests);
     separate - common >= MIN_EVIDENCE
 }
 

@@ -61,23 +61,23 @@ pub fn merge(entries: Vec<FailedRequests>) -> Vec<FailedRequests> {
 impl FailureLog {
     /// Counts a request that has failed.
     pub fn record(&mut self, now: u64, status: u16, path: &str) {
-        let step = now - now % STEP_SECONDS;
-        let first = self.0.partition_point(|(start, _)| *start < step);
-        let current = &mut self.0[first..];
+        let step_start = now - now % STEP_SECONDS;
+        let first_index = self.0.partition_point(|(start, _)| *start < step_start);
+        let step_entries = &mut self.0[first_index..];
 
         // If the step has no room for a new path, count the request without its path.
         let mut path = pattern(path);
-        let is_known = current
+        let is_known = step_entries
             .iter()
             .any(|(_, entry)| entry.status == status && entry.path == path);
-        let same_class = current
+        let same_status_class = step_entries
             .iter()
             .filter(|(_, entry)| entry.status / 100 == status / 100);
-        if !is_known && same_class.count() >= MAX_PATHS {
+        if !is_known && same_status_class.count() >= MAX_PATHS {
             path = String::new();
         }
 
-        for (_, entry) in current {
+        for (_, entry) in step_entries {
             if entry.status == status && entry.path == path {
                 entry.count += 1;
                 return;
@@ -88,7 +88,7 @@ impl FailureLog {
             path,
             count: 1,
         };
-        self.0.push((step, entry));
+        self.0.push((step_start, entry));
     }
 
     /// Drops the steps that started more than an hour ago, and frees their memory.

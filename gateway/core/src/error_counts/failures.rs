@@ -13,7 +13,8 @@ use serde_json::json;
 use super::error_rate::{self, Rise};
 use super::{ByClient, Counts, RouteCounts, Tally};
 
-/// Maximum size of the JSON of each of the two lists of one gateway. A server reads 128 KiB.
+/// Maximum size of the JSON of each of the two lists of one gateway. Both together must fit into
+/// the 128 KiB that a server reads of an answer.
 const MAX_LIST_BYTES: usize = 60 << 10;
 
 /// Failures of one or more gateways. Routes and Services without any are absent.
@@ -122,6 +123,7 @@ impl Failures {
     /// Returns the failures of one gateway, as far as they fit into an answer.
     pub fn new(mut series: Vec<Series>, mut unanswered: Vec<GatewayError>) -> Failures {
         let count = series.len() + unanswered.len();
+        // Sort by importance, because the ends of the lists may be cut off.
         series.sort_by_key(|series| {
             (
                 series.scope != Scope::Service,
@@ -180,8 +182,8 @@ impl Series {
         }
     }
 
-    /// Returns whether there are too many errors, as for a release without earlier requests to
-    /// compare.
+    /// Judges the share of errors. A series has no baseline period, so it is compared with the
+    /// small share that [`error_rate`] assumes for an empty baseline.
     pub fn rise(&self) -> Rise {
         let during = Counts {
             successes: self.successes.clone(),

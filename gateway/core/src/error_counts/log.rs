@@ -34,7 +34,7 @@ impl ErrorLog {
     /// Counts the request of a client. `is_probed_path`: whether it is a GET request for the path
     /// that probes use.
     pub fn record(&mut self, now: u64, client: ClientId, is_error: bool, is_probed_path: bool) {
-        self.update(now, |counts| {
+        self.update_current_bucket(now, |counts| {
             if is_error {
                 counts.errors.record(client);
             } else {
@@ -48,14 +48,14 @@ impl ErrorLog {
 
     /// Counts a probe.
     pub fn record_probe(&mut self, now: u64, is_error: bool) {
-        self.update(now, |counts| {
+        self.update_current_bucket(now, |counts| {
             counts.probes.record(is_error);
             counts.probed_path.record(is_error);
         });
     }
 
     /// Applies `change` to the bucket for `now`, and creates that bucket if necessary.
-    fn update(&mut self, now: u64, change: impl FnOnce(&mut Counts)) {
+    fn update_current_bucket(&mut self, now: u64, change: impl FnOnce(&mut Counts)) {
         if self.fine.back().is_none_or(|last| last.end <= now) {
             self.compact(now);
             let start = now - now % FINE_SECONDS;
@@ -100,6 +100,7 @@ impl ErrorLog {
         let mut counts = RouteCounts::default();
         for bucket in self.coarse.iter().chain(&self.fine) {
             let start_age = now.saturating_sub(bucket.start);
+            // `None` for the current bucket, which has not ended yet.
             let end_age = now.checked_sub(bucket.end);
             if start_age <= query.observed {
                 counts.during.add(&bucket.counts);

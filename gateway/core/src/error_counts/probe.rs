@@ -49,6 +49,7 @@ pub fn targets(config: &Config) -> BTreeMap<&str, Arc<Target>> {
         }
     }
     for routes in config.route_tables.values() {
+        // A shared table belongs to no single virtual host, so only its routes name hosts.
         add_targets(&mut targets, routes, "");
     }
     targets

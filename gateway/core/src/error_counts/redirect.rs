@@ -20,7 +20,7 @@ const MAX_ADDRESS_BYTES: usize = 100;
 pub struct Requested {
     target: Option<PathAndQuery>,
     is_https: bool,
-    is_get: bool,
+    is_get_or_head: bool,
 }
 
 /// Redirect of a GET request.
@@ -42,11 +42,11 @@ impl Requested {
         // Believe even an untrusted proxy here. Routing ignores its header, which is a common cause
         // of loops.
         let is_https = has_tls || is_forwarded_https(&request.headers) == Some(true);
-        let is_get = matches!(request.method, Method::GET | Method::HEAD);
+        let is_get_or_head = matches!(request.method, Method::GET | Method::HEAD);
         Requested {
             target: request.uri.path_and_query().cloned(),
             is_https,
-            is_get,
+            is_get_or_head,
         }
     }
 
@@ -63,7 +63,7 @@ impl Requested {
         response: &Response<B>,
         endpoint: Option<SocketAddr>,
     ) -> Option<Redirect> {
-        if !self.is_get || !is_redirect(response.status().as_u16()) {
+        if !self.is_get_or_head || !is_redirect(response.status().as_u16()) {
             return None;
         }
 
@@ -75,9 +75,9 @@ impl Requested {
             endpoint.and_then(|endpoint| internal_address(&location, host, endpoint));
 
         // A redirect that sets a first cookie is no loop, because the next request will differ.
-        let sets_cookie = response.headers().contains_key(header::SET_COOKIE)
+        let sets_first_cookie = response.headers().contains_key(header::SET_COOKIE)
             && !headers.contains_key(header::COOKIE);
-        if sets_cookie && internal_address.is_none() {
+        if sets_first_cookie && internal_address.is_none() {
             return None;
         }
 
@@ -127,6 +127,7 @@ fn internal_address(location: &Uri, requested: &str, endpoint: SocketAddr) -> Op
 
     let host = target.host();
     let is_internal = if host.eq_ignore_ascii_case(requested.host()) {
+        // The backend has put its own port behind the public hostname.
         let port = target.port_u16().filter(|port| ![80, 443].contains(port));
         port == Some(endpoint.port()) && port != requested.port_u16()
     } else {

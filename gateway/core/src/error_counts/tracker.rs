@@ -69,8 +69,8 @@ pub struct Tracker {
     /// By the key of the port.
     services: BTreeMap<String, ServiceState>,
     loops: Vec<OpenSeries>,
-    /// Requests that are too large, too many or not allowed. Others succeed meanwhile, so only time
-    /// ends these.
+    /// Requests that are too large, too many or not allowed. Successes of other requests say
+    /// nothing about these series, so they end only by expiring.
     refused: Vec<OpenSeries>,
     /// Last redirect, with which a loop between two URLs is detected.
     last_redirect: Option<Hop>,
@@ -108,21 +108,22 @@ struct OpenSeries {
 impl Tracker {
     /// Counts a request.
     pub fn record(&mut self, now: u64, sample: &Sample<'_>) {
-        let is_known = self.record_path(sample);
-        let fail = |list: &mut Vec<OpenSeries>, scope: Scope| {
+        let path_has_worked = self.record_path(sample);
+        let count_failure = |list: &mut Vec<OpenSeries>, scope: Scope| {
             if let Some(open) = find_or_open(list, scope, now) {
-                open.record_failure(now, sample, is_known);
+                open.record_failure(now, sample, path_has_worked);
             }
         };
 
         // Loops and refusals belong to the route, not to a Service.
-        if let Some(path) = self.follow_redirects(sample) {
-            fail(&mut self.loops, Scope::Loop(path));
+        if let Some(path) = self.detect_faulty_redirect(sample) {
+            count_failure(&mut self.loops, Scope::Loop(path));
         }
         if sample.status == 413 {
-            fail(&mut self.refused, Scope::TooLarge(pattern(sample.path)));
+            count_failure(&mut self.refused, Scope::TooLarge(pattern(sample.path)));
         } else if sample.backend.is_none() && matches!(sample.status, 403 | 429) {
-            fail(&mut self.refused, Scope::Rejected(String::new()));
+            // These refusals do not depend on the path, so they share a series without a path.
+            count_failure(&mut self.refused, Scope::Rejected(String::new()));
         }
 
         let Some((key, endpoint)) = sample.backend else {
@@ -138,7 +139,7 @@ impl Tracker {
         service.last_request = now;
 
         if REJECTIONS.contains(&sample.status) {
-            fail(&mut service.series, Scope::Rejected(pattern(sample.path)));
+            count_failure(&mut service.series, Scope::Rejected(pattern(sample.path)));
         } else {
             service.last_accepted = Some(now);
             service
@@ -152,12 +153,16 @@ impl Tracker {
                 Scope::Endpoint(endpoint),
                 Scope::Path(pattern(sample.path)),
             ] {
-                fail(&mut service.series, scope);
+                count_failure(&mut service.series, scope);
             }
         } else {
-            service
-                .series
-                .retain_mut(|open| !open.covers(sample) || open.record_success(sample.client));
+            service.series.retain_mut(|open| {
+                if open.covers(sample) {
+                    open.record_success(sample.client)
+                } else {
+                    true
+                }
+            });
         }
     }
 
@@ -184,7 +189,7 @@ impl Tracker {
     ///
     /// For a loop (A to A, or A to B to A), this is the path to which the redirect leads back. For
     /// a redirect to an internal address, it is the requested path.
-    fn follow_redirects(&mut self, sample: &Sample<'_>) -> Option<String> {
+    fn detect_faulty_redirect(&mut self, sample: &Sample<'_>) -> Option<String> {
         if !is_redirect(sample.status) {
             // The client's chain of redirects has ended, as it does after a login.
             self.last_redirect
@@ -199,6 +204,7 @@ impl Tracker {
         if redirect.internal_address.is_some() {
             return Some(pattern(sample.path));
         }
+        // This path no longer redirects to an internal address, so such a series ends.
         self.loops
             .retain(|open| open.series.internal_address.is_none() || !open.covers(sample));
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 
-use super::headers::{header_name, header_value, is_fixed, set_header};
+use super::headers::{header_name, header_value, is_reserved, set_header};
 use crate::htpasswd::{self, PasswordHash};
 use crate::message::text_response;
 use crate::model;
@@ -63,6 +63,7 @@ impl BasicAuth {
             return Err(RouteError::NoUsers);
         }
 
+        // Escape the realm for a quoted string.
         let realm = auth.realm.replace('\\', "\\\\").replace('"', "\\\"");
         Ok(BasicAuth {
             users,
@@ -73,7 +74,7 @@ impl BasicAuth {
                 .as_deref()
                 .map(header_name)
                 .transpose()?
-                .filter(|name| !is_fixed(name)),
+                .filter(|name| !is_reserved(name)),
         })
     }
 
@@ -82,7 +83,7 @@ impl BasicAuth {
     /// Already changes the headers for the backend, so the caller must refuse the request if the
     /// password is wrong.
     pub(super) fn take_password(&self, request: &mut Parts) -> Option<Password<'_>> {
-        let credentials = credentials(request)?;
+        let credentials = decode_credentials(request)?;
         let colon = credentials.iter().position(|byte| *byte == b':')?;
         let user = &credentials[..colon];
         let password = &credentials[colon + 1..];
@@ -122,7 +123,7 @@ impl BasicAuth {
 
 /// Decodes `USER:PASSWORD` from the `Authorization` header. Returns `None` if the header is
 /// repeated, because the backend might read a different value than the gateway verified.
-fn credentials(request: &Parts) -> Option<Vec<u8>> {
+fn decode_credentials(request: &Parts) -> Option<Vec<u8>> {
     let mut values = request.headers.get_all(header::AUTHORIZATION).iter();
     let (Some(value), None) = (values.next(), values.next()) else {
         return None;

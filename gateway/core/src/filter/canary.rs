@@ -69,6 +69,7 @@ impl Canary {
             (None, Some(pattern)) => pattern.is_match(value),
             (None, None) => return parse_always_or_never(value),
         };
+        // A mismatch does not rule the canary out: the cookie or the weight may still select it.
         if is_match { Some(true) } else { None }
     }
 

@@ -11,7 +11,7 @@ use regex::bytes::Regex;
 
 use super::headers::{header_value, set_header};
 use super::matched::{Matched, redirect_response};
-use super::template::COMPONENT;
+use super::template::URI_COMPONENT_ESCAPES;
 use crate::message::{Failure, text_response};
 use crate::model::{self, ClientValidation, Verification};
 use crate::pattern::Patterns;
@@ -37,6 +37,7 @@ pub struct PeerCertificate {
 #[derive(Debug)]
 pub(crate) struct ClientCertificate {
     settings: model::ClientCertificate,
+    /// Pattern that the subject must match. `None` allows any subject.
     subject: Option<Arc<Regex>>,
 }
 
@@ -110,7 +111,7 @@ impl ClientCertificate {
         is_valid: bool,
         request: &mut Parts,
     ) {
-        let result = match certificate {
+        let verification_result = match certificate {
             None => "NONE",
             Some(_) if is_valid => "SUCCESS",
             Some(_) => "FAILED",
@@ -119,13 +120,13 @@ impl ClientCertificate {
         let issuer = certificate.map(|certificate| certificate.issuer.clone());
         let pem = match certificate {
             Some(certificate) if self.settings.pass_certificate => {
-                Some(percent_encode(certificate.pem.as_bytes(), COMPONENT).to_string())
+                Some(percent_encode(certificate.pem.as_bytes(), URI_COMPONENT_ESCAPES).to_string())
             }
             _ => None,
         };
 
         for (name, value) in [
-            ("ssl-client-verify", Some(result.to_owned())),
+            ("ssl-client-verify", Some(verification_result.to_owned())),
             ("ssl-client-subject-dn", subject),
             ("ssl-client-issuer-dn", issuer),
             ("ssl-client-cert", pem),

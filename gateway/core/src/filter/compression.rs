@@ -39,13 +39,14 @@ pub(super) fn applies(settings: &Compression, status: StatusCode, headers: &Head
         return false;
     }
 
-    let text = |name: header::HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-    let length = text(header::CONTENT_LENGTH).and_then(|length| length.parse::<u64>().ok());
+    let header_text =
+        |name: header::HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
+    let length = header_text(header::CONTENT_LENGTH).and_then(|length| length.parse::<u64>().ok());
     if length.is_some_and(|length| length < settings.min_bytes.max(1)) {
         return false;
     }
 
-    let content_type = text(header::CONTENT_TYPE).unwrap_or_default();
+    let content_type = header_text(header::CONTENT_TYPE).unwrap_or_default();
     let media_type = content_type
         .split(';')
         .next()
@@ -58,7 +59,7 @@ pub(super) fn applies(settings: &Compression, status: StatusCode, headers: &Head
             .any(|listed| listed.eq_ignore_ascii_case(&media_type))
     };
     let is_included = if settings.types.is_empty() {
-        is_text(&media_type)
+        is_compressed_by_default(&media_type)
     } else {
         is_listed(&settings.types)
     };
@@ -67,7 +68,7 @@ pub(super) fn applies(settings: &Compression, status: StatusCode, headers: &Head
 
 /// Returns whether a media type is compressed by default. Event streams are not, because they would
 /// occupy a compressor for hours.
-fn is_text(media_type: &str) -> bool {
+fn is_compressed_by_default(media_type: &str) -> bool {
     match media_type.split_once('/') {
         Some(("text", subtype)) => subtype != "event-stream",
         Some(("application", "json" | "javascript" | "x-javascript" | "xml" | "wasm")) => true,

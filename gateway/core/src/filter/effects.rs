@@ -150,11 +150,12 @@ impl<'a> Effects<'a> {
                     Some(session::hash(0, &value))
                 };
             }
-            Filter::SourceRanges(ranges) if ranges.contains(matched.client) => {}
-            Filter::SourceRanges(_) => {
-                let text = "this route does not allow requests from your address\n".to_owned();
-                let response = text_response(StatusCode::FORBIDDEN, text);
-                return Ok(Some(Stop::Respond(response)));
+            Filter::SourceRanges(ranges) => {
+                if !ranges.allows(matched.client) {
+                    let text = "this route does not allow requests from your address\n".to_owned();
+                    let response = text_response(StatusCode::FORBIDDEN, text);
+                    return Ok(Some(Stop::Respond(response)));
+                }
             }
             Filter::BasicAuth(auth) => {
                 let stop = match auth.take_password(request) {
@@ -194,6 +195,7 @@ impl<'a> Effects<'a> {
             .as_ref()
             .and_then(|session| session.endpoint(service, endpoints()));
         self.preferred_endpoint = by_session.or_else(|| {
+            // Rendezvous hashing: a value keeps its endpoint when other endpoints are removed.
             let hash = self.hash?;
             endpoints()
                 .iter()

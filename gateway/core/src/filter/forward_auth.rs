@@ -11,7 +11,7 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{Method, Response, StatusCode, Uri};
 
-use super::headers::{ComputedHeaders, header_name, header_value, is_fixed};
+use super::headers::{ComputedHeaders, header_name, header_value, is_reserved};
 use super::matched::{Matched, redirect_response};
 use super::rewrite::StrippedPrefix;
 use super::template::Template;
@@ -67,14 +67,16 @@ impl ForwardAuth {
             return Err(RouteError::Url(auth.url.0.clone()));
         }
 
-        let method = |name: &String| name.parse().map_err(|_| RouteError::Method(name.clone()));
-        let names = |names: &Vec<String>| {
+        let parse_method =
+            |name: &String| name.parse().map_err(|_| RouteError::Method(name.clone()));
+        let parse_names = |names: &Vec<String>| {
             names
                 .iter()
                 .map(|name| header_name(name))
                 .collect::<Result<Vec<_>, _>>()
         };
-        names(&auth.response_headers)?;
+        // Validate the values that are stored as text.
+        parse_names(&auth.response_headers)?;
         if let Some(location) = &auth.sign_in {
             header_value(&location.0)?;
         }
@@ -84,8 +86,8 @@ impl ForwardAuth {
             server_namespaces: auth.server_namespaces.clone(),
             dialect: auth.dialect,
             url: Template::new(&auth.url)?,
-            method: auth.method.as_ref().map(method).transpose()?,
-            request_headers: auth.request_headers.as_ref().map(names).transpose()?,
+            method: auth.method.as_ref().map(parse_method).transpose()?,
+            request_headers: auth.request_headers.as_ref().map(parse_names).transpose()?,
             set_headers: ComputedHeaders::new(&auth.set_headers)?,
             response_headers: auth
                 .response_headers
@@ -125,10 +127,11 @@ impl ForwardAuth {
             .unwrap_or_default();
         request.uri = format!("{}{query}", url.path()).parse().ok()?;
         let headers = &mut request.headers;
-        remove_matching(headers, |name| !self.sends(name));
+        remove_matching(headers, |name| !self.forwards_header(name));
         headers.insert(header::HOST, url.authority()?.as_str().parse().ok()?);
         headers.insert("x-forwarded-host", matched.host.clone().into_owned());
         headers.insert("x-forwarded-for", matched.client.to_string().parse().ok()?);
+        // Keep this header only if one of the gateway's own filters has set it.
         if original.extensions.get::<StrippedPrefix>().is_none() {
             request.headers.remove("x-forwarded-prefix");
         }
@@ -139,7 +142,7 @@ impl ForwardAuth {
         // Traefik sends the URI as earlier filters have left it.
         let current_uri =
             with_path(&original.uri, normalize(original.uri.path())?.into_owned())?.to_string();
-        let described: Vec<(&'static str, &[u8])> = match self.dialect {
+        let dialect_headers: Vec<(&'static str, &[u8])> = match self.dialect {
             AuthDialect::Nginx => vec![
                 ("x-original-url", original_url.as_slice()),
                 ("x-original-method", method),
@@ -154,7 +157,7 @@ impl ForwardAuth {
             }
             AuthDialect::GatewayApi => vec![("content-length", "0".as_bytes())],
         };
-        for (name, value) in described {
+        for (name, value) in dialect_headers {
             request
                 .headers
                 .insert(name, HeaderValue::from_bytes(value).ok()?);
@@ -162,14 +165,18 @@ impl ForwardAuth {
 
         self.set_headers
             .apply(matched, original, &mut request.headers);
-        if self.dialect != AuthDialect::GatewayApi || self.method.is_some() {
-            request.method = self.method.clone().unwrap_or(Method::GET);
+
+        // Only Gateway API defaults to the method of the client.
+        if let Some(method) = &self.method {
+            request.method = method.clone();
+        } else if self.dialect != AuthDialect::GatewayApi {
+            request.method = Method::GET;
         }
         Some((url, request))
     }
 
     /// Whether the server gets a header of the request.
-    fn sends(&self, name: &str) -> bool {
+    fn forwards_header(&self, name: &str) -> bool {
         if matches!(name, "content-length" | "connection" | "upgrade" | "te")
             || DESCRIBING_HEADERS
                 .iter()
@@ -178,9 +185,11 @@ impl ForwardAuth {
             return false;
         }
 
-        self.request_headers
+        let is_listed = self
+            .request_headers
             .as_ref()
-            .is_none_or(|names| names.iter().any(|listed| listed.as_str() == name))
+            .is_none_or(|names| names.iter().any(|listed| listed.as_str() == name));
+        is_listed
             || name.starts_with("x-forwarded-")
             || name == CDN_LOOP.as_str()
             || (name == "authorization" && self.dialect == AuthDialect::GatewayApi)
@@ -195,13 +204,13 @@ impl ForwardAuth {
                 .filter(|pattern| *pattern != "*")
         };
         remove_matching(headers, |name| {
-            name != "host" && patterns().any(|pattern| names_header(pattern, name))
+            name != "host" && patterns().any(|pattern| matches_header(pattern, name))
         });
     }
 
     /// Interprets the server's response. Copies the identity headers to an allowed request, and
     /// adds the cookies that the client should receive to `cookies`.
-    pub(crate) fn conclude(
+    pub(crate) fn apply_response(
         &self,
         (status, headers): (StatusCode, &HeaderMap),
         matched: &Matched<'_>,
@@ -213,13 +222,13 @@ impl ForwardAuth {
         } else {
             status.is_success()
         };
-        let is_relayed = self.dialect != AuthDialect::Nginx && !status.is_informational();
+        let relays_refusals = self.dialect != AuthDialect::Nginx && !status.is_informational();
         let sign_in = if status == StatusCode::UNAUTHORIZED {
             self.sign_in.as_ref()
         } else {
             None
         };
-        if !is_allowed && is_relayed && sign_in.is_none() {
+        if !is_allowed && relays_refusals && sign_in.is_none() {
             return Verdict::Relay;
         }
 
@@ -266,10 +275,10 @@ impl ForwardAuth {
             let is_identity = self
                 .response_headers
                 .iter()
-                .any(|pattern| names_header(pattern, text));
+                .any(|pattern| matches_header(pattern, text));
             let describes_response =
                 matches!(text, "host" | "date" | "set-cookie") || text.starts_with("content-");
-            if !is_identity || is_fixed(name) || describes_response {
+            if !is_identity || is_reserved(name) || describes_response {
                 continue;
             }
 
@@ -289,7 +298,7 @@ impl ForwardAuth {
 }
 
 /// Whether a name, which can end with `*`, stands for a header in any spelling.
-fn names_header(pattern: &str, name: &str) -> bool {
+fn matches_header(pattern: &str, name: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(start) => name
             .get(..start.len())

@@ -37,7 +37,7 @@ pub(super) fn header_value(text: &str) -> Result<HeaderValue, RouteError> {
 
 /// Returns whether filters must not change a header. By changing the framing headers, a route could
 /// make one message look like two. By changing `CDN-Loop`, it could keep a request circulating.
-pub(super) fn is_fixed(name: &HeaderName) -> bool {
+pub(super) fn is_reserved(name: &HeaderName) -> bool {
     *name == header::CONTENT_LENGTH || *name == CDN_LOOP || is_hop_by_hop(name.as_str())
 }
 
@@ -49,13 +49,13 @@ pub(super) fn set_header(headers: &mut HeaderMap, name: &HeaderName, value: Opti
     }
 }
 
-/// Parses the names and values of headers, and omits the [fixed](is_fixed) headers.
+/// Parses the names and values of headers, and omits the [reserved](is_reserved) headers.
 fn parse_headers(pairs: &[(String, String)]) -> Result<Vec<(HeaderName, HeaderValue)>, RouteError> {
     let mut headers = Vec::new();
     for (name, value) in pairs {
         let name = header_name(name)?;
         let value = header_value(value)?;
-        if !is_fixed(&name) {
+        if !is_reserved(&name) {
             headers.push((name, value));
         }
     }
@@ -65,16 +65,17 @@ fn parse_headers(pairs: &[(String, String)]) -> Result<Vec<(HeaderName, HeaderVa
 // === impl ComputedHeaders ===
 
 impl ComputedHeaders {
-    /// Compiles the templates, and omits the [fixed](is_fixed) headers.
+    /// Compiles the templates, and omits the [reserved](is_reserved) headers.
     pub(super) fn new(
         headers: &[(String, model::Template)],
     ) -> Result<ComputedHeaders, RouteError> {
         let mut compiled = Vec::new();
         for (name, value) in headers {
+            // Reject a template whose literal text is already invalid in a header.
             header_value(&value.0)?;
             compiled.push((header_name(name)?, Template::new(value)?));
         }
-        compiled.retain(|(name, _)| !is_fixed(name));
+        compiled.retain(|(name, _)| !is_reserved(name));
         Ok(ComputedHeaders(compiled))
     }
 
@@ -91,12 +92,12 @@ impl ComputedHeaders {
 // === impl HeaderChanges ===
 
 impl HeaderChanges {
-    /// Compiles the changes, and omits changes of the [fixed](is_fixed) headers.
+    /// Compiles the changes, and omits changes of the [reserved](is_reserved) headers.
     pub(super) fn new(modifier: &HeaderModifier) -> Result<HeaderChanges, RouteError> {
         let mut remove = Vec::new();
         for name in &modifier.remove {
             let name = header_name(name)?;
-            if !is_fixed(&name) {
+            if !is_reserved(&name) {
                 remove.push(name);
             }
         }

@@ -94,11 +94,11 @@ impl Matched<'_> {
 
     /// Returns the URL with host and path in the normal form, if the client has spelled them in
     /// another way.
-    pub(super) fn differing_normal_url(&self) -> Option<Vec<u8>> {
+    pub(super) fn normal_url_if_different(&self) -> Option<Vec<u8>> {
         // A normal host is the host name itself, optionally followed by a port without leading
         // zeros.
-        let port = self.host.as_bytes().strip_prefix(self.host_name.as_bytes());
-        let is_normal = matches!(port, Some([] | [b':', b'1'..=b'9', ..]))
+        let port_suffix = self.host.as_bytes().strip_prefix(self.host_name.as_bytes());
+        let is_normal = matches!(port_suffix, Some([] | [b':', b'1'..=b'9', ..]))
             && self.sent.path() == self.uri.path();
         if is_normal {
             None
@@ -146,10 +146,10 @@ impl Matched<'_> {
     /// Returns what follows the first `length` bytes of the normal path, if possible as the client
     /// has spelled it.
     pub(super) fn path_after(&self, length: usize) -> &str {
-        let (prefix, normal) = self.uri.path().split_at(length);
+        let (prefix, normal_rest) = self.uri.path().split_at(length);
         match self.sent.path().strip_prefix(prefix) {
             Some(rest) if rest.starts_with('/') && !has_parent_segment(rest) => rest,
-            _ => normal,
+            _ => normal_rest,
         }
     }
 

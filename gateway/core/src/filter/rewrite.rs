@@ -88,7 +88,11 @@ pub(super) fn strip_prefix(
     Ok(())
 }
 
-fn replace(pattern: &Regex, text: &[u8], expand: impl Fn(&Captures<'_>) -> Vec<u8>) -> Vec<u8> {
+fn replace_matches(
+    pattern: &Regex,
+    text: &[u8],
+    expand: impl Fn(&Captures<'_>) -> Vec<u8>,
+) -> Vec<u8> {
     pattern
         .replacen(text, MAX_REPLACEMENTS, expand)
         .into_owned()
@@ -117,7 +121,7 @@ impl RegexRewrite {
         let expand =
             |groups: &Captures<'_>| self.replacement.expand(matched, request, Some(groups));
         let mut target = if self.replaces_matches {
-            replace(&self.pattern, path, expand)
+            replace_matches(&self.pattern, path, expand)
         } else {
             expand(&groups)
         };
@@ -156,6 +160,7 @@ impl RedirectTo {
         if !(300..400).contains(status) {
             return Err(RouteError::Status(*status));
         }
+        // The template must be usable in a `Location` header.
         header_value(&location.0)?;
 
         let condition = match condition {
@@ -187,11 +192,11 @@ impl RedirectTo {
 
         // After 301 and 302, clients may switch to GET. After 308 and 307, they must keep the
         // method.
-        let must_preserve =
+        let must_preserve_method =
             self.preserves_method && ![Method::GET, Method::HEAD].contains(&request.method);
         let status = match self.status {
-            301 if must_preserve => 308,
-            302 if must_preserve => 307,
+            301 if must_preserve_method => 308,
+            302 if must_preserve_method => 307,
             status => status,
         };
         redirect_response(status, &location).map(Some)
@@ -212,14 +217,14 @@ impl RedirectTo {
             Condition::Url(pattern) => {
                 // Redirect only to a different URL, because the client would loop otherwise.
                 let url = matched.url();
-                let location = replace(pattern, &url, expand);
+                let location = replace_matches(pattern, &url, expand);
                 if location != url {
                     return Some(location);
                 }
 
                 // Also try the normal form, so that `//admin` cannot bypass a redirect of `/admin`.
-                let normal_url = matched.differing_normal_url()?;
-                let location = replace(pattern, &normal_url, expand);
+                let normal_url = matched.normal_url_if_different()?;
+                let location = replace_matches(pattern, &normal_url, expand);
                 if location == normal_url || location == url {
                     return None;
                 }

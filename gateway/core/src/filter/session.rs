@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
-use super::headers::{header_name, is_fixed};
+use super::headers::{header_name, is_reserved};
 use super::matched::cookie;
 use crate::model::{self, CookieAttributes};
 use crate::route_error::RouteError;
@@ -50,8 +50,8 @@ pub(crate) struct Session<'a> {
     now: u64,
 }
 
-/// Returns a hash that is the same in all versions: FNV-1a, followed by the finalizer of
-/// SplitMix64.
+/// Returns a hash that must stay the same in all versions of Orlop, because clients store it:
+/// FNV-1a, followed by the finalizer of SplitMix64.
 pub(super) fn hash(seed: u64, bytes: &[u8]) -> u64 {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
     let hash = bytes.iter().fold(seed ^ 0xcbf2_9ce4_8422_2325, step);
@@ -91,10 +91,10 @@ impl SessionPolicy {
         let carrier = match &session.cookie {
             Some(cookie) => Carrier::Cookie {
                 name: session.name.clone(),
-                attributes: attributes(cookie)?,
+                attributes: format_attributes(cookie)?,
                 is_always_secure: cookie.secure,
             },
-            None if is_fixed(&name) => return Err(RouteError::HeaderName(session.name.clone())),
+            None if is_reserved(&name) => return Err(RouteError::HeaderName(session.name.clone())),
             None => Carrier::Header(name),
         };
         Ok(SessionPolicy {
@@ -111,7 +111,7 @@ impl SessionPolicy {
         };
         Session {
             policy: self,
-            token: value.and_then(|value| self.parse(value, now)),
+            token: value.and_then(|value| self.parse_token(value, now)),
             is_https,
             now,
         }
@@ -119,7 +119,7 @@ impl SessionPolicy {
 
     /// Parses the three hexadecimal numbers `SERVICE.ENDPOINT.TIME`. Returns `None` if the token is
     /// malformed or has expired.
-    fn parse(&self, value: &[u8], now: u64) -> Option<Token> {
+    fn parse_token(&self, value: &[u8], now: u64) -> Option<Token> {
         let mut fields = str::from_utf8(value).ok()?.split('.');
         let mut next_number = || u64::from_str_radix(fields.next()?, 16).ok();
         let token = Token {
@@ -138,7 +138,7 @@ impl SessionPolicy {
 }
 
 /// Formats the attributes of the cookie, such as `; Path=/; HttpOnly`.
-fn attributes(cookie: &CookieAttributes) -> Result<String, RouteError> {
+fn format_attributes(cookie: &CookieAttributes) -> Result<String, RouteError> {
     let max_age = cookie.max_age_seconds.map(|seconds| seconds.to_string());
     let mut text = String::new();
     for (name, value) in [

@@ -13,7 +13,7 @@ use crate::route_error::RouteError;
 
 /// Characters that are encoded in a component of a URI: all but the unreserved ones (RFC 3986,
 /// section 2.3).
-pub(super) const COMPONENT: &AsciiSet = &NON_ALPHANUMERIC
+pub(super) const URI_COMPONENT_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')
@@ -27,6 +27,7 @@ pub(crate) struct Template(Vec<Part>);
 #[derive(Debug)]
 enum Part {
     Text(String),
+    /// Capture group of the filter's regular expression, such as `$1`.
     Group(usize),
     Scheme,
     HostName,
@@ -37,6 +38,7 @@ enum Part {
     EscapedRequestUri,
     Path,
     Query,
+    /// `?` if the request has a query, and otherwise nothing.
     QuestionMark,
     Client,
     Header(HeaderName),
@@ -86,6 +88,7 @@ impl Template {
         let mut text = Vec::new();
         let query = matched.uri.query().unwrap_or_default();
         for part in &self.0 {
+            // Owns the values that must be formatted first, so that each arm can return a slice.
             let computed: String;
             text.extend_from_slice(match part {
                 Part::Text(text) => text.as_bytes(),
@@ -125,7 +128,8 @@ impl Template {
                 }
                 Part::EscapedRequestUri => {
                     computed =
-                        percent_encode(matched.request_uri().as_bytes(), COMPONENT).to_string();
+                        percent_encode(matched.request_uri().as_bytes(), URI_COMPONENT_ESCAPES)
+                            .to_string();
                     computed.as_bytes()
                 }
             });

@@ -28,7 +28,7 @@ pub struct Gate {
     state: State,
     endpoints: BTreeSet<SocketAddr>,
     /// Number of requests and connections that are held or open.
-    open: u64,
+    open_requests: u64,
     /// Start of the idle time.
     last_use: Duration,
     /// Time since which the Service is needed, outside of [`Phase::Running`]. It lasts for the
@@ -40,6 +40,7 @@ impl Gate {
     /// Creates a gate. The Service counts as just used, because an earlier process may have had
     /// requests.
     pub fn new(state: State, endpoints: BTreeSet<SocketAddr>, now: Duration) -> Gate {
+        // A Service that was just used cannot be confirmed as idle.
         let needed_since = if state.phase == Phase::Confirming {
             Some(now)
         } else {
@@ -48,7 +49,7 @@ impl Gate {
         Gate {
             state,
             endpoints,
-            open: 0,
+            open_requests: 0,
             last_use: now,
             needed_since,
         }
@@ -72,7 +73,7 @@ impl Gate {
         let is_needed = match state.phase {
             Phase::Running => false,
             Phase::Confirming => now < self.idle_at(now),
-            Phase::Zero => self.open > 0,
+            Phase::Zero => self.open_requests > 0,
         };
         if is_needed {
             self.needed_since.get_or_insert(now);
@@ -82,7 +83,7 @@ impl Gate {
     /// Counts a request or connection. Returns whether that has changed the report.
     pub fn begin(&mut self, now: Duration) -> bool {
         let before = self.report(now);
-        self.open += 1;
+        self.open_requests += 1;
         if self.state.phase != Phase::Running {
             self.needed_since.get_or_insert(now);
         }
@@ -91,13 +92,13 @@ impl Gate {
 
     /// Records the end of a request or connection.
     pub fn end(&mut self, now: Duration) {
-        self.open = self.open.saturating_sub(1);
+        self.open_requests = self.open_requests.saturating_sub(1);
         self.last_use = now;
     }
 
     /// Returns whether a request or connection is held or open.
     pub fn is_in_use(&self) -> bool {
-        self.open > 0
+        self.open_requests > 0
     }
 
     /// Returns the time until which requests must be held even if there are endpoints. `None` if
@@ -113,8 +114,14 @@ impl Gate {
     /// Returns the report for the controller, or `None` if the current phase should simply
     /// continue.
     pub fn report(&self, now: Duration) -> Option<Report> {
+        if self.needed_since.is_some() {
+            return Some(Report {
+                round: self.state.round,
+                usage: Usage::Needed,
+            });
+        }
+
         let usage = match self.state.phase {
-            _ if self.needed_since.is_some() => Usage::Needed,
             Phase::Running if !self.endpoints.is_empty() && now >= self.idle_at(now) => Usage::Idle,
             Phase::Confirming => Usage::Holding,
             Phase::Running | Phase::Zero => return None,

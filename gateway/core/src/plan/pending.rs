@@ -50,8 +50,8 @@ impl<'a> Pending<'a> {
         request: &Parts,
         random: &mut impl FnMut() -> u64,
     ) -> Result<(&'a str, Parts), Failure> {
-        let invalid = Failure::AuthUnavailable("its URL is invalid");
-        let (url, mut head) = server.request(&self.matched, request).ok_or(invalid)?;
+        let invalid_url = Failure::AuthUnavailable("its URL is invalid");
+        let (url, mut head) = server.request(&self.matched, request).ok_or(invalid_url)?;
 
         let service = server
             .service
@@ -72,10 +72,12 @@ impl<'a> Pending<'a> {
         request: &mut Parts,
         effects: &mut Effects<'a>,
     ) -> Verdict {
+        // Earlier mirror filters copied the request with any identity headers that the client
+        // forged.
         for (_, mirrored) in &mut effects.mirrors {
             server.remove_identity(&mut mirrored.headers);
         }
-        server.conclude(response, &self.matched, request, &mut effects.cookies)
+        server.apply_response(response, &self.matched, request, &mut effects.cookies)
     }
 
     /// Returns the service to which a route of this gateway forwards a URL, and applies its filters
@@ -112,20 +114,21 @@ impl<'a> Pending<'a> {
         let virtual_host = listeners
             .find_map(|listener| listener.host(&host_name))
             .filter(|host| host.is_http)?;
-        let normal = path::normalize(head.uri.path())?.into_owned();
-        head.uri = message::with_path(&head.uri, normal)?;
+        let normal_path = path::normalize(head.uri.path())?.into_owned();
+        head.uri = message::with_path(&head.uri, normal_path)?;
         let candidate = virtual_host.find(&host_name, head)?;
-        if !self.may_ask(auth, candidate, &host_name) {
+        if !self.is_intended_auth_route(auth, candidate, &host_name) {
             return None;
         }
 
         // The request does not leave the gateway, so it needs no redirect to HTTPS.
+        let is_forwarded_https = Some(true);
         let filters = https_redirect::filters(
             &candidate.route,
             context.router,
             listener,
             &host_name,
-            Some(true),
+            is_forwarded_https,
         );
         let matched = Matched {
             scheme,
@@ -151,7 +154,7 @@ impl<'a> Pending<'a> {
             backend: None,
             filters: virtual_host.filters.iter().chain(filters),
         };
-        plan.action = plan.run(cursor, matched, head, random);
+        plan.action = plan.run_filters(cursor, matched, head, random);
         while let Some(pending) = plan.take_pending() {
             // Skip rate limits, which are meant for clients. This request cannot pass any other
             // check.
@@ -172,7 +175,12 @@ impl<'a> Pending<'a> {
     /// A route that only happens to match the URL could answer 200 and so allow everybody. Examples
     /// are a default backend, the application at `/`, the route of a host that the client chose,
     /// and a route of a foreign namespace that has taken the hostname.
-    fn may_ask(&self, auth: &ForwardAuth, server: &Candidate, host_name: &str) -> bool {
+    fn is_intended_auth_route(
+        &self,
+        auth: &ForwardAuth,
+        server: &Candidate,
+        host_name: &str,
+    ) -> bool {
         let protected = self.cursor.candidate;
         let router = self.cursor.context.router;
         let server_namespace = router.namespace_of(&server.route);
