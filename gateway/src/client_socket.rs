@@ -21,7 +21,7 @@ use crate::clients::Usage;
 use crate::socket_memory;
 
 /// Maximum size of the send queue with which a socket is closed without lingering, in bytes.
-const MAX_ORPHAN_BYTES: u64 = 4 << 10;
+const LINGER_THRESHOLD_BYTES: u64 = 4 << 10;
 /// Maximum time for which a socket lingers.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Initial time between two checks of a lingering socket. It doubles after each check.
@@ -44,7 +44,7 @@ impl ClientSocket {
         Ok(ClientSocket { stream, usage })
     }
 
-    fn progressed<T>(&self, result: T) -> Poll<T> {
+    fn count_transfer<T>(&self, result: T) -> Poll<T> {
         self.usage.transfers.add(1);
         Poll::Ready(result)
     }
@@ -56,7 +56,7 @@ impl Drop for ClientSocket {
 
         if self.usage.evicted.is_cancelled() {
             reset_on_close(&self.stream);
-        } else if has_unsent_data(&self.stream) {
+        } else if needs_lingering(&self.stream) {
             // The duplicate keeps the socket open. The connection's guard passes it to `linger`.
             match self.stream.as_fd().try_clone_to_owned() {
                 Ok(socket) => *self.usage.lingering.lock() = Some(socket),
@@ -79,7 +79,7 @@ pub(crate) async fn linger(socket: OwnedFd, usage: &Usage) {
 
     let all_sent = timeout(LINGER_TIMEOUT, async {
         let mut interval = MIN_LINGER_INTERVAL;
-        while has_unsent_data(&socket) {
+        while needs_lingering(&socket) {
             tokio::time::sleep(interval).await;
             interval = MAX_LINGER_INTERVAL.min(interval * 2);
         }
@@ -93,8 +93,8 @@ pub(crate) async fn linger(socket: OwnedFd, usage: &Usage) {
     *usage.descriptor.lock() = None;
 }
 
-fn has_unsent_data(socket: &impl AsRawFd) -> bool {
-    socket_memory::queues(socket.as_raw_fd()).send > MAX_ORPHAN_BYTES
+fn needs_lingering(socket: &impl AsRawFd) -> bool {
+    socket_memory::queues(socket.as_raw_fd()).send > LINGER_THRESHOLD_BYTES
 }
 
 /// Makes the kernel reset the connection and free the unsent data when the socket is closed.
@@ -111,7 +111,7 @@ impl AsyncRead for ClientSocket {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let result = ready!(Pin::new(&mut self.stream).poll_read(cx, buffer));
-        self.progressed(result)
+        self.count_transfer(result)
     }
 }
 
@@ -122,7 +122,7 @@ impl AsyncWrite for ClientSocket {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let result = ready!(Pin::new(&mut self.stream).poll_write(cx, bytes));
-        self.progressed(result)
+        self.count_transfer(result)
     }
 
     fn poll_write_vectored(
@@ -135,7 +135,7 @@ impl AsyncWrite for ClientSocket {
             cx,
             slices
         ));
-        self.progressed(result)
+        self.count_transfer(result)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -23,8 +23,8 @@ use tokio_util::sync::CancellationToken;
 use crate::metrics::Counter;
 use crate::socket_memory;
 
-/// Client of a connection, and a number that grows with each connection. Trusted proxies have no
-/// key.
+/// Client of a connection, and a number that grows with each connection. The client is `None` for a
+/// trusted proxy, to which no share applies.
 pub(crate) type ConnectionId = (Option<ClientKey>, u64);
 
 /// Registry of the open connections. Requests do not lock it.
@@ -40,12 +40,13 @@ pub(crate) struct Clients {
 pub(crate) struct Usage {
     /// Requests on the connection. A relayed connection counts as a request that never finishes.
     pub(crate) requests: Operations,
-    /// Parts of responses. Each is finished when hyper asks for the next.
+    /// Parts of responses that were passed to hyper. A part counts as finished when hyper asks for
+    /// the next part, so an unfinished part means that the client is not reading.
     pub(crate) writes: Operations,
     /// Reads and writes of the client's socket.
     pub(crate) transfers: Counter,
     /// Progress that the registry last saw. It shows for how long a backlog has not moved.
-    observed: Mutex<Option<Observation>>,
+    last_observation: Mutex<Option<Observation>>,
     /// Socket of the client, while it is open.
     pub(crate) descriptor: Mutex<Option<RawFd>>,
     /// Socket of a connection that has ended with unsent data.
@@ -181,13 +182,13 @@ impl Usage {
 
         // The idle time restarts after any transfer, and while no data waits.
         let transfers = self.transfers.get();
-        let mut observed = self.observed.lock();
-        match observed.as_ref() {
+        let mut last_observation = self.last_observation.lock();
+        match last_observation.as_ref() {
             Some(last) if last.transfers == transfers && backlog.bytes() > 0 => {
                 backlog.idle = now.saturating_duration_since(last.since);
             }
             _ => {
-                *observed = Some(Observation {
+                *last_observation = Some(Observation {
                     transfers,
                     since: now,
                 })

@@ -75,7 +75,7 @@ struct Relay {
     service: String,
     metrics: Arc<RouteMetrics>,
     /// Bytes that were read to find the server name, and that the backend must get first.
-    consumed: Vec<u8>,
+    hello_bytes: Vec<u8>,
     /// Whether the gateway has terminated TLS. Only then does it use TLS towards the backend.
     is_decrypted: bool,
     /// Address to which the client has connected. Relaying to it would never end.
@@ -123,9 +123,11 @@ async fn establish_and_serve(
             connection,
             relay: Some(relay),
         })) => {
+            // The connection to the backend counts towards the client's share like a request.
             guard.usage.requests.started.add(1);
             Box::pin(relay.run(&guard.state, &connection, stream)).await;
         }
+        // The client was refused, or its ACME challenge is already answered.
         Ok(None) => {}
         Err(error) => {
             guard.state.metrics.failed_handshakes.add(1);
@@ -170,11 +172,12 @@ async fn establish(
 
     // Without TLS there is no server name, so only a host without a hostname can be relayed.
     if !listener.uses_tls {
-        let relay = match listener.host("") {
+        let server_name = "";
+        let relay = match listener.host(server_name) {
             Some(host) if !host.is_http => Some(Relay::new(
                 &snapshot,
                 host,
-                "",
+                server_name,
                 Vec::new(),
                 client,
                 destination,
@@ -201,7 +204,7 @@ async fn establish_tls(
     listener: &Listener,
 ) -> Result<Option<Established>, BoxError> {
     let client = connection.peer.address;
-    let (accepted, consumed) = read_client_hello(&mut stream).await?;
+    let (accepted, hello_bytes) = read_client_hello(&mut stream).await?;
     let hello = accepted.client_hello();
     let name = hello
         .server_name()
@@ -235,7 +238,7 @@ async fn establish_tls(
             snapshot,
             host,
             &name,
-            consumed,
+            hello_bytes,
             client,
             destination,
         )?);
@@ -300,17 +303,18 @@ async fn read_proxy_header(stream: &mut ClientSocket) -> Result<Option<IpAddr>, 
 /// Reads the first message of a TLS handshake. Also returns all bytes that were read.
 async fn read_client_hello(stream: &mut ClientSocket) -> Result<(Accepted, Vec<u8>), BoxError> {
     let mut acceptor = Acceptor::default();
-    let mut consumed = Vec::with_capacity(2048);
-    while consumed.len() < MAX_HELLO_BYTES {
-        let length = consumed.len();
-        if stream.read_buf(&mut consumed).await? == 0 {
+    let mut hello_bytes = Vec::with_capacity(2048);
+    while hello_bytes.len() < MAX_HELLO_BYTES {
+        let length = hello_bytes.len();
+        if stream.read_buf(&mut hello_bytes).await? == 0 {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
 
-        let mut unread = &consumed[length..];
+        let mut unread = &hello_bytes[length..];
+        // rustls may take only a part of the new bytes per call.
         while !unread.is_empty() && acceptor.read_tls(&mut unread)? > 0 {}
         if let Some(accepted) = acceptor.accept().map_err(|(error, _)| error)? {
-            return Ok((accepted, consumed));
+            return Ok((accepted, hello_bytes));
         }
     }
 
@@ -333,7 +337,7 @@ async fn serve_http(client: Arc<Client>, stream: Box<dyn Stream>) {
 
     let mut connection =
         pin!(HTTP.serve_connection_with_upgrades(TokioIo::new(stream.clone()), service));
-    let mut check = pin!(tokio::time::sleep(CHECK_INTERVAL));
+    let mut watchdog_timer = pin!(tokio::time::sleep(CHECK_INTERVAL));
     let mut draining = pin!(rare_event::wait(client.draining.cancelled()));
     let mut watchdog = Watchdog::default();
     let mut is_draining = false;
@@ -356,10 +360,12 @@ async fn serve_http(client: Arc<Client>, stream: Box<dyn Stream>) {
             }
             () = draining.as_mut(), if !is_draining => {
                 is_draining = true;
-                check.as_mut().reset(Instant::now() + DRAIN_DELAY);
+                watchdog_timer.as_mut().reset(Instant::now() + DRAIN_DELAY);
                 continue;
             }
-            () = check.as_mut() => check.as_mut().reset(Instant::now() + CHECK_INTERVAL),
+            () = watchdog_timer.as_mut() => {
+                watchdog_timer.as_mut().reset(Instant::now() + CHECK_INTERVAL);
+            }
         }
 
         // Let the watchdog decide whether the connection stays open.
@@ -388,7 +394,7 @@ impl Relay {
         snapshot: &Snapshot,
         host: &VirtualHost,
         server_name: &str,
-        consumed: Vec<u8>,
+        hello_bytes: Vec<u8>,
         client: IpAddr,
         destination: SocketAddr,
     ) -> Result<Relay, BoxError> {
@@ -407,7 +413,7 @@ impl Relay {
         Ok(Relay {
             service,
             metrics: snapshot.metrics_of(route).clone(),
-            consumed,
+            hello_bytes,
             is_decrypted: host.tls.is_some(),
             destination,
         })
@@ -425,7 +431,7 @@ impl Relay {
                 .connect(state, &mut activity, connection.peer.address, &mut endpoint)
                 .await?;
             backend
-                .write_all(&std::mem::take(&mut self.consumed))
+                .write_all(&std::mem::take(&mut self.hello_bytes))
                 .await?;
             tokio::io::copy_bidirectional(&mut stream, &mut backend).await
         };
@@ -472,7 +478,7 @@ impl Relay {
             }
             let activity = activity.as_deref();
             let snapshot = state
-                .snapshot_for(&self.service, activity, None, route)
+                .wait_for_snapshot(&self.service, activity, None, route)
                 .await
                 .map_err(io::Error::other)?;
             let endpoint = snapshot

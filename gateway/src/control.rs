@@ -75,7 +75,8 @@ pub(crate) struct Channel(pub(crate) UnixStream);
 /// Directory with the socket of each gateway process of a node, named by its process ID. Only root
 /// can enter it.
 pub(crate) struct SocketDir {
-    /// Socket addresses begin with this descriptor, because the path can be too long for them.
+    /// Sockets are addressed through `/proc/self/fd` and this descriptor, because the real path can
+    /// exceed the length limit of a Unix socket address.
     dir: File,
 }
 
@@ -122,7 +123,7 @@ impl Channel {
         &mut self,
     ) -> io::Result<(T, Vec<TcpListener>)> {
         let length = self.0.read_u32().await?;
-        let count = self.0.read_u32().await?;
+        let socket_count = self.0.read_u32().await?;
         if length > MAX_LENGTH {
             return Err(io::Error::other(format!(
                 "a message of {length} bytes is too long"
@@ -133,7 +134,7 @@ impl Channel {
         self.0.read_exact(&mut json).await?;
 
         let mut sockets = Vec::new();
-        for _ in 0..count {
+        for _ in 0..socket_count {
             let receive = || descriptors::receive(&self.0, &mut [0]);
             let (_, mut received) = self.0.async_io(Interest::READABLE, receive).await?;
             let socket = received
@@ -181,7 +182,7 @@ impl SocketDir {
     }
 
     /// Returns a short path for an entry of the directory.
-    fn entry(&self, name: impl std::fmt::Display) -> String {
+    fn entry_path(&self, name: impl std::fmt::Display) -> String {
         format!("/proc/self/fd/{}/{name}", self.dir.as_raw_fd())
     }
 
@@ -189,12 +190,12 @@ impl SocketDir {
     pub(crate) fn listen(&self) -> io::Result<UnixListener> {
         let pid = std::process::id();
         self.remove(pid);
-        UnixListener::bind(self.entry(pid))
+        UnixListener::bind(self.entry_path(pid))
     }
 
     pub(crate) fn remove(&self, pid: u32) {
         // A leftover socket does no harm, because connections to it are refused.
-        if let Err(error) = std::fs::remove_file(self.entry(pid))
+        if let Err(error) = std::fs::remove_file(self.entry_path(pid))
             && error.kind() != io::ErrorKind::NotFound
         {
             debug!(%error, pid, "cannot remove a control socket; leaving it");
@@ -205,7 +206,7 @@ impl SocketDir {
     pub(crate) async fn connect_all(&self) -> Vec<(u32, Option<Channel>)> {
         let mut channels = Vec::new();
         for pid in self.process_ids() {
-            match UnixStream::connect(self.entry(pid)).await {
+            match UnixStream::connect(self.entry_path(pid)).await {
                 Ok(stream) => channels.push((pid, Some(Channel(stream)))),
                 Err(error) => {
                     debug!(%error, pid, "cannot connect to a gateway process; assuming it exited");
@@ -227,7 +228,7 @@ impl SocketDir {
 
     /// Returns the process IDs after which the sockets are named.
     fn process_ids(&self) -> Vec<u32> {
-        match std::fs::read_dir(self.entry(".")) {
+        match std::fs::read_dir(self.entry_path(".")) {
             Ok(entries) => entries
                 .flatten()
                 .filter_map(|entry| entry.file_name().to_str()?.parse().ok())

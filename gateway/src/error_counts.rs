@@ -23,9 +23,9 @@ pub(crate) struct ErrorCounts {
     /// Failures that are still going on.
     tracker: Mutex<Tracker>,
     /// Error responses by status and path.
-    failed: Mutex<FailureLog>,
+    failure_log: Mutex<FailureLog>,
     /// Limits how often queries can start a round of probes.
-    rounds: Throttle,
+    probe_throttle: Throttle,
 }
 
 impl Default for ErrorCounts {
@@ -34,8 +34,8 @@ impl Default for ErrorCounts {
             created: Instant::now(),
             log: Mutex::default(),
             tracker: Mutex::default(),
-            failed: Mutex::default(),
-            rounds: Throttle::default(),
+            failure_log: Mutex::default(),
+            probe_throttle: Throttle::default(),
         }
     }
 }
@@ -65,14 +65,14 @@ impl ErrorCounts {
     /// lock.
     pub(crate) fn record_status(&self, status: u16, path: &str) {
         if (400..600).contains(&status) {
-            let mut failed = self.failed.lock();
-            failed.record(self.now(), status, path);
+            let mut failure_log = self.failure_log.lock();
+            failure_log.record(self.now(), status, path);
         }
     }
 
     /// Returns the errors of the last `seconds` by status and path.
     pub(crate) fn failed_requests(&self, seconds: u64) -> Vec<FailedRequests> {
-        self.failed.lock().query(self.now(), seconds)
+        self.failure_log.lock().query(self.now(), seconds)
     }
 
     /// Returns the ongoing failures, labelled with the name `route`.
@@ -85,10 +85,11 @@ impl ErrorCounts {
         let now = self.now();
         self.log.lock().compact(now);
         self.tracker.lock().compact(now);
-        self.failed.lock().compact(now);
+        self.failure_log.lock().compact(now);
     }
 
-    /// Counts a probe.
+    /// Counts a probe, which is a request that the gateway itself sent to the route. An
+    /// inconclusive probe (`None`) counts as a success.
     pub(crate) fn record_probe(&self, outcome: Option<Outcome>) {
         let now = self.now();
         self.log
@@ -101,7 +102,7 @@ impl ErrorCounts {
     }
 
     /// Returns whether a round of probes may start now. If so, the caller is expected to start it.
-    pub(crate) fn begin_round(&self) -> bool {
-        self.rounds.allows(ROUND_INTERVAL)
+    pub(crate) fn try_begin_probe_round(&self) -> bool {
+        self.probe_throttle.allows(ROUND_INTERVAL)
     }
 }

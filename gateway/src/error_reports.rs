@@ -29,14 +29,14 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_BODY_BYTES: usize = 1 << 20;
 /// Seconds by which the process may be younger than the observed period without counting as
 /// restarted. The process only starts when the node gets its first route.
-const START_SECONDS: u64 = 5;
+const START_GRACE_SECONDS: u64 = 5;
 /// Worker that sends the probes.
-const WORKER: usize = 0;
+const PROBE_WORKER: usize = 0;
 
 /// Returns the answer to a query, and starts the probes that it asks for.
 pub(crate) fn answer(state: &Arc<State>, workers: &[Handle], query: &Query) -> Report {
     let snapshot = state.snapshot.load();
-    let restarted = state.started.elapsed().as_secs() + START_SECONDS < query.observed;
+    let restarted = state.started.elapsed().as_secs() + START_GRACE_SECONDS < query.observed;
     let mut report = Report {
         restarted,
         ..Report::default()
@@ -64,9 +64,9 @@ pub(crate) fn answer(state: &Arc<State>, workers: &[Handle], query: &Query) -> R
         }
 
         report.routes.insert(route.clone(), counts.query(query));
-        if let Some(worker) = workers.get(WORKER)
+        if let Some(worker) = workers.get(PROBE_WORKER)
             && query.probe
-            && counts.begin_round()
+            && counts.try_begin_probe_round()
         {
             worker.spawn(probe_round(state.clone(), name.into()));
         }
@@ -101,7 +101,9 @@ async fn probe_once(state: Arc<State>, route: Arc<str>) {
         &mut rand::random::<u64>,
     );
     let outcome = match probe {
-        Some(Probe::Send(service, head)) => send(&state, &snapshot, &route, service, *head).await,
+        Some(Probe::Send(service, head)) => {
+            send_probe(&state, &snapshot, &route, service, *head).await
+        }
         Some(Probe::Failed) => Some(Outcome::Error),
         None => return,
     };
@@ -110,7 +112,7 @@ async fn probe_once(state: Arc<State>, route: Arc<str>) {
 
 /// Sends a probe on a new connection. Returns `None` if the result says nothing about the release.
 /// That includes timeouts, because the load of a single client can cause them.
-async fn send(
+async fn send_probe(
     state: &State,
     snapshot: &Snapshot,
     route: &str,
@@ -121,7 +123,7 @@ async fn send(
     // leave the Service idle so that all probes fail.
     let activity = state.gates.begin(snapshot, service);
     let snapshot = state
-        .snapshot_for(service, activity.as_deref(), Some(PROBE_TIMEOUT), route)
+        .wait_for_snapshot(service, activity.as_deref(), Some(PROBE_TIMEOUT), route)
         .await
         .inspect_err(|error| debug!(%error, route, "no pod is ready for a probe; not sending it"))
         .ok()?;
@@ -132,7 +134,8 @@ async fn send(
         return Some(Outcome::Error);
     };
 
-    let sent = endpoint.send(WORKER, head, BackendBody::Empty, false, route);
+    let may_reuse = false;
+    let sent = endpoint.send(PROBE_WORKER, head, BackendBody::Empty, may_reuse, route);
     let Ok(result) = tokio::time::timeout(PROBE_TIMEOUT, sent).await else {
         debug!(route, "a probe timed out; not counting it as an error");
         return None;

@@ -39,9 +39,11 @@ pub(crate) struct Exchange {
     client: Arc<Client>,
     pub(crate) started: Instant,
     /// Fields for the access log, or `None` if the access log is disabled.
-    request: Option<Box<RequestLine>>,
+    request_line: Option<Box<RequestLine>>,
+    /// Path and scheme as the client sent them, for the error statistics.
     requested: Requested,
     pub(crate) client_address: IpAddr,
+    /// Metrics of the matched route, or `None` if no route has matched.
     pub(crate) route: Option<Arc<RouteMetrics>>,
     /// Endpoint of the last attempt.
     pub(crate) endpoint: Option<SocketAddr>,
@@ -75,6 +77,7 @@ pub(crate) enum Source {
     Gateway(Full<Bytes>),
     Backend {
         body: Incoming,
+        /// Keeps the connection to the backend reserved until the body is dropped.
         _lease: Lease,
         /// Timeout of the route.
         timeout: Option<Pin<Box<Sleep>>>,
@@ -103,7 +106,7 @@ impl Exchange {
 
         Exchange {
             started,
-            request: request_line,
+            request_line,
             requested: Requested::new(request, client.connection.tls.is_some()),
             client_address: client.connection.peer.address,
             route: None,
@@ -124,8 +127,8 @@ impl Exchange {
     /// Passes the request to its route's tracker of ongoing failures. `outcome` must already be
     /// set.
     ///
-    /// Requests that reach no pod are left out, because the API objects and the endpoint's last
-    /// error already explain them.
+    /// Apart from redirects and refusals, requests that reach no pod are left out, because the API
+    /// objects and the endpoint's last error already explain them.
     pub(crate) fn track(
         &self,
         service: Option<&str>,
@@ -154,6 +157,7 @@ impl Exchange {
         let status = match response {
             Some(response) => response.status().as_u16(),
             None if is_too_large => StatusCode::PAYLOAD_TOO_LARGE.as_u16(),
+            // The tracker takes 0 to mean that there was no response.
             None => 0,
         };
         route.errors.track(&Sample {
@@ -240,7 +244,7 @@ impl Drop for Exchange {
             time: jiff::Timestamp::now(),
             client: self.client_address,
             listener: self.client.connection.listener,
-            request: self.request.as_deref(),
+            request: self.request_line.as_deref(),
             status: Some(self.status),
             bytes: self.response_bytes,
             seconds: duration.as_secs_f64(),

@@ -41,9 +41,9 @@ const DRAINING_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Gates {
     by_service: ArcSwap<BTreeMap<String, Arc<Mutex<Gate>>>>,
     /// Changes with each configuration.
-    configured: watch::Sender<()>,
+    config_changes: watch::Sender<()>,
     /// Changes when a request changes a report.
-    reported: watch::Sender<()>,
+    report_changes: watch::Sender<()>,
 }
 
 /// Request or connection that can wait for an endpoint. It counts as a use of its Service until
@@ -55,8 +55,8 @@ pub(crate) struct Activity {
     hold: Option<Arc<Hold>>,
     /// Whether the request has made an attempt. Each attempt writes this value, which releases the
     /// send slot of the previous attempt.
-    is_repeated: watch::Sender<bool>,
-    configured: watch::Receiver<()>,
+    has_attempted: watch::Sender<bool>,
+    config_changes: watch::Receiver<()>,
     started: Instant,
 }
 
@@ -105,8 +105,8 @@ impl Gates {
         }
 
         self.by_service.store(Arc::new(gates));
-        self.configured.send_replace(());
-        self.reported.send_replace(());
+        self.config_changes.send_replace(());
+        self.report_changes.send_replace(());
     }
 
     /// Counts a request for a service of the snapshot. `None` if that service holds no requests.
@@ -129,17 +129,17 @@ impl Gates {
         if let Some(gate) = &gate {
             let report_changed = gate.lock().begin(clock::now());
             if report_changed {
-                self.reported.send_replace(());
+                self.report_changes.send_replace(());
             }
         }
 
-        let is_repeated = watch::Sender::new(false);
-        let configured = self.configured.subscribe();
+        let has_attempted = watch::Sender::new(false);
+        let config_changes = self.config_changes.subscribe();
         Some(Arc::new(Activity {
             gate,
             hold,
-            is_repeated,
-            configured,
+            has_attempted,
+            config_changes,
             started: Instant::now(),
         }))
     }
@@ -177,18 +177,18 @@ impl Gates {
         channel: &mut Channel,
         draining: &CancellationToken,
     ) -> io::Result<()> {
-        let mut reported = self.reported.subscribe();
-        let mut sent = None;
+        let mut report_changes = self.report_changes.subscribe();
+        let mut last_sent = None;
         loop {
             let is_draining = draining.is_cancelled();
             let (status, timeout) = self.status(is_draining);
-            if sent.as_ref() != Some(&status) {
+            if last_sent.as_ref() != Some(&status) {
                 channel.send(&status, &[]).await?;
-                sent = Some(status);
+                last_sent = Some(status);
             }
 
             tokio::select! {
-                _ = reported.changed() => {}
+                _ = report_changes.changed() => {}
                 () = tokio::time::sleep(timeout.unwrap_or_default()), if timeout.is_some() => {}
                 () = draining.cancelled(), if !is_draining => {}
                 () = channel.closed() => return Err(io::ErrorKind::UnexpectedEof.into()),
@@ -201,7 +201,7 @@ impl Gates {
 
 impl Activity {
     /// Waits until the request may go to an endpoint of `service`, and returns the snapshot from
-    /// which to select the endpoint. `limit` is the timeout of the route.
+    /// which to select the endpoint. `route_timeout` is the timeout of the route.
     ///
     /// # Errors
     /// [`Failure::NoEndpoints`] if the service was removed from the configuration, and
@@ -211,15 +211,15 @@ impl Activity {
         snapshots: &ArcSwap<Snapshot>,
         draining: &CancellationToken,
         service: &str,
-        limit: Option<Duration>,
+        route_timeout: Option<Duration>,
         route: &str,
     ) -> Result<Arc<Snapshot>, Failure> {
-        let deadline = self.started + limit.unwrap_or(MAX_HOLD).min(MAX_HOLD);
-        let mut configured = self.configured.clone();
+        let deadline = self.started + route_timeout.unwrap_or(MAX_HOLD).min(MAX_HOLD);
+        let mut config_changes = self.config_changes.clone();
         let mut needs_send_slot = self.begin_attempt();
 
         loop {
-            configured.mark_unchanged();
+            config_changes.mark_unchanged();
             // Read the gate before the snapshot. They are updated in the opposite order, so the
             // endpoints are never older than the gate's decision.
             let held_until = self
@@ -227,31 +227,36 @@ impl Activity {
                 .as_ref()
                 .and_then(|gate| gate.lock().holds_until(clock::now()));
             let snapshot = snapshots.load_full();
-            let current = snapshot
+            let service_config = snapshot
                 .config
                 .services
                 .get(service)
                 .ok_or(Failure::NoEndpoints)?;
-            let must_wait = (current.idle_service.is_some() || current.awaits_pod)
-                && (held_until.is_some() || current.endpoints.is_empty());
+            let holds_requests = service_config.idle_service.is_some() || service_config.awaits_pod;
+            let is_blocked = held_until.is_some() || service_config.endpoints.is_empty();
+            let must_wait = holds_requests && is_blocked;
             if !must_wait && !needs_send_slot {
                 return Ok(snapshot);
             }
 
             // A held request must not keep a whole configuration in memory.
             drop(snapshot);
-            needs_send_slot = must_wait;
+
             if !must_wait {
+                needs_send_slot = false;
                 // The endpoints can change during the wait for a slot, so check them again
                 // afterwards.
                 if let Some(hold) = &self.hold {
-                    hold.wait_for_send_slot(self.is_repeated.subscribe(), deadline, route)
+                    hold.wait_for_send_slot(self.has_attempted.subscribe(), deadline, route)
                         .await;
                 }
                 continue;
             }
 
-            // A draining process gets no more configurations.
+            // Held requests wake up together, so each needs a send slot afterwards (see `Hold`).
+            needs_send_slot = true;
+
+            // A draining process gets no more configurations, so it would wait in vain.
             if Instant::now() >= deadline || draining.is_cancelled() {
                 return Err(Failure::NotStarted);
             }
@@ -261,7 +266,7 @@ impl Activity {
                 None => deadline,
             };
             tokio::select! {
-                _ = configured.changed() => {}
+                _ = config_changes.changed() => {}
                 () = tokio::time::sleep_until(wake_at) => {}
                 () = draining.cancelled() => {}
             }
@@ -271,7 +276,7 @@ impl Activity {
     /// Records an attempt, and returns `true` if it is a retry. Retries are paced like held
     /// requests.
     pub(crate) fn begin_attempt(&self) -> bool {
-        self.is_repeated.send_replace(true)
+        self.has_attempted.send_replace(true)
     }
 
     /// Returns the delay before the next attempt, if the pod has not accepted the connection. Its

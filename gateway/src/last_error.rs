@@ -55,6 +55,7 @@ impl LastError {
 
         Some(GatewayError {
             service: service.to_owned(),
+            // The server that collects the errors fills in the node.
             node: String::new(),
             backend: backend.to_string(),
             message,

@@ -1,7 +1,8 @@
 //! Metrics of the gateway. Recording takes no lock and does not allocate.
 //!
-//! The values are atomics, and not the metrics of the registry: all threads would contend for the
-//! lock of a histogram, and the series of a route must end with the route.
+//! The values are plain atomics instead of entries in the shared metrics registry. There, all
+//! threads would contend for the lock of a histogram, and the series of a route must end with the
+//! route.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,7 +12,7 @@ use metrics::{HistogramSample, Labels, Snapshot};
 use crate::error_counts::ErrorCounts;
 
 /// Upper bounds of the histogram of durations, in milliseconds.
-const BUCKETS: [u64; 13] = [
+const BUCKET_BOUNDS_MILLIS: [u64; 13] = [
     1, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000, 60_000,
 ];
 
@@ -43,9 +44,9 @@ pub(crate) struct RouteMetrics {
     /// Finished requests by status class, from 1xx to 5xx.
     requests: [Counter; 5],
     response_bytes: Counter,
-    /// Requests per bucket of [`BUCKETS`], not cumulative. The last counter is for longer
-    /// durations.
-    buckets: [Counter; BUCKETS.len() + 1],
+    /// Requests per bucket of [`BUCKET_BOUNDS_MILLIS`], not cumulative. The last counter is for
+    /// longer durations.
+    buckets: [Counter; BUCKET_BOUNDS_MILLIS.len() + 1],
     /// Sum of the durations of all requests.
     microseconds: Counter,
 }
@@ -80,7 +81,8 @@ impl RouteMetrics {
     pub(crate) fn record(&self, status: u16, response_bytes: u64, duration: Duration) {
         let microseconds = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let status_class = usize::from(status / 100).clamp(1, 5);
-        let bucket = BUCKETS.partition_point(|milliseconds| milliseconds * 1000 < microseconds);
+        let bucket =
+            BUCKET_BOUNDS_MILLIS.partition_point(|milliseconds| milliseconds * 1000 < microseconds);
 
         self.requests[status_class - 1].add(1);
         self.response_bytes.add(response_bytes);
@@ -93,7 +95,7 @@ impl RouteMetrics {
     }
 
     fn durations(&self) -> HistogramSample {
-        let bounds = BUCKETS
+        let bounds = BUCKET_BOUNDS_MILLIS
             .iter()
             .map(|bound| *bound as f64 / 1e3)
             .chain([f64::MAX]);
@@ -108,11 +110,12 @@ impl RouteMetrics {
 // === impl Metrics ===
 
 impl Metrics {
-    /// Returns all metrics. `used` and `limit` are bytes of memory.
+    /// Returns all metrics. `memory_used` and `memory_limit` are bytes of memory.
     pub(crate) fn render<'a>(
         &'a self,
         routes: impl Iterator<Item = &'a RouteMetrics>,
-        (used, limit): (u64, u64),
+        memory_used: u64,
+        memory_limit: u64,
     ) -> String {
         let routes: Vec<&RouteMetrics> = routes.chain([&self.unrouted]).collect();
         let mut snapshot = Snapshot::default();
@@ -150,9 +153,9 @@ impl Metrics {
             (
                 "memory_bytes",
                 "Anonymous resident memory and socket buffers",
-                used,
+                memory_used,
             ),
-            ("memory_limit_bytes", "Memory limit", limit),
+            ("memory_limit_bytes", "Memory limit", memory_limit),
         ] {
             snapshot.add_value(&format!("orlop_gateway_{name}"), help, value as f64);
         }
@@ -180,8 +183,8 @@ fn add_routes(routes: &[&RouteMetrics], snapshot: &mut Snapshot) {
     );
 
     let mut add_counter = |name, help, counter: fn(&RouteMetrics) -> &Counter| {
-        let used = routes.iter().filter(|route| counter(route).get() > 0);
-        let series = used.map(|route| (route.labels(), counter(route).get() as f64));
+        let active_routes = routes.iter().filter(|route| counter(route).get() > 0);
+        let series = active_routes.map(|route| (route.labels(), counter(route).get() as f64));
         snapshot.add(&format!("orlop_gateway_{name}"), help, series);
     };
     add_counter(
@@ -198,13 +201,13 @@ fn add_routes(routes: &[&RouteMetrics], snapshot: &mut Snapshot) {
         |route| &route.connections,
     );
 
-    let used = routes
+    let active_routes = routes
         .iter()
         .filter(|route| route.requests.iter().any(|counter| counter.get() > 0));
     snapshot.add_histograms(
         "orlop_gateway_request_duration_seconds",
         "Time until the end of the response",
-        used.map(|route| (route.labels(), route.durations())),
+        active_routes.map(|route| (route.labels(), route.durations())),
     );
 }
 
@@ -218,7 +221,7 @@ mod tests {
         for (status, milliseconds) in [(200, 5), (204, 6), (999, 61_000)] {
             route.record(status, 0, Duration::from_millis(milliseconds));
         }
-        let text = Metrics::default().render([&route].into_iter(), (0, 0));
+        let text = Metrics::default().render([&route].into_iter(), 0, 0);
         for line in [
             r#"requests_total{route="web",code="2xx"} 2"#,
             r#"requests_total{route="web",code="5xx"} 1"#,

@@ -34,23 +34,23 @@ const MAX_REMEMBERED: usize = 4096;
 pub(crate) struct Passwords {
     /// Digests of correct passwords. A digest also covers the stored hash, so changing a password
     /// invalidates its entry.
-    correct: Mutex<HashSet<[u8; 32]>>,
+    verified_digests: Mutex<HashSet<[u8; 32]>>,
     /// Random secret that is mixed into the digests.
     key: [u8; 32],
     queues: [Semaphore; QUEUES],
     queue_hasher: RandomState,
     /// The single permit to compute a hash.
-    processor: Arc<Semaphore>,
+    hash_permit: Arc<Semaphore>,
 }
 
 impl Default for Passwords {
     fn default() -> Passwords {
         Passwords {
-            correct: Mutex::default(),
+            verified_digests: Mutex::default(),
             key: rand::random(),
             queues: std::array::from_fn(|_| Semaphore::new(1)),
             queue_hasher: RandomState::new(),
-            processor: Arc::new(Semaphore::new(1)),
+            hash_permit: Arc::new(Semaphore::new(1)),
         }
     }
 }
@@ -73,7 +73,7 @@ impl Passwords {
             &check.password,
         ];
         let digest: [u8; 32] = Sha256::digest(parts.concat()).into();
-        let is_remembered = || check.has_user && self.correct.lock().contains(&digest);
+        let is_remembered = || check.has_user && self.verified_digests.lock().contains(&digest);
         if is_remembered() {
             return Ok(true);
         }
@@ -82,10 +82,11 @@ impl Passwords {
         let queue_index = self.queue_hasher.hash_one(ClientKey::from(client).0) as usize % QUEUES;
         let acquire = async {
             let queue_permit = self.queues[queue_index].acquire().await?;
-            let processor = self.processor.clone().acquire_owned().await?;
-            Ok::<_, tokio::sync::AcquireError>((queue_permit, processor))
+            let hash_permit = self.hash_permit.clone().acquire_owned().await?;
+            Ok::<_, tokio::sync::AcquireError>((queue_permit, hash_permit))
         };
-        let Ok(Ok((_queue_permit, processor))) = tokio::time::timeout(QUEUE_TIMEOUT, acquire).await
+        let Ok(Ok((_queue_permit, hash_permit))) =
+            tokio::time::timeout(QUEUE_TIMEOUT, acquire).await
         else {
             return Err(Failure::TooManyPasswords);
         };
@@ -103,11 +104,14 @@ impl Passwords {
         // The thread owns the permit, because it keeps running if the client leaves.
         tokio::task::spawn_blocking(move || {
             let started = Instant::now();
+            // Hash even for an unknown user, so that timing does not reveal which users exist.
             let is_correct = hash.verify(&password) && has_user;
-            if sender.send(is_correct).is_err() || !is_correct {
+            let client_has_left = sender.send(is_correct).is_err();
+            // The result of a client that left is not cached, so it must pay the pause too.
+            if client_has_left || !is_correct {
                 std::thread::sleep(started.elapsed());
             }
-            drop(processor);
+            drop(hash_permit);
         });
         let Ok(is_correct) = result.await else {
             warn!(
@@ -118,11 +122,11 @@ impl Passwords {
         };
 
         if is_correct {
-            let mut correct = self.correct.lock();
-            if correct.len() >= MAX_REMEMBERED {
-                correct.clear();
+            let mut verified_digests = self.verified_digests.lock();
+            if verified_digests.len() >= MAX_REMEMBERED {
+                verified_digests.clear();
             }
-            correct.insert(digest);
+            verified_digests.insert(digest);
         }
         Ok(is_correct)
     }

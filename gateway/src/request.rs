@@ -51,9 +51,9 @@ struct Routed<'a> {
     plan: Plan<'a>,
     /// Response with which an authentication server refused the request. It is relayed to the
     /// client.
-    relayed: Option<Box<Response<Source>>>,
+    auth_refusal: Option<Box<Response<Source>>>,
     /// Snapshot with which a held request continues, or `None` if the request was not held.
-    resumed: Result<Option<Arc<Snapshot>>, Failure>,
+    hold_result: Result<Option<Arc<Snapshot>>, Failure>,
 }
 
 /// Returns the response to a request.
@@ -70,7 +70,7 @@ pub(crate) async fn respond(
     let initial_snapshot = client.guard.state.snapshot.load_full();
     let newer_snapshot;
     let mut snapshot: &Snapshot = &initial_snapshot;
-    let unfiltered = if snapshot.has_holds() {
+    let original_head = if snapshot.has_holds() {
         Some(Box::new(head.clone()))
     } else {
         None
@@ -78,24 +78,24 @@ pub(crate) async fn respond(
     let mut routed = route_request(&client, snapshot, &mut head, &mut exchange).await;
 
     // If the service was renamed while the request was held, route the original request again.
-    if let Some(unfiltered) = unfiltered
-        && matches!(routed.resumed, Err(Failure::NoEndpoints))
+    if let Some(original_head) = original_head
+        && matches!(routed.hold_result, Err(Failure::NoEndpoints))
     {
         newer_snapshot = client.guard.state.snapshot.load_full();
         snapshot = newer_snapshot.as_ref();
-        head = *unfiltered;
+        head = *original_head;
         exchange.in_flight.clear();
         routed = Box::pin(route_request(&client, snapshot, &mut head, &mut exchange)).await;
     }
 
     let Routed {
         plan,
-        relayed,
-        resumed,
+        auth_refusal,
+        hold_result,
     } = routed;
     let route = plan.route;
     let mut effects = plan.effects;
-    let (action, current) = match &resumed {
+    let (action, current_snapshot) = match &hold_result {
         Ok(Some(resumed_snapshot)) => (plan.action, resumed_snapshot.as_ref()),
         Ok(None) => (plan.action, snapshot),
         Err(failure) => (Err(*failure), snapshot),
@@ -104,7 +104,7 @@ pub(crate) async fn respond(
         Ok(Action::Forward(name, _)) => Some(*name),
         _ => None,
     };
-    let upstream = service.and_then(|name| current.upstream(name));
+    let upstream = service.and_then(|name| current_snapshot.upstream(name));
 
     // An HTTP/2 body of unknown length can be a gRPC stream, whose client may pause at any time.
     let may_pause = !is_http1
@@ -112,21 +112,15 @@ pub(crate) async fn respond(
         && upstream.is_some_and(|upstream| upstream.protocol == BackendProtocol::Http2);
     let max_body_bytes = route.and_then(|route| route.max_body_bytes);
     let body = RequestBody::new(incoming, max_body_bytes, may_pause);
-    let local = |body| local_body(body, &head.method);
-    let is_relayed = relayed.is_some();
+    let to_local_body = |body| local_body(body, &head.method);
+    let is_auth_refusal = auth_refusal.is_some();
 
     // Forward the request, or answer it locally.
     let result = match (action, upstream) {
         (Ok(Action::Forward(service, route)), Some(upstream)) => {
             for (service, head) in effects.mirrors.drain(..) {
-                start_mirror(
-                    &client,
-                    snapshot,
-                    snapshot.metrics_of(route),
-                    service,
-                    head,
-                    &body,
-                );
+                let metrics = snapshot.metrics_of(route);
+                start_mirror(&client, snapshot, metrics, service, head, &body);
             }
             let forward = Forward {
                 client: &client,
@@ -143,15 +137,16 @@ pub(crate) async fn respond(
                 .await
         }
         (Ok(Action::Forward(..)), None) => Err(Failure::NoEndpoints),
-        (Ok(Action::Respond(response)), _) => Ok(response.map(local)),
+        (Ok(Action::Respond(response)), _) => Ok(response.map(to_local_body)),
+        // Not reached, because `route_request` has run all checks.
         (Ok(Action::Check(_)), _) => Err(Failure::InvalidRoute),
-        (Err(failure), _) => relayed
+        (Err(failure), _) => auth_refusal
             .map(|response| strip_body_for_head(*response, &head.method))
             .ok_or(failure),
     };
 
     // Record the outcome, and turn a failure into a response.
-    if !is_relayed {
+    if !is_auth_refusal {
         exchange.outcome = release_outcome(&result, &body);
     }
     exchange.track(service, &head, &result);
@@ -161,16 +156,19 @@ pub(crate) async fn respond(
     );
     let mut response = result.unwrap_or_else(|failure| {
         exchange.error.get_or_insert_with(|| failure.to_string());
-        effects.failure_response(failure, is_grpc).map(local)
+        effects
+            .failure_response(failure, is_grpc)
+            .map(to_local_body)
     });
 
     effects.apply_to_response(response.headers_mut());
     if is_http1 && response.status() != StatusCode::SWITCHING_PROTOCOLS {
         let must_close = must_close || client.draining.is_cancelled();
-        finish_http1(&mut response, body, must_close, is_relayed);
+        finish_http1(&mut response, body, must_close, is_auth_refusal);
     }
 
-    let gzip = start_compression(&effects, &mut response, is_relayed, exchange.route_name());
+    let route_name = exchange.route_name();
+    let gzip = start_compression(&effects, &mut response, is_auth_refusal, route_name);
     exchange.respond(response, gzip)
 }
 
@@ -188,11 +186,11 @@ fn local_body(body: bytes::Bytes, method: &Method) -> Source {
 fn start_compression(
     effects: &Effects<'_>,
     response: &mut Response<Source>,
-    is_relayed: bool,
+    is_auth_refusal: bool,
     route: &str,
 ) -> Option<Box<Gzip>> {
     // Refused requests must not use up the compressors.
-    let is_forwarded = !is_relayed && matches!(response.body(), Source::Backend { .. });
+    let is_forwarded = !is_auth_refusal && matches!(response.body(), Source::Backend { .. });
     effects.compress(response.status(), response.headers_mut(), || {
         if is_forwarded { Gzip::new(route) } else { None }
     })
@@ -205,9 +203,9 @@ async fn route_request<'a>(
     head: &mut Parts,
     exchange: &mut Exchange,
 ) -> Routed<'a> {
-    let mut plan = plan(client, snapshot, head, exchange);
+    let mut plan = plan_and_record(client, snapshot, head, exchange);
 
-    let mut relayed = None;
+    let mut auth_refusal = None;
     if matches!(plan.action, Ok(Action::Check(_))) {
         let checks = Checks {
             client,
@@ -216,21 +214,21 @@ async fn route_request<'a>(
             exchange: &mut *exchange,
         };
         // Box the future, so that it does not enlarge the futures of requests without checks.
-        relayed = Box::pin(checks.run(&mut plan)).await;
+        auth_refusal = Box::pin(checks.run(&mut plan)).await;
     }
 
     // Hold the request after the checks, so that a refused request starts no pod, and before its
     // body is read.
-    let resumed = match plan.action {
+    let hold_result = match plan.action {
         Ok(Action::Forward(service, route)) => {
-            hold(client, snapshot, service, route.timeouts.request, exchange).await
+            hold_until_available(client, snapshot, service, route.timeouts.request, exchange).await
         }
         _ => Ok(None),
     };
     Routed {
         plan,
-        relayed,
-        resumed,
+        auth_refusal,
+        hold_result,
     }
 }
 
@@ -249,21 +247,21 @@ fn finish_http1(
     response: &mut Response<Source>,
     body: RequestBody,
     must_close: bool,
-    is_relayed: bool,
+    is_auth_refusal: bool,
 ) {
     if must_close {
         response
             .headers_mut()
             .insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
-    if is_relayed || matches!(response.body(), Source::Gateway(_)) {
+    if is_auth_refusal || matches!(response.body(), Source::Gateway(_)) {
         body.discard();
     }
 }
 
 /// Holds a request for a service that can be scaled to zero or whose pod is replaced, for at most
 /// `limit`. Returns the snapshot that has its endpoints; `None` if the request is not held.
-async fn hold(
+async fn hold_until_available(
     client: &Client,
     snapshot: &Snapshot,
     service: &str,
@@ -271,26 +269,28 @@ async fn hold(
     exchange: &mut Exchange,
 ) -> Result<Option<Arc<Snapshot>>, Failure> {
     let state = &client.guard.state;
-    let earlier = exchange.activity.take();
-    let was_held = earlier.is_some();
+    let earlier_activity = exchange.activity.take();
+    let was_held = earlier_activity.is_some();
 
-    // Requests that were held for another service all arrive here at once. If this service has no
-    // hold, keep the earlier activity, so that they are still paced.
-    exchange.activity = state.gates.begin(snapshot, service).or(earlier);
+    // A request may already have been held for another service, such as its authentication server.
+    // Such requests all arrive here at once. If this service has no hold, keep the earlier
+    // activity, so that they are still paced.
+    exchange.activity = state.gates.begin(snapshot, service).or(earlier_activity);
     let Some(activity) = &exchange.activity else {
         return Ok(None);
     };
     if was_held {
+        // Make the wait below count as a retry, because retries are paced.
         activity.begin_attempt();
     }
     state
-        .snapshot_for(service, Some(activity), limit, exchange.route_name())
+        .wait_for_snapshot(service, Some(activity), limit, exchange.route_name())
         .await
         .map(Some)
 }
 
 /// Plans a request, and notes in the exchange for which client and route it counts.
-fn plan<'a>(
+fn plan_and_record<'a>(
     client: &'a Client,
     snapshot: &'a Snapshot,
     head: &mut Parts,
@@ -365,6 +365,7 @@ fn start_mirror(
         );
         return;
     };
+    // Even without a body, a mirrored request is charged the budget's minimum.
     let Some(permit) = budget.take(0) else {
         debug!(
             route = route.name,
@@ -380,7 +381,11 @@ fn start_mirror(
 
     tokio::spawn(tokio::time::timeout(MIRROR_TIMEOUT, async move {
         let _permit = permit;
-        match endpoint.send(worker, head, body, true, &route.name).await {
+        let may_reuse = true;
+        match endpoint
+            .send(worker, head, body, may_reuse, &route.name)
+            .await
+        {
             // Reading the response to its end keeps the connection usable.
             Ok((mut response, _lease)) => while let Some(Ok(_)) = response.frame().await {},
             Err(error) => debug!(
@@ -442,7 +447,7 @@ impl Forward<'_> {
         let received = tokio::select! {
             biased;
             received = send => Some(received?),
-            () = expired(deadline) => None,
+            () = wait_for_deadline(deadline) => None,
         };
         let Some(received) = received else {
             if let Some(endpoint) = exchange
@@ -495,7 +500,7 @@ impl Forward<'_> {
             (Some(request), Some(attempt)) => Some(request.min(attempt)),
             (request, attempt) => request.or(attempt),
         };
-        let timeout = body_deadline.map(timer);
+        let timeout = body_deadline.map(boxed_timer);
         let read_timeout = self.timeouts.read.map(ReadTimeout::new);
         Ok(response.map(|body| Source::Backend {
             body,
@@ -572,7 +577,7 @@ impl Forward<'_> {
                 biased;
                 result = endpoint.send(worker, self.head.clone(), body, may_reuse, route) => result,
                 error = endpoint.abandoned(worker), if may_repeat => Err(error),
-                () = expired(deadline) => Err(SendError::timeout()),
+                () = wait_for_deadline(deadline) => Err(SendError::timeout()),
                 () = self.stalled() => Err(SendError::timeout()),
             };
 
@@ -619,15 +624,17 @@ impl Forward<'_> {
             if exchange.activity.is_none() {
                 exchange.activity = state.gates.begin(&state.snapshot.load(), self.service);
             }
-            let current = state
-                .snapshot_for(
+            let current_snapshot = state
+                .wait_for_snapshot(
                     self.service,
                     exchange.activity.as_deref(),
                     None,
                     exchange.route_name(),
                 )
                 .await?;
-            let upstream = current.upstream(self.service).unwrap_or(self.upstream);
+            let upstream = current_snapshot
+                .upstream(self.service)
+                .unwrap_or(self.upstream);
             endpoint = upstream
                 .pick(Some(endpoint.address))
                 .ok_or(Failure::NoEndpoints)?;
@@ -636,16 +643,16 @@ impl Forward<'_> {
 }
 
 /// Returns at `deadline`, or never.
-async fn expired(deadline: Option<Instant>) {
+async fn wait_for_deadline(deadline: Option<Instant>) {
     match deadline {
-        Some(deadline) => timer(deadline).await,
+        Some(deadline) => boxed_timer(deadline).await,
         None => std::future::pending().await,
     }
 }
 
 /// Returns a boxed timer. Most requests need no timer, and an inline timer would enlarge the future
 /// of every request.
-fn timer(deadline: Instant) -> Pin<Box<Sleep>> {
+fn boxed_timer(deadline: Instant) -> Pin<Box<Sleep>> {
     Box::pin(tokio::time::sleep_until(deadline))
 }
 
@@ -659,6 +666,7 @@ async fn relay_upgraded(
     upstream: OnUpgrade,
 ) {
     let usage = &client.guard.usage;
+    // Until the connection closes, it counts towards the client's share like an open request.
     usage.requests.started.add(1);
 
     let relay = async {

@@ -29,10 +29,10 @@ use crate::BoxError;
 /// Number of bytes that are read before the request is sent, so that a slow client does not occupy
 /// a worker of a backend.
 const PREFETCH_BYTES: usize = 1 << 20;
-/// Number of prefetched bytes that count as part of the buffers of a request. Further ones need the
-/// [`PrefetchBudget`].
+/// Unit in which prefetched data is charged to the [`PrefetchBudget`], in bytes. A smaller body is
+/// free.
 const PREFETCH_STEP: usize = 64 << 10;
-/// Part of the memory limit that prefetched bodies may use together.
+/// All prefetched bodies together may use the memory limit divided by this number.
 const PREFETCH_DIVISOR: u64 = 8;
 /// Maximum time for prefetching a body of unknown length. Its client may be waiting for the
 /// response to its first part.
@@ -69,9 +69,9 @@ pub(crate) struct Reader {
     /// All further data so far. `None` if the body cannot be sent again.
     recorded: Option<Vec<u8>>,
     /// Time for which the gateway still waits for the client, at most [`IDLE_TIMEOUT`].
-    allowance: Duration,
+    wait_allowance: Duration,
     /// Number of bytes that the route still allows.
-    remaining: u64,
+    remaining_bytes: u64,
     /// Whether the client may pause for any time, as in a streaming call of gRPC.
     may_pause: bool,
     idle_timeout: Option<Pin<Box<Sleep>>>,
@@ -93,9 +93,15 @@ pub(crate) enum BackendBody {
     Mirror(mpsc::UnboundedReceiver<MirrorItem>),
 }
 
-/// Frame with its share of the budget, or `None` at the end. A channel that closes before has lost
-/// frames.
-type MirrorItem = Option<(Frame<Bytes>, OwnedSemaphorePermit)>;
+/// Message to a mirrored request. If the channel closes before `End`, the copy is incomplete.
+pub(crate) enum MirrorItem {
+    /// Part of the body, with its share of the budget.
+    Frame {
+        frame: Frame<Bytes>,
+        _permit: OwnedSemaphorePermit,
+    },
+    End,
+}
 
 struct Mirror {
     frames: mpsc::UnboundedSender<MirrorItem>,
@@ -107,8 +113,8 @@ struct Mirror {
 #[derive(Clone)]
 pub(crate) struct MirrorBudget(Arc<Semaphore>);
 
-/// Limits the memory of prefetched bodies, in units of [`PREFETCH_STEP`]. Without it, the rest of a
-/// body is streamed.
+/// Limits the memory of prefetched bodies, in units of [`PREFETCH_STEP`]. When the budget is used
+/// up, the rest of a body is streamed.
 pub(crate) struct PrefetchBudget(Arc<Semaphore>);
 
 /// Beginning of a body, with its share of the budget.
@@ -132,8 +138,8 @@ impl RequestBody {
             waker: None,
             prefetched: Bytes::new(),
             recorded: Some(Vec::new()),
-            allowance: IDLE_TIMEOUT,
-            remaining: limit.unwrap_or(u64::MAX),
+            wait_allowance: IDLE_TIMEOUT,
+            remaining_bytes: limit.unwrap_or(u64::MAX),
             may_pause,
             idle_timeout: None,
             last_read: Some(Instant::now()),
@@ -155,7 +161,7 @@ impl RequestBody {
         let mut prefetched = Prefetched::default();
         let read = std::future::poll_fn(|cx| {
             let mut reader = shared.lock();
-            while prefetched.make_room(budget)
+            while prefetched.charge_budget(budget)
                 && let Some(part) = ready!(reader.poll_data(cx))?
             {
                 prefetched.data.extend_from_slice(&part);
@@ -281,7 +287,7 @@ impl Reader {
             }
             let timeout = self
                 .idle_timeout
-                .get_or_insert_with(|| Box::pin(tokio::time::sleep(self.allowance)));
+                .get_or_insert_with(|| Box::pin(tokio::time::sleep(self.wait_allowance)));
             return timeout
                 .as_mut()
                 .poll(cx)
@@ -291,7 +297,7 @@ impl Reader {
         // Deduct the time that the gateway waited from the client's allowance.
         self.last_read = Some(Instant::now());
         if let Some(timeout) = self.idle_timeout.take() {
-            self.allowance = timeout.deadline().saturating_duration_since(Instant::now());
+            self.wait_allowance = timeout.deadline().saturating_duration_since(Instant::now());
         }
 
         let frame = frame
@@ -299,12 +305,12 @@ impl Reader {
             .map_err(|_| Failure::BadRequest("the body is malformed or incomplete"))?;
         let data = frame.and_then(|frame| frame.into_data().ok());
         if let Some(data) = &data {
-            self.remaining = self
-                .remaining
+            self.remaining_bytes = self
+                .remaining_bytes
                 .checked_sub(data.len() as u64)
                 .ok_or(Failure::BodyTooLarge)?;
             let earned = TIME_PER_BYTE.saturating_mul(data.len().try_into().unwrap_or(u32::MAX));
-            self.allowance = self.allowance.saturating_add(earned).min(IDLE_TIMEOUT);
+            self.wait_allowance = self.wait_allowance.saturating_add(earned).min(IDLE_TIMEOUT);
             self.mirrors.retain(|mirror| mirror.send(data));
         }
 
@@ -312,7 +318,7 @@ impl Reader {
         if self.has_ended {
             for mirror in self.mirrors.drain(..) {
                 // Fails if the mirrored request has already ended.
-                let _ = mirror.frames.send(None);
+                let _ = mirror.frames.send(MirrorItem::End);
             }
         }
         Poll::Ready(Ok(data))
@@ -367,7 +373,8 @@ impl Body for BackendBody {
                 }
             }
             BackendBody::Mirror(frames) => match ready!(frames.poll_recv(cx)) {
-                Some(item) => item.map(|(frame, _)| Ok(frame)),
+                Some(MirrorItem::Frame { frame, .. }) => Some(Ok(frame)),
+                Some(MirrorItem::End) => None,
                 None => Some(Err("the copy of the body is incomplete".into())),
             },
         })
@@ -402,7 +409,7 @@ impl PrefetchBudget {
 
 impl Prefetched {
     /// Charges the data read so far to the budget, and returns whether more may be read.
-    fn make_room(&mut self, budget: &PrefetchBudget) -> bool {
+    fn charge_budget(&mut self, budget: &PrefetchBudget) -> bool {
         while self.permits.len() < self.data.len() / PREFETCH_STEP {
             let Ok(permit) = budget.0.clone().try_acquire_owned() else {
                 return false;
@@ -429,7 +436,11 @@ impl Mirror {
             return false;
         };
         let frame = Frame::data(data.clone());
-        self.frames.send(Some((frame, permit))).is_ok()
+        let item = MirrorItem::Frame {
+            frame,
+            _permit: permit,
+        };
+        self.frames.send(item).is_ok()
     }
 }
 

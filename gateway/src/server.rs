@@ -16,6 +16,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use gateway_core::client_share::Limits;
+use gateway_core::model::Config;
 use rustix::process::{Resource, getrlimit};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -85,7 +86,7 @@ pub fn serve(argument: String, release_memory: fn()) -> Result<(), ServeError> {
     let launch: Launch = serde_json::from_str(&argument).map_err(failed("parse its argument"))?;
 
     // Open and read everything that is out of reach inside the sandbox.
-    let parent = io::stdin()
+    let agent_stream = io::stdin()
         .as_fd()
         .try_clone_to_owned()
         .map_err(failed("open stdin"))?;
@@ -132,7 +133,7 @@ pub fn serve(argument: String, release_memory: fn()) -> Result<(), ServeError> {
         .build()
         .map_err(failed("start its runtime"))?;
     runtime
-        .block_on(server.run(parent.into(), control))
+        .block_on(server.run(agent_stream.into(), control))
         .map_err(failed("use its control socket"))
 }
 
@@ -169,18 +170,18 @@ struct Listener {
 impl Server {
     async fn run(
         self: Arc<Self>,
-        parent: net::UnixStream,
+        agent_stream: net::UnixStream,
         control: net::UnixListener,
     ) -> io::Result<()> {
         control.set_nonblocking(true)?;
-        let parent = UnixStream::from_std(parent)?;
+        let agent_stream = UnixStream::from_std(agent_stream)?;
         let control = UnixListener::from_std(control)?;
 
         let server = self.clone();
         tokio::spawn(async move {
-            server.clone().execute_commands(Channel(parent)).await;
-            // The agent has exited before it could move this process to its cgroup and configure
-            // it.
+            server.clone().execute_commands(Channel(agent_stream)).await;
+            // The agent's connection has ended. Without listeners, the agent never configured this
+            // process, which may not even be in its cgroup yet. So exit.
             if server.listeners.lock().await.is_empty() {
                 server.state.draining.cancel();
             }
@@ -304,37 +305,17 @@ impl Server {
                 return channel.send(&self.argument, &sockets).await;
             }
             Command::Configure(config) => {
-                let mut listeners = self.listeners.lock().await;
-                let current = self.state.snapshot.load_full();
-                let workers = self.workers.len();
-
-                // This thread accepts the connections, so it must not wait for a large
-                // configuration.
-                let compile = move || Snapshot::new(config, &current, workers);
-                let snapshot = tokio::task::spawn_blocking(compile).await?;
-
-                let previous = self.state.snapshot.swap(Arc::new(snapshot));
-                self.state.snapshot.load().remove_endpoints_of(&previous);
-                self.state
-                    .gates
-                    .configure(&self.state.snapshot.load().config);
-
-                let mut removed = self.removed_endpoints.lock().await;
-                removed.retain(|endpoint| endpoint.strong_count() > 0);
-                removed.extend(previous.endpoints_missing_from(&self.state.snapshot.load()));
-
-                *listeners = sockets
-                    .into_iter()
-                    .map(|socket| self.listen(socket))
-                    .collect::<Result<_, _>>()?;
+                self.configure(config, sockets).await?;
                 String::new()
             }
             Command::Metrics => {
                 self.memory.measure_sockets();
-                let memory = (self.memory.used(), self.memory.limit);
-                self.state
-                    .metrics
-                    .render(self.state.snapshot.load().route_metrics(), memory)
+                let memory_used = self.memory.used();
+                self.state.metrics.render(
+                    self.state.snapshot.load().route_metrics(),
+                    memory_used,
+                    self.memory.limit,
+                )
             }
             Command::WatchIdle => {
                 return self
@@ -367,6 +348,36 @@ impl Server {
         channel.send(&reply, &[]).await
     }
 
+    /// Switches to a new configuration and its listening sockets.
+    async fn configure(
+        self: &Arc<Self>,
+        config: Arc<Config>,
+        sockets: Vec<TcpListener>,
+    ) -> io::Result<()> {
+        let mut listeners = self.listeners.lock().await;
+
+        // Compile on another thread, because this thread must keep accepting connections.
+        let current = self.state.snapshot.load_full();
+        let workers = self.workers.len();
+        let compile = move || Snapshot::new(config, &current, workers);
+        let snapshot = Arc::new(tokio::task::spawn_blocking(compile).await?);
+
+        // Publish the snapshot before the gates wake the requests that wait for an endpoint.
+        let previous = self.state.snapshot.swap(snapshot.clone());
+        snapshot.mark_removed_endpoints(&previous);
+        self.state.gates.configure(&snapshot.config);
+
+        let mut removed = self.removed_endpoints.lock().await;
+        removed.retain(|endpoint| endpoint.strong_count() > 0);
+        removed.extend(previous.endpoints_missing_from(&snapshot));
+
+        *listeners = sockets
+            .into_iter()
+            .map(|socket| self.listen(socket))
+            .collect::<Result<_, _>>()?;
+        Ok(())
+    }
+
     fn listen(self: &Arc<Self>, socket: TcpListener) -> io::Result<Listener> {
         let address = socket.local_addr()?;
         // SAFETY: a `TcpListener` keeps its descriptor open, and always names the same one.
@@ -394,6 +405,7 @@ impl Server {
                     tokio::time::sleep(ACCEPT_ERROR_DELAY).await;
                 }
             }
+            // Yield now and then, so that a flood of connections cannot starve the other tasks.
             tokio::task::coop::consume_budget().await;
         }
     }

@@ -60,7 +60,7 @@ impl Snapshot {
         for (name, certificate) in &config.certificates {
             snapshot
                 .keys
-                .insert(name.clone(), previous.reuse_key(name, certificate));
+                .insert(name.clone(), previous.reuse_or_load_key(name, certificate));
         }
 
         // Reuse unchanged TLS settings, so that clients can resume their sessions.
@@ -74,7 +74,7 @@ impl Snapshot {
             let is_unchanged = settings
                 .certificates
                 .iter()
-                .all(|name| snapshot.has_same_key(previous, name));
+                .all(|name| snapshot.has_same_certificate(previous, name));
             let terminator = match previous_terminators.get(settings) {
                 Some(&terminator) if is_unchanged => terminator.clone(),
                 _ => snapshot.compile_terminator(settings),
@@ -98,8 +98,8 @@ impl Snapshot {
                 .metrics_by_name
                 .entry(name.clone())
                 .or_insert_with(|| {
-                    let known = previous.metrics_by_name.get(name).cloned();
-                    known.unwrap_or_else(|| Arc::new(RouteMetrics::new(name.clone())))
+                    let previous_metrics = previous.metrics_by_name.get(name).cloned();
+                    previous_metrics.unwrap_or_else(|| Arc::new(RouteMetrics::new(name.clone())))
                 });
             snapshot.metrics_by_route.push(metrics.clone());
             snapshot
@@ -110,7 +110,11 @@ impl Snapshot {
     }
 
     /// Returns the key that this snapshot has for a certificate, or else loads it.
-    fn reuse_key(&self, name: &str, certificate: &Certificate) -> Option<Arc<CertifiedKey>> {
+    fn reuse_or_load_key(
+        &self,
+        name: &str,
+        certificate: &Certificate,
+    ) -> Option<Arc<CertifiedKey>> {
         if self.config.certificates.get(name) == Some(certificate) {
             return self.key(name);
         }
@@ -123,7 +127,7 @@ impl Snapshot {
         self.keys.get(name)?.clone()
     }
 
-    fn has_same_key(&self, other: &Snapshot, name: &str) -> bool {
+    fn has_same_certificate(&self, other: &Snapshot, name: &str) -> bool {
         self.config.certificates.get(name) == other.config.certificates.get(name)
     }
 
@@ -153,16 +157,13 @@ impl Snapshot {
         previous: &Snapshot,
     ) -> Option<Arc<Connector>> {
         let settings = service.tls.as_ref()?;
-        let is_unchanged = previous
-            .config
-            .services
-            .get(name)
-            .is_some_and(|other| other.tls == service.tls)
-            && settings
-                .client_certificate
-                .iter()
-                .all(|name| self.has_same_key(previous, name));
-        if is_unchanged {
+        let previous_service = previous.config.services.get(name);
+        let has_same_settings = previous_service.is_some_and(|old| old.tls == service.tls);
+        let has_same_certificate = settings
+            .client_certificate
+            .as_ref()
+            .is_none_or(|name| self.has_same_certificate(previous, name));
+        if has_same_settings && has_same_certificate {
             return previous.upstream(name)?.tls.clone();
         }
 
@@ -228,7 +229,7 @@ impl Snapshot {
 
     /// Calls [`Upstream::remove_endpoints`] for the services of `previous` that this snapshot has
     /// too.
-    pub(crate) fn remove_endpoints_of(&self, previous: &Snapshot) {
+    pub(crate) fn mark_removed_endpoints(&self, previous: &Snapshot) {
         for (name, upstream) in &self.upstreams {
             if let Some(previous) = previous.upstream(name) {
                 previous.remove_endpoints(&self.config.unreachable_addresses, upstream);

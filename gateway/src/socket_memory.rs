@@ -31,6 +31,7 @@ pub(crate) fn track(socket: &impl AsRawFd) {
 pub(crate) fn total() -> u64 {
     let mut total = 0;
     let mut highest = 0;
+    // Reset the bound and raise it again below, so that it shrinks when sockets are closed.
     for descriptor in 0..=HIGHEST_DESCRIPTOR.swap(0, Ordering::Relaxed) {
         if let Some(queues) = try_queues(descriptor) {
             total += queues.send + queues.receive + queues.reserved;

@@ -84,7 +84,7 @@ impl State {
 
     /// Returns the snapshot from which to select an endpoint of `service`. If the request has an
     /// activity, first waits for an endpoint: see [`Activity::wait_for_endpoint`].
-    pub(crate) async fn snapshot_for(
+    pub(crate) async fn wait_for_snapshot(
         &self,
         service: &str,
         activity: Option<&Activity>,

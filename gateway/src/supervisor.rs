@@ -52,9 +52,9 @@ pub struct ListenError {
 pub struct Progress {
     /// Each configuration after the process has confirmed it, or the attempt has failed.
     pub applied: watch::Sender<Arc<Config>>,
-    /// Addresses of the listening sockets, from the first configuration on.
+    /// Addresses of the listening sockets. `None` until the first configuration is applied.
     pub sockets: watch::Sender<Option<BTreeSet<SocketAddr>>>,
-    /// Listeners that are not served, from the first configuration on.
+    /// Listeners that are not served. `None` until the first configuration is applied.
     pub failures: watch::Sender<Option<Vec<ListenError>>>,
 }
 
@@ -84,15 +84,15 @@ async fn reconcile_until_shutdown(
     report: Box<dyn Fn(ListenError) + Send + '_>,
     shutdown: CancellationToken,
 ) {
-    let stopped = shutdown.clone();
+    let supervisor_shutdown = shutdown.clone();
     let run = async move {
-        let mut supervisor = Supervisor::adopt(settings, stopped).await;
+        let mut supervisor = Supervisor::adopt(settings, supervisor_shutdown).await;
         let mut failures = BTreeMap::new();
 
         loop {
             let desired = config.borrow_and_update().clone();
-            let previous =
-                std::mem::replace(&mut failures, supervisor.reconcile(desired.clone()).await);
+            let previous_failures = failures;
+            failures = supervisor.reconcile(desired.clone()).await;
 
             // Publish the result.
             let sockets = Some(supervisor.sockets.addresses().into_iter().collect());
@@ -110,7 +110,7 @@ async fn reconcile_until_shutdown(
 
             // Report each failure only when it appears or changes.
             for (address, reason) in &failures {
-                if previous.get(address) == Some(reason) {
+                if previous_failures.get(address) == Some(reason) {
                     continue;
                 }
                 let error = ListenError {
@@ -123,7 +123,7 @@ async fn reconcile_until_shutdown(
 
             tokio::select! {
                 changed = config.changed() => if changed.is_err() { return },
-                () = supervisor.process_lost() => {}
+                () = supervisor.wait_for_process_exit() => {}
                 () = tokio::time::sleep(RETRY_INTERVAL), if !failures.is_empty() => {}
             }
         }
@@ -246,7 +246,7 @@ impl Supervisor {
 
     /// Waits until the process has exited. New connections then wait in the sockets' queues for the
     /// next process.
-    async fn process_lost(&mut self) {
+    async fn wait_for_process_exit(&mut self) {
         match &mut self.process {
             Some(process) => process.channel.closed().await,
             None => std::future::pending().await,

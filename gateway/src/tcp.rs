@@ -20,8 +20,8 @@ pub(crate) const MAX_BUFFER: usize = 64 << 10;
 /// Maximum amount of unsent data in a socket, in bytes (`TCP_NOTSENT_LOWAT`). A fixed send buffer
 /// would also limit the data in flight, and so slow down distant clients.
 const MAX_UNSENT: libc::c_int = 64 << 10;
-/// Receive buffer of a connection to a backend, in bytes. The kernel doubles it. Its own tuning
-/// would allow 6 MiB and more.
+/// Receive buffer of a connection to a backend, in bytes. The kernel doubles the value. A fixed
+/// size turns off autotuning, which would buffer 6 MiB or more for each slow client.
 const BACKEND_RECEIVE_BUFFER: usize = 192 << 10;
 /// Time after which the kernel closes a connection whose peer is unreachable, or does not read, in
 /// milliseconds.

@@ -19,6 +19,7 @@ use crate::BoxError;
 /// key exchange.
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let mut provider = rustls::crypto::ring::default_provider();
+    // `false` sorts first, so this moves AES-128 to the front.
     provider
         .cipher_suites
         .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);

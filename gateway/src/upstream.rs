@@ -57,8 +57,8 @@ const AVOIDED_SWEEPS: u8 = 3;
 /// Maximum time for establishing a connection, including TLS. Allows for one lost packet.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Time after the removal of an endpoint in which it still gets the requests that have selected it.
-/// A pod of an App gets its stop signal after at most 2 seconds. Allows for one SYN that a full
-/// listen backlog drops, which takes a second.
+/// It is below the 2 seconds for which the agent delays the stop of the pod, and above the second
+/// that a retransmitted SYN takes.
 const MAX_DELAY_AFTER_REMOVAL: Duration = Duration::from_millis(1250);
 /// Maximum number of concurrent requests on a connection of HTTP/2. Servers should allow that many
 /// (RFC 9113, 6.5.2).
@@ -86,18 +86,18 @@ pub(crate) struct Endpoint {
     protocol: BackendProtocol,
     tls: Option<Arc<Connector>>,
     /// Number of sweeps for which other endpoints are preferred.
-    avoided: AtomicU8,
+    avoided_sweeps: AtomicU8,
     /// Whether the endpoint is a pod that was started for waiting requests, and has accepted no
     /// connection yet.
     is_starting: AtomicBool,
     /// Limits warnings per endpoint. The log's own limit is per statement, so one busy endpoint
     /// would use it up and hide the failures of all other endpoints.
-    warnings: Throttle,
+    warning_throttle: Throttle,
     pub(crate) last_error: LastError,
     /// Connection pools, by the index of the worker.
     pools: Box<[Mutex<Vec<Pooled>>]>,
     /// Time at which it was removed from a service that has or awaits another endpoint.
-    removed: OnceLock<Instant>,
+    removed_at: OnceLock<Instant>,
     /// Cancelled when the endpoint is removed because its node is unreachable. One for each worker,
     /// because waiting takes a lock.
     abandoned: Box<[CancellationToken]>,
@@ -108,13 +108,14 @@ struct Pooled {
     /// Whether the connection was not used since the last sweep.
     is_idle: bool,
     /// Time at which the connection was put into the pool.
-    since: Instant,
+    pooled_at: Instant,
 }
 
 enum Sender {
     /// In the pool only between requests.
     Http1(http1::SendRequest<BackendBody>),
-    /// Always in the pool. Each request has a clone, so the reference count tells their number.
+    /// Always in the pool. Each request holds a clone of the `Arc`, so its reference count tells
+    /// the number of open streams.
     Http2(http2::SendRequest<BackendBody>, Arc<()>),
 }
 
@@ -171,12 +172,12 @@ impl Upstream {
                     address,
                     protocol,
                     tls: tls.clone(),
-                    avoided: AtomicU8::new(0),
+                    avoided_sweeps: AtomicU8::new(0),
                     is_starting: AtomicBool::new(holds_requests),
-                    warnings: Throttle::default(),
+                    warning_throttle: Throttle::default(),
                     last_error: LastError::default(),
                     pools: (0..workers).map(|_| Mutex::default()).collect(),
-                    removed: OnceLock::new(),
+                    removed_at: OnceLock::new(),
                     abandoned: (0..workers).map(|_| CancellationToken::new()).collect(),
                 }),
             };
@@ -246,8 +247,9 @@ impl Upstream {
             if remaining.contains(&endpoint.address) {
                 continue;
             }
+            // Without an alternative, trying the old endpoint is better than failing the request.
             if has_alternative {
-                endpoint.removed.get_or_init(Instant::now);
+                endpoint.removed_at.get_or_init(Instant::now);
             }
             if unreachable.contains(&endpoint.address.ip()) {
                 endpoint
@@ -261,13 +263,17 @@ impl Upstream {
     /// Closes idle connections, and counts down the time for which endpoints are avoided.
     pub(crate) fn sweep(&self) {
         for endpoint in &self.endpoints {
-            endpoint.avoided.store(
-                endpoint.avoided.load(Ordering::Relaxed).saturating_sub(1),
+            endpoint.avoided_sweeps.store(
+                endpoint
+                    .avoided_sweeps
+                    .load(Ordering::Relaxed)
+                    .saturating_sub(1),
                 Ordering::Relaxed,
             );
 
             for pool in &endpoint.pools {
                 pool.lock().retain_mut(|pooled| match &pooled.sender {
+                    // Keep a connection with open requests. The pool itself holds one reference.
                     Sender::Http2(_, streams) if Arc::strong_count(streams) > 1 => true,
                     _ => {
                         let was_used = !pooled.is_idle;
@@ -284,7 +290,7 @@ impl Upstream {
 
 impl Endpoint {
     fn is_avoided(&self) -> bool {
-        self.avoided.load(Ordering::Relaxed) > 0
+        self.avoided_sweeps.load(Ordering::Relaxed) > 0
     }
 
     /// Sends a request whose head is normalized, and returns the head of the response. `may_reuse`
@@ -357,10 +363,10 @@ impl Endpoint {
     /// Fails if the pod could be stopped before it has responded. A request that was not sent can
     /// go to another endpoint.
     fn check_not_removed(&self) -> io::Result<()> {
-        match self.removed.get() {
-            Some(removed) if removed.elapsed() > MAX_DELAY_AFTER_REMOVAL => Err(io::Error::other(
-                "the endpoint was removed from the service",
-            )),
+        match self.removed_at.get() {
+            Some(removed_at) if removed_at.elapsed() > MAX_DELAY_AFTER_REMOVAL => Err(
+                io::Error::other("the endpoint was removed from the service"),
+            ),
             _ => Ok(()),
         }
     }
@@ -426,8 +432,9 @@ impl Endpoint {
             let pooled = &mut pool[index];
             match &pooled.sender {
                 Sender::Http1(_)
-                    if !is_repeatable && pooled.since.elapsed() > MAX_IDLE_WITHOUT_RETRY =>
+                    if !is_repeatable && pooled.pooled_at.elapsed() > MAX_IDLE_WITHOUT_RETRY =>
                 {
+                    // The remaining connections have been idle for even longer.
                     break;
                 }
                 Sender::Http1(sender) if sender.is_ready() => {
@@ -461,7 +468,8 @@ impl Endpoint {
         } else {
             b"http/1.1"
         };
-        let stream = TokioIo::new(self.connect(true, Some(alpn), route).await?);
+        let may_encrypt = true;
+        let stream = TokioIo::new(self.connect(may_encrypt, Some(alpn), route).await?);
 
         // An error of a connection also fails its requests, and is reported there.
         if protocol == BackendProtocol::Http1 {
@@ -517,13 +525,13 @@ impl Endpoint {
             Err(elapsed) => Err(elapsed.into()),
         };
         let avoided_sweeps = if result.is_ok() { 0 } else { AVOIDED_SWEEPS };
-        self.avoided.store(avoided_sweeps, Ordering::Relaxed);
+        self.avoided_sweeps.store(avoided_sweeps, Ordering::Relaxed);
 
         // A refused connection is expected while the endpoint is starting.
         if let Err(error) = &result
             && !(self.is_starting.load(Ordering::Relaxed)
                 && error.kind() == io::ErrorKind::ConnectionRefused)
-            && self.warnings.allows(WARNING_INTERVAL)
+            && self.warning_throttle.allows(WARNING_INTERVAL)
         {
             warn!(%error, route, "the gateway cannot connect to the endpoint {}", self.address);
         }
@@ -541,7 +549,7 @@ impl Pooled {
         Pooled {
             sender,
             is_idle: false,
-            since: Instant::now(),
+            pooled_at: Instant::now(),
         }
     }
 }
@@ -598,9 +606,10 @@ impl SendError {
             .source()
             .and_then(|source| source.downcast_ref::<h2::Error>())
             .is_some_and(|error| {
-                error.is_remote()
-                    && (error.reason() == Some(h2::Reason::REFUSED_STREAM)
-                        || error.is_go_away() && error.reason() == Some(h2::Reason::NO_ERROR))
+                let is_refused_stream = error.reason() == Some(h2::Reason::REFUSED_STREAM);
+                let is_graceful_shutdown =
+                    error.is_go_away() && error.reason() == Some(h2::Reason::NO_ERROR);
+                error.is_remote() && (is_refused_stream || is_graceful_shutdown)
             });
 
         let (outcome, failure) = if is_unsent || is_refused {

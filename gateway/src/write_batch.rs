@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use crate::tcp::Stream;
 
 /// Maximum size of a batch in bytes. A full batch fills one TLS record.
-const MAX_BYTES: usize = 16 << 10;
+const MAX_BATCH_BYTES: usize = 16 << 10;
 
 /// Stream that can postpone small writes and all flushes until [`BatchedStream::poll_send`]. Clones
 /// share it.
@@ -32,7 +32,8 @@ struct Shared {
 // === impl BatchedStream ===
 
 impl BatchedStream {
-    /// Wraps a stream. It behaves as before until [`BatchedStream::start_batching`].
+    /// Wraps a stream. Writes and flushes pass straight through until
+    /// [`BatchedStream::start_batching`].
     pub(crate) fn new(stream: Box<dyn Stream>) -> BatchedStream {
         let shared = Shared {
             stream,
@@ -89,12 +90,12 @@ impl AsyncWrite for BatchedStream {
         if shared.is_batching {
             shared.needs_flush = true;
             let length = slices.iter().map(|slice| slice.len()).sum::<usize>();
-            if shared.batch.len() + length > MAX_BYTES {
+            if shared.batch.len() + length > MAX_BATCH_BYTES {
                 ready!(shared.poll_write_batch(cx))?;
             }
-            if length < MAX_BYTES {
+            if length < MAX_BATCH_BYTES {
                 // Reserve the full size at once, because growing would copy the batch.
-                let room = MAX_BYTES - shared.batch.len();
+                let room = MAX_BATCH_BYTES - shared.batch.len();
                 shared.batch.reserve_exact(room);
                 for slice in slices {
                     shared.batch.extend_from_slice(slice);
@@ -167,7 +168,7 @@ mod tests {
             stream.write_all(part).await.unwrap();
             stream.flush().await.unwrap();
         }
-        assert_eq!(stream.0.lock().batch.capacity(), MAX_BYTES);
+        assert_eq!(stream.0.lock().batch.capacity(), MAX_BATCH_BYTES);
         let mut received = [0; 2];
         assert!(
             tokio::time::timeout(Duration::ZERO, peer.read(&mut received))
@@ -184,11 +185,11 @@ mod tests {
         let (mut stream, mut peer) = pair(1000);
         let lengths = [
             1,
-            MAX_BYTES - 1,
+            MAX_BATCH_BYTES - 1,
             1,
-            MAX_BYTES,
+            MAX_BATCH_BYTES,
             7,
-            3 * MAX_BYTES,
+            3 * MAX_BATCH_BYTES,
             9000,
             9000,
             5,
@@ -200,7 +201,7 @@ mod tests {
         let write = async {
             for part in &parts {
                 stream.write_all(part).await.unwrap();
-                assert!(stream.0.lock().batch.len() <= MAX_BYTES);
+                assert!(stream.0.lock().batch.len() <= MAX_BATCH_BYTES);
             }
             stream.shutdown().await.unwrap();
         };

@@ -65,15 +65,15 @@ impl IdleReports {
         reports: watch::Sender<Reports>,
     ) {
         let mut statuses = self.processes.subscribe();
-        let mut may_have_started = true;
+        let mut should_connect = true;
         loop {
             let config = applied.borrow_and_update().clone();
             let needs_process = !config.idle_services.is_empty() && !config.listeners.is_empty();
-            if needs_process && may_have_started {
+            if needs_process && should_connect {
                 self.connect_to_new_processes().await;
             }
 
-            let (current, is_serving) = merge(&config, &statuses.borrow_and_update());
+            let (current, is_serving) = merge_statuses(&config, &statuses.borrow_and_update());
             reports.send_if_modified(|sent| {
                 let is_modified = *sent != current;
                 *sent = current;
@@ -85,11 +85,11 @@ impl IdleReports {
                     if changed.is_err() {
                         return;
                     }
-                    may_have_started = true;
+                    should_connect = true;
                 }
-                _ = statuses.changed() => may_have_started = false,
+                _ = statuses.changed() => should_connect = false,
                 () = tokio::time::sleep(RETRY_INTERVAL), if needs_process && !is_serving => {
-                    may_have_started = true;
+                    should_connect = true;
                 }
             }
         }
@@ -121,7 +121,7 @@ impl IdleReports {
                         statuses.insert(pid, Some(status));
                     });
                 };
-                let error = follow(channel, record).await;
+                let error = follow_status(channel, record).await;
 
                 debug!(%error, pid, "a gateway process no longer reports idle Services");
                 processes.send_modify(|statuses| {
@@ -133,7 +133,7 @@ impl IdleReports {
 }
 
 /// Passes on each status of a process. Returns why the connection has ended.
-async fn follow(mut channel: Channel, record: impl Fn(Status)) -> std::io::Error {
+async fn follow_status(mut channel: Channel, record: impl Fn(Status)) -> std::io::Error {
     if let Err(error) = channel.send(&Command::WatchIdle, &[]).await {
         return error;
     }
@@ -146,13 +146,14 @@ async fn follow(mut channel: Channel, record: impl Fn(Status)) -> std::io::Error
 }
 
 /// Returns the reports of the node, and whether exactly one process serves and has sent its status.
-fn merge(config: &Config, processes: &BTreeMap<u32, Option<Status>>) -> (Reports, bool) {
+fn merge_statuses(config: &Config, processes: &BTreeMap<u32, Option<Status>>) -> (Reports, bool) {
     let mut serving = Vec::new();
     let mut replaced = BTreeSet::new();
     for status in processes.values() {
         match status {
             Some(Status::Draining(services)) => replaced.extend(services),
             Some(Status::Serving(reports)) => serving.push(Some(reports)),
+            // A process that has not sent its status yet may be serving.
             None => serving.push(None),
         }
     }

@@ -15,7 +15,7 @@ use http::{Response, Version};
 use http_body_util::{BodyExt, Limited};
 use tracing::debug;
 
-use super::{Forward, Received, hold};
+use super::{Forward, Received, hold_until_available};
 use crate::exchange::{Exchange, Source};
 use crate::request_body::RequestBody;
 use crate::snapshot::Snapshot;
@@ -102,17 +102,18 @@ impl Checks<'_> {
         let (service, head) = pending.auth_request(server, self.head, &mut rand::random::<u64>)?;
 
         // The server is reached like any backend, so it may first have to be started.
-        let resumed = hold(self.client, self.snapshot, service, None, self.exchange)
-            .await
-            .map_err(unavailable)?;
-        let snapshot = resumed.as_deref().unwrap_or(self.snapshot);
+        let resumed_snapshot =
+            hold_until_available(self.client, self.snapshot, service, None, self.exchange)
+                .await
+                .map_err(to_auth_unavailable)?;
+        let snapshot = resumed_snapshot.as_deref().unwrap_or(self.snapshot);
         let forward = Forward {
             client: self.client,
             service,
             upstream: snapshot
                 .upstream(service)
                 .ok_or(Failure::NoEndpoints)
-                .map_err(unavailable)?,
+                .map_err(to_auth_unavailable)?,
             preferred_endpoint: None,
             timeouts: &Timeouts {
                 backend_request: Some(AUTH_TIMEOUT),
@@ -129,7 +130,8 @@ impl Checks<'_> {
         } = forward
             .send_with_retries(self.exchange)
             .await
-            .map_err(unavailable)?;
+            .map_err(to_auth_unavailable)?;
+        // The access log must not name the authentication server as the request's endpoint.
         self.exchange.endpoint = None;
 
         message::remove_hop_by_hop(response.headers_mut());
@@ -143,7 +145,7 @@ impl Checks<'_> {
             Verdict::Respond(response) => Some(Refusal::Gateway(response)),
             Verdict::Relay => {
                 *response.version_mut() = Version::HTTP_11;
-                let timeout = deadline.map(super::timer);
+                let timeout = deadline.map(super::boxed_timer);
                 let source = |body| Source::Backend {
                     body,
                     _lease: lease,
@@ -171,7 +173,7 @@ impl Checks<'_> {
 }
 
 /// Converts a failure to reach the authentication server into the failure that the client sees.
-fn unavailable(failure: Failure) -> Failure {
+fn to_auth_unavailable(failure: Failure) -> Failure {
     let reason = match failure {
         Failure::NoEndpoints | Failure::NotStarted => "it has no ready endpoints",
         Failure::Timeout => "it did not respond in time",

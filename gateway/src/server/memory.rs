@@ -30,7 +30,7 @@ pub(super) struct MemoryLimit {
     /// Size of a page in bytes. Asking for it is not possible in the sandbox.
     page_size: u64,
     /// Memory of the sockets at the last measurement, in bytes.
-    sockets: AtomicU64,
+    socket_bytes: AtomicU64,
     release_memory: fn(),
     /// Time when memory was last released.
     released_at: Mutex<Option<Instant>>,
@@ -53,7 +53,7 @@ impl MemoryLimit {
             statm: File::open("/proc/self/statm")?,
             sockstat: File::open("/proc/net/sockstat")?,
             page_size: rustix::param::page_size() as u64,
-            sockets: AtomicU64::new(0),
+            socket_bytes: AtomicU64::new(0),
             release_memory,
             released_at: Mutex::default(),
         })
@@ -62,11 +62,11 @@ impl MemoryLimit {
     /// Returns the current memory of the process plus the last measured memory of its sockets, in
     /// bytes.
     pub(super) fn used(&self) -> u64 {
-        self.resident() + self.sockets.load(Ordering::Relaxed)
+        self.resident_bytes() + self.socket_bytes.load(Ordering::Relaxed)
     }
 
     pub(super) fn measure_sockets(&self) {
-        self.sockets
+        self.socket_bytes
             .store(socket_memory::total(), Ordering::Relaxed);
     }
 
@@ -74,10 +74,10 @@ impl MemoryLimit {
     pub(super) fn update(&self) -> u64 {
         // Measuring each socket is slow. Skip it if even all sockets of the host together would
         // cause no pressure.
-        if let Some(host_sockets) = self.host_sockets() {
-            let upper_bound = self.resident() + host_sockets;
+        if let Some(host_socket_bytes) = self.host_socket_bytes() {
+            let upper_bound = self.resident_bytes() + host_socket_bytes;
             if upper_bound < self.limit / 100 * PRESSURE_PERCENT {
-                self.sockets.store(0, Ordering::Relaxed);
+                self.socket_bytes.store(0, Ordering::Relaxed);
                 return upper_bound;
             }
         }
@@ -87,7 +87,7 @@ impl MemoryLimit {
     }
 
     /// Returns the memory of all TCP sockets of the host in bytes, or `None` if it is unknown.
-    fn host_sockets(&self) -> Option<u64> {
+    fn host_socket_bytes(&self) -> Option<u64> {
         let mut buffer = [0; 512];
         let length = self
             .sockstat
@@ -104,7 +104,7 @@ impl MemoryLimit {
     }
 
     /// Returns the resident memory that no file backs, in bytes.
-    fn resident(&self) -> u64 {
+    fn resident_bytes(&self) -> u64 {
         let mut buffer = [0; 256];
         let length = match self.statm.read_at(&mut buffer, 0) {
             Ok(length) => length,

@@ -66,10 +66,10 @@ impl Process {
 
         // The process gets its first control connection as stdin, and the access log as stdout.
         let (agent_end, process_end) = UnixStream::pair()?;
-        let access_log = access_log(settings).await?;
+        let access_log = open_access_log(settings).await?;
         let mut child = tokio::process::Command::new(EXECUTABLE)
             .arg0("orlop")
-            .args(["internal", "gateway", &argument(settings)?])
+            .args(["internal", "gateway", &launch_argument(settings)?])
             .env_clear()
             .envs(settings.environment.iter().cloned())
             .stdin(OwnedFd::from(process_end.into_std()?))
@@ -190,7 +190,7 @@ impl Process {
 
 /// Returns whether this agent would start a process with the same argument.
 fn is_current_argument(process_argument: &str, settings: &Settings) -> bool {
-    match argument(settings) {
+    match launch_argument(settings) {
         Ok(expected) => expected == process_argument,
         Err(error) => {
             warn!(%error, "cannot tell whether the gateway process is up to date; replacing it");
@@ -200,7 +200,7 @@ fn is_current_argument(process_argument: &str, settings: &Settings) -> bool {
 }
 
 /// Returns the argument of a process that this agent starts.
-fn argument(settings: &Settings) -> io::Result<String> {
+fn launch_argument(settings: &Settings) -> io::Result<String> {
     let executable = std::fs::metadata(EXECUTABLE)?;
     Ok(serde_json::to_string(&Launch {
         state_dir: settings.state_dir.clone(),
@@ -216,7 +216,7 @@ fn argument(settings: &Settings) -> io::Result<String> {
 }
 
 /// Opens the access log, which is the stdout of the process.
-async fn access_log(settings: &Settings) -> io::Result<Stdio> {
+async fn open_access_log(settings: &Settings) -> io::Result<Stdio> {
     let Some(path) = &settings.options.access_log else {
         return Ok(Stdio::null());
     };

@@ -68,7 +68,7 @@ impl Sockets {
         &mut self,
         addresses: BTreeSet<SocketAddr>,
     ) -> BTreeMap<SocketAddr, String> {
-        let mut previous = std::mem::take(&mut self.failed);
+        let mut previous_failures = std::mem::take(&mut self.failed);
         for &address in &addresses {
             if self.bound.contains_key(&address) {
                 continue;
@@ -80,9 +80,9 @@ impl Sockets {
                 Err(error) => {
                     // Finding the owner of a port is slow, so reuse the explanation of a repeated
                     // error.
-                    let failure = match previous.remove(&address) {
+                    let failure = match previous_failures.remove(&address) {
                         Some((kind, reason)) if kind == error.kind() => (kind, reason),
-                        _ => (error.kind(), self.explain(address, &error).await),
+                        _ => (error.kind(), self.explain_bind_error(address, &error).await),
                     };
                     self.failed.insert(address, failure);
                 }
@@ -107,6 +107,7 @@ impl Sockets {
         let socket = TcpListener::from(netns::run_in(self.netns.as_deref(), create)??);
         tcp::set_options(&socket)?;
         sockopt::set_socket_reuseaddr(&socket, true)?;
+        // Allow binding a floating address that this node does not have yet.
         sockopt::set_ip_freebind(&socket, true)?;
         if address.is_ipv6() {
             sockopt::set_ipv6_v6only(&socket, true)?;
@@ -115,31 +116,31 @@ impl Sockets {
         // A wildcard address and a specific address can have the same port only with SO_REUSEPORT.
         // It is set just for these sockets and this moment: otherwise the gateway would share the
         // port with any other program that sets it.
-        let mut sharing = Vec::new();
+        let mut port_sharers = Vec::new();
         for (bound_address, bound_socket) in &self.bound {
             if overlap(*bound_address, address) {
-                sharing.push(bound_socket);
+                port_sharers.push(bound_socket);
             }
         }
-        if !sharing.is_empty() {
-            sharing.push(&socket);
+        if !port_sharers.is_empty() {
+            port_sharers.push(&socket);
         }
         let set_reuse_port = |value| {
-            sharing
+            port_sharers
                 .iter()
                 .try_for_each(|socket| sockopt::set_socket_reuseport(socket, value))
         };
 
         set_reuse_port(true)?;
-        let listening = rustix::net::bind(&socket, &address)
+        let listen_result = rustix::net::bind(&socket, &address)
             .and_then(|()| rustix::net::listen(&socket, BACKLOG));
         set_reuse_port(false)?;
-        listening?;
+        listen_result?;
         Ok(socket)
     }
 
     /// Returns the message for a failure to bind. If the port is in use, it names the program.
-    async fn explain(&self, address: SocketAddr, error: &io::Error) -> String {
+    async fn explain_bind_error(&self, address: SocketAddr, error: &io::Error) -> String {
         if error.kind() != io::ErrorKind::AddrInUse {
             return error.to_string();
         }

@@ -24,7 +24,7 @@ const PEM_LINE_BYTES: usize = 48;
 /// Compiled [`ClientValidation::policy`].
 pub(crate) struct Verifier {
     validation: Arc<ClientValidation>,
-    chain: Arc<dyn ClientCertVerifier>,
+    chain_verifier: Arc<dyn ClientCertVerifier>,
     max_intermediates: usize,
 }
 
@@ -33,9 +33,10 @@ impl Verifier {
         validation: Arc<ClientValidation>,
         policy: &ClientCertificate,
     ) -> Result<Verifier, BoxError> {
-        let lists: Vec<_> = CertificateRevocationListDer::pem_slice_iter(policy.crl_pem.as_bytes())
-            .collect::<Result<_, _>>()?;
-        if lists.is_empty() && !policy.crl_pem.trim().is_empty() {
+        let revocation_lists: Vec<_> =
+            CertificateRevocationListDer::pem_slice_iter(policy.crl_pem.as_bytes())
+                .collect::<Result<_, _>>()?;
+        if revocation_lists.is_empty() && !policy.crl_pem.trim().is_empty() {
             return Err("the certificate revocation list is not valid PEM".into());
         }
 
@@ -43,13 +44,13 @@ impl Verifier {
             load_roots(&policy.ca_pem)?,
             PROVIDER.clone(),
         );
-        let chain = builder
-            .with_crls(lists)
+        let chain_verifier = builder
+            .with_crls(revocation_lists)
             .enforce_revocation_expiration()
             .build()?;
         Ok(Verifier {
             validation,
-            chain,
+            chain_verifier,
             max_intermediates: policy.max_intermediates.map_or(usize::MAX, usize::from),
         })
     }
@@ -76,7 +77,7 @@ impl Verifier {
         };
 
         let verification =
-            self.chain
+            self.chain_verifier
                 .verify_client_cert(certificate, intermediates, UnixTime::now());
         if let Err(error) = &verification {
             debug!(%error, subject, "cannot verify a client certificate; marking it as invalid");
@@ -105,6 +106,7 @@ fn distinguished_name(name: &X509Name<'_>) -> String {
         .iter_rdn()
         .map(|part| part.iter().map(attribute).collect::<Vec<_>>().join("+"))
         .collect();
+    // RFC 2253 lists the parts in the opposite order of the certificate.
     parts.reverse();
     parts.join(",")
 }

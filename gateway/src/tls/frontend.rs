@@ -35,7 +35,7 @@ struct Certificates(Vec<Arc<CertifiedKey>>);
 
 /// Asks clients for a certificate of these issuers, but also accepts any other, or none.
 #[derive(Debug)]
-struct InsecureFallback(Vec<DistinguishedName>);
+struct AcceptAnyClient(Vec<DistinguishedName>);
 
 // === impl Terminator ===
 
@@ -80,8 +80,10 @@ fn server_config(
     validation: Option<&ClientValidation>,
 ) -> Result<ServerConfig, BoxError> {
     let verifier: Arc<dyn ClientCertVerifier> = match validation {
+        // With a policy, the certificate is verified after the handshake instead, so that a refused
+        // client receives an HTTP error.
         Some(validation) if validation.insecure_fallback || validation.policy.is_some() => {
-            Arc::new(InsecureFallback(load_roots(&validation.ca_pem)?.subjects()))
+            Arc::new(AcceptAnyClient(load_roots(&validation.ca_pem)?.subjects()))
         }
         Some(validation) => WebPkiClientVerifier::builder_with_provider(
             load_roots(&validation.ca_pem)?,
@@ -123,9 +125,9 @@ fn check_name(key: &CertifiedKey, name: &ServerName<'_>) -> Result<(), Error> {
     verify_server_name(&certificate, name)
 }
 
-// === impl InsecureFallback ===
+// === impl AcceptAnyClient ===
 
-impl ClientCertVerifier for InsecureFallback {
+impl ClientCertVerifier for AcceptAnyClient {
     fn client_auth_mandatory(&self) -> bool {
         false
     }
