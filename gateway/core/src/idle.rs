@@ -105,8 +105,7 @@ impl State {
 ///
 /// - `current` contains the reports of the serving gateway process.
 /// - `still_draining` lists the Services for which replaced processes still have open requests.
-/// They are
-///   not idle.
+///   They are not idle.
 /// - `unrouted` lists the Services that no route uses.
 pub fn node_reports<'a>(
     mut current: Reports,
