@@ -211,6 +211,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn nginx_policy_keeps_the_methods_of_the_backend() {
+        let cors = Cors {
+            allow_methods: vec!["GET".to_owned()],
+            ..Cors::default()
+        };
+        let name = header::ACCESS_CONTROL_ALLOW_METHODS;
+        let mut headers = HeaderMap::new();
+        headers.insert(&name, HeaderValue::from_static("PUT"));
+
+        let policy = CorsPolicy::literal(&cors).unwrap();
+        policy.apply(Some(&HeaderValue::from_static("*")), &mut headers);
+
+        let methods: Vec<_> = headers.get_all(&name).iter().collect();
+        assert_eq!(methods, ["PUT", "GET"]);
+    }
+
+    #[test]
     fn origins_match_by_scheme_host_and_port() {
         for (pattern, origin, expected) in [
             ("*", "https://a.com:8443", true),
