@@ -61,7 +61,7 @@ impl ServerState {
             let body = if is_command {
                 Box::pin(self.run_backup_command(request, caller)).await
             } else {
-                self.backup(request).await
+                self.stream_backup(request).await
             };
             return match body {
                 Ok(body) => Response::new(body),
@@ -82,7 +82,7 @@ impl ServerState {
 
     /// Streams a backup of the latest state. It is encoded while it is sent, with one chunk in
     /// memory at a time.
-    async fn backup(&self, request: &ParsedRequest) -> Result<ServerBody, ApiError> {
+    async fn stream_backup(&self, request: &ParsedRequest) -> Result<ServerBody, ApiError> {
         let options: BackupRequest = parse_body(request)?;
         let mut key = [0; 32];
         hex::decode_to_slice(&options.key, &mut key)
@@ -149,7 +149,7 @@ impl ServerState {
         match (method, path) {
             (&Method::GET, admin_types::CA) => {
                 let response = CoreResponse::text(StatusCode::OK, self.ca.ca_pem());
-                Ok(with_date(response))
+                Ok(with_date_header(response))
             }
             (&Method::POST, admin_types::JOIN_NODE) => {
                 self.check_node_version(protocol_version(request))?;
@@ -211,10 +211,10 @@ impl ServerState {
         let snapshot = self.latest_snapshot().await?;
 
         // Use one transaction, so that a single-use token is consumed only if the claim succeeds.
-        let token = bootstrap::consume(&snapshot, &caller.user)?.unwrap_or_default();
+        let consume_token = bootstrap::consume(&snapshot, &caller.user)?.unwrap_or_default();
         let mut claim = node_names::claim(&snapshot, &request.name, &uid)?;
-        claim.compares.extend(token.compares);
-        claim.ops.extend(token.ops);
+        claim.compares.extend(consume_token.compares);
+        claim.ops.extend(consume_token.ops);
         self.sign_node_cert(request, &uid, None, claim).await
     }
 
@@ -436,7 +436,7 @@ impl ServerState {
             _ => return Err(errors::no_such_path()),
         };
         result.map_err(membership_error)?;
-        Ok(success())
+        Ok(success_response())
     }
 
     /// Handles `GET`, `POST KEY/rotate` and `POST KEY/prune`.
@@ -464,7 +464,7 @@ impl ServerState {
             }
             _ => return Err(errors::no_such_path()),
         }
-        Ok(success())
+        Ok(success_response())
     }
 
     /// Asks all hosts to replace their WireGuard keys, and responds with the new key generation.
@@ -503,7 +503,7 @@ fn is_duplicate_name(members: &[MemberStatus], id: u64) -> bool {
 
 /// Adds the header `Date`, from which agents learn the server's time. Hyper would add a cached
 /// date, which stays in the future after the clock was set back.
-fn with_date(mut response: CoreResponse) -> CoreResponse {
+fn with_date_header(mut response: CoreResponse) -> CoreResponse {
     let date = jiff::Timestamp::now()
         .strftime("%a, %d %b %Y %H:%M:%S GMT")
         .to_string();
@@ -514,7 +514,7 @@ fn with_date(mut response: CoreResponse) -> CoreResponse {
     response
 }
 
-fn success() -> CoreResponse {
+fn success_response() -> CoreResponse {
     CoreResponse::document(
         StatusCode::OK,
         &json!({"kind": "Status", "apiVersion": "v1", "status": "Success"}),

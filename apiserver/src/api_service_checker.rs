@@ -19,6 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::planned_writes::commit_until_done;
 use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::ServerState;
+use crate::worker_pool::WorkerQueue;
 
 /// Interval for detecting changes of APIServices and of their endpoints.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -44,8 +45,8 @@ struct Check {
 pub(crate) async fn run(state: Arc<ServerState>) {
     let mut tasks: HashMap<String, (Check, AbortOnDropHandle<()>)> = HashMap::new();
     while state.sleep_unless_stopped(POLL_INTERVAL).await {
-        // Tasks that stay in `previous` are aborted. On a follower, that is all of them.
-        let mut previous = std::mem::take(&mut tasks);
+        // Tasks that stay in `old_tasks` are aborted. On a follower, that is all of them.
+        let mut old_tasks = std::mem::take(&mut tasks);
         if !state.store.leadership().borrow().leads() {
             continue;
         }
@@ -56,9 +57,13 @@ pub(crate) async fn run(state: Arc<ServerState>) {
                 api: api.clone(),
                 route: availability::route(&state.store.snapshot(), &api.service),
             };
-            let task = match previous.remove(&api.name) {
+            let task = match old_tasks.remove(&api.name) {
                 Some((running_check, task)) if running_check == check => task,
-                _ => AbortOnDropHandle::new(state.tasks.spawn(check.clone().repeat(state.clone()))),
+                _ => AbortOnDropHandle::new(
+                    state
+                        .tasks
+                        .spawn(check.clone().run_periodically(state.clone())),
+                ),
             };
             tasks.insert(api.name.clone(), (check, task));
         }
@@ -76,20 +81,20 @@ pub(crate) async fn run(state: Arc<ServerState>) {
 
 impl Check {
     /// Checks the server and stores the result periodically, until the task is aborted.
-    async fn repeat(self, state: Arc<ServerState>) {
+    async fn run_periodically(self, state: Arc<ServerState>) {
         loop {
             let result = self.discover(&state).await;
-            let recorded = commit_until_done(&state, |snapshot, now, _| {
+            let write_result = commit_until_done(&state, |snapshot, now, _| {
                 let txn = availability::record_txn(snapshot, &self.api, &result, now);
                 txn.into_iter().collect()
             })
             .await;
-            if let Err(error) = &recorded {
+            if let Err(error) = &write_result {
                 let name = &self.api.name;
                 tracing::debug!(%error, name, "cannot update the APIService, will retry");
             }
 
-            let delay = if result.is_ok() && recorded.is_ok() {
+            let delay = if result.is_ok() && write_result.is_ok() {
                 CHECK_INTERVAL
             } else {
                 RETRY_INTERVAL
@@ -128,7 +133,9 @@ impl Check {
         let api = self.api.clone();
         let converted = state
             .workers
-            .run(None, move || DiscoveredApi::new(&api, &resources, &openapi))
+            .run(WorkerQueue::Priority, move || {
+                DiscoveredApi::new(&api, &resources, &openapi)
+            })
             .await;
         converted.map_err(|error| Unavailable::failed_discovery(&url, &error.to_string()))
     }

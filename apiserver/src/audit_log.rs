@@ -68,10 +68,10 @@ impl AuditLog {
         let (lines, receiver) = mpsc::channel();
         let queued_bytes = watch::Sender::new(0);
 
-        let counter = queued_bytes.clone();
+        let writer_queued_bytes = queued_bytes.clone();
         std::thread::Builder::new()
             .name("audit-log".into())
-            .spawn(move || write_lines(file, &receiver, &counter))?;
+            .spawn(move || write_lines(file, &receiver, &writer_queued_bytes))?;
 
         Ok(Arc::new(AuditLog {
             policy: options.policy,

@@ -20,28 +20,30 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) async fn run(state: Arc<ServerState>) {
     let mut ca_changes = state.ca.changes();
     // The marker changes whenever a relevant object changes. `None` forces a reconciliation.
-    let mut last_marker = None;
+    let mut reconciled_marker = None;
     let mut reconciled_at = Instant::now();
 
     loop {
         tokio::select! {
             () = state.stop.cancelled() => return,
-            Ok(()) = ca_changes.changed() => last_marker = None,
+            Ok(()) = ca_changes.changed() => reconciled_marker = None,
             () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
         if !state.store.leadership().borrow().leads() {
-            last_marker = None;
+            reconciled_marker = None;
             continue;
         }
 
-        let marker = bootstrap::change_marker(&state.derived.load());
-        if last_marker.as_ref() == Some(&marker) && reconciled_at.elapsed() < RESYNC_INTERVAL {
+        let change_marker = bootstrap::change_marker(&state.derived.load());
+        if reconciled_marker.as_ref() == Some(&change_marker)
+            && reconciled_at.elapsed() < RESYNC_INTERVAL
+        {
             continue;
         }
 
         match reconcile(&state).await {
             Ok(()) => {
-                last_marker = Some(marker);
+                reconciled_marker = Some(change_marker);
                 reconciled_at = Instant::now();
             }
             Err(error) => {

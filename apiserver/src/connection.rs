@@ -148,7 +148,7 @@ impl HttpBuilders {
 pub(crate) async fn accept(acceptor: Arc<ConnectionAcceptor>, listener: TcpListener) {
     let permits = Arc::new(Semaphore::new(acceptor.state.limits.connections));
     let state = acceptor.state.clone();
-    let mut closing = std::pin::pin!(state.shutdown_delay_over());
+    let mut closing = std::pin::pin!(state.wait_for_shutdown_delay());
     let mut warning = LimitWarning::default();
 
     loop {
@@ -311,7 +311,7 @@ impl ConnectionAcceptor {
         };
 
         // Check the validity period here, because resuming a TLS session skips the verification.
-        if !tls::has_joined(&user) && !key.is_valid_at(Timestamp::now()) {
+        if !tls::is_joined_node(&user) && !key.is_valid_at(Timestamp::now()) {
             return None;
         }
 
@@ -328,12 +328,12 @@ impl ConnectionAcceptor {
         }
 
         // A revoked client may still connect, so that the responses can tell it the reason. Also,
-        // the revocation may be false, because this server's state can be stale.
-        if let Err(revocation) = self.state.check_request(&caller) {
+        // the credential may be valid after all, because this server's state can be stale.
+        if let Err(revocation) = self.state.check_client_certificate(&caller) {
             if revocation == Revocation::Invalid {
                 return None;
             }
-            caller.tolerated = Some(revocation);
+            caller.tolerated_revocation = Some(revocation);
             return Some(ConnectionIdentity::Restricted(caller, unauthenticated));
         }
 
@@ -357,9 +357,11 @@ impl ConnectionAcceptor {
         let user = match peer {
             ConnectionIdentity::Known(caller) => caller.user,
             // Renewing an expired certificate needs a quorum, and the quorum may need the relay.
-            // The relay itself refuses a node without a claim, and tells it.
+            // If the node's name is no longer bound to this host, the relay itself refuses the
+            // host and tells it so.
             ConnectionIdentity::Restricted(caller, unauthenticated)
-                if caller.tolerated != Some(Revocation::NodeOutOfDate(NodeAccess::Denied)) =>
+                if caller.tolerated_revocation
+                    != Some(Revocation::NodeOutOfDate(NodeAccess::Denied)) =>
             {
                 drop(unauthenticated);
                 caller.user
@@ -406,9 +408,10 @@ impl ConnectionAcceptor {
         let revoked = sessions::revoked(session.clone());
         // The timeout starts with the revocation. For a server that was already removed, it starts
         // now, which leaves that server just enough time to learn of its removal.
-        let is_removed = is_peer_stream && matches!(peer, ConnectionIdentity::Restricted(..));
-        let timed_out = Box::pin(async move {
-            if !is_removed {
+        let is_removed_server =
+            is_peer_stream && matches!(peer, ConnectionIdentity::Restricted(..));
+        let revocation_deadline = Box::pin(async move {
+            if !is_removed_server {
                 revoked.await;
             }
             tokio::time::sleep(REVOKED_TIMEOUT).await;
@@ -416,10 +419,11 @@ impl ConnectionAcceptor {
 
         if is_peer_stream {
             match member_id(&peer) {
-                Some(member) => self
-                    .state
-                    .store
-                    .accept_peer(member, (*stream).into(), timed_out),
+                Some(member) => {
+                    self.state
+                        .store
+                        .accept_peer(member, (*stream).into(), revocation_deadline)
+                }
                 None => tracing::debug!("rejected peer stream: the client is not a member"),
             }
             return;
@@ -432,7 +436,7 @@ impl ConnectionAcceptor {
         };
         tokio::select! {
             () = serving => {}
-            () = timed_out => {
+            () = revocation_deadline => {
                 tracing::debug!("closed connection: the client certificate was revoked");
             }
         }
@@ -488,18 +492,18 @@ impl ConnectionAcceptor {
         // Also close after a revocation, so that the client reconnects with its new certificate.
         let closing = rare_event::wait(Box::pin(async {
             tokio::select! {
-                () = self.state.shutdown_delay_over() => {}
+                () = self.state.wait_for_shutdown_delay() => {}
                 () = sessions::revoked(session) => {}
             }
         }));
 
         // `biased`: read data that has already arrived before closing the connection. Otherwise the
         // client could not tell whether its request had an effect.
-        let ended = if is_http2 {
+        let result = if is_http2 {
             let mut connection = Box::pin(http2.serve_connection(io, service));
             tokio::select! {
                 biased;
-                ended = connection.as_mut() => ended,
+                result = connection.as_mut() => result,
                 () = closing => {
                     connection.as_mut().graceful_shutdown();
                     serve_or_time_out(drain_timeout, connection).await
@@ -511,7 +515,7 @@ impl ConnectionAcceptor {
             let mut connection = Box::pin(http1.serve_connection(io, service).with_upgrades());
             tokio::select! {
                 biased;
-                ended = connection.as_mut() => ended,
+                result = connection.as_mut() => result,
                 () = closing => {
                     if !is_stopping {
                         connection.as_mut().graceful_shutdown();
@@ -521,7 +525,7 @@ impl ConnectionAcceptor {
             }
         };
 
-        if let Err(error) = ended {
+        if let Err(error) = result {
             tracing::debug!(%error, "connection closed with an error");
         }
     }
@@ -533,7 +537,7 @@ async fn serve_or_time_out<E>(
     connection: impl Future<Output = Result<(), E>>,
 ) -> Result<(), E> {
     tokio::select! {
-        ended = connection => ended,
+        result = connection => result,
         () = drain_timeout => {
             tracing::debug!("closed connection: shutdown timeout");
             Ok(())
@@ -554,7 +558,7 @@ async fn route(
     origin: Origin,
     mut request: Request<Incoming>,
 ) -> Response<ServerBody> {
-    if let Some(response) = other_clusters::answer(state, origin, request.uri().path()) {
+    if let Some(response) = other_clusters::intercept_request(state, origin, request.uri().path()) {
         return response;
     }
 
@@ -567,13 +571,18 @@ async fn route(
         return state.handle(request, peer).await;
     }
 
-    let access = peer.caller().map(|caller| state.check_request(caller));
+    let credential_check = peer
+        .caller()
+        .map(|caller| state.check_client_certificate(caller));
     let mut session = None;
     let result = if request.uri().path().starts_with(PEER_PATH) {
         // The store refuses a removed member itself, with the error by which that member learns of
         // its removal.
         if let Some(member) = member_id(peer)
-            && matches!(access, Some(Ok(()) | Err(Revocation::ServerRemoved)))
+            && matches!(
+                credential_check,
+                Some(Ok(()) | Err(Revocation::ServerRemoved))
+            )
         {
             request.extensions_mut().insert(member);
         }
@@ -582,12 +591,12 @@ async fn route(
         // The tunnel refuses requests without a user. That includes a node that has just joined and
         // is not known here yet; its agent then retries.
         if let Some(caller) = peer.caller()
-            && access == Some(Ok(()))
+            && credential_check == Some(Ok(()))
             && caller.user.node().is_some()
         {
             // Any revocation ends a tunnel, even if the connection tolerates it.
             let node = AuthenticatedUser {
-                tolerated: None,
+                tolerated_revocation: None,
                 ..caller.clone()
             };
             session = state.open_session(&node, None);
@@ -603,7 +612,7 @@ async fn route(
     let Ok(response) = result;
     response.map(|body| {
         let body = ServerBody::stream(body.map_err(BodyError::from));
-        sessions::end_with(session, body, BodyEnd::Error)
+        sessions::end_on_revocation(session, body, BodyEnd::Error)
     })
 }
 

@@ -46,7 +46,7 @@ pub(crate) struct CachedVersion {
 impl ConversionCache {
     /// Returns the cache of one version of a resource. `revision` is the current revision of the
     /// CRDs.
-    pub(crate) fn version(
+    pub(crate) fn for_version(
         &self,
         (group, version, plural): (&str, &str, &str),
         revision: u64,
@@ -92,11 +92,11 @@ mod tests {
     #[test]
     fn change_of_a_crd_removes_the_versions_that_are_not_in_use() {
         let cache = ConversionCache::default();
-        let in_use = cache.version(("example.com", "v1", "used"), 1);
-        cache.version(("example.com", "v1", "deleted"), 1);
+        let in_use = cache.for_version(("example.com", "v1", "used"), 1);
+        cache.for_version(("example.com", "v1", "deleted"), 1);
         assert!(Arc::ptr_eq(
             &in_use,
-            &cache.version(("example.com", "v1", "used"), 2)
+            &cache.for_version(("example.com", "v1", "used"), 2)
         ));
         assert_eq!(cache.state.lock().versions.len(), 1);
     }

@@ -30,17 +30,17 @@ pub(crate) async fn reconcile(state: &ServerState) -> Result<(), PlannedWriteErr
 /// Updates the endpoints until the server stops.
 pub(crate) async fn run(state: Arc<ServerState>) {
     let leadership = state.store.leadership();
-    let mut missed: BTreeMap<u64, u32> = BTreeMap::new();
+    let mut missed_checks: BTreeMap<u64, u32> = BTreeMap::new();
     let mut has_warned = false;
 
     while state.sleep_unless_stopped(RECONCILE_INTERVAL).await {
         if !leadership.borrow().leads() {
-            missed.clear();
+            missed_checks.clear();
             continue;
         }
 
         let members = state.store.members().await;
-        let addresses = endpoints(&state, members, &mut missed);
+        let addresses = endpoints(&state, members, &mut missed_checks);
 
         // Warn once if no endpoint belongs to the IP family of the Service.
         let family = state.config.load().primary_family();
@@ -68,7 +68,7 @@ pub(crate) async fn run(state: Arc<ServerState>) {
 fn endpoints(
     state: &ServerState,
     mut members: Vec<MemberStatus>,
-    missed: &mut BTreeMap<u64, u32>,
+    missed_checks: &mut BTreeMap<u64, u32>,
 ) -> Vec<(IpAddr, u16)> {
     // This is used only if the cluster has a single member, which is then this server.
     let mut local_addresses = state.config.load().advertise.clone();
@@ -79,24 +79,24 @@ fn endpoints(
         }
     }
 
-    reachable_servers(&local_addresses, &members, missed)
+    reachable_servers(&local_addresses, &members, missed_checks)
 }
 
 /// Returns the addresses of the reachable servers, or `local_addresses` if this server is the only
-/// member. Updates `missed`, which counts the consecutive failed checks by member ID.
+/// member. Updates `missed_checks`, the number of consecutive failed checks by member ID.
 fn reachable_servers(
     local_addresses: &[(IpAddr, u16)],
     members: &[MemberStatus],
-    missed: &mut BTreeMap<u64, u32>,
+    missed_checks: &mut BTreeMap<u64, u32>,
 ) -> Vec<(IpAddr, u16)> {
-    missed.retain(|id, _| members.iter().any(|member| member.id == *id));
+    missed_checks.retain(|id, _| members.iter().any(|member| member.id == *id));
     if members.len() < 2 {
         return local_addresses.to_vec();
     }
 
     let mut addresses = Vec::new();
     for member in members {
-        let misses = missed.entry(member.id).or_default();
+        let misses = missed_checks.entry(member.id).or_default();
         let has_answered = member.applied.is_some();
         if has_answered {
             *misses = 0;
@@ -151,10 +151,13 @@ pub(crate) mod tests {
         let at = |last: u8| (IpAddr::from([10, 0, 0, last]), 6443);
         let one = member(1, Some(7));
         let unreachable = member(2, None);
-        let mut missed = BTreeMap::new();
+        let mut missed_checks = BTreeMap::new();
         let mut check = |members: &[MemberStatus], expected: &[u8]| {
             let expected: Vec<_> = expected.iter().copied().map(at).collect();
-            assert_eq!(reachable_servers(&[at(1)], members, &mut missed), expected);
+            assert_eq!(
+                reachable_servers(&[at(1)], members, &mut missed_checks),
+                expected
+            );
         };
         let both = [one.clone(), unreachable];
         check(&both, &[1, 2]);

@@ -113,7 +113,7 @@ impl Source for ServerSource<'_> {
     fn compute(&self, job: Job) -> BoxFuture<'_, Result<(), ExplainError>> {
         Box::pin(async move {
             let limited_job = move || work::limited(MAX_WORK, job);
-            let queue = self.caller.limit.user_key();
+            let queue = self.caller.limit.worker_queue();
             match self.state.workers.run(queue, limited_job).await {
                 Ok(Ok(())) => Ok(()),
                 Ok(Err(_)) => {
@@ -153,13 +153,13 @@ impl Source for ServerSource<'_> {
                 .tunnels
                 .open(&pod.node, request)
                 .await
-                .map_err(failed)?;
+                .map_err(to_unavailable)?;
             // The session ends when its sender is dropped.
             let (_sender, mut receiver) = session.split();
 
             let mut log = Vec::new();
             while log.len() < max_bytes {
-                match receiver.next().await.map_err(failed)? {
+                match receiver.next().await.map_err(to_unavailable)? {
                     Some(frame::Frame::Data(bytes)) => log.extend_from_slice(&bytes),
                     Some(frame::Frame::Error(failure)) => {
                         return Err(Unavailable::Failed(failure.message));
@@ -181,11 +181,13 @@ impl Source for ServerSource<'_> {
         Box::pin(async move {
             let response =
                 stats_client::observe(&self.state.tunnels, node, &query, MAX_ANSWER_BYTES);
-            let (status, body) = response.await.map_err(failed)?;
+            let (status, body) = response.await.map_err(to_unavailable)?;
             match status {
                 StatusCode::OK => Ok(body.to_vec()),
-                StatusCode::SERVICE_UNAVAILABLE => Err(failed(String::from_utf8_lossy(&body))),
-                _ => Err(failed(format!(
+                StatusCode::SERVICE_UNAVAILABLE => {
+                    Err(to_unavailable(String::from_utf8_lossy(&body)))
+                }
+                _ => Err(to_unavailable(format!(
                     "the node has answered {status}; it may need an upgrade"
                 ))),
             }
@@ -264,6 +266,7 @@ async fn poll_members(store: &Store) -> (Vec<MemberStatus>, Members) {
     let own_id = store.leadership().borrow().member;
     let deadline = Instant::now() + CATCH_UP_TIME;
     let mut statuses = store.members().await;
+    // A member has caught up when it has applied as much of the log as this server has now.
     let expected_index = statuses
         .iter()
         .find(|member| member.id == own_id)
@@ -285,6 +288,6 @@ async fn poll_members(store: &Store) -> (Vec<MemberStatus>, Members) {
     }
 }
 
-fn failed(error: impl std::fmt::Display) -> Unavailable {
+fn to_unavailable(error: impl std::fmt::Display) -> Unavailable {
     Unavailable::Failed(error.to_string())
 }

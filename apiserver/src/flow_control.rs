@@ -58,11 +58,14 @@ impl FlowController {
             return Ok(None);
         }
 
-        let (seat, dispatched) = self
+        let (seat, seat_granted) = self
             .arrive(config, request)
             .map_err(|reason| reject(request, reason))?;
-        if let Some(dispatched) = dispatched
-            && !matches!(tokio::time::timeout(timeout, dispatched).await, Ok(Ok(())))
+        if let Some(seat_granted) = seat_granted
+            && !matches!(
+                tokio::time::timeout(timeout, seat_granted).await,
+                Ok(Ok(()))
+            )
         {
             return Err(reject(request, Rejection::TimeOut));
         }
@@ -79,7 +82,7 @@ impl FlowController {
         let mut seats = self.0.lock();
         seats.configure(config);
 
-        let (ticket, dispatched) = match seats.dispatcher.arrive(request) {
+        let (ticket, seat_granted) = match seats.dispatcher.arrive(request) {
             Admission::Execute(ticket) => (ticket, None),
             Admission::Wait(ticket) => {
                 let (sender, receiver) = oneshot::channel();
@@ -93,7 +96,7 @@ impl FlowController {
             controller: self,
             ticket,
         };
-        Ok((seat, dispatched))
+        Ok((seat, seat_granted))
     }
 
     /// Returns the gauges of the priority levels, as text for `/metrics`.

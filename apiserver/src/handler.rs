@@ -42,6 +42,7 @@ use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::{AuthenticatedUser, ServerState};
 use crate::sessions::{self, BodyEnd, CredentialKind};
 use crate::unauthenticated::UnauthenticatedConnection;
+use crate::worker_pool::WorkerQueue;
 
 mod audit;
 mod distribution;
@@ -97,16 +98,16 @@ impl ConnectionIdentity {
 
 impl ServerState {
     /// Completes when a stopping server no longer accepts connections.
-    pub(crate) async fn shutdown_delay_over(&self) {
-        // Each poll locks the token. Connections must not share one, because they poll it with each
-        // request.
+    pub(crate) async fn wait_for_shutdown_delay(&self) {
+        // Polling a token takes its lock, and each connection polls this future with each request.
+        // Use a child token, so that the connections do not contend for one lock.
         self.stop.child_token().cancelled_owned().await;
         tokio::time::sleep(SHUTDOWN_DELAY).await;
     }
 
     /// Completes when a stopping server closes the remaining connections.
     pub(crate) async fn drain_timeout(&self) {
-        self.shutdown_delay_over().await;
+        self.wait_for_shutdown_delay().await;
         tokio::time::sleep(DRAIN_TIMEOUT).await;
     }
 
@@ -155,13 +156,13 @@ impl ServerState {
         let query = parts.uri.query().unwrap_or_default();
 
         // Health checks are answered while the server starts, and without authentication.
-        if health::is_health(path) {
+        if health::is_health_path(path) {
             return Box::pin(self.serve_health(path, query)).await;
         }
         if !self.ready.load(Ordering::Acquire) {
             return errors::starting().into_http();
         }
-        if distribution::is_distribution(path) {
+        if distribution::is_registry_path(path) {
             let body = ServerBody::stream(body.map_err(Into::into));
             return Box::pin(self.serve_distribution(parts, body, peer, audited)).await;
         }
@@ -180,8 +181,8 @@ impl ServerState {
         };
 
         // Apply the limits on concurrent requests.
-        let flows = self.derived.load().flow_control().clone();
-        let class = flows.classify(&caller.user, &info);
+        let flow_config = self.derived.load().flow_control().clone();
+        let classification = flow_config.classify(&caller.user, &info);
         // Watches are exempt: they have their own timeout.
         let permit = match info.verb {
             RequestVerb::Watch => None,
@@ -190,13 +191,13 @@ impl ServerState {
                 None => return self.too_many_requests().into_http(),
             },
         };
-        let inflight = if info.is_write() {
-            &self.metrics.mutating
+        let inflight_gauge = if info.is_write() {
+            &self.metrics.inflight_writes
         } else {
-            &self.metrics.reading
+            &self.metrics.inflight_reads
         };
-        inflight.inc();
-        let _inflight = GaugeGuard(inflight);
+        inflight_gauge.inc();
+        let _inflight = GaugeGuard(inflight_gauge);
 
         let session = self.open_request_session(&caller, &info, &mut parts);
         let headers = std::mem::take(&mut parts.headers);
@@ -210,7 +211,7 @@ impl ServerState {
             // The backend receives the body. Its size and duration are not limited here.
             let body = ServerBody::stream(body.map_err(Into::into));
             let execution = Box::pin(self.execute(&mut request, parts, body, &caller));
-            sessions::respond(session.clone(), execution).await
+            sessions::respond_unless_revoked(session.clone(), execution).await
         } else {
             let limit = self.config.load().max_body;
             let result = tokio::time::timeout(self.limits.request, async {
@@ -226,8 +227,9 @@ impl ServerState {
                 // is sent. Otherwise slow clients could occupy all seats.
                 let seat = self
                     .flow_control
-                    .acquire(&flows, &class, self.limits.queue_wait())
+                    .acquire(&flow_config, &classification, self.limits.queue_wait())
                     .await;
+                // The credential may have been revoked while the body or the seat was awaited.
                 if let Err(error) = self.recheck_credential(&caller, start) {
                     return error.into_http();
                 }
@@ -247,7 +249,7 @@ impl ServerState {
         if response.status() == StatusCode::FORBIDDEN {
             explanations::record_denial(self, &caller.user, &request);
         }
-        class.add_headers(response.headers_mut());
+        classification.add_headers(response.headers_mut());
         self.metrics
             .record(&request.info, response.status().as_u16(), start.elapsed());
 
@@ -255,7 +257,7 @@ impl ServerState {
             RequestVerb::Watch => BodyEnd::Normal,
             _ => BodyEnd::Error,
         };
-        response.map(|body| sessions::end_with(session, body, end).with_permit(permit))
+        response.map(|body| sessions::end_on_revocation(session, body, end).with_permit(permit))
     }
 
     /// Returns the response for a user whose requests have waited too long for each other.
@@ -280,7 +282,11 @@ impl ServerState {
             // Error ignored: it is returned below.
             let caller = authentication.as_ref().ok();
             let user = caller.map(|caller| &*caller.user);
-            let queue = caller.and_then(|caller| caller.limit.user_key());
+            let queue = match caller {
+                Some(caller) => caller.limit.worker_queue(),
+                // The request is rejected before its body is read, so it causes no large job.
+                None => WorkerQueue::Priority,
+            };
             let audit = Box::pin(audit::begin(log, parts, user)).await;
             *audited = audit.map(|audit| audit::Audited { audit, queue });
         }
@@ -301,7 +307,7 @@ impl ServerState {
             Err(AuthFailure::RetryAfterKeyRefresh) => {
                 // Fetch the issuer's latest keys before rejecting the token.
                 if let Some(token) = bearer_token(&parts.headers)
-                    && Box::pin(self.oidc.refresh_for(token, Timestamp::now())).await
+                    && Box::pin(self.oidc.refresh_if_key_unknown(token, Timestamp::now())).await
                 {
                     self.authenticate(parts, peer)
                 } else {
@@ -319,7 +325,7 @@ impl ServerState {
         };
         let mut caller = result.map_err(|_| Status::unauthorized())?;
 
-        caller.tolerated = match self.check_request(&caller) {
+        caller.tolerated_revocation = match self.check_client_certificate(&caller) {
             Ok(()) => None,
             Err(revocation) => {
                 Box::pin(self.confirm_revocation(parts, &caller, revocation)).await?
@@ -330,7 +336,7 @@ impl ServerState {
         // longer counts against the limit of unauthenticated connections.
         if let ConnectionIdentity::Restricted(_, unauthenticated) = peer
             && matches!(
-                caller.tolerated,
+                caller.tolerated_revocation,
                 None | Some(Revocation::NodeOutOfDate(NodeAccess::Renewal))
             )
         {
@@ -450,14 +456,14 @@ impl ServerState {
     }
 
     /// Handles paths that are not about objects: metrics, OpenAPI and `/orlop/v1`.
-    async fn server_endpoint(
+    async fn serve_server_endpoint(
         self: &Arc<Self>,
         request: &mut ParsedRequest,
         caller: &AuthenticatedUser,
     ) -> Response<ServerBody> {
         let info = &request.info;
         let is_heartbeat_path = heartbeats::is_heartbeat_path(&info.path);
-        let allowed = self.with_cluster(|cluster| {
+        let authorization = self.with_cluster(|cluster| {
             let audit = caller.audit_annotations();
             let verb = info.method_verb();
             let attributes = if is_heartbeat_path {
@@ -467,7 +473,7 @@ impl ServerState {
             };
             check_audited(cluster, &caller.user, &attributes, &audit)
         });
-        if let Err(error) = allowed {
+        if let Err(error) = authorization {
             return error.into_http();
         }
 
@@ -477,10 +483,10 @@ impl ServerState {
 
         if info.path == "/metrics" {
             let raft = *self.store.leadership().borrow();
-            let levels = self
+            let flow_metrics = self
                 .flow_control
                 .metrics(self.derived.load().flow_control());
-            return metrics_response(crate::metrics::text(raft) + &levels);
+            return metrics_response(crate::metrics::text(raft) + &flow_metrics);
         }
 
         if info.path == health::METRICS_PATH {
@@ -507,7 +513,7 @@ impl ServerState {
         let Some(permit) = caller.limit.acquire_expensive().await else {
             return self.too_many_requests().into_http();
         };
-        let response = self.workers.run(caller.limit.user_key(), respond).await;
+        let response = self.workers.run(caller.limit.worker_queue(), respond).await;
         let response = response
             .unwrap_or_else(|error| *errors::internal(&error.to_string()))
             .into_http();

@@ -44,7 +44,7 @@ pub(crate) fn metrics_text(health: HealthChecks) -> String {
 }
 
 /// Whether the path belongs to a health check.
-pub(crate) fn is_health(path: &str) -> bool {
+pub(crate) fn is_health_path(path: &str) -> bool {
     let (endpoint, _) = split_path(path);
     matches!(endpoint, "healthz" | "livez" | "readyz")
 }

@@ -37,7 +37,7 @@ const MAX_RESPONSE_BYTES: usize = 24 << 20;
 /// Access to the histories of the nodes.
 pub(crate) struct Histories {
     copies: Mutex<HistoryCopies>,
-    queries: Semaphore,
+    query_permits: Semaphore,
     /// Origin of the monotonic times in `copies`.
     started: Instant,
 }
@@ -46,7 +46,7 @@ impl Histories {
     pub(crate) fn new() -> Self {
         Self {
             copies: Mutex::default(),
-            queries: Semaphore::new(MAX_QUERIES),
+            query_permits: Semaphore::new(MAX_QUERIES),
             started: Instant::now(),
         }
     }
@@ -54,7 +54,7 @@ impl Histories {
     /// Asks the nodes of the plan, and returns the response.
     pub(crate) async fn respond(&self, tunnels: &TunnelRegistry, plan: HistoryPlan) -> Response {
         // The semaphore is never closed.
-        let _permit = self.queries.acquire().await;
+        let _permit = self.query_permits.acquire().await;
         let query = &plan.query;
         let deadline = tokio::time::Instant::now() + QUERY_TIMEOUT;
 
@@ -71,13 +71,13 @@ impl Histories {
                 unresponsive_nodes.insert(node.clone());
             }
             let copies = self.copies.lock();
-            totals.add_node(copies.complete(self.now(), &node, query, answer));
+            totals.add_node(copies.complete(self.uptime_seconds(), &node, query, answer));
         }
 
         // Nodes that were not asked contribute the totals that were copied from them.
         let copies = self.copies.lock();
         for node in copies.nodes().filter(|node| !plan.nodes.contains(*node)) {
-            totals.add_node(copies.complete(self.now(), node, query, None));
+            totals.add_node(copies.complete(self.uptime_seconds(), node, query, None));
         }
         drop(copies);
 
@@ -89,22 +89,26 @@ impl Histories {
         loop {
             tokio::time::sleep(COPY_INTERVAL).await;
             futures::stream::iter(tunnels.connected_nodes())
-                .for_each_concurrent(COPY_CONCURRENCY, |node: String| self.copy(tunnels, node))
+                .for_each_concurrent(COPY_CONCURRENCY, |node: String| {
+                    self.copy_totals(tunnels, node)
+                })
                 .await;
-            self.copies.lock().expire(self.now());
+            self.copies.lock().expire(self.uptime_seconds());
         }
     }
 
-    async fn copy(&self, tunnels: &TunnelRegistry, node: String) {
-        let query = self.copies.lock().next_query(self.now(), &node);
+    async fn copy_totals(&self, tunnels: &TunnelRegistry, node: String) {
+        let query = self.copies.lock().next_query(self.uptime_seconds(), &node);
         let deadline = tokio::time::Instant::now() + COPY_TIMEOUT;
         if let Some(report) = ask(tunnels, &node, &query, deadline).await {
-            self.copies.lock().insert(self.now(), &node, report);
+            self.copies
+                .lock()
+                .insert(self.uptime_seconds(), &node, report);
         }
     }
 
     /// Returns the seconds since the server started.
-    fn now(&self) -> u64 {
+    fn uptime_seconds(&self) -> u64 {
         self.started.elapsed().as_secs()
     }
 }

@@ -22,7 +22,7 @@ use crate::server_state::{AuthenticatedUser, ServerState};
 pub(crate) struct RegistryCluster(pub(crate) Weak<ServerState>);
 
 /// Returns the user that this server attached to a request before it passed it to the registry.
-fn identity(caller: &Caller) -> io::Result<&AuthenticatedUser> {
+fn authenticated_user(caller: &Caller) -> io::Result<&AuthenticatedUser> {
     caller
         .identity
         .downcast_ref()
@@ -70,7 +70,7 @@ impl Cluster for RegistryCluster {
         access: Access<'a>,
     ) -> BoxFuture<'a, io::Result<bool>> {
         Box::pin(async move {
-            let caller = identity(caller)?;
+            let caller = authenticated_user(caller)?;
             let namespace = access.namespace.unwrap_or_default();
             let name = access.name.unwrap_or_default();
             let attributes =
@@ -93,7 +93,7 @@ impl Cluster for RegistryCluster {
         Box::pin(async move {
             let state = self.state()?;
             let user = match actor {
-                Actor::Caller(caller) => User::clone(&identity(caller)?.user),
+                Actor::Caller(caller) => User::clone(&authenticated_user(caller)?.user),
                 Actor::Registry => User::authenticated(user::REGISTRY, &[]),
             };
             let peer = ConnectionIdentity::Known(state.caller(user));

@@ -22,7 +22,7 @@ use apiserver_core::User;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::worker_pool::UserKey;
+use crate::worker_pool::WorkerQueue;
 
 /// Maximum number of concurrent requests per user, not counting watches and streams.
 pub(crate) const MAX_INFLIGHT: usize = 512;
@@ -42,14 +42,14 @@ const CLEANUP_THRESHOLD: usize = 1024;
 
 /// Limits of all users.
 #[derive(Default)]
-pub(crate) struct InflightLimiter(Mutex<HashMap<Box<str>, Arc<UserSemaphore>>>);
+pub(crate) struct InflightLimiter(Mutex<HashMap<Box<str>, Arc<UserSemaphores>>>);
 
 /// Limit of one user; `None` if the user is exempt.
 #[derive(Clone)]
-pub(crate) struct UserLimit(Option<Arc<UserSemaphore>>);
+pub(crate) struct UserLimit(Option<Arc<UserSemaphores>>);
 
 /// Permits of one user, for each kind of request.
-struct UserSemaphore {
+struct UserSemaphores {
     permits: Arc<Semaphore>,
     expensive: Arc<Semaphore>,
     transfers: Arc<Semaphore>,
@@ -58,7 +58,7 @@ struct UserSemaphore {
     waiting: AtomicUsize,
 }
 
-/// Permit for one request, released when it is dropped.
+/// Permit for one request, released when it is dropped. It is empty for an exempt user.
 pub(crate) struct InflightPermit(#[allow(dead_code)] Option<OwnedSemaphorePermit>);
 
 /// Counts a waiting request until it is dropped.
@@ -82,11 +82,12 @@ impl InflightLimiter {
         // for every new user would take quadratic time in a large cluster.
         if users.len() >= CLEANUP_THRESHOLD && users.len() == users.capacity() {
             users.retain(|_, semaphore| Arc::strong_count(semaphore) > 1 || semaphore.is_in_use());
+            // Leave room for as many users again, which postpones the next scan.
             let remaining = users.len();
             users.reserve(remaining);
         }
 
-        let semaphore = Arc::new(UserSemaphore {
+        let semaphore = Arc::new(UserSemaphores {
             permits: Arc::new(Semaphore::new(MAX_INFLIGHT)),
             expensive: Arc::new(Semaphore::new(MAX_EXPENSIVE)),
             transfers: Arc::new(Semaphore::new(MAX_TRANSFERS)),
@@ -138,16 +139,17 @@ impl UserLimit {
         Some(InflightPermit(Some(permit)))
     }
 
-    /// Returns the key of the user's queue in the worker pool, or `None` if the user is exempt. The
-    /// key is a memory address, so it is unique only while this value exists.
-    pub(crate) fn user_key(&self) -> Option<UserKey> {
-        self.0
-            .as_ref()
-            .map(|semaphore| Arc::as_ptr(semaphore).addr())
+    /// Returns the user's queue in the worker pool. Exempt users have priority. The key of a queue
+    /// is a memory address, so it is unique only while this value exists.
+    pub(crate) fn worker_queue(&self) -> WorkerQueue {
+        match &self.0 {
+            Some(semaphore) => WorkerQueue::User(Arc::as_ptr(semaphore).addr()),
+            None => WorkerQueue::Priority,
+        }
     }
 }
 
-impl UserSemaphore {
+impl UserSemaphores {
     async fn acquire(&self, permits: &Arc<Semaphore>) -> Option<InflightPermit> {
         if let Ok(permit) = permits.clone().try_acquire_owned() {
             return Some(InflightPermit(Some(permit)));

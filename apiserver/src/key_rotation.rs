@@ -60,7 +60,7 @@ pub(crate) struct RotationState {
 
 /// Error of a reconciliation. The next reconciliation tries again.
 #[derive(Debug, thiserror::Error)]
-enum StepError {
+enum ReconcileError {
     #[error("cannot apply the cluster's keys")]
     Pki(#[from] PkiError),
     #[error("cannot renew the server certificate")]
@@ -83,7 +83,7 @@ pub(crate) async fn run(state: Arc<ServerState>) {
 
 /// Reconciles once. Errors are logged; the next reconciliation tries again.
 pub(crate) async fn reconcile(state: &ServerState, progress: &mut RotationState) {
-    if let Err(error) = step(state, progress).await {
+    if let Err(error) = try_reconcile(state, progress).await {
         tracing::warn!(
             error = &error as &dyn std::error::Error,
             "key rotation step failed, will retry"
@@ -91,7 +91,10 @@ pub(crate) async fn reconcile(state: &ServerState, progress: &mut RotationState)
     }
 }
 
-async fn step(state: &ServerState, progress: &mut RotationState) -> Result<(), StepError> {
+async fn try_reconcile(
+    state: &ServerState,
+    progress: &mut RotationState,
+) -> Result<(), ReconcileError> {
     let snapshot = state.store.snapshot();
     let stored = Keyring::read(&snapshot);
     if let Some((revision, keyring)) = &stored
@@ -111,7 +114,7 @@ async fn step(state: &ServerState, progress: &mut RotationState) -> Result<(), S
 }
 
 /// Makes this server use the keys of `keyring`.
-fn apply_keyring(state: &ServerState, keyring: &Keyring) -> Result<(), StepError> {
+fn apply_keyring(state: &ServerState, keyring: &Keyring) -> Result<(), ReconcileError> {
     let has_changed = state.ca.apply_keyring(keyring)?;
     if has_changed {
         state.tls.renew()?;
@@ -132,9 +135,9 @@ fn apply_keyring(state: &ServerState, keyring: &Keyring) -> Result<(), StepError
 async fn publish_report(
     state: &ServerState,
     progress: &mut RotationState,
-) -> Result<(), StepError> {
+) -> Result<(), ReconcileError> {
     let member = state.store.leadership().borrow().member;
-    let report = report(state);
+    let report = current_report(state);
     if progress.report.as_ref() == Some(&report) {
         return Ok(());
     }
@@ -155,7 +158,7 @@ async fn advance_rotation(
     progress: &mut RotationState,
     keyring: &Keyring,
     revision: u64,
-) -> Result<(), StepError> {
+) -> Result<(), ReconcileError> {
     let in_progress = keyring.ca.next.is_some()
         || keyring.token_key.next.is_some()
         || !keyring.ca.retired.is_empty()
@@ -194,7 +197,7 @@ async fn advance_rotation(
 async fn rotate_store_key(
     state: &ServerState,
     progress: &mut RotationState,
-) -> Result<(), StepError> {
+) -> Result<(), ReconcileError> {
     let keys = state.ca.store_keys();
     // With a single key, no rotation is in progress.
     let [newest, _, ..] = &keys[..] else {
@@ -210,18 +213,23 @@ async fn rotate_store_key(
         state.store.rotate_key(key).await?;
     }
 
-    let in_use = state.store.key_ids().await?;
-    if keys.iter().skip(1).any(|key| !in_use.contains(&key.id())) {
+    // Delete the older keys once no file of the store is encrypted with them.
+    let used_key_ids = state.store.key_ids().await?;
+    if keys
+        .iter()
+        .skip(1)
+        .any(|key| !used_key_ids.contains(&key.id()))
+    {
         state
             .ca
-            .drop_store_keys(|key| !in_use.contains(&key.id()))?;
+            .drop_store_keys(|key| !used_key_ids.contains(&key.id()))?;
         progress.rekeyed_at = None;
     }
     Ok(())
 }
 
 /// Returns a report of the keys that this server uses.
-fn report(state: &ServerState) -> KeyReport {
+fn current_report(state: &ServerState) -> KeyReport {
     let keyring = state.ca.keyring();
     let certificate = state.tls.certificate();
     KeyReport {
@@ -260,7 +268,7 @@ async fn write_keyring(
     state: &ServerState,
     keyring: &Keyring,
     condition: Condition,
-) -> Result<bool, StepError> {
+) -> Result<bool, ReconcileError> {
     let txn = Txn::put(storage_keys::KEYRING, serde_json::to_vec(keyring)?)
         .with_condition(storage_keys::KEYRING, condition);
     let outcome = state.store.commit(txn).await?;

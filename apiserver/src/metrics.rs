@@ -36,9 +36,9 @@ pub(crate) struct Metrics {
     durations: Histograms,
     longrunning: LongRunningGauges,
     /// Number of read-only requests in flight.
-    pub(crate) reading: Gauge,
+    pub(crate) inflight_reads: Gauge,
     /// Number of mutating requests in flight.
-    pub(crate) mutating: Gauge,
+    pub(crate) inflight_writes: Gauge,
     pub(crate) connections: Gauge,
     pub(crate) handshake_errors: Counter,
     /// Number of requests that the per-user limit has rejected.
@@ -96,8 +96,8 @@ impl Metrics {
                 ),
                 label_sets: Mutex::default(),
             },
-            reading: inflight("readOnly"),
-            mutating: inflight("mutating"),
+            inflight_reads: inflight("readOnly"),
+            inflight_writes: inflight("mutating"),
             connections: metrics::register(
                 "orlop_apiserver_open_connections",
                 "Open client connections",
@@ -157,7 +157,8 @@ impl Metrics {
             &info.resource,
             &info.subresource,
         ];
-        let use_names = recorders.len() < MAX_LABEL_SETS && names.iter().all(|name| is_name(name));
+        let use_names =
+            recorders.len() < MAX_LABEL_SETS && names.iter().all(|name| is_valid_name(name));
 
         let dry_run = if info.options.dry_run { "All" } else { "" };
         let labels = labels(info, verb(info), use_names).with("dry_run", dry_run);
@@ -259,7 +260,7 @@ fn labels(info: &RequestInfo, verb: &str, use_names: bool) -> Labels {
 }
 
 /// Returns whether a part of a path can be the name of a group, version, resource or subresource.
-fn is_name(text: &str) -> bool {
+fn is_valid_name(text: &str) -> bool {
     text.len() <= MAX_NAME_LENGTH
         && text
             .bytes()

@@ -49,7 +49,7 @@ struct IssuerState {
     /// Signing keys of the issuer. `None` until the first successful fetch.
     keys: ArcSwapOption<JwkSet>,
     /// Time of the last attempt to fetch the keys. The lock is held during a fetch.
-    fetched_at: tokio::sync::Mutex<Option<Instant>>,
+    last_attempt: tokio::sync::Mutex<Option<Instant>>,
 }
 
 /// Error in the configuration of an OIDC issuer.
@@ -100,7 +100,7 @@ impl OidcAuthenticator {
 
     /// Fetches the issuer's keys if the token is signed with an unknown key. Returns whether the
     /// keys have changed.
-    pub(crate) async fn refresh_for(&self, token: &str, now: Timestamp) -> bool {
+    pub(crate) async fn refresh_if_key_unknown(&self, token: &str, now: Timestamp) -> bool {
         let Some(state) = self.find_issuer(token) else {
             return false;
         };
@@ -156,7 +156,7 @@ impl IssuerState {
             issuer,
             tls: TlsConnector::from(Arc::new(config)),
             keys: ArcSwapOption::empty(),
-            fetched_at: tokio::sync::Mutex::new(None),
+            last_attempt: tokio::sync::Mutex::new(None),
         })
     }
 
@@ -170,14 +170,14 @@ impl IssuerState {
     /// Fetches the keys, unless that was done recently. Returns whether they have changed.
     async fn refresh(&self) -> bool {
         let previous_keys = self.keys.load_full();
-        let mut fetched_at = self.fetched_at.lock().await;
+        let mut last_attempt = self.last_attempt.lock().await;
         // Another task may have fetched the keys while this task waited for the lock.
-        if fetched_at.is_some_and(|fetched_at| fetched_at.elapsed() < MIN_FETCH_INTERVAL) {
+        if last_attempt.is_some_and(|last_attempt| last_attempt.elapsed() < MIN_FETCH_INTERVAL) {
             return self.keys.load_full() != previous_keys;
         }
 
         // If the fetch fails, the previous keys stay in use.
-        *fetched_at = Some(Instant::now());
+        *last_attempt = Some(Instant::now());
         let fetched = tokio::time::timeout(FETCH_TIMEOUT, self.fetch()).await;
         match fetched.unwrap_or_else(|_| Err(Error::other("request timed out"))) {
             Ok(keys) => self.keys.store(Some(Arc::new(keys))),
@@ -261,7 +261,7 @@ impl IssuerState {
         tokio::pin!(exchange, connection);
         tokio::select! {
             result = &mut exchange => result,
-            ended = &mut connection => match ended {
+            connection_result = &mut connection => match connection_result {
                 Ok(()) => exchange.await,
                 Err(error) => Err(Error::other(error)),
             },

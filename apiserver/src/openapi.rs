@@ -40,29 +40,30 @@ struct OpenApiDocument {
 }
 
 /// Whether the path belongs to an OpenAPI document.
-pub(crate) fn is_openapi(path: &str) -> bool {
+pub(crate) fn is_openapi_path(path: &str) -> bool {
     path.starts_with("/openapi/")
 }
 
 // === impl OpenApiCache ===
 
 impl OpenApiCache {
-    /// Responds to a request. The first request of a document is slow. `aggregated` has the path
-    /// and hash of each v3 document that another server serves.
+    /// Responds to a request. The first request of a document is slow. `aggregated_documents` lists
+    /// the path and hash of each v3 document that another server serves.
     pub(crate) fn respond(
         &self,
         config: &ApiServerConfig,
         crds: &CrdIndex,
-        aggregated: &[(String, String)],
+        aggregated_documents: &[(String, String)],
         path: &str,
         headers: &HeaderMap,
     ) -> CoreResponse {
         let path = path.trim_end_matches('/');
         if path == "/openapi/v3" {
-            return v3_index(config, crds, aggregated);
+            return v3_index(config, crds, aggregated_documents);
         }
 
         let as_protobuf = path == "/openapi/v2" && accepts_protobuf(headers);
+        // The two encodings of v2 have the same path, so they need different cache keys.
         let key = if as_protobuf {
             "/openapi/v2 protobuf"
         } else {
@@ -104,9 +105,9 @@ fn accepts_protobuf(headers: &HeaderMap) -> bool {
 /// Returns the revision of the CRDs in a document; 0 if it contains none.
 fn crd_revision(crds: &CrdIndex, path: &str) -> u64 {
     let has_crds = match path.strip_prefix("/openapi/v3/") {
-        Some(requested) => crds
+        Some(requested_path) => crds
             .resources()
-            .any(|resource| openapi::v3_path(&resource.group, &resource.version) == requested),
+            .any(|resource| openapi::v3_path(&resource.group, &resource.version) == requested_path),
         None => crds.resources().next().is_some(),
     };
     if has_crds { crds.revision() } else { 0 }
@@ -116,7 +117,7 @@ fn crd_revision(crds: &CrdIndex, path: &str) -> u64 {
 fn v3_index(
     config: &ApiServerConfig,
     crds: &CrdIndex,
-    aggregated: &[(String, String)],
+    aggregated_documents: &[(String, String)],
 ) -> CoreResponse {
     let version = format!("{}+{}", config.kubernetes_version, config.program_version);
     let mut local_documents = Vec::new();
@@ -128,7 +129,7 @@ fn v3_index(
 
     let documents = local_documents
         .iter()
-        .chain(aggregated)
+        .chain(aggregated_documents)
         .map(|(path, hash)| (path.as_str(), hash.as_str()));
     CoreResponse::document(StatusCode::OK, &openapi::v3_index(documents))
 }
@@ -161,8 +162,9 @@ fn generate(
     let version = format!("v{}", config.kubernetes_version);
 
     let (content_type, bytes) = match path.strip_prefix("/openapi/v3/") {
-        Some(requested) => {
-            let (_, group, api_version) = v3_paths(crds).find(|(path, ..)| path == requested)?;
+        Some(requested_path) => {
+            let (_, group, api_version) =
+                v3_paths(crds).find(|(path, ..)| path == requested_path)?;
             let orlop_resources = orlop_registry::stored()
                 .filter(|resource| resource.group == group && resource.version == api_version);
             let resources: Vec<&Resource> = registry
@@ -174,8 +176,9 @@ fn generate(
             ("application/json", document.to_string().into_bytes())
         }
         None if path == "/openapi/v2" => {
-            let custom: Vec<&Resource> = crds.resources().chain(orlop_registry::stored()).collect();
-            let document = schemas.openapi_v2(registry, &custom, &version);
+            let custom_resources: Vec<&Resource> =
+                crds.resources().chain(orlop_registry::stored()).collect();
+            let document = schemas.openapi_v2(registry, &custom_resources, &version);
             if as_protobuf {
                 (V2_PROTOBUF, openapi::encode_v2(&document))
             } else {

@@ -24,7 +24,7 @@ pub(crate) fn origin(ca: &CertificateAuthority, certificate: &CertificateDer<'_>
     let Some(user) = tls::certificate_user(certificate) else {
         return Origin::Own;
     };
-    let is_host = tls::has_joined(&user) || peer_tls::member(&user).is_some();
+    let is_host = tls::is_joined_node(&user) || peer_tls::member(&user).is_some();
     if !is_host {
         return Origin::Own;
     }
@@ -41,7 +41,7 @@ pub(crate) fn origin(ca: &CertificateAuthority, certificate: &CertificateDer<'_>
 ///
 /// A node that is being taken over may only renew its certificate. The original cluster refuses the
 /// new certificate, so the node never obeys both clusters.
-pub(crate) fn answer(
+pub(crate) fn intercept_request(
     state: &ServerState,
     origin: Origin,
     path: &str,

@@ -41,8 +41,8 @@ use files::{check_pair, create_private_dir, damaged, load_or_create_secret, pars
 use front_proxy::FrontProxyCa;
 use issue::ca_params;
 use key_files::{
-    first_keyring, keyring_file, read_keyring, store_key_file, store_key_numbers, store_keys,
-    write_keyring,
+    keyring_file, load_or_create_initial_keyring, read_keyring, store_key_file, store_key_numbers,
+    store_keys, write_keyring,
 };
 
 /// Lifetime of a short-lived client certificate.
@@ -152,16 +152,16 @@ impl CertificateAuthority {
     /// If a file is missing or invalid, or cannot be written.
     pub fn load_or_create(dir: &Path) -> Result<CertificateAuthority, PkiError> {
         create_private_dir(dir)?;
-        let is_used = dir.join(STORE_MARKER).exists();
+        let store_was_used = dir.join(STORE_MARKER).exists();
         let keyring = match read_keyring(dir)? {
             Some(keyring) => keyring,
-            None => first_keyring(dir, is_used || Self::is_complete(dir))?,
+            None => load_or_create_initial_keyring(dir, store_was_used || Self::is_complete(dir))?,
         };
 
         // Create the first store key, unless the store was already encrypted with a lost key.
         if store_key_numbers(dir).is_empty() {
             let path = store_key_file(dir, keyring.store_key);
-            if is_used {
+            if store_was_used {
                 return Err(PkiError::KeyMissing { path });
             }
             load_or_create_secret(&store_key_file(dir, 0))?;
@@ -297,7 +297,7 @@ impl CertificateAuthority {
     pub fn make_store_key(&self, number: u64) -> Result<(), PkiError> {
         let _guard = self.write_lock.lock();
         load_or_create_secret(&store_key_file(&self.dir, number))?;
-        self.read_store_keys()
+        self.reload_store_keys()
     }
 
     /// Deletes the unused encryption keys of the store, except the newest.
@@ -309,10 +309,10 @@ impl CertificateAuthority {
         for key in self.store_keys().iter().skip(1).filter(|key| unused(key)) {
             files::remove(&store_key_file(&self.dir, key.number))?;
         }
-        self.read_store_keys()
+        self.reload_store_keys()
     }
 
-    fn read_store_keys(&self) -> Result<(), PkiError> {
+    fn reload_store_keys(&self) -> Result<(), PkiError> {
         let keyring = self.current.load().keyring.clone();
         let keys = LoadedKeys::new(keyring, store_keys(&self.dir)?, &self.dir)?;
         self.current.store(Arc::new(keys));

@@ -44,7 +44,7 @@ enum BodySource {
         /// Index of the next chunk to send.
         next: usize,
         /// Number of bytes that have not been sent.
-        remaining: u64,
+        remaining_bytes: u64,
     },
     Gzip(GzipStream),
     Stream(Pin<Box<dyn HttpBody<Data = Bytes, Error = BodyError> + Send>>),
@@ -65,11 +65,11 @@ impl ServerBody {
 
     /// Returns a body that consists of several buffers, sent in order.
     pub fn many(chunks: Arc<[BodyChunk]>) -> ServerBody {
-        let remaining = chunks.iter().map(|chunk| chunk.len() as u64).sum();
+        let remaining_bytes = chunks.iter().map(|chunk| chunk.len() as u64).sum();
         ServerBody::from_source(BodySource::Many {
             chunks,
             next: 0,
-            remaining,
+            remaining_bytes,
         })
     }
 
@@ -171,12 +171,12 @@ impl HttpBody for ServerBody {
             BodySource::Many {
                 chunks,
                 next,
-                remaining,
+                remaining_bytes,
             } => {
                 let Some(chunk) = next_chunk(chunks, next) else {
                     return Poll::Ready(None);
                 };
-                *remaining -= chunk.len() as u64;
+                *remaining_bytes -= chunk.len() as u64;
                 Poll::Ready(Some(Ok(Frame::data(chunk))))
             }
             BodySource::Gzip(stream) => stream.poll_next_unpin(context).map_ok(Frame::data),
@@ -187,7 +187,9 @@ impl HttpBody for ServerBody {
     fn is_end_stream(&self) -> bool {
         match &self.source {
             BodySource::One(bytes) => bytes.is_empty(),
-            BodySource::Many { remaining, .. } => *remaining == 0,
+            BodySource::Many {
+                remaining_bytes, ..
+            } => *remaining_bytes == 0,
             BodySource::Gzip(_) => false,
             BodySource::Stream(body) => body.is_end_stream(),
         }
@@ -196,7 +198,9 @@ impl HttpBody for ServerBody {
     fn size_hint(&self) -> SizeHint {
         match &self.source {
             BodySource::One(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            BodySource::Many { remaining, .. } => SizeHint::with_exact(*remaining),
+            BodySource::Many {
+                remaining_bytes, ..
+            } => SizeHint::with_exact(*remaining_bytes),
             BodySource::Gzip(_) => SizeHint::new(),
             BodySource::Stream(body) => body.size_hint(),
         }

@@ -25,16 +25,16 @@ const MAX_RESPONSE_BYTES: usize = 256 << 10;
 
 /// Limits the queries in progress. Automatic rollbacks depend on these queries, so they do not
 /// share a limit with history queries.
-static QUERIES: Semaphore = Semaphore::const_new(16);
+static QUERY_PERMITS: Semaphore = Semaphore::const_new(16);
 /// Separate limit for users who only view the errors, so that they cannot delay a rollback either.
-static VIEWER_QUERIES: Semaphore = Semaphore::const_new(8);
+static VIEWER_QUERY_PERMITS: Semaphore = Semaphore::const_new(8);
 
 /// Asks the nodes of the plan, starts its probes, and returns the response.
 pub(crate) async fn respond(tunnels: &TunnelRegistry, mut plan: RouteErrorsPlan) -> Response {
     let limit = if plan.is_for_viewers() {
-        &VIEWER_QUERIES
+        &VIEWER_QUERY_PERMITS
     } else {
-        &QUERIES
+        &QUERY_PERMITS
     };
     // The semaphore is never closed.
     let _permit = limit.acquire().await;

@@ -226,7 +226,7 @@ impl Server {
                 explainer: options.explainer,
                 denials: DenialLog::new(&store),
                 histories: Histories::new(),
-                plan_workers: Arc::default(),
+                simulation_workers: Arc::default(),
                 webhooks: WebhookClients::default(),
                 aggregator: AggregatorClients::default(),
                 conversions: ConversionCache::default(),
@@ -249,7 +249,7 @@ impl Server {
                 openapi: OpenApiCache::default(),
                 binaries_dir: options.binaries_dir,
                 backup_runner: options.backup_runner,
-                rollout: Default::default(),
+                rollout_cache: Default::default(),
                 stop: stop.clone(),
                 tasks: tasks.clone(),
                 ready: AtomicBool::new(false),
@@ -413,12 +413,15 @@ async fn wait_for_quorum(store: &Store) -> Result<(), StartError> {
 async fn log_waiting(store: &Store) -> Infallible {
     tokio::time::sleep(WAITING_LOG_DELAY).await;
     let members = store.members().await;
-    tracing::warn!("API server is not ready: {}", describe_missing(&members));
+    tracing::warn!(
+        "API server is not ready: {}",
+        describe_missing_quorum(&members)
+    );
     std::future::pending().await
 }
 
 /// Explains why there is no quorum. A joining server knows no members until it receives a snapshot.
-fn describe_missing(members: &[MemberStatus]) -> String {
+fn describe_missing_quorum(members: &[MemberStatus]) -> String {
     if members.is_empty() {
         return "no snapshot received yet; check that the other servers can reach this server's \
                 address (--advertise-address), or that its agent runs"
@@ -477,7 +480,7 @@ fn advertised_addresses(addresses: &[SocketAddr]) -> Vec<(IpAddr, u16)> {
 fn certificate_names(
     config: &ApiServerConfig,
     listening: &[SocketAddr],
-    extra: Vec<String>,
+    extra_names: Vec<String>,
 ) -> Vec<String> {
     let mut addresses = Vec::from([
         IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -495,7 +498,7 @@ fn certificate_names(
     let names: BTreeSet<String> = addresses
         .iter()
         .map(IpAddr::to_string)
-        .chain(extra)
+        .chain(extra_names)
         .collect();
     names.into_iter().collect()
 }
@@ -515,11 +518,11 @@ fn observe_store(
     tasks: &TaskTracker,
 ) -> (Arc<ArcSwap<StateIndexes>>, Arc<WatchHub>) {
     let derived = Arc::new(ArcSwap::from_pointee(StateIndexes::default()));
-    let (batches, receiver) = mpsc::unbounded_channel();
+    let (hub_messages, receiver) = mpsc::unbounded_channel();
     let observer = StoreObserver {
         derived: derived.clone(),
         state: Arc::new(Mutex::new(IndexState::Pending(Vec::new()))),
-        batches,
+        hub_messages,
     };
     let snapshot = store.observe(Box::new(observer.clone()));
     observer.index_first_snapshot(&snapshot);
@@ -539,7 +542,7 @@ fn observe_store(
 struct StoreObserver {
     derived: Arc<ArcSwap<StateIndexes>>,
     state: Arc<Mutex<IndexState>>,
-    batches: mpsc::UnboundedSender<HubMessage>,
+    hub_messages: mpsc::UnboundedSender<HubMessage>,
 }
 
 /// Progress of indexing. The store keeps applying events while the first snapshot is indexed.
@@ -580,7 +583,7 @@ impl Observer for StoreObserver {
         }
 
         // An error means that the server has stopped.
-        let _ = self.batches.send(HubMessage::Applied(events.to_vec()));
+        let _ = self.hub_messages.send(HubMessage::Applied(events.to_vec()));
     }
 
     fn reset(&self, snapshot: &Arc<Snapshot>) {
@@ -590,7 +593,9 @@ impl Observer for StoreObserver {
         *state = IndexState::Indexed(Box::new(derived));
 
         // An error means that the server has stopped.
-        let _ = self.batches.send(HubMessage::Replaced(snapshot.revision()));
+        let _ = self
+            .hub_messages
+            .send(HubMessage::Replaced(snapshot.revision()));
     }
 }
 
@@ -613,7 +618,7 @@ mod tests {
     #[test]
     fn missing_quorum_is_explained() {
         let check = |members: &[MemberStatus], part: &str| {
-            let reason = describe_missing(members);
+            let reason = describe_missing_quorum(members);
             assert!(reason.contains(part), "{reason}");
         };
         check(&[], "--advertise-address");

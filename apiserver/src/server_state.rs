@@ -82,7 +82,7 @@ pub(crate) struct ServerState {
     pub(crate) denials: Arc<DenialLog>,
     pub(crate) histories: Histories,
     /// Threads for simulations. No other request waits for them.
-    pub(crate) plan_workers: Arc<WorkerPool>,
+    pub(crate) simulation_workers: Arc<WorkerPool>,
     pub(crate) webhooks: WebhookClients,
     pub(crate) aggregator: AggregatorClients,
     pub(crate) conversions: ConversionCache,
@@ -101,7 +101,7 @@ pub(crate) struct ServerState {
     pub(crate) openapi: OpenApiCache,
     pub(crate) binaries_dir: Option<std::path::PathBuf>,
     pub(crate) backup_runner: Option<BackupRunner>,
-    pub(crate) rollout: RolloutCache,
+    pub(crate) rollout_cache: RolloutCache,
     /// Cancelled when the server begins to shut down.
     pub(crate) stop: CancellationToken,
     /// Tasks that the shutdown waits for.
@@ -123,7 +123,7 @@ pub(crate) struct AuthenticatedUser {
     pub(crate) credential: Option<Arc<Credential>>,
     /// Revocation that applies to the credential, but still allows this connection or request. For
     /// example, a node may renew its expired certificate.
-    pub(crate) tolerated: Option<Revocation>,
+    pub(crate) tolerated_revocation: Option<Revocation>,
 }
 
 // === impl AuthenticatedUser ===
@@ -220,7 +220,7 @@ impl ServerState {
             audit: None,
             node_certificate: None,
             credential: None,
-            tolerated: None,
+            tolerated_revocation: None,
         }
     }
 }

@@ -59,12 +59,12 @@ pub(crate) enum CredentialKind {
 pub(crate) struct SessionAccess {
     pub(crate) credential: Arc<Credential>,
     /// Revocation that was already tolerated when the session was opened, and so does not end it.
-    pub(crate) tolerated: Option<Revocation>,
+    pub(crate) tolerated_revocation: Option<Revocation>,
     /// Request that must stay authorized, with its impersonation headers.
     pub(crate) request: Option<Box<(RequestInfo, HeaderMap)>>,
 }
 
-/// A session that may still be open.
+/// A session and the access that it needs. The weak reference is dead once the session is closed.
 pub(crate) type SessionEntry = (Weak<CancellationToken>, SessionAccess);
 
 /// The sessions of a server.
@@ -115,7 +115,7 @@ impl Sessions {
         // Remove closed sessions before the list grows, so that a flood of short requests cannot
         // inflate it between two checks.
         if entries.len() == entries.capacity() {
-            entries.retain(|(handle, _)| handle.strong_count() > 0);
+            entries.retain(|(session, _)| session.strong_count() > 0);
             let open_sessions = entries.len();
             entries.reserve(open_sessions);
         }
@@ -135,7 +135,7 @@ pub(crate) fn revoked(session: Option<Session>) -> BoxFuture<'static, ()> {
 }
 
 /// Returns the response, or 401 if the access is revoked before it begins.
-pub(crate) async fn respond(
+pub(crate) async fn respond_unless_revoked(
     session: Option<Session>,
     response: impl Future<Output = Response<ServerBody>>,
 ) -> Response<ServerBody> {
@@ -148,7 +148,11 @@ pub(crate) async fn respond(
 }
 
 /// Makes a streamed body end when its session is revoked. Other bodies are returned unchanged.
-pub(crate) fn end_with(session: Option<Session>, body: ServerBody, end: BodyEnd) -> ServerBody {
+pub(crate) fn end_on_revocation(
+    session: Option<Session>,
+    body: ServerBody,
+    end: BodyEnd,
+) -> ServerBody {
     if session.is_none() || !body.is_stream() {
         return body;
     }

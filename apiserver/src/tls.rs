@@ -47,7 +47,7 @@ pub(crate) struct ClientChain {
     certificates: Vec<CertificateDer<'static>>,
     presented_at: UnixTime,
     /// Generation of the configuration that has last verified them.
-    verified_by: AtomicU64,
+    verified_generation: AtomicU64,
 }
 
 /// Configuration for new connections.
@@ -111,7 +111,7 @@ pub(crate) fn certificate_user(cert: &CertificateDer<'_>) -> Option<User> {
 
 /// Whether the user is a node that has joined with a token. Only such a node can renew an expired
 /// certificate.
-pub(crate) fn has_joined(user: &User) -> bool {
+pub(crate) fn is_joined_node(user: &User) -> bool {
     user.node().is_some() && !user.uid.is_empty()
 }
 
@@ -128,7 +128,7 @@ impl ClientChain {
         ClientChain {
             certificates,
             presented_at: UnixTime::now(),
-            verified_by: AtomicU64::new(generation),
+            verified_generation: AtomicU64::new(generation),
         }
     }
 }
@@ -166,7 +166,7 @@ impl TlsConfig {
     /// configuration has changed.
     pub(crate) fn trusts(&self, chain: &ClientChain) -> bool {
         let generation = self.generation();
-        if chain.verified_by.load(Ordering::Relaxed) == generation {
+        if chain.verified_generation.load(Ordering::Relaxed) == generation {
             return true;
         }
 
@@ -179,7 +179,9 @@ impl TlsConfig {
             return false;
         }
 
-        chain.verified_by.store(generation, Ordering::Relaxed);
+        chain
+            .verified_generation
+            .store(generation, Ordering::Relaxed);
         true
     }
 
@@ -243,7 +245,7 @@ impl ActiveTls {
             .allow_unauthenticated()
             .build()?;
         let is_renewable: fn(&CertificateDer<'_>) -> bool =
-            |certificate| certificate_user(certificate).is_some_and(|user| has_joined(&user));
+            |certificate| certificate_user(certificate).is_some_and(|user| is_joined_node(&user));
         let verifier: Arc<dyn ClientCertVerifier> = Arc::new(RenewableCertVerifier {
             inner: verifier,
             is_renewable,

@@ -202,7 +202,7 @@ impl TunnelRegistry {
                 after: DIAL_TIMEOUT,
             })??;
 
-        tokio::time::timeout(READY_TIMEOUT, session.ready(node))
+        tokio::time::timeout(READY_TIMEOUT, session.wait_until_ready(node))
             .await
             .map_err(|_| SessionOpenError::Timeout {
                 node: node.into(),
@@ -309,7 +309,7 @@ impl TunnelSession {
     }
 
     /// Waits for the agent's first frame, which says whether the target is ready.
-    async fn ready(&mut self, node: &str) -> Result<(), SessionOpenError> {
+    async fn wait_until_ready(&mut self, node: &str) -> Result<(), SessionOpenError> {
         let Ok(Some(message)) = self.incoming.message().await else {
             return Err(SessionOpenError::Closed { node: node.into() });
         };

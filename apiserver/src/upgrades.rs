@@ -36,7 +36,7 @@ const VERSION_KEY: &str = "/upgrade/version";
 /// Key of the last rollout.
 const ROLLOUT_KEY: &str = "/upgrade/rollout";
 /// Prefix of the keys with the last report of each host.
-const REPORTS: &str = upgrade_core::api::REPORT_KEYS;
+const REPORT_PREFIX: &str = upgrade_core::api::REPORT_KEYS;
 /// Maximum size of a report. Nodes must not fill the store.
 const MAX_REPORT_BYTES: usize = 8192;
 
@@ -57,7 +57,7 @@ pub fn cluster_version(snapshot: &Snapshot) -> u32 {
 pub fn without_upgrade_state(snapshot: Snapshot) -> Snapshot {
     snapshot
         .without_prefix(ROLLOUT_KEY.as_bytes())
-        .without_prefix(REPORTS.as_bytes())
+        .without_prefix(REPORT_PREFIX.as_bytes())
         .without_prefix(VERSION_KEY.as_bytes())
 }
 
@@ -70,13 +70,21 @@ fn read<T: DeserializeOwned>(snapshot: &Snapshot, key: &str) -> Option<T> {
 }
 
 /// Returns a transaction that replaces a value, unless it has changed since `snapshot`.
-fn replace(snapshot: &Snapshot, key: &str, value: &impl Serialize) -> Result<Txn, ApiError> {
+fn put_if_unchanged(
+    snapshot: &Snapshot,
+    key: &str,
+    value: &impl Serialize,
+) -> Result<Txn, ApiError> {
     let value = serde_json::to_vec(value).map_err(|error| errors::internal(&error.to_string()))?;
-    Ok(if_unchanged(Txn::put(key.to_owned(), value), snapshot, key))
+    Ok(require_unchanged(
+        Txn::put(key.to_owned(), value),
+        snapshot,
+        key,
+    ))
 }
 
 /// Adds the condition that `key` has not changed since `snapshot`.
-fn if_unchanged(txn: Txn, snapshot: &Snapshot, key: &str) -> Txn {
+fn require_unchanged(txn: Txn, snapshot: &Snapshot, key: &str) -> Txn {
     let condition = match snapshot.get(key.as_bytes()) {
         Some(stored) => Condition::Revision(stored.mod_revision),
         None => Condition::Absent,
@@ -85,7 +93,7 @@ fn if_unchanged(txn: Txn, snapshot: &Snapshot, key: &str) -> Txn {
 }
 
 fn read_report(snapshot: &Snapshot, host: &str) -> Option<Report> {
-    read(snapshot, &format!("{REPORTS}{host}"))
+    read(snapshot, &format!("{REPORT_PREFIX}{host}"))
 }
 
 /// Returns the upgrade state of the cluster. Its hosts are the servers, and the nodes that are not
@@ -267,8 +275,8 @@ impl ServerState {
             ..cluster.start(id, &request)
         };
 
-        let txn = replace(&snapshot, ROLLOUT_KEY, &rollout)?;
-        let mut txn = if_unchanged(txn, &snapshot, VERSION_KEY);
+        let txn = put_if_unchanged(&snapshot, ROLLOUT_KEY, &rollout)?;
+        let mut txn = require_unchanged(txn, &snapshot, VERSION_KEY);
         for key in reports_of_removed_hosts(&snapshot, &cluster) {
             txn.ops.push(Op::Delete { key });
         }
@@ -295,10 +303,14 @@ impl ServerState {
             _ => return Err(errors::bad_request("a host can only report about itself")),
         };
 
-        let key = format!("{REPORTS}{name}");
+        let key = format!("{REPORT_PREFIX}{name}");
         let snapshot = self.store.snapshot();
         let has_changed = read_report(&snapshot, &name).as_ref() != Some(&report);
-        if has_changed && !self.try_commit(replace(&snapshot, &key, &report)?).await? {
+        if has_changed
+            && !self
+                .try_commit(put_if_unchanged(&snapshot, &key, &report)?)
+                .await?
+        {
             return Err(errors::conflict(
                 "another report of this host was stored meanwhile; try again",
             ));
@@ -307,14 +319,14 @@ impl ServerState {
         // Record in the rollout that the host has finished.
         let mut rollout = snapshot
             .get(ROLLOUT_KEY.as_bytes())
-            .and_then(|stored| self.rollout.decode(&stored.value()));
+            .and_then(|stored| self.rollout_cache.decode(&stored.value()));
         if let Some(rollout) = &mut rollout
             && !rollout.done.contains(&name)
             && report.phase(rollout) == Some(&Phase::Done)
             && Arc::make_mut(rollout).record_done(&name, &report)
         {
             // After a conflict, the next report records it.
-            self.try_commit(replace(&snapshot, ROLLOUT_KEY, rollout.as_ref())?)
+            self.try_commit(put_if_unchanged(&snapshot, ROLLOUT_KEY, rollout.as_ref())?)
                 .await?;
         }
 
@@ -324,7 +336,8 @@ impl ServerState {
                 && !matches!(report.phase(&rollout), Some(Phase::Failed(_)))
         });
         let version = cluster_version(&snapshot);
-        // While a new binary is on trial, the response must prove that the host reaches a quorum.
+        // A host that has restarted with a new binary is "on trial" until it shows that the binary
+        // works. The response must then prove that the host reaches a quorum.
         let may_raise_version = report.server.is_some() && report.build.protocol > version;
         let needs_quorum = report.is_on_trial() || may_raise_version;
         if !has_order && !needs_quorum {
@@ -334,11 +347,16 @@ impl ServerState {
             });
         }
 
-        self.instruct(&name, &report.build.architecture).await
+        self.next_instruction(&name, &report.build.architecture)
+            .await
     }
 
     /// Raises the cluster version if it is time, and gives a host its turn if it may restart.
-    async fn instruct(&self, name: &str, architecture: &str) -> Result<Instruction, ApiError> {
+    async fn next_instruction(
+        &self,
+        name: &str,
+        architecture: &str,
+    ) -> Result<Instruction, ApiError> {
         let members = self.store.members().await;
         let snapshot = self.latest_snapshot().await?;
         let cluster = cluster(&snapshot, &members);
@@ -348,8 +366,8 @@ impl ServerState {
         };
 
         if let Some(version) = cluster.raised_version() {
-            let txn = replace(&snapshot, VERSION_KEY, &version)?;
-            let txn = if_unchanged(txn, &snapshot, ROLLOUT_KEY);
+            let txn = put_if_unchanged(&snapshot, VERSION_KEY, &version)?;
+            let txn = require_unchanged(txn, &snapshot, ROLLOUT_KEY);
             if self.try_commit(txn).await? {
                 instruction.cluster_version = version;
             }
@@ -368,10 +386,10 @@ impl ServerState {
         rollout.turn = Some(name.to_owned());
         let may_restart = cluster.may_restart(name)
             && self
-                .try_commit(replace(&snapshot, ROLLOUT_KEY, &rollout)?)
+                .try_commit(put_if_unchanged(&snapshot, ROLLOUT_KEY, &rollout)?)
                 .await?;
 
-        let sources = sources(
+        let sources = download_addresses(
             members
                 .iter()
                 .map(|member| self.store.addresses_of(member.id)),
@@ -388,7 +406,7 @@ impl ServerState {
 /// Merges the address lists of the servers: first the best address of each server, then the second
 /// best, and so on. The order matters because hosts of the previous release try the addresses
 /// sequentially.
-fn sources(servers: impl Iterator<Item = Vec<String>>) -> Vec<String> {
+fn download_addresses(servers: impl Iterator<Item = Vec<String>>) -> Vec<String> {
     let mut ranked: Vec<_> = servers
         .flat_map(|addresses| addresses.into_iter().enumerate())
         .collect();
@@ -399,8 +417,8 @@ fn sources(servers: impl Iterator<Item = Vec<String>>) -> Vec<String> {
 /// Returns the keys of the reports whose hosts have left the cluster.
 fn reports_of_removed_hosts(snapshot: &Snapshot, cluster: &Cluster) -> Vec<Bytes> {
     let mut keys = Vec::new();
-    for (key, _) in snapshot.prefix(REPORTS.as_bytes()) {
-        let name = String::from_utf8_lossy(&key[REPORTS.len()..]);
+    for (key, _) in snapshot.prefix(REPORT_PREFIX.as_bytes()) {
+        let name = String::from_utf8_lossy(&key[REPORT_PREFIX.len()..]);
         let is_removed = match name.strip_prefix("node/") {
             Some(node) => snapshot.get(&storage_keys::node_name(node)).is_none(),
             None => !cluster.hosts.contains_key(&*name),
@@ -430,7 +448,7 @@ mod tests {
     #[test]
     fn best_address_of_each_server_comes_first() {
         let servers = [["a-overlay", "a-private"], ["b-public", "b-overlay"]];
-        let merged = sources(
+        let merged = download_addresses(
             servers
                 .into_iter()
                 .map(|addresses| addresses.map(str::to_owned).to_vec()),

@@ -107,7 +107,7 @@ struct Subscriptions {
     /// Number of node topics. Pods are only parsed if there are any.
     node_topics: usize,
     /// Whether watches are suspended, because there is no leader.
-    no_leader: bool,
+    is_suspended: bool,
 }
 
 /// Event with its encoded lines.
@@ -165,7 +165,7 @@ impl WatchHub {
         let crd_key = plan.crd.as_ref().map(|crd| crd.key.clone());
 
         let mut subscriptions = self.subscriptions.lock();
-        if subscriptions.no_leader {
+        if subscriptions.is_suspended {
             return Err(WatchError::NoLeader);
         }
         subscriptions.add(topic.clone(), crd_key.clone(), queue.clone());
@@ -234,13 +234,13 @@ impl WatchHub {
             queue.close(revision);
         }
 
-        let was_suspended = std::mem::replace(&mut subscriptions.no_leader, true);
+        let was_suspended = std::mem::replace(&mut subscriptions.is_suspended, true);
         !was_suspended
     }
 
     /// Allows watches again. Returns `false` if the hub was not suspended.
     fn resume(&self) -> bool {
-        std::mem::replace(&mut self.subscriptions.lock().no_leader, false)
+        std::mem::replace(&mut self.subscriptions.lock().is_suspended, false)
     }
 }
 
@@ -292,10 +292,10 @@ impl Subscriptions {
 
     fn remove(&mut self, topic: &WatchTopic, crd_key: Option<&Bytes>, queue: &Arc<WatchQueue>) {
         if let Some(crd_key) = crd_key
-            && let Some(dependents) = self.by_crd.get_mut(crd_key)
+            && let Some(crd_queues) = self.by_crd.get_mut(crd_key)
         {
-            dependents.retain(|candidate| !Arc::ptr_eq(candidate, queue));
-            if dependents.is_empty() {
+            crd_queues.retain(|candidate| !Arc::ptr_eq(candidate, queue));
+            if crd_queues.is_empty() {
                 self.by_crd.remove(crd_key);
             }
         }
@@ -354,7 +354,7 @@ impl Subscriptions {
         visit(WatchTopic::Key(key.clone()));
 
         // The third slash ends "/group/resource/", and the fourth "/group/resource/namespace/".
-        for slash in slashes(key).skip(2).take(2) {
+        for slash in slash_positions(key).skip(2).take(2) {
             visit(WatchTopic::Prefix(key.slice(..=slash)));
         }
 
@@ -386,7 +386,7 @@ impl Subscriptions {
 }
 
 /// Returns the positions of the slashes in a key.
-fn slashes(key: &[u8]) -> impl Iterator<Item = usize> {
+fn slash_positions(key: &[u8]) -> impl Iterator<Item = usize> {
     key.iter()
         .enumerate()
         .filter(|(_, byte)| **byte == b'/')

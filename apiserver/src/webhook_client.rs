@@ -28,7 +28,7 @@ pub(crate) mod connector;
 /// Maximum number of concurrent webhook calls per API request.
 const MAX_INFLIGHT_CALLS: usize = 16;
 /// Maximum number of cached clients. When it is reached, all of them are dropped.
-const MAX_CLIENTS: usize = 128;
+const MAX_POOLS: usize = 128;
 /// Maximum size of a response.
 const MAX_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 /// Maximum length of an error response in a message.
@@ -37,7 +37,7 @@ const MAX_ERROR_BYTES: usize = 1024;
 /// HTTP clients of recently called webhooks.
 #[derive(Default)]
 pub(crate) struct WebhookClients {
-    clients: Mutex<HashMap<PoolKey, Arc<WebhookPool>>>,
+    pools: Mutex<HashMap<PoolKey, Arc<WebhookPool>>>,
 }
 
 /// Webhooks share connections if they have the same host and port, the same CA bundle and the same
@@ -83,13 +83,14 @@ impl WebhookClients {
     /// Calls one webhook. Errors have the same wording as in kube-apiserver.
     async fn call(&self, tunnels: &Arc<TunnelRegistry>, call: &WebhookCall) -> WebhookResponse {
         let uid = IdGenerator::new(&mut rand::rng()).uid();
-        let failed = |reason: String| WebhookError::Call(format!("Post {:?}: {reason}", call.url));
+        let call_error =
+            |reason: String| WebhookError::Call(format!("Post {:?}: {reason}", call.url));
 
         let request = self.post(tunnels, call, call.body(&uid));
         let (status, body) = match tokio::time::timeout(call.timeout, request).await {
             Ok(Ok(response)) => response,
-            Ok(Err(error)) => return Err(failed(hosthttp::with_causes(&*error))),
-            Err(_) => return Err(failed("context deadline exceeded".to_owned())),
+            Ok(Err(error)) => return Err(call_error(hosthttp::with_causes(&*error))),
+            Err(_) => return Err(call_error("context deadline exceeded".to_owned())),
         };
 
         if !status.is_success() {
@@ -143,21 +144,21 @@ impl WebhookClients {
             by_service: call.route != WebhookRoute::Host,
         };
 
-        let mut clients = self.clients.lock();
-        if let Some(pool) = clients.get(&key) {
+        let mut pools = self.pools.lock();
+        if let Some(pool) = pools.get(&key) {
             // The endpoints of the Service may have changed since the last call.
             pool.route.store(Arc::new(call.route.clone()));
             return Ok(pool.clone());
         }
 
-        if clients.len() >= MAX_CLIENTS {
-            clients.clear();
+        if pools.len() >= MAX_POOLS {
+            pools.clear();
         }
         let route = Arc::new(ArcSwap::from_pointee(call.route.clone()));
         let tls = cert_verifier::for_ca_bundle(&call.ca_bundle)?;
         let client = WebhookConnector::client(tunnels, route.clone(), tls);
         let pool = Arc::new(WebhookPool { client, route });
-        clients.insert(key, pool.clone());
+        pools.insert(key, pool.clone());
         Ok(pool)
     }
 }

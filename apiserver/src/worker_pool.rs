@@ -35,14 +35,14 @@ pub(crate) struct Aborted;
 struct SharedQueue {
     queue: Mutex<JobQueue>,
     /// Notified when a job may have become ready to run, or when the pool is closed.
-    added: Condvar,
+    changed: Condvar,
 }
 
 /// Waiting jobs.
 #[derive(Default)]
 struct JobQueue {
-    /// Jobs of administrators. They come first, and have a thread of their own.
-    admin: VecDeque<Arc<Job>>,
+    /// Jobs of [`WorkerQueue::Priority`]. They come first, and have a thread of their own.
+    priority: VecDeque<Arc<Job>>,
     /// Jobs of the other users.
     users: HashMap<UserKey, VecDeque<Arc<Job>>>,
     /// Users with waiting jobs, in the order of their turns.
@@ -54,6 +54,16 @@ struct JobQueue {
     closed: bool,
 }
 
+/// Queue in which a job waits for a thread.
+#[derive(Clone, Copy)]
+pub(crate) enum WorkerQueue {
+    /// Served before all other queues. It is for administrators, the server's own jobs, and jobs
+    /// that hold a lock.
+    Priority,
+    /// Queue of one ordinary user.
+    User(UserKey),
+}
+
 /// Identifies a user while that user has requests in flight.
 pub(crate) type UserKey = usize;
 
@@ -63,16 +73,16 @@ type Work = Box<dyn FnOnce() + Send>;
 struct Job(Mutex<Option<Work>>);
 
 /// Cancels a job that has not started when its caller stops waiting.
-struct RemoveOnDrop(Arc<Job>);
+struct CancelOnDrop(Arc<Job>);
 
 // === impl WorkerPool ===
 
 impl WorkerPool {
-    /// Runs a job on one of the threads. `user` is `None` for administrators. If the caller stops
-    /// waiting before the job has started, it never runs.
+    /// Runs a job on one of the threads. If the caller stops waiting before the job has started,
+    /// the job never runs.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
-        user: Option<UserKey>,
+        queue: WorkerQueue,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Aborted> {
         self.threads.get_or_init(|| self.shared.start_threads());
@@ -85,10 +95,10 @@ impl WorkerPool {
             let _ = done.send(work());
         });
         let job = Arc::new(Job(Mutex::new(Some(work))));
-        let _guard = RemoveOnDrop(job.clone());
+        let _guard = CancelOnDrop(job.clone());
 
-        self.shared.queue.lock().push(user, job);
-        self.shared.added.notify_all();
+        self.shared.queue.lock().push(queue, job);
+        self.shared.changed.notify_all();
         result.await.map_err(|_| Aborted)
     }
 }
@@ -96,7 +106,7 @@ impl WorkerPool {
 impl Drop for WorkerPool {
     fn drop(&mut self) {
         self.shared.queue.lock().closed = true;
-        self.shared.added.notify_all();
+        self.shared.changed.notify_all();
     }
 }
 
@@ -111,19 +121,20 @@ impl SharedQueue {
         for number in 0..=shared_threads {
             let shared = self.clone();
             let runtime = Handle::current();
-            let only_admin = number == shared_threads;
-            let body = move || {
+            let priority_only = number == shared_threads;
+            let thread_main = move || {
                 let _entered = runtime.enter();
-                if !only_admin && let Err(error) = rustix::process::setpriority_process(None, NICE)
+                if !priority_only
+                    && let Err(error) = rustix::process::setpriority_process(None, NICE)
                 {
                     tracing::debug!(%error, "cannot set the priority of a worker; keeping it");
                 }
-                shared.work(only_admin);
+                shared.work(priority_only);
             };
 
             if let Err(error) = std::thread::Builder::new()
                 .name("expensive".into())
-                .spawn(body)
+                .spawn(thread_main)
             {
                 tracing::error!(%error, "cannot start a thread for expensive requests");
             }
@@ -131,11 +142,11 @@ impl SharedQueue {
     }
 
     /// Runs jobs until the pool is dropped.
-    fn work(&self, only_admin: bool) {
+    fn work(&self, priority_only: bool) {
         let mut queue = self.queue.lock();
         while !queue.closed {
-            let Some((job, user)) = queue.pop(only_admin) else {
-                self.added.wait(&mut queue);
+            let Some((job, user)) = queue.pop(priority_only) else {
+                self.changed.wait(&mut queue);
                 continue;
             };
 
@@ -149,8 +160,8 @@ impl SharedQueue {
 
             queue = self.queue.lock();
             if let Some(user) = user {
-                queue.finished(user);
-                self.added.notify_all();
+                queue.mark_finished(user);
+                self.changed.notify_all();
             }
         }
     }
@@ -159,9 +170,9 @@ impl SharedQueue {
 // === impl JobQueue ===
 
 impl JobQueue {
-    fn push(&mut self, user: Option<UserKey>, job: Arc<Job>) {
-        let Some(user) = user else {
-            self.admin.push_back(job);
+    fn push(&mut self, queue: WorkerQueue, job: Arc<Job>) {
+        let WorkerQueue::User(user) = queue else {
+            self.priority.push_back(job);
             return;
         };
 
@@ -172,13 +183,13 @@ impl JobQueue {
         waiting.push_back(job);
     }
 
-    /// Returns the next job and its user, which is `None` for an administrator. After a user's job,
-    /// the caller must call [`Self::finished`].
-    fn pop(&mut self, only_admin: bool) -> Option<(Arc<Job>, Option<UserKey>)> {
-        if let Some(job) = self.admin.pop_front() {
+    /// Returns the next job and its user, which is `None` for a priority job. After a user's job,
+    /// the caller must call [`Self::mark_finished`].
+    fn pop(&mut self, priority_only: bool) -> Option<(Arc<Job>, Option<UserKey>)> {
+        if let Some(job) = self.priority.pop_front() {
             return Some((job, None));
         }
-        if only_admin {
+        if priority_only {
             return None;
         }
 
@@ -201,7 +212,7 @@ impl JobQueue {
         Some((job, Some(user)))
     }
 
-    fn finished(&mut self, user: UserKey) {
+    fn mark_finished(&mut self, user: UserKey) {
         self.running.retain(|running| *running != user);
     }
 }
@@ -214,7 +225,7 @@ impl Job {
     }
 }
 
-impl Drop for RemoveOnDrop {
+impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         // Free what the work has captured now. The empty job stays in the queue until its turn.
         drop(self.0.take());
@@ -239,12 +250,12 @@ mod tests {
         let order = Arc::default();
         let mut queue = JobQueue::default();
         for (user, name) in [
-            (Some(1), "a1"),
-            (Some(1), "a2"),
-            (Some(1), "a3"),
-            (Some(2), "b1"),
-            (None, "admin"),
-            (Some(2), "b2"),
+            (WorkerQueue::User(1), "a1"),
+            (WorkerQueue::User(1), "a2"),
+            (WorkerQueue::User(1), "a3"),
+            (WorkerQueue::User(2), "b1"),
+            (WorkerQueue::Priority, "admin"),
+            (WorkerQueue::User(2), "b2"),
         ] {
             queue.push(user, job(&order, name));
         }
@@ -260,7 +271,7 @@ mod tests {
         );
         while let Some((job, user)) = queue.pop(false) {
             job.take().expect("not started")();
-            queue.finished(user.expect("a user"));
+            queue.mark_finished(user.expect("a user"));
         }
         assert_eq!(*order.lock(), ["admin", "a1", "b1", "a2", "b2", "a3"]);
         assert!(queue.users.is_empty() && queue.turns.is_empty());
@@ -271,11 +282,11 @@ mod tests {
         let order = Arc::default();
         let mut queue = JobQueue::default();
         for user in [1, 1, 2] {
-            queue.push(Some(user), job(&order, "job"));
+            queue.push(WorkerQueue::User(user), job(&order, "job"));
         }
         let mut next = || queue.pop(false).and_then(|(_, user)| user);
         assert_eq!([next(), next(), next()], [Some(1), Some(2), None]);
-        queue.finished(1);
+        queue.mark_finished(1);
         assert!(queue.pop(false).is_some());
     }
 
@@ -283,7 +294,7 @@ mod tests {
     async fn abandoned_and_panicking_jobs_do_not_block_the_threads() {
         let pool = WorkerPool::default();
         let panicked = pool
-            .run(Some(1), || -> () {
+            .run(WorkerQueue::User(1), || -> () {
                 std::panic::resume_unwind(Box::new("bug"))
             })
             .await;
@@ -293,19 +304,19 @@ mod tests {
         let mut busy: Vec<_> = (0..MIN_SHARED_THREADS + 1)
             .map(|_| {
                 let never = never.clone();
-                Box::pin(pool.run(Some(1), move || never.lock().recv().is_err()))
+                Box::pin(pool.run(WorkerQueue::User(1), move || never.lock().recv().is_err()))
             })
             .collect();
         assert!(busy.iter_mut().all(|job| job.now_or_never().is_none()));
         // The last one has not started. It must not keep its memory until a thread is free.
         let kept = Arc::new(());
         let held = kept.clone();
-        let mut waiting = Box::pin(pool.run(Some(1), move || drop(held)));
+        let mut waiting = Box::pin(pool.run(WorkerQueue::User(1), move || drop(held)));
         assert!((&mut waiting).now_or_never().is_none());
         drop(waiting);
         assert_eq!(Arc::strong_count(&kept), 1);
         assert_eq!(
-            pool.run(None, || 5).await,
+            pool.run(WorkerQueue::Priority, || 5).await,
             Ok(5),
             "administrators do not wait"
         );

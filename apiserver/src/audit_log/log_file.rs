@@ -83,18 +83,18 @@ impl LogFile {
 
     fn rename_to_backup(&self, mut time: Timestamp) -> io::Result<()> {
         let (prefix, suffix) = self.backup_affixes();
-        let backup = |time: Timestamp| {
+        let backup_path = |time: Timestamp| {
             self.path
                 .with_file_name(format!("{prefix}{}{suffix}", time.strftime(TIME_FORMAT)))
         };
 
         // Two rotations in the same millisecond must not overwrite each other.
-        while backup(time).exists() {
+        while backup_path(time).exists() {
             time += SignedDuration::from_millis(1);
         }
 
         // Another program may have moved or removed the file.
-        atomic_file::ignore_not_found(fs::rename(&self.path, backup(time)))
+        atomic_file::ignore_not_found(fs::rename(&self.path, backup_path(time)))
     }
 
     /// Returns the parts of a rotated file's name before and after the time.

@@ -13,16 +13,16 @@ use super::execute::{MAX_INLINE_WORK, MAX_WORK};
 use crate::audit_log::{AUDIT_ID, AuditLog, PeerAddress, RequestAudit};
 use crate::response_body::ServerBody;
 use crate::server_state::ServerState;
-use crate::worker_pool::UserKey;
+use crate::worker_pool::WorkerQueue;
 
 /// Maximum length of an `Audit-ID` that a client chooses, in bytes.
-const MAX_AUDIT_ID: usize = 128;
+const MAX_AUDIT_ID_BYTES: usize = 128;
 
 /// State of a request that the audit policy logs.
 pub(super) struct Audited {
     pub(super) audit: Arc<RequestAudit>,
     /// Queue of the worker pool in which large bodies wait to be decoded.
-    pub(super) queue: Option<UserKey>,
+    pub(super) queue: WorkerQueue,
 }
 
 /// Starts the event of a request; `None` if the policy does not log it. `user` is `None` if
@@ -62,13 +62,13 @@ pub(super) async fn begin(
     Some(log.begin(id_header, event).await)
 }
 
-/// Returns the `Audit-ID` that the client chose, cut to [`MAX_AUDIT_ID`], or else a random ID.
+/// Returns the client's `Audit-ID`, cut to [`MAX_AUDIT_ID_BYTES`], or else a random ID.
 fn audit_id(headers: &HeaderMap) -> String {
     if let Some(value) = headers.get(AUDIT_ID)
         && let Ok(id) = value.to_str()
         && !id.is_empty()
     {
-        return id.get(..MAX_AUDIT_ID).unwrap_or(id).to_owned();
+        return id.get(..MAX_AUDIT_ID_BYTES).unwrap_or(id).to_owned();
     }
     IdGenerator::new(&mut rand::rng()).uid()
 }
@@ -121,7 +121,7 @@ impl ServerState {
     /// empty body if the worker pool fails too.
     async fn decode_body(
         &self,
-        queue: Option<UserKey>,
+        queue: WorkerQueue,
         size: usize,
         decode: impl Fn() -> AuditedBody + Send + 'static,
     ) -> AuditedBody {

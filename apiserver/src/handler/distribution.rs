@@ -23,7 +23,7 @@ use crate::sessions::{self, BodyEnd};
 const API_VERSION: &str = "docker-distribution-api-version";
 
 /// Whether the path belongs to the registry.
-pub(super) fn is_distribution(path: &str) -> bool {
+pub(super) fn is_registry_path(path: &str) -> bool {
     path.strip_prefix("/v2")
         .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
@@ -125,7 +125,7 @@ impl ServerState {
 
         response.map(|body| {
             let body = ServerBody::guarded_stream(body.map_err(BodyError::from), guard);
-            sessions::end_with(session, body, BodyEnd::Error)
+            sessions::end_on_revocation(session, body, BodyEnd::Error)
         })
     }
 }

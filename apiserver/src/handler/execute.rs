@@ -38,10 +38,10 @@ use crate::response_body::compression;
 use crate::server_state::{AuthenticatedUser, ServerState};
 use crate::streams::aggregated;
 use crate::watch_hub::WatchError;
-use crate::worker_pool::{Aborted, UserKey};
+use crate::worker_pool::{Aborted, WorkerQueue};
 use crate::{admin_handlers, health, openapi, streams};
 
-/// How long a read waits until this member has applied the requested revision.
+/// How long a read waits until this server has applied the requested revision.
 const REVISION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of times that a request is planned because of write conflicts.
 const MAX_PLANS: usize = 16;
@@ -61,7 +61,7 @@ const MAX_INLINE_START_BYTES: usize = 1 << 20;
 
 /// State that is carried over when a request is planned again.
 #[derive(Clone)]
-struct AttemptState {
+struct ExecutionState {
     progress: PlanProgress,
     /// Time and random numbers stay the same, so that the objects that webhooks have seen do not
     /// change.
@@ -70,205 +70,229 @@ struct AttemptState {
     /// Number of plans so far that called webhooks.
     webhook_calls: usize,
     /// Additional permit of an expensive request. `None` while the request is not expensive.
-    expensive: Option<Arc<InflightPermit>>,
+    expensive_permit: Option<Arc<InflightPermit>>,
     /// Whether the request holds a lock that requests of other users may wait for.
-    holds_lock: bool,
+    holds_quota_lock: bool,
+}
+
+/// Result of executing a plan that may have become outdated.
+enum Outcome {
+    /// The request is finished, successfully or not.
+    Respond(Response<ServerBody>),
+    /// The request must be planned again, on a newer snapshot.
+    Replan,
 }
 
 // === impl ServerState ===
 
 impl ServerState {
     /// Executes a request: forwards it to an aggregated API, responds from the state of this
-    /// server, or plans it. `body` is the body of a proxied request.
+    /// server, or plans it.
     ///
-    /// The futures of rare steps are boxed: this future has the size of its largest step, and each
-    /// request copies it.
+    /// The body is normally in `request`, and `proxy_body` is empty. For the subresource `proxy`,
+    /// it is the other way round, because that body is streamed to the backend.
+    ///
+    /// The futures of rare steps are boxed. Otherwise this future would be as large as its largest
+    /// step, and every request would pay for moving it.
     pub(super) async fn execute(
         self: &Arc<Self>,
         request: &mut ParsedRequest,
         parts: Parts,
-        body: ServerBody,
+        proxy_body: ServerBody,
         caller: &AuthenticatedUser,
     ) -> Response<ServerBody> {
         match aggregated::plan(self, request, caller) {
             Ok(Some(plan)) => {
-                let forwarding = aggregated::forward(self, plan, request, parts, body, caller);
+                let forwarding =
+                    aggregated::forward(self, plan, request, parts, proxy_body, caller);
                 return Box::pin(forwarding).await;
             }
+            // The path does not belong to an aggregated API.
             Ok(None) => {}
             Err(error) => return error.into_http(),
         }
 
         if is_server_endpoint(&request.info) {
-            return Box::pin(self.server_endpoint(request, caller)).await;
+            return Box::pin(self.serve_server_endpoint(request, caller)).await;
         }
-        self.plan_and_execute(request, parts, body, caller).await
+        self.plan_and_execute(request, parts, proxy_body, caller)
+            .await
     }
 
-    /// Plans a request and executes the plan. Repeats both after a write conflict.
+    /// Plans a request and executes the plan. Repeats both until there is a response.
     async fn plan_and_execute(
         self: &Arc<Self>,
         request: &mut ParsedRequest,
         mut parts: Parts,
-        body: ServerBody,
+        proxy_body: ServerBody,
         caller: &AuthenticatedUser,
     ) -> Response<ServerBody> {
         let mut consistency = request.required_consistency();
-        let mut attempt = AttemptState::new(caller);
-        let mut write_lock = None;
-        let mut attempts = 0;
+        let mut execution = ExecutionState::new(caller);
+        let mut quota_lock = None;
+        let mut plan_count = 0;
 
-        while attempts < MAX_PLANS {
-            attempts += 1;
-
+        while plan_count < MAX_PLANS {
             let snapshot = match self.snapshot(consistency, request, caller).await {
                 Ok(snapshot) => snapshot,
                 Err(error) => return error.into_http(),
             };
-            let plan = self.plan(&snapshot, request, caller, &mut attempt).await;
+            let plan = self.plan(&snapshot, request, caller, &mut execution).await;
+
+            // Webhook calls have their own limit, and do not count as conflicts.
+            if !matches!(plan, RequestPlan::CallWebhooks(_)) {
+                plan_count += 1;
+            }
+
+            // A write must not be refused, for example with 404, only because this server lags.
             if plan.needs_fresh_state(&request.info, consistency) {
                 consistency = Consistency::Latest;
                 continue;
             }
 
-            // Each arm yields the response, or continues with another plan.
-            return match plan {
+            // Writes that charge the same quota would conflict, so they take turns. The quota may
+            // change while this request waits for the lock, so plan again afterwards.
+            if let RequestPlan::Commit(commit) = &plan
+                && quota_lock.is_none()
+                && let Some(key) = contended_key(&commit.txn)
+            {
+                quota_lock = Some(self.write_locks.lock(key).await);
+                execution.holds_quota_lock = true;
+                continue;
+            }
+
+            // An arm that does not return leads to another plan.
+            match plan {
                 RequestPlan::Respond(response) => {
-                    self.respond(response, &request.headers, caller, attempt)
+                    return self.respond(response, &request.headers, caller, execution);
                 }
                 RequestPlan::Commit(commit) => {
-                    // Serialize the writes to a contended key. Other requests may write the key
-                    // while this request waits for the lock, so plan again afterwards.
-                    if write_lock.is_none()
-                        && let Some(key) = contended_key(&commit.txn)
-                    {
-                        write_lock = Some(self.write_locks.lock(key).await);
-                        attempt.holds_lock = true;
-                        continue;
+                    match self.commit_plan(commit, caller, &execution).await {
+                        Outcome::Respond(response) => return response,
+                        Outcome::Replan => {}
                     }
-
-                    let Some(response) = self.commit_plan(commit, caller, &attempt).await else {
-                        continue;
-                    };
-                    response
                 }
                 RequestPlan::CallWebhooks(calls) => {
-                    if !Box::pin(self.call_webhooks(calls, &mut attempt)).await {
-                        break;
+                    if let Err(error) = Box::pin(self.call_webhooks(calls, &mut execution)).await {
+                        return error.into_http();
                     }
-                    // Webhook calls have their own limit, and do not count as conflicts.
-                    attempts -= 1;
-                    continue;
                 }
                 RequestPlan::DeleteBatch(batch) => {
-                    Box::pin(self.delete_collection(request, caller, *batch, attempt)).await
+                    return Box::pin(self.delete_collection(request, caller, *batch, execution))
+                        .await;
                 }
-                // The watch would end immediately, and the client would retry.
-                RequestPlan::Watch(_) if self.stop.is_cancelled() => errors::stopping().into_http(),
                 RequestPlan::Watch(plan) => {
-                    let starting =
-                        self.start_watch(plan, snapshot.revision(), request, caller, &mut attempt);
-                    let response = match Box::pin(starting).await {
-                        Ok(Some(response)) => response,
-                        Ok(None) => continue,
+                    let revision = snapshot.revision();
+                    let start = self.start_watch(plan, revision, request, caller, &mut execution);
+                    match Box::pin(start).await {
+                        Ok(Outcome::Respond(response)) => {
+                            return streams::watch::upgrade_if_requested(
+                                self,
+                                &caller.limit,
+                                &request.headers,
+                                parts,
+                                response,
+                            );
+                        }
+                        Ok(Outcome::Replan) => {}
                         Err(error) => return error.into_http(),
-                    };
-                    let headers = &request.headers;
-                    streams::watch::upgrade_if_requested(
-                        self,
-                        &caller.limit,
-                        headers,
-                        parts,
-                        response,
-                    )
+                    }
                 }
                 RequestPlan::QueryHistory(plan) => {
-                    Box::pin(self.histories.respond(&self.tunnels, *plan))
-                        .await
-                        .into_http()
+                    let query = Box::pin(self.histories.respond(&self.tunnels, *plan));
+                    return query.await.into_http();
                 }
                 RequestPlan::QueryRouteErrors(plan) => {
-                    Box::pin(crate::route_errors::respond(&self.tunnels, *plan))
-                        .await
-                        .into_http()
+                    let query = Box::pin(crate::route_errors::respond(&self.tunnels, *plan));
+                    return query.await.into_http();
                 }
                 RequestPlan::QueryMetrics(plan) => {
-                    Box::pin(self.stats.respond(&self.tunnels, *plan))
-                        .await
-                        .into_http()
+                    let query = Box::pin(self.stats.respond(&self.tunnels, *plan));
+                    return query.await.into_http();
                 }
                 RequestPlan::Explain(plan) => {
-                    Box::pin(self.explain_plan(*plan, snapshot, request, caller, attempt)).await
+                    let answer =
+                        self.explain_or_simulate(*plan, snapshot, request, caller, execution);
+                    return Box::pin(answer).await;
                 }
                 RequestPlan::Connect(plan) => {
                     let guard = self
                         .metrics
                         .long_running(&request.info, caller.audit.clone());
                     parts.headers = std::mem::take(&mut request.headers);
-                    Box::pin(streams::serve_stream(self, *plan, parts, body, guard)).await
+                    let stream = streams::serve_stream(self, *plan, parts, proxy_body, guard);
+                    return Box::pin(stream).await;
                 }
-            };
+            }
         }
 
         too_many_conflicts().into_http()
     }
 
-    /// Commits the transaction of a plan. Returns `None` if the request must be planned again.
+    /// Commits the transaction of a plan, and renders the response.
     async fn commit_plan(
         self: &Arc<Self>,
         commit: CommitPlan,
         caller: &AuthenticatedUser,
-        attempt: &AttemptState,
-    ) -> Option<Response<ServerBody>> {
-        // Plan the other requests that are ready on this thread first, so that all share one sync.
-        // An idle thread continues immediately.
+        execution: &ExecutionState,
+    ) -> Outcome {
+        // Let the other ready requests on this thread plan their writes first, so that the store
+        // syncs all of them to disk at once. An idle thread continues immediately.
         tokio::task::yield_now().await;
-        let outcome = match self.store.commit(commit.txn).await {
-            Ok(outcome) => outcome,
-            Err(error) => return Some(commit_failure(&error).into_http()),
+        let txn_outcome = match self.store.commit(commit.txn).await {
+            Ok(txn_outcome) => txn_outcome,
+            Err(error) => return Outcome::Respond(commit_failure(&error).into_http()),
         };
 
-        let render = move || commit.reply.render(&outcome);
-        match self.run_inline_or_on_worker(caller, attempt, render).await {
-            Ok(CommitResponse::Respond(response)) => Some(response.into_http()),
-            Ok(CommitResponse::Retry) => None,
+        let render = move || commit.reply.render(&txn_outcome);
+        match self
+            .run_inline_or_on_worker(caller, execution, render)
+            .await
+        {
+            Ok(CommitResponse::Respond(response)) => Outcome::Respond(response.into_http()),
+            Ok(CommitResponse::Retry) => Outcome::Replan,
             // The write may have succeeded, so the client must not retry it blindly.
-            Err(Aborted) => Some(commit_failure(&CommitError::Unknown).into_http()),
+            Err(Aborted) => Outcome::Respond(commit_failure(&CommitError::Unknown).into_http()),
         }
     }
 
-    /// Computes an explanation or a simulation.
-    async fn explain_plan(
+    /// Computes an explanation (`orlop why`) or a simulation (`orlop plan`).
+    async fn explain_or_simulate(
         self: &Arc<Self>,
         plan: ExplainPlan,
         snapshot: Arc<Snapshot>,
         request: &ParsedRequest,
         caller: &AuthenticatedUser,
-        mut attempt: AttemptState,
+        mut execution: ExecutionState,
     ) -> Response<ServerBody> {
         let response = if plan.is_simulation {
-            // A simulation that waits for its turn must not keep the user's expensive writes
-            // waiting.
-            attempt.expensive = None;
-            crate::plans::respond(self, caller, snapshot, plan).await
+            // Release the permit. A simulation can wait long for a thread, and must not keep the
+            // user's expensive writes waiting meanwhile.
+            drop(execution.expensive_permit.take());
+            crate::simulations::respond(self, caller, snapshot, plan).await
         } else {
-            if let Err(error) = self.mark_expensive(caller, &mut attempt).await {
+            if let Err(error) = self.acquire_expensive_permit(caller, &mut execution).await {
                 return error.into_http();
             }
             crate::explanations::respond(self, caller, snapshot, plan).await
         };
-        self.respond(response, &request.headers, caller, attempt)
+        self.respond(response, &request.headers, caller, execution)
     }
 
-    /// Starts a watch that was planned at `revision`. Returns `None` if it must be planned again.
+    /// Starts a watch that was planned at `revision`.
     async fn start_watch(
         self: &Arc<Self>,
         plan: Box<WatchPlan>,
         revision: u64,
         request: &ParsedRequest,
         caller: &AuthenticatedUser,
-        attempt: &mut AttemptState,
-    ) -> Result<Option<Response<ServerBody>>, ApiError> {
+        execution: &mut ExecutionState,
+    ) -> Result<Outcome, ApiError> {
+        // A stopping server would end the watch at once, so refuse it.
+        if self.stop.is_cancelled() {
+            return Err(errors::stopping());
+        }
+
         let guard = self
             .metrics
             .long_running(&request.info, caller.audit.clone());
@@ -276,23 +300,23 @@ impl ServerState {
 
         // Catching up on many revisions is expensive.
         if revision.saturating_sub(plan.after) > MAX_INLINE_REVISIONS {
-            self.mark_expensive(caller, attempt).await?;
+            self.acquire_expensive_permit(caller, execution).await?;
         }
 
         let hub = self.hub.clone();
         let started = self
-            .run_inline_or_on_worker(caller, attempt, move || hub.watch(*plan))
+            .run_inline_or_on_worker(caller, execution, move || hub.watch(*plan))
             .await;
         let watcher = match started.map_err(|Aborted| errors::stopping())? {
             Ok(watcher) => watcher,
-            Err(error) => return Ok(Some(watch_error(error))),
+            Err(error) => return Ok(Outcome::Respond(watch_error(error))),
         };
 
-        if attempt.expensive.is_none() && watcher.start_bytes() > MAX_INLINE_START_BYTES {
-            // Free the memory while waiting for the permit.
+        if execution.expensive_permit.is_none() && watcher.start_bytes() > MAX_INLINE_START_BYTES {
+            // Free the watch's memory while waiting for the permit, and start over afterwards.
             drop(watcher);
-            self.mark_expensive(caller, attempt).await?;
-            return Ok(None);
+            self.acquire_expensive_permit(caller, execution).await?;
+            return Ok(Outcome::Replan);
         }
 
         let watcher = if needs_conversion {
@@ -302,27 +326,27 @@ impl ServerState {
         };
         let watcher = watcher
             .with_workers(self.workers.clone(), caller.limit.clone())
-            .with_start_permit(attempt.expensive.take())
+            .with_start_permit(execution.expensive_permit.take())
             .with_stop(self.stop.child_token().cancelled_owned());
         let head = watch_response(watcher.content_type(), Bytes::new());
         // The watch counts as a long-running request until its body is dropped.
-        Ok(Some(
-            head.map(|_| ServerBody::guarded_stream(watcher, guard)),
-        ))
+        let body = ServerBody::guarded_stream(watcher, guard);
+        Ok(Outcome::Respond(head.map(|_| body)))
     }
 
-    /// Deletes a collection in batches.
+    /// Deletes a collection in batches. The first batch is already planned, so each iteration
+    /// commits a batch and then plans the next.
     async fn delete_collection(
         self: &Arc<Self>,
         request: &ParsedRequest,
         caller: &AuthenticatedUser,
         mut batch: DeletionBatch,
-        mut attempt: AttemptState,
+        mut execution: ExecutionState,
     ) -> Response<ServerBody> {
-        // `attempts` counts the plans of the batch that starts at `position`.
         let mut deleted = DeletedObjects::default();
-        let mut attempts = 1;
+        // Where the current batch starts, and how often that batch has been planned.
         let mut position = batch.from.clone();
+        let mut plan_count = 1;
 
         loop {
             let txn = std::mem::take(&mut batch.txn);
@@ -346,61 +370,75 @@ impl ServerState {
                     let final_response = batch.record(&outcome, &mut deleted);
                     (final_response, deleted)
                 };
-                let result = self.run_inline_or_on_worker(caller, &attempt, record).await;
+                let result = self
+                    .run_inline_or_on_worker(caller, &execution, record)
+                    .await;
                 let Ok((response, deleted_so_far)) = result else {
                     return commit_failure(&CommitError::Unknown).into_http();
                 };
                 if let Some(response) = response {
                     return response
                         .into_http()
-                        .map(|body| body.with_expensive_permit(attempt.expensive));
+                        .map(|body| body.with_expensive_permit(execution.expensive_permit));
                 }
 
                 deleted = deleted_so_far;
                 position = next.unwrap_or(position);
-                attempts = 0;
-            }
-
-            // Plan the batch that starts at `position`.
-            if attempts >= MAX_PLANS {
+                plan_count = 1;
+            } else if plan_count < MAX_PLANS {
+                plan_count += 1;
+            } else {
                 return too_many_conflicts().into_http();
             }
-            attempts += 1;
-            attempt.progress.deletion_cursor = Some(position.clone());
-            batch = loop {
-                match self
-                    .plan(&self.store.snapshot(), request, caller, &mut attempt)
-                    .await
-                {
-                    RequestPlan::DeleteBatch(batch) => break *batch,
-                    RequestPlan::CallWebhooks(calls) => {
-                        if !self.call_webhooks(calls, &mut attempt).await {
-                            return too_many_conflicts().into_http();
-                        }
-                    }
-                    RequestPlan::Respond(response) => return response.into_http(),
-                    _ => {
-                        return errors::internal("unexpected plan while deleting a collection")
-                            .into_http();
-                    }
-                }
+
+            execution.progress.deletion_cursor = Some(position.clone());
+            batch = match self.plan_next_batch(request, caller, &mut execution).await {
+                Ok(batch) => batch,
+                Err(response) => return response.into_http(),
             };
         }
     }
 
-    /// Calls the webhooks that the plan needs. Returns `false` if the request has already called
-    /// webhooks too often.
-    async fn call_webhooks(&self, calls: WebhookCalls, attempt: &mut AttemptState) -> bool {
-        attempt.webhook_calls += 1;
-        if attempt.webhook_calls > MAX_WEBHOOK_CALLS {
-            return false;
+    /// Plans the batch that starts at the deletion cursor, and calls the webhooks that it needs.
+    /// The error is the response that ends the deletion.
+    async fn plan_next_batch(
+        self: &Arc<Self>,
+        request: &ParsedRequest,
+        caller: &AuthenticatedUser,
+        execution: &mut ExecutionState,
+    ) -> Result<DeletionBatch, ApiError> {
+        loop {
+            let snapshot = self.store.snapshot();
+            match self.plan(&snapshot, request, caller, execution).await {
+                RequestPlan::DeleteBatch(batch) => return Ok(*batch),
+                RequestPlan::CallWebhooks(calls) => self.call_webhooks(calls, execution).await?,
+                RequestPlan::Respond(response) => return Err(Box::new(response)),
+                _ => {
+                    return Err(errors::internal(
+                        "unexpected plan while deleting a collection",
+                    ));
+                }
+            }
+        }
+    }
+
+    /// Calls webhooks, and records their responses for the next plan. After
+    /// [`MAX_WEBHOOK_CALLS`], it fails with the same 409 as a request that is planned too often.
+    async fn call_webhooks(
+        &self,
+        calls: WebhookCalls,
+        execution: &mut ExecutionState,
+    ) -> Result<(), ApiError> {
+        execution.webhook_calls += 1;
+        if execution.webhook_calls > MAX_WEBHOOK_CALLS {
+            return Err(Box::new(too_many_conflicts()));
         }
 
-        let responses = &mut attempt.progress.webhook_responses;
+        let responses = &mut execution.progress.webhook_responses;
         self.webhooks
             .call_all(&self.tunnels, calls, responses)
             .await;
-        true
+        Ok(())
     }
 
     /// Plans a request on this thread, or in the worker pool if that takes too much work.
@@ -409,43 +447,45 @@ impl ServerState {
         snapshot: &Arc<Snapshot>,
         request: &ParsedRequest,
         caller: &AuthenticatedUser,
-        attempt: &mut AttemptState,
+        execution: &mut ExecutionState,
     ) -> RequestPlan {
         // The planner refuses to delete a Node that the servers need to reach each other.
         if request.info.method == Method::DELETE
             && request.info.resource == kinds::NODE.names.plural
         {
-            attempt.progress.protected_nodes = self.relay.protected_nodes();
+            execution.progress.protected_nodes = self.relay.protected_nodes();
         }
 
-        if attempt.expensive.is_none() && request.body.len() as u64 <= MAX_INLINE_WORK {
-            let planned = self.plan_within(MAX_INLINE_WORK, snapshot, request, caller, attempt);
+        if execution.expensive_permit.is_none() && request.body.len() as u64 <= MAX_INLINE_WORK {
+            let planned =
+                self.plan_with_work_limit(MAX_INLINE_WORK, snapshot, request, caller, execution);
             if let Ok(plan) = planned {
                 return plan;
             }
         }
-        Box::pin(self.plan_expensive(snapshot, request, caller, attempt)).await
+        Box::pin(self.plan_on_worker(snapshot, request, caller, execution)).await
     }
 
     /// Plans a request in the worker pool.
-    async fn plan_expensive(
+    async fn plan_on_worker(
         self: &Arc<Self>,
         snapshot: &Arc<Snapshot>,
         request: &ParsedRequest,
         caller: &AuthenticatedUser,
-        attempt: &mut AttemptState,
+        execution: &mut ExecutionState,
     ) -> RequestPlan {
-        if let Err(error) = self.mark_expensive(caller, attempt).await {
+        if let Err(error) = self.acquire_expensive_permit(caller, execution).await {
             return RequestPlan::Respond(*error);
         }
 
-        let queue = attempt.queue(caller);
+        let queue = execution.queue(caller);
         let state = self.clone();
         let snapshot = snapshot.clone();
         let request = request.clone();
         let caller = caller.clone();
-        let attempt = attempt.clone();
-        let plan = move || state.plan_within(MAX_WORK, &snapshot, &request, &caller, &attempt);
+        let execution = execution.clone();
+        let plan =
+            move || state.plan_with_work_limit(MAX_WORK, &snapshot, &request, &caller, &execution);
 
         match self.workers.run(queue, plan).await {
             Ok(Ok(plan)) => plan,
@@ -460,19 +500,19 @@ impl ServerState {
     }
 
     /// Marks the request as expensive. Waits if the user has too many expensive requests.
-    async fn mark_expensive(
+    async fn acquire_expensive_permit(
         &self,
         caller: &AuthenticatedUser,
-        attempt: &mut AttemptState,
+        execution: &mut ExecutionState,
     ) -> Result<(), ApiError> {
-        if attempt.expensive.is_some() {
+        if execution.expensive_permit.is_some() {
             return Ok(());
         }
 
         let Some(permit) = caller.limit.acquire_expensive().await else {
             return Err(self.too_many_requests());
         };
-        attempt.expensive = Some(Arc::new(permit));
+        execution.expensive_permit = Some(Arc::new(permit));
         Ok(())
     }
 
@@ -481,23 +521,23 @@ impl ServerState {
     async fn run_inline_or_on_worker<T: Send + 'static>(
         &self,
         caller: &AuthenticatedUser,
-        attempt: &AttemptState,
+        execution: &ExecutionState,
         compute: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Aborted> {
-        match attempt.expensive {
+        match execution.expensive_permit {
             None => Ok(compute()),
-            Some(_) => Box::pin(self.workers.run(attempt.queue(caller), compute)).await,
+            Some(_) => Box::pin(self.workers.run(execution.queue(caller), compute)).await,
         }
     }
 
     /// Runs the planner, and stops it if it needs more than `limit` units of work.
-    fn plan_within(
+    fn plan_with_work_limit(
         &self,
         limit: u64,
         snapshot: &Snapshot,
         request: &ParsedRequest,
         caller: &AuthenticatedUser,
-        attempt: &AttemptState,
+        execution: &ExecutionState,
     ) -> Result<RequestPlan, LimitExceeded> {
         let derived = self.derived.load();
         let config = self.config.load();
@@ -508,16 +548,16 @@ impl ServerState {
         };
 
         let plan = || {
-            let mut rng = StdRng::from_seed(attempt.seed);
+            let mut rng = StdRng::from_seed(execution.seed);
             let ids = &mut IdGenerator::new(&mut rng);
             work::limited(limit, || {
                 resume_request(
                     &cluster,
                     request,
                     &caller.user,
-                    attempt.now,
+                    execution.now,
                     ids,
-                    &attempt.progress,
+                    &execution.progress,
                 )
             })
         };
@@ -541,7 +581,7 @@ impl ServerState {
         mut response: CoreResponse,
         headers: &HeaderMap,
         caller: &AuthenticatedUser,
-        attempt: AttemptState,
+        execution: ExecutionState,
     ) -> Response<ServerBody> {
         // The audit log cannot read a compressed body.
         let should_compress = response.status == StatusCode::OK
@@ -559,7 +599,7 @@ impl ServerState {
         } else {
             response.into_http()
         };
-        response.map(|body| body.with_expensive_permit(attempt.expensive))
+        response.map(|body| body.with_expensive_permit(execution.expensive_permit))
     }
 
     /// Returns a snapshot with the consistency that a request needs.
@@ -569,40 +609,41 @@ impl ServerState {
         request: &ParsedRequest,
         caller: &AuthenticatedUser,
     ) -> Result<Arc<Snapshot>, ApiError> {
-        let (result, revision) = match consistency {
+        let revision = match consistency {
             Consistency::Any => return Ok(self.store.snapshot()),
-            Consistency::Latest => (self.store.linearizable_snapshot().await, 0),
-            Consistency::NotOlderThan(revision) | Consistency::Exact(revision) => {
-                let catch_up = self.store.wait_for_revision(revision, REVISION_TIMEOUT);
-                (catch_up.await, revision)
-            }
+            Consistency::Latest => return self.latest_snapshot().await,
+            Consistency::NotOlderThan(revision) | Consistency::Exact(revision) => revision,
         };
-        let current = result
+        let current = self
+            .store
+            .wait_for_revision(revision, REVISION_TIMEOUT)
+            .await
             .map_err(|error| read_failure(&error, self.store.snapshot().revision(), revision))?;
         if !matches!(consistency, Consistency::Exact(_)) {
             return Ok(current);
         }
 
-        // Rebuilding an old state can take long, so that is done in the worker pool.
+        // The store returns its current revision at once. It must rebuild an older revision, which
+        // can take long, so that is done in the worker pool.
         let store = self.store.clone();
-        let rebuild = move || store.snapshot_at(revision);
-        let rebuilt = if current.revision() == revision {
-            rebuild()
+        let read_revision = move || store.snapshot_at(revision);
+        let result = if current.revision() == revision {
+            read_revision()
         } else {
             self.workers
-                .run(caller.limit.user_key(), rebuild)
+                .run(caller.limit.worker_queue(), read_revision)
                 .await
                 .map_err(|Aborted| errors::stopping())?
         };
-        rebuilt.map_err(|_| continue_token::expired(&request.info.options.continue_token))
+        result.map_err(|_| continue_token::expired(&request.info.options.continue_token))
     }
 }
 
 // === impl AttemptState ===
 
-impl AttemptState {
-    fn new(caller: &AuthenticatedUser) -> AttemptState {
-        AttemptState {
+impl ExecutionState {
+    fn new(caller: &AuthenticatedUser) -> ExecutionState {
+        ExecutionState {
             progress: PlanProgress {
                 audit: caller.audit_annotations(),
                 ..PlanProgress::default()
@@ -610,18 +651,18 @@ impl AttemptState {
             now: Timestamp::now(),
             seed: rand::rng().random(),
             webhook_calls: 0,
-            expensive: None,
-            holds_lock: false,
+            expensive_permit: None,
+            holds_quota_lock: false,
         }
     }
 
-    /// Returns the worker queue for the jobs of this request. `None` is the administrators' queue.
-    fn queue(&self, caller: &AuthenticatedUser) -> Option<UserKey> {
+    /// Returns the worker queue for the jobs of this request.
+    fn queue(&self, caller: &AuthenticatedUser) -> WorkerQueue {
         // Other users may be waiting for the lock, so its holder runs with priority.
-        if self.holds_lock {
-            return None;
+        if self.holds_quota_lock {
+            return WorkerQueue::Priority;
         }
-        caller.limit.user_key()
+        caller.limit.worker_queue()
     }
 }
 
@@ -630,7 +671,7 @@ fn is_server_endpoint(info: &RequestInfo) -> bool {
     let path = &info.path;
     let is_metrics = path == "/metrics" || path == health::METRICS_PATH;
     !info.is_resource
-        && (is_metrics || openapi::is_openapi(path) || admin_handlers::is_admin_path(path))
+        && (is_metrics || openapi::is_openapi_path(path) || admin_handlers::is_admin_path(path))
 }
 
 /// Returns a response with these lines of a watch.

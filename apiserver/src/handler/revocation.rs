@@ -54,8 +54,11 @@ impl ServerState {
         }
     }
 
-    /// Checks the credential that has just authenticated a request.
-    pub(crate) fn check_request(&self, caller: &AuthenticatedUser) -> Result<(), Revocation> {
+    /// Checks whether the certificate of the caller is revoked. Callers without a certificate pass.
+    pub(crate) fn check_client_certificate(
+        &self,
+        caller: &AuthenticatedUser,
+    ) -> Result<(), Revocation> {
         let Some(credential) = &caller.credential else {
             return Ok(());
         };
@@ -91,7 +94,7 @@ impl ServerState {
         // Without a quorum, respond with 503, because 403 would make an agent join again.
         if revocation.may_be_stale() && !is_allowed(revocation) {
             self.latest_snapshot().await?;
-            let Err(confirmed) = self.check_request(caller) else {
+            let Err(confirmed) = self.check_client_certificate(caller) else {
                 return Ok(None);
             };
             revocation = confirmed;
@@ -122,7 +125,7 @@ impl ServerState {
         }
 
         match self.check_credential(credential) {
-            Err(revocation) if Some(revocation) != caller.tolerated => {
+            Err(revocation) if Some(revocation) != caller.tolerated_revocation => {
                 Err(Status::unauthorized().into())
             }
             _ => Ok(()),
@@ -172,7 +175,7 @@ impl ServerState {
 
         Some(self.sessions.open(SessionAccess {
             credential,
-            tolerated: caller.tolerated,
+            tolerated_revocation: caller.tolerated_revocation,
             request,
         }))
     }
@@ -188,12 +191,12 @@ impl ServerState {
 
             // The lock is not held during the checks, so that they delay no request.
             let entries = std::mem::take(&mut *self.sessions.entries.lock());
-            for (handle, access) in entries {
-                let Some(session) = handle.upgrade() else {
+            for (weak_session, access) in entries {
+                let Some(session) = weak_session.upgrade() else {
                     continue;
                 };
                 if self.is_session_valid(&access) {
-                    self.sessions.entries.lock().push((handle, access));
+                    self.sessions.entries.lock().push((weak_session, access));
                 } else {
                     tracing::debug!(
                         user = access.credential.user.name,
@@ -210,7 +213,7 @@ impl ServerState {
 
     fn is_session_valid(&self, access: &SessionAccess) -> bool {
         if let Err(revocation) = self.check_credential(&access.credential)
-            && Some(revocation) != access.tolerated
+            && Some(revocation) != access.tolerated_revocation
         {
             return false;
         }

@@ -24,21 +24,21 @@ impl ServerState {
         path: (&str, &str, &str),
         stored: Vec<Bytes>,
     ) -> Result<ConvertedObjects, Response> {
-        let revision = self.derived.load().crds().revision();
-        let cached = self.conversions.version(path, revision);
-        let mut cached = cached.lock().await;
+        let crd_revision = self.derived.load().crds().revision();
+        let cache = self.conversions.for_version(path, crd_revision);
+        let mut cache = cache.lock().await;
         // The CRDs may have changed while this task waited for the lock.
-        cached.clear_if_outdated(self.derived.load().crds().revision());
-        let missing: Vec<Bytes> = stored
+        cache.clear_if_outdated(self.derived.load().crds().revision());
+        let unconverted: Vec<Bytes> = stored
             .iter()
-            .filter(|stored| !cached.converted.contains_key(*stored))
+            .filter(|stored| !cache.converted.contains_key(*stored))
             .cloned()
             .collect();
 
         // Call the webhooks that the core asks for, until it has all responses.
         let mut responses = WebhookResponses::default();
         for _ in 0..MAX_WEBHOOK_CALLS {
-            match self.with_cluster(|cluster| convert(cluster, path, &missing, &responses)) {
+            match self.with_cluster(|cluster| convert(cluster, path, &unconverted, &responses)) {
                 ConversionStep::NeedsWebhooks(calls) => {
                     self.webhooks
                         .call_all(&self.tunnels, calls, &mut responses)
@@ -47,12 +47,12 @@ impl ServerState {
                 ConversionStep::Failed(response) => return Err(response),
                 ConversionStep::Done(converted) => {
                     for (original, object) in converted {
-                        cached.put(original, object);
+                        cache.put(original, object);
                     }
 
                     let mut objects = ConvertedObjects::default();
                     for original in stored {
-                        if let Some(object) = cached.converted.get(&original) {
+                        if let Some(object) = cache.converted.get(&original) {
                             objects.insert(original, object.clone());
                         }
                     }

@@ -13,7 +13,7 @@ use ring::hmac;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use zeroize::Zeroizing;
 
-use super::issue::{any_time, client_params, set_common_params};
+use super::issue::{client_params, set_common_params, unlimited_validity};
 use super::{CertificateAuthority, PkiError, Subject, issue_error};
 
 /// Start of an Ed25519 key in PKCS#8 format, followed by the seed (RFC 8410, section 10.3).
@@ -90,7 +90,7 @@ impl CertificateAuthority {
             uid: None,
             group: None,
         };
-        set_common_params(&mut params, &subject, any_time());
+        set_common_params(&mut params, &subject, unlimited_validity());
 
         let key = KeyPair::generate().map_err(error)?;
         let certificate = params

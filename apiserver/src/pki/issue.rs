@@ -85,7 +85,7 @@ impl CertificateAuthority {
         let mut params = CertificateParams::new(all_names)
             .map_err(|source| issue_error(subject.user, source))?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        self.issue(params, &subject, any_time())
+        self.issue(params, &subject, unlimited_validity())
     }
 
     /// Issues a client certificate for `user`, optionally in a group.
@@ -103,7 +103,7 @@ impl CertificateAuthority {
             uid: None,
             group,
         };
-        self.issue(client_params(), &subject, from_now(lifetime))
+        self.issue(client_params(), &subject, validity_from_now(lifetime))
     }
 
     /// Issues the administrator's certificate. It expires after [`ADMIN_LIFETIME`], but stays valid
@@ -135,7 +135,7 @@ impl CertificateAuthority {
             uid: None,
             group: Some(group),
         };
-        self.issue(client_params(), &subject, any_time())
+        self.issue(client_params(), &subject, unlimited_validity())
     }
 
     /// Issues a client certificate (PEM) for `subject`. Only the public key is taken from the
@@ -149,7 +149,7 @@ impl CertificateAuthority {
         subject: &Subject<'_>,
         lifetime: Duration,
     ) -> Result<String, PkiError> {
-        self.sign(request_pem, subject, from_now(lifetime))
+        self.sign(request_pem, subject, validity_from_now(lifetime))
     }
 
     /// Like [`Self::sign_client`], for a login. The certificate stays valid when the clock is set
@@ -182,7 +182,7 @@ impl CertificateAuthority {
         // Replace everything that the client has chosen, except its public key.
         let mut params = client_params();
         set_common_params(&mut params, subject, period);
-        self.add_cluster(&mut params);
+        self.add_cluster_id(&mut params);
         request.params = params;
 
         let certificate = request
@@ -193,7 +193,7 @@ impl CertificateAuthority {
 
     /// Adds the ID of a restored cluster to the subject, where
     /// [`admin_types::certificates::cluster_of`] reads it.
-    fn add_cluster(&self, params: &mut CertificateParams) {
+    fn add_cluster_id(&self, params: &mut CertificateParams) {
         if let Some(id) = self.cluster() {
             params
                 .distinguished_name
@@ -210,7 +210,7 @@ impl CertificateAuthority {
         let error = |source| issue_error(subject.user, source);
         let not_after = *period.end();
         set_common_params(&mut params, subject, period);
-        self.add_cluster(&mut params);
+        self.add_cluster_id(&mut params);
 
         let key = KeyPair::generate().map_err(error)?;
         let keys = self.current.load();
@@ -251,12 +251,12 @@ impl IssuedCert {
 /// It is for the CA, and for certificates whose key stays in the memory of a process that also
 /// holds the CA's key. An expiry would protect nothing there, and would make the cluster depend on
 /// clocks (ADR 033).
-pub(super) fn any_time() -> RangeInclusive<SystemTime> {
+pub(super) fn unlimited_validity() -> RangeInclusive<SystemTime> {
     SystemTime::UNIX_EPOCH..=SystemTime::from(NO_EXPIRY)
 }
 
 /// Returns a validity period from shortly before now until `lifetime` has passed.
-fn from_now(lifetime: Duration) -> RangeInclusive<SystemTime> {
+fn validity_from_now(lifetime: Duration) -> RangeInclusive<SystemTime> {
     let now = SystemTime::now();
     // Verifiers reject times before 1970, which a host without a clock would produce.
     let not_before = (now - BACKDATE).max(SystemTime::UNIX_EPOCH);
@@ -311,8 +311,8 @@ pub(super) fn ca_params() -> CertificateParams {
         KeyUsagePurpose::CrlSign,
         KeyUsagePurpose::DigitalSignature,
     ];
-    params.not_before = (*any_time().start()).into();
-    params.not_after = (*any_time().end()).into();
+    params.not_before = (*unlimited_validity().start()).into();
+    params.not_after = (*unlimited_validity().end()).into();
     params.use_authority_key_identifier_extension = true;
     params
 }

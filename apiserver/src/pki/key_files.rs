@@ -52,7 +52,10 @@ pub(super) fn read_keyring(dir: &Path) -> Result<Option<Keyring>, PkiError> {
 
 /// Reads the separate key files that exist before the first rotation. Missing keys are created,
 /// unless all keys existed before (`was_complete`).
-pub(super) fn first_keyring(dir: &Path, was_complete: bool) -> Result<Keyring, PkiError> {
+pub(super) fn load_or_create_initial_keyring(
+    dir: &Path,
+    was_complete: bool,
+) -> Result<Keyring, PkiError> {
     let cert_path = dir.join("ca.crt");
     if was_complete {
         let missing: Vec<&str> = ["ca.key", "sa.key", "ca.crt"]

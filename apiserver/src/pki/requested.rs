@@ -58,8 +58,8 @@ impl CertificateAuthority {
 
         let key = SubjectPublicKeyInfo::from_der(&request.public_key).map_err(error)?;
         let draft = params.signed_by(&key, &keys.issuer).map_err(error)?;
-        let certificate =
-            with_subject(draft.der(), subject(request), keys.issuer.key()).map_err(error)?;
+        let certificate = replace_subject(draft.der(), encode_subject(request), keys.issuer.key())
+            .map_err(error)?;
 
         let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
         Ok(pem::encode_config(
@@ -141,8 +141,8 @@ fn params(
 
 /// Encodes the subject as DER. It is rebuilt from the parsed attributes instead of being copied
 /// from the request, so that it contains only what approvers and signers have seen.
-fn subject(request: &CertificateRequest) -> Vec<u8> {
-    let others = request
+fn encode_subject(request: &CertificateRequest) -> Vec<u8> {
+    let other_attributes = request
         .other_attributes
         .iter()
         .map(|(oid, value)| (&oid[..], value));
@@ -150,7 +150,7 @@ fn subject(request: &CertificateRequest) -> Vec<u8> {
         .organizations
         .iter()
         .map(|group| (&ORGANIZATION[..], group));
-    let attributes = others
+    let attributes = other_attributes
         .chain(groups)
         .chain([(&COMMON_NAME[..], &request.common_name)]);
 
@@ -170,7 +170,7 @@ fn subject(request: &CertificateRequest) -> Vec<u8> {
 
 /// Replaces the subject of a certificate, and signs it again. rcgen cannot write a subject with
 /// several groups.
-fn with_subject(
+fn replace_subject(
     certificate: &[u8],
     subject: Vec<u8>,
     key: &KeyPair,
@@ -220,7 +220,7 @@ mod tests {
     use rustls::server::WebPkiClientVerifier;
 
     use super::*;
-    use crate::pki::issue::any_time;
+    use crate::pki::issue::unlimited_validity;
 
     fn issue(
         ca: &CertificateAuthority,
@@ -235,7 +235,7 @@ mod tests {
             public_key: KeyPair::generate().unwrap().subject_public_key_info(),
             ..CertificateRequest::default()
         };
-        ca.issue_requested(&request, &[usage.to_owned()], any_time())
+        ca.issue_requested(&request, &[usage.to_owned()], unlimited_validity())
     }
 
     #[test]
@@ -282,7 +282,7 @@ mod tests {
             ..CertificateRequest::default()
         };
         assert!(matches!(
-            ca.issue_requested(&request, &[], any_time()),
+            ca.issue_requested(&request, &[], unlimited_validity()),
             Err(PkiError::Reserved { .. })
         ));
 

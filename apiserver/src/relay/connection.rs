@@ -40,6 +40,14 @@ const REJECTED_INTERVAL: Duration = Duration::from_secs(10);
 type Reader = FramedRead<ReadHalf<TlsStream<TcpStream>>, LengthDelimitedCodec>;
 type Writer = FramedWrite<WriteHalf<TlsStream<TcpStream>>, LengthDelimitedCodec>;
 
+/// Result of an attempt to store a valid registration.
+#[derive(PartialEq, Eq)]
+enum WriteOutcome {
+    Stored,
+    /// The store was unavailable, or the write had a conflict.
+    Retry,
+}
+
 /// State of a connection after its first message.
 struct Connection<'a> {
     relay: &'a Relay,
@@ -114,8 +122,8 @@ pub(crate) async fn serve(
         replaced: Arc::default(),
     };
     tokio::select! {
-        ended = connection.read(reader) => return ended,
-        ended = connection.write(&mut writer, frames) => return ended,
+        result = connection.read(reader) => return result,
+        result = connection.write(&mut writer, frames) => return result,
         () = connection.replaced.notified() => return Ok(()),
         never = connection.store_registrations() => match never {},
         () = connection.wait_for_revocation() => {}
@@ -205,11 +213,13 @@ impl Connection<'_> {
         writer: &mut Writer,
         mut frames: mpsc::Receiver<Bytes>,
     ) -> io::Result<()> {
-        let mut lists = self.relay.peers.subscribe();
+        let mut peer_lists = self.relay.peers.subscribe();
         let mut sent_list = Arc::<PeerList>::default();
-        lists.mark_changed();
+        peer_lists.mark_changed();
 
         loop {
+            // Send queued frames until a peer list is due. The host is told whether a linearizable
+            // read has confirmed that list.
             let is_linearizable = tokio::select! {
                 Some(first) = frames.recv() => {
                     // Write all queued frames with a single flush.
@@ -220,13 +230,13 @@ impl Connection<'_> {
                     futures::SinkExt::<Bytes>::flush(writer).await?;
                     continue;
                 }
-                Ok(()) = lists.changed() => false,
+                Ok(()) = peer_lists.changed() => false,
                 () = self.confirmed.notified() => true,
             };
 
             // Read the list and its revision together: both change only under the channel's lock.
             let (list, revision) = {
-                let list = lists.borrow_and_update();
+                let list = peer_lists.borrow_and_update();
                 let revision = self.relay.revisions.lock().current.unwrap_or(list.revision);
                 (list.clone(), revision)
             };
@@ -247,26 +257,26 @@ impl Connection<'_> {
     /// Connects the host to the relay while it is in the peer list. Returns when its Node is known
     /// to be deleted.
     async fn wait_for_revocation(&self) {
-        let mut lists = self.relay.peers.subscribe();
+        let mut peer_lists = self.relay.peers.subscribe();
         let mut is_confirmed = false;
         loop {
-            let id = lists
+            let id = peer_lists
                 .borrow_and_update()
                 .hosts
                 .get(self.node)
                 .map(|host| host.id);
             let is_admitted = self.is_admitted();
-            self.set_id(if is_admitted { id } else { None });
+            self.set_route(if is_admitted { id } else { None });
 
             if is_admitted && is_confirmed {
                 // This cannot fail, because the relay keeps the sender alive.
-                let _ = lists.changed().await;
+                let _ = peer_lists.changed().await;
                 continue;
             }
 
             // Confirm with a linearizable read: the local state may lack a node that just joined.
             tokio::select! {
-                Ok(()) = lists.changed() => {}
+                Ok(()) = peer_lists.changed() => {}
                 snapshot = self.relay.store.linearizable_snapshot() => match snapshot {
                     Ok(snapshot) if !overlay_hosts::is_admitted(&snapshot, self.user) => return,
                     Ok(_) => {
@@ -285,7 +295,7 @@ impl Connection<'_> {
     }
 
     /// Routes the packets for `id` to this connection. `None` removes the route.
-    fn set_id(&self, id: Option<HostId>) {
+    fn set_route(&self, id: Option<HostId>) {
         let previous = self.id.send_replace(id);
         if previous == id {
             return;
@@ -305,8 +315,10 @@ impl Connection<'_> {
 
         // Add the new route, and close the node's older connection.
         let Some(id) = id else { return };
-        if let Some(earlier) = connections.insert(self.node.to_owned(), self.replaced.clone()) {
-            earlier.notify_one();
+        if let Some(older_connection) =
+            connections.insert(self.node.to_owned(), self.replaced.clone())
+        {
+            older_connection.notify_one();
         }
         if self.relays {
             queues.insert(id, self.queue.clone());
@@ -326,8 +338,8 @@ impl Connection<'_> {
                 continue;
             };
 
-            let outcome = self.store(&registration).await;
-            if outcome != Ok(true) {
+            let outcome = self.store_registration(&registration).await;
+            if outcome != Ok(WriteOutcome::Stored) {
                 // Make the next iteration try the same registration again.
                 registrations.mark_changed();
             }
@@ -341,28 +353,31 @@ impl Connection<'_> {
         }
     }
 
-    /// Stores a registration. Returns `false` if that must be retried, for example after a
-    /// conflict.
-    async fn store(&self, registration: &Registration) -> Result<bool, RegistrationError> {
+    /// Makes one attempt to store a registration. An error means that it is refused.
+    async fn store_registration(
+        &self,
+        registration: &Registration,
+    ) -> Result<WriteOutcome, RegistrationError> {
         let Relay { store, config, .. } = self.relay;
         let node = self.node;
         let snapshot = match store.linearizable_snapshot().await {
             Ok(snapshot) => snapshot,
             Err(error) => {
                 tracing::debug!(%error, node, "cannot read the overlay registration, will retry");
-                return Ok(false);
+                return Ok(WriteOutcome::Retry);
             }
         };
 
         let Some(txn) = overlay_hosts::register(&snapshot, config, self.user, registration)? else {
             // The stored registration is up to date.
-            return Ok(true);
+            return Ok(WriteOutcome::Stored);
         };
         match store.commit(txn).await {
-            Ok(outcome) => Ok(matches!(outcome, TxnOutcome::Committed { .. })),
+            Ok(TxnOutcome::Committed { .. }) => Ok(WriteOutcome::Stored),
+            Ok(_) => Ok(WriteOutcome::Retry),
             Err(error) => {
                 tracing::debug!(%error, node, "cannot store the overlay registration, will retry");
-                Ok(false)
+                Ok(WriteOutcome::Retry)
             }
         }
     }
@@ -370,7 +385,7 @@ impl Connection<'_> {
 
 impl Drop for Connection<'_> {
     fn drop(&mut self) {
-        self.set_id(None);
+        self.set_route(None);
     }
 }
 

@@ -21,8 +21,8 @@ pub(super) struct ListRevisions {
 /// The last computed difference between two lists. Nearly all connections need the same difference.
 #[derive(Default)]
 pub(super) struct LastUpdate {
-    earlier: Arc<PeerList>,
-    later: Arc<PeerList>,
+    old_list: Arc<PeerList>,
+    new_list: Arc<PeerList>,
     update: Arc<PeerListUpdate>,
 }
 
@@ -55,18 +55,18 @@ impl ListRevisions {
 // === impl LastUpdate ===
 
 impl LastUpdate {
-    /// Returns the update from `earlier` to `later`.
+    /// Returns the update from `old_list` to `new_list`.
     pub(super) fn between(
         &mut self,
-        earlier: &Arc<PeerList>,
-        later: &Arc<PeerList>,
+        old_list: &Arc<PeerList>,
+        new_list: &Arc<PeerList>,
     ) -> Arc<PeerListUpdate> {
         // An empty update is cheap to build, and must not evict the cached update.
-        if Arc::ptr_eq(earlier, later) {
+        if Arc::ptr_eq(old_list, new_list) {
             let changed = PeerList {
-                revision: later.revision,
-                key_generation: later.key_generation,
-                servers: later.servers.clone(),
+                revision: new_list.revision,
+                key_generation: new_list.key_generation,
+                servers: new_list.servers.clone(),
                 hosts: [].into(),
             };
             return Arc::new(PeerListUpdate {
@@ -75,12 +75,13 @@ impl LastUpdate {
             });
         }
 
-        let is_cached = Arc::ptr_eq(earlier, &self.earlier) && Arc::ptr_eq(later, &self.later);
+        let is_cached =
+            Arc::ptr_eq(old_list, &self.old_list) && Arc::ptr_eq(new_list, &self.new_list);
         if !is_cached {
-            let update = Arc::new(later.changes_since(earlier));
+            let update = Arc::new(new_list.changes_since(old_list));
             *self = LastUpdate {
-                earlier: earlier.clone(),
-                later: later.clone(),
+                old_list: old_list.clone(),
+                new_list: new_list.clone(),
                 update,
             };
         }
@@ -130,9 +131,12 @@ mod tests {
         let mut last = LastUpdate::default();
         let first = last.between(&lists[0], &lists[1]);
         assert!(Arc::ptr_eq(&first, &last.between(&lists[0], &lists[1])));
-        for earlier in &lists {
-            for later in &lists {
-                assert_eq!(*last.between(earlier, later), later.changes_since(earlier));
+        for old_list in &lists {
+            for new_list in &lists {
+                assert_eq!(
+                    *last.between(old_list, new_list),
+                    new_list.changes_since(old_list)
+                );
             }
         }
     }

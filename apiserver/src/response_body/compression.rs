@@ -33,8 +33,9 @@ pub(crate) fn accepts_gzip(headers: &HeaderMap) -> bool {
             let mut parts = coding.split(';').map(str::trim);
             let name = parts.next().unwrap_or_default();
             // A quality of zero means "not acceptable" (RFC 9110).
-            let refused = parts.any(|part| matches!(part, "q=0" | "q=0.0" | "q=0.00" | "q=0.000"));
-            name.eq_ignore_ascii_case("gzip") && !refused
+            let is_refused =
+                parts.any(|part| matches!(part, "q=0" | "q=0.0" | "q=0.00" | "q=0.000"));
+            name.eq_ignore_ascii_case("gzip") && !is_refused
         })
 }
 
@@ -63,7 +64,11 @@ type CompressedPart = (Bytes, Option<Box<CompressionState>>);
 /// Compresses a body while it is sent, so that the server holds no compressed copy for each slow
 /// client. The worker pool compresses one part at a time, once the client has received the previous
 /// part.
-pub(crate) fn gzip_stream(body: BodyChunks, pool: Arc<WorkerPool>, user: UserLimit) -> GzipStream {
+pub(crate) fn gzip_stream(
+    body: BodyChunks,
+    pool: Arc<WorkerPool>,
+    user_limit: UserLimit,
+) -> GzipStream {
     let chunks = match body {
         BodyChunks::One(bytes) => {
             let parts = bytes.chunks(PART_BYTES).map(|part| bytes.slice_ref(part));
@@ -79,7 +84,7 @@ pub(crate) fn gzip_stream(body: BodyChunks, pool: Arc<WorkerPool>, user: UserLim
     }));
 
     let parts = futures::stream::try_unfold(start, move |state| {
-        compress_part(state, pool.clone(), user.clone())
+        compress_part(state, pool.clone(), user_limit.clone())
     });
     Box::pin(parts.try_filter(|part| future::ready(!part.is_empty())))
 }
@@ -88,10 +93,12 @@ pub(crate) fn gzip_stream(body: BodyChunks, pool: Arc<WorkerPool>, user: UserLim
 async fn compress_part(
     state: Option<Box<CompressionState>>,
     pool: Arc<WorkerPool>,
-    user: UserLimit,
+    user_limit: UserLimit,
 ) -> Result<Option<CompressedPart>, BodyError> {
     let Some(state) = state else { return Ok(None) };
-    let part = pool.run(user.user_key(), move || state.next_part()).await?;
+    let part = pool
+        .run(user_limit.worker_queue(), move || state.next_part())
+        .await?;
     Ok(Some(part))
 }
 
@@ -136,8 +143,8 @@ mod tests {
         ];
         let body = BodyChunks::Many(chunks.map(Bytes::from).map(BodyChunk::from).into());
         let pool = Arc::default();
-        let user = InflightLimiter::default().user_limit(&User::anonymous());
-        let mut stream = gzip_stream(body.clone(), pool, user);
+        let user_limit = InflightLimiter::default().user_limit(&User::anonymous());
+        let mut stream = gzip_stream(body.clone(), pool, user_limit);
         let mut compressed = Vec::new();
         let mut parts = 0;
         while let Some(part) = stream.try_next().await.expect("compressed") {

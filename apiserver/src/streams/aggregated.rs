@@ -5,7 +5,7 @@ use apiserver_core::aggregator::{self, ForwardedRequest};
 use apiserver_core::errors::ApiError;
 use http::{Response, header, request::Parts};
 
-use super::proxy::{relay, take_upgrade, unreachable_backend};
+use super::proxy::{relay_response, take_upgrade, unreachable_backend};
 use crate::audit_log::AUDIT_ID;
 use crate::http_response::IntoHttp as _;
 use crate::response_body::ServerBody;
@@ -25,14 +25,14 @@ pub(crate) fn plan(
     })
 }
 
-/// Forwards the request and returns the server's response. `streamed` is the body, unless `request`
-/// contains it.
+/// Forwards the request and returns the server's response. The body is in `request`, except for the
+/// subresource `proxy`, whose body is streamed from `proxy_body`.
 pub(crate) async fn forward(
     state: &ServerState,
     mut forwarded: ForwardedRequest,
     request: &ParsedRequest,
     mut parts: Parts,
-    streamed: ServerBody,
+    proxy_body: ServerBody,
     caller: &AuthenticatedUser,
 ) -> Response<ServerBody> {
     // `take_upgrade` must inspect and edit the outgoing headers, so lend them to `parts`.
@@ -48,7 +48,7 @@ pub(crate) async fn forward(
     }
 
     let body = if request.body.is_empty() {
-        streamed
+        proxy_body
     } else {
         ServerBody::one(request.body.clone())
     };
@@ -65,7 +65,7 @@ pub(crate) async fn forward(
         Ok(headers) => {
             // The audit event is complete only when the response has ended.
             let guard = Box::new(caller.audit.clone());
-            relay(state, upgrade, response, headers, guard)
+            relay_response(state, upgrade, response, headers, guard)
         }
         Err(error) => error.into_http(),
     }

@@ -23,8 +23,8 @@ use crate::tunnel::{SessionReceiver, SessionSender};
 /// Maximum time for which a node may send nothing.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Answer of one node.
-struct Source {
+/// Progress of the search on one node.
+struct NodeSearch {
     node: String,
     /// Whether the caller may learn the name of the node.
     is_visible: bool,
@@ -68,26 +68,26 @@ pub(super) async fn serve(
         .collect();
     let sessions = future::join_all(opening).await;
 
-    let mut sources = Vec::new();
+    let mut searches = Vec::new();
     for (node, session) in plan.nodes.iter().zip(sessions) {
         let is_visible = match &plan.visible_nodes {
             Some(visible_nodes) => visible_nodes.contains(node),
             None => true,
         };
-        let mut source = Source {
+        let mut search = NodeSearch {
             node: node.clone(),
             is_visible,
             session: None,
             lines: VecDeque::new(),
         };
         match session {
-            Ok(session) => source.session = Some(session.split()),
-            Err(error) => source.fail(&error, &mut notices),
+            Ok(session) => search.session = Some(session.split()),
+            Err(error) => search.fail(&error, &mut notices),
         }
-        sources.push(source);
+        searches.push(search);
     }
 
-    let records = stream::unfold(Some(sources), next_chunk);
+    let records = stream::unfold(Some(searches), next_chunk);
     let chunks = stream::iter([notices])
         .chain(records)
         .filter(|chunk| future::ready(!chunk.is_empty()));
@@ -102,48 +102,50 @@ pub(super) async fn serve(
     response
 }
 
-/// Returns the records that are ready to be sent, and the sources for the next call. After the
-/// final record, the returned sources are `None`.
-async fn next_chunk(sources: Option<Vec<Source>>) -> Option<(Vec<u8>, Option<Vec<Source>>)> {
-    let mut sources = sources?;
-    let mut out = Vec::new();
+/// Returns the records that are ready to be sent, and the searches for the next call. After the
+/// final record, the returned searches are `None`.
+async fn next_chunk(
+    searches: Option<Vec<NodeSearch>>,
+) -> Option<(Vec<u8>, Option<Vec<NodeSearch>>)> {
+    let mut searches = searches?;
+    let mut output = Vec::new();
     loop {
         // The earliest line is known only when every node has a pending line or has finished.
-        if let Some(index) = sources.iter().position(Source::needs_lines) {
+        if let Some(index) = searches.iter().position(NodeSearch::needs_lines) {
             // Send what is ready before waiting for the node.
-            if !out.is_empty() {
-                return Some((out, Some(sources)));
+            if !output.is_empty() {
+                return Some((output, Some(searches)));
             }
-            if let Err(error) = sources[index].receive(&mut out).await {
-                sources[index].fail(&error, &mut out);
+            if let Err(error) = searches[index].receive(&mut output).await {
+                searches[index].fail(&error, &mut output);
             }
-        } else if let Some(line) = pop_earliest(&mut sources) {
-            Record::Line(line).write(&mut out);
+        } else if let Some(line) = pop_earliest(&mut searches) {
+            Record::Line(line).write(&mut output);
         } else {
-            Record::End.write(&mut out);
-            return Some((out, None));
+            Record::End.write(&mut output);
+            return Some((output, None));
         }
     }
 }
 
-fn pop_earliest(sources: &mut [Source]) -> Option<Line> {
-    let earliest_source = sources
+fn pop_earliest(searches: &mut [NodeSearch]) -> Option<Line> {
+    let earliest_search = searches
         .iter_mut()
-        .filter(|source| !source.lines.is_empty())
-        .min_by_key(|source| source.lines.front().map(|line| line.time))?;
-    earliest_source.lines.pop_front()
+        .filter(|search| !search.lines.is_empty())
+        .min_by_key(|search| search.lines.front().map(|line| line.time))?;
+    earliest_search.lines.pop_front()
 }
 
 // === impl Source ===
 
-impl Source {
+impl NodeSearch {
     /// Whether the node is still searching, but has no pending line.
     fn needs_lines(&self) -> bool {
         self.session.is_some() && self.lines.is_empty()
     }
 
-    /// Reads one frame. Queues its lines, and writes its notices to `out`.
-    async fn receive(&mut self, out: &mut Vec<u8>) -> Result<(), ReceiveError> {
+    /// Reads one frame. Queues its lines, and writes its notices to `output`.
+    async fn receive(&mut self, output: &mut Vec<u8>) -> Result<(), ReceiveError> {
         let Some((_, receiver)) = &mut self.session else {
             return Ok(());
         };
@@ -162,14 +164,14 @@ impl Source {
             match record.map_err(ReceiveError::Invalid)? {
                 Record::Line(line) => self.lines.push_back(line),
                 Record::End => self.session = None,
-                notice => notice.write(out),
+                notice => notice.write(output),
             }
         }
         Ok(())
     }
 
     /// Gives up on the node, and writes a record that tells the client.
-    fn fail(&mut self, error: &dyn std::error::Error, out: &mut Vec<u8>) {
+    fn fail(&mut self, error: &dyn std::error::Error, output: &mut Vec<u8>) {
         // The error is not logged, because it can quote a line of a container's log.
         tracing::debug!(node = self.node, "log search failed on a node; skipping it");
         self.session = None;
@@ -179,6 +181,6 @@ impl Source {
         } else {
             "lines may be missing, because a node did not answer; try again later".to_owned()
         };
-        Record::Silent { message }.write(out);
+        Record::Silent { message }.write(output);
     }
 }

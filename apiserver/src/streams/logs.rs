@@ -108,6 +108,7 @@ async fn send_messages(
     upgraded: Upgraded,
     mut lines: Lines,
     as_base64: bool,
+    // Held because dropping the sender would close the tunnel session.
     _session: SessionSender,
 ) {
     let (mut sink, mut incoming) = websocket::socket(upgraded).await.split();

@@ -27,7 +27,7 @@ mod websocket_channels;
 /// Protocol name for plain SPDY and for WebSocket channels.
 const PROTOCOL: &str = "portforward.k8s.io";
 /// Protocol name for SPDY inside WebSocket messages.
-const TUNNEL_PROTOCOL: &str = "SPDY/3.1+portforward.k8s.io";
+const SPDY_OVER_WEBSOCKET_PROTOCOL: &str = "SPDY/3.1+portforward.k8s.io";
 /// Maximum number of chunks per connection that wait to be sent to the agent. When the queue is
 /// full because the pod does not read, the client's other connections have to wait too.
 const QUEUE_LIMIT: usize = 8;
@@ -45,7 +45,7 @@ enum ForwardTransport {
     /// SPDY directly on the upgraded connection.
     Spdy,
     /// SPDY inside WebSocket messages.
-    Tunnel,
+    SpdyOverWebSocket,
     /// A pair of WebSocket channels for each port.
     Channels(ChannelEncoding),
 }
@@ -76,10 +76,10 @@ enum Shutdown {
 /// Output of one connection, to the client.
 trait ForwardOutput {
     /// Sends data of the connection. Returns `false` if the client has disconnected.
-    fn bytes(&self, bytes: &[u8]) -> impl Future<Output = bool> + Send;
-    /// Reports that the pod has closed its direction without an error. Returns `true` if the client
-    /// may still send data.
-    fn end(&self) -> impl Future<Output = bool> + Send;
+    fn send_data(&self, bytes: &[u8]) -> impl Future<Output = bool> + Send;
+    /// Reports that the pod has closed its direction without an error. Returns
+    /// [`Shutdown::Half`] if the client may still send data.
+    fn end(&self) -> impl Future<Output = Shutdown> + Send;
     /// Reports that the connection has failed.
     fn fail(&self, message: &str) -> impl Future<Output = ()> + Send;
 }
@@ -118,22 +118,22 @@ impl ForwardTransport {
         }
 
         let protocols = [
-            &[TUNNEL_PROTOCOL],
+            &[SPDY_OVER_WEBSOCKET_PROTOCOL],
             &websocket_channels::PROTOCOLS[..],
             &[PROTOCOL],
         ]
         .concat();
-        let accepted = websocket::accept(headers, &protocols)?;
-        if accepted.protocol == TUNNEL_PROTOCOL {
-            return Ok((ForwardTransport::Tunnel, accepted.response));
+        let handshake = websocket::accept(headers, &protocols)?;
+        if handshake.protocol == SPDY_OVER_WEBSOCKET_PROTOCOL {
+            return Ok((ForwardTransport::SpdyOverWebSocket, handshake.response));
         }
 
         // Channels cannot be opened later, so the query must name all ports.
-        let encoding = ChannelEncoding::from_protocol(accepted.protocol);
+        let encoding = ChannelEncoding::from_protocol(handshake.protocol);
         match ports.len() {
             0 => Err(errors::bad_request("query parameter \"port\" is required")),
             1..=websocket_channels::MAX_PORTS => {
-                Ok((ForwardTransport::Channels(encoding), accepted.response))
+                Ok((ForwardTransport::Channels(encoding), handshake.response))
             }
             _ => Err(errors::bad_request("too many ports")),
         }
@@ -145,8 +145,8 @@ impl ForwardTransport {
                 let (read, write) = spdy_connection::split(upgraded);
                 spdy::run(read, write, connector).await;
             }
-            ForwardTransport::Tunnel => {
-                let (write, read) = websocket::bytes(websocket::socket(upgraded).await);
+            ForwardTransport::SpdyOverWebSocket => {
+                let (write, read) = websocket::into_byte_streams(websocket::socket(upgraded).await);
                 spdy::run(BufReader::new(StreamReader::new(read)), write, connector).await;
             }
             ForwardTransport::Channels(encoding) => {
@@ -177,7 +177,7 @@ impl PodConnector {
     }
 
     /// Formats an error like the kubelet does.
-    fn failure(&self, port: u16, reason: &dyn std::fmt::Display) -> String {
+    fn failure_message(&self, port: u16, reason: &dyn std::fmt::Display) -> String {
         let PodTarget { name, uid, .. } = &*self.pod;
         format!("error forwarding port {port} to pod {name}, uid {uid}: {reason}")
     }
@@ -192,7 +192,7 @@ impl PodConnector {
     ) {
         let session = match self.dial(port).await {
             Ok(session) => session,
-            Err(error) => return output.fail(&self.failure(port, &error)).await,
+            Err(error) => return output.fail(&self.failure_message(port, &error)).await,
         };
         let (sender, mut receiver) = session.split();
 
@@ -223,18 +223,11 @@ impl PodConnector {
         let reason = loop {
             match receiver.next().await {
                 Ok(Some(frame::Frame::Data(bytes))) => {
-                    if !output.bytes(&bytes).await {
+                    if !output.send_data(&bytes).await {
                         return Shutdown::Full;
                     }
                 }
-                Ok(Some(frame::Frame::End(_))) => {
-                    let client_may_send = output.end().await;
-                    return if client_may_send {
-                        Shutdown::Half
-                    } else {
-                        Shutdown::Full
-                    };
-                }
+                Ok(Some(frame::Frame::End(_))) => return output.end().await,
                 Ok(Some(frame::Frame::Error(failure))) => break failure.message,
                 Ok(Some(_)) => {}
                 Ok(None) => break "connection closed by the node".to_owned(),
@@ -242,7 +235,7 @@ impl PodConnector {
             }
         };
 
-        output.fail(&self.failure(port, &reason)).await;
+        output.fail(&self.failure_message(port, &reason)).await;
         Shutdown::Full
     }
 }

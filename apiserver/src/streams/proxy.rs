@@ -34,8 +34,10 @@ mod page;
 
 /// Upgrade that a client requests.
 pub(super) struct RequestedUpgrade {
+    /// Yields the client's raw connection, once the response with status 101 is sent.
     connection: OnUpgrade,
     protocol: HeaderValue,
+    /// Cancelled when the client's access is revoked.
     session: Option<Session>,
 }
 
@@ -48,20 +50,20 @@ pub(super) async fn serve_proxy(
     body: ServerBody,
     guard: LongRunningGuard,
 ) -> Response<ServerBody> {
-    let client = take_upgrade(&mut parts);
+    let upgrade = take_upgrade(&mut parts);
     let result = tokio::select! {
         result = forward(state, node, &proxied, &parts, body) => result,
         () = state.stop.cancelled() => Err("the server is stopping".into()),
     };
-    let (backend_response, connection) = match result {
+    let (backend_response, close_on_drop) = match result {
         Ok(response) => response,
         Err(error) => return unreachable_backend(error),
     };
 
     let host = host(&parts);
     let headers = headers::response_headers(backend_response.headers(), &proxied, &host);
-    let guards = Box::new((connection, guard));
-    let response = relay(state, client, backend_response, headers, guards);
+    let guards = Box::new((close_on_drop, guard));
+    let response = relay_response(state, upgrade, backend_response, headers, guards);
     page::rewrite_links(response, proxied, host)
         .await
         .unwrap_or_else(unreachable_backend)
@@ -89,9 +91,9 @@ pub(super) fn take_upgrade(parts: &mut Parts) -> Option<RequestedUpgrade> {
 /// Passes a backend's response to the client, with these headers. The connections are joined only
 /// if both sides agree on an upgrade (CVE-2018-1002105). `guards` is dropped when the response or
 /// the upgraded connection ends.
-pub(super) fn relay(
+pub(super) fn relay_response(
     state: &ServerState,
-    client: Option<RequestedUpgrade>,
+    upgrade: Option<RequestedUpgrade>,
     mut backend_response: Response<Incoming>,
     headers: HeaderMap,
     guards: Box<dyn Send>,
@@ -110,17 +112,17 @@ pub(super) fn relay(
         return response;
     }
 
-    let (client, protocol) = match (client, headers::upgrade(backend_response.headers())) {
-        (Some(client), Some(protocol)) if is_same_protocol(&client.protocol, protocol) => {
-            (client, protocol.clone())
+    let (upgrade, protocol) = match (upgrade, headers::upgrade(backend_response.headers())) {
+        (Some(upgrade), Some(protocol)) if is_same_protocol(&upgrade.protocol, protocol) => {
+            (upgrade, protocol.clone())
         }
         _ => {
             let message = "backend switched to a protocol that was not requested";
             return unreachable_backend(message.into());
         }
     };
-    let backend = hyper::upgrade::on(&mut backend_response);
-    copy_upgraded(state, client, backend, guards);
+    let backend_upgrade = hyper::upgrade::on(&mut backend_response);
+    copy_upgraded(state, upgrade, backend_upgrade, guards);
 
     let mut response = Response::new(ServerBody::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
@@ -172,11 +174,11 @@ async fn forward(
 
     match &proxied.backend {
         ProxyBackend::Agent => {
-            let session = state
+            let tunnel = state
                 .tunnels
                 .open(node, session_request::Request::KubeletApi(KubeletApi {}))
                 .await?;
-            send(state, session.into_pipe(), request).await
+            send(state, tunnel.into_pipe(), request).await
         }
         ProxyBackend::Address { tls, ip, port } => {
             let dial = session_request::Request::Connect(Connect {
@@ -184,16 +186,16 @@ async fn forward(
                 port: (*port).into(),
             });
             let dialed = state.tunnels.open(node, dial).await;
-            let session = dialed.map_err(|error| format!("dial tcp {ip}:{port}: {error}"))?;
+            let tunnel = dialed.map_err(|error| format!("dial tcp {ip}:{port}: {error}"))?;
             if !*tls {
-                return send(state, session.into_pipe(), request).await;
+                return send(state, tunnel.into_pipe(), request).await;
             }
 
             // The certificate is not verified. The node's tunnel and the pod's address identify the
             // backend, and most backends have self-signed certificates.
             let connector = TlsConnector::from(Arc::new(cert_verifier::for_any_certificate()?));
             let stream = connector
-                .connect(ServerName::IpAddress((*ip).into()), session.into_pipe())
+                .connect(ServerName::IpAddress((*ip).into()), tunnel.into_pipe())
                 .await?;
             send(state, stream, request).await
         }
@@ -239,21 +241,21 @@ async fn send(
 /// access is revoked.
 fn copy_upgraded(
     state: &ServerState,
-    client: RequestedUpgrade,
-    backend: OnUpgrade,
+    upgrade: RequestedUpgrade,
+    backend_upgrade: OnUpgrade,
     guards: Box<dyn Send>,
 ) {
     let RequestedUpgrade {
-        connection: client,
+        connection: client_upgrade,
         session,
         ..
-    } = client;
+    } = upgrade;
     let stop = state.stop.clone();
 
     let task = async move {
         let _guards = guards;
         let copy = async {
-            match tokio::try_join!(client, backend) {
+            match tokio::try_join!(client_upgrade, backend_upgrade) {
                 Ok((client, backend)) => {
                     let mut client = TokioIo::new(client);
                     let mut backend = TokioIo::new(backend);

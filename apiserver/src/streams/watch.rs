@@ -49,7 +49,7 @@ pub(crate) fn upgrade_if_requested(
             "this user has too many watches over WebSocket; close some, or watch over HTTP";
         return ApiError::from(Status::too_many_requests(message, 1)).into_http();
     };
-    let Ok(permit) = state.websocket_watches.clone().try_acquire_owned() else {
+    let Ok(server_permit) = state.websocket_watches.clone().try_acquire_owned() else {
         let message = "too many watches over WebSocket, please try again later";
         return ApiError::from(Status::too_many_requests(message, 1)).into_http();
     };
@@ -60,11 +60,11 @@ pub(crate) fn upgrade_if_requested(
         .is_some_and(|value| value == JSON);
     let session = parts.extensions.get::<Session>().cloned();
     let upgrade = hyper::upgrade::on(http::Request::from_parts(parts, ()));
-    let events = sessions::end_with(session, watch.into_body(), BodyEnd::Normal);
+    let events = sessions::end_on_revocation(session, watch.into_body(), BodyEnd::Normal);
 
     let server = state.clone();
     let task = async move {
-        let _permits = (permit, user_permit);
+        let _permits = (server_permit, user_permit);
         let serve = async {
             let upgraded = match upgrade.await {
                 Ok(upgraded) => upgraded,
@@ -108,7 +108,7 @@ async fn send_events(
                 let chunk = frame.into_data().unwrap_or_default();
                 encoder::split_events(chunk, is_json)
                     .into_iter()
-                    .map(|event| message(event, is_json))
+                    .map(|event| event_message(event, is_json))
                     .collect()
             }
             received = socket.next() => {
@@ -141,7 +141,7 @@ async fn send_events(
     }
 }
 
-fn message(event: Bytes, is_json: bool) -> Message {
+fn event_message(event: Bytes, is_json: bool) -> Message {
     if is_json && let Ok(text) = Utf8Bytes::try_from(event.clone()) {
         return Message::Text(text);
     }

@@ -51,7 +51,7 @@ pub(super) fn accept(
     headers: &HeaderMap,
     protocols: &[&'static str],
 ) -> Result<WebSocketHandshake, ApiError> {
-    let mut response = accept_key(headers)?;
+    let mut response = handshake_response(headers)?;
     let Some(protocol) = protocols.iter().find(|name| is_offered(headers, name)) else {
         let mut names = protocols.to_vec();
         names.retain(|name| !name.is_empty());
@@ -91,7 +91,7 @@ fn first_offered_protocol(headers: &HeaderMap) -> Option<HeaderValue> {
 /// the response. It names the client's first protocol, because browsers fail if they offer
 /// protocols and none is chosen.
 pub(super) fn accept_any(headers: &HeaderMap) -> Result<Response<ServerBody>, ApiError> {
-    let mut response = accept_key(headers)?;
+    let mut response = handshake_response(headers)?;
     if let Some(protocol) = first_offered_protocol(headers) {
         response
             .headers_mut()
@@ -102,7 +102,7 @@ pub(super) fn accept_any(headers: &HeaderMap) -> Result<Response<ServerBody>, Ap
 
 /// Validates upgrade, key and version, and returns the response with `Sec-WebSocket-Accept`, but
 /// without a protocol.
-fn accept_key(headers: &HeaderMap) -> Result<Response<ServerBody>, ApiError> {
+fn handshake_response(headers: &HeaderMap) -> Result<Response<ServerBody>, ApiError> {
     if !is_requested(headers) {
         return Err(errors::bad_request("Upgrade request required"));
     }
@@ -173,7 +173,7 @@ pub(super) async fn close(mut sink: impl Sink<Message, Error = tungstenite::Erro
 
 /// Turns a WebSocket into a sink and a stream of bytes. Writing an empty buffer closes the
 /// WebSocket. Incoming messages that are not binary are skipped.
-pub(super) fn bytes(
+pub(super) fn into_byte_streams(
     socket: Socket,
 ) -> (
     impl Sink<Bytes, Error = io::Error> + Unpin,

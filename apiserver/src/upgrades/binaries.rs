@@ -20,7 +20,7 @@ use upgrade_core::gzip;
 use crate::response_body::compression::accepts_gzip;
 
 /// Name of the file that all uploads share, so that abandoned uploads cannot fill the disk.
-const UPLOAD: &str = "upload";
+const UPLOAD_FILE: &str = "upload";
 
 /// Handles `GET`, `PUT` and `POST` of `DIGEST/OFFSET`.
 pub(super) async fn handle(
@@ -42,9 +42,9 @@ pub(super) async fn handle(
                 header::CONTENT_ENCODING,
                 HeaderValue::from_static(gzip::ENCODING),
             ));
-            blocking(move || gzip::compress(&read_chunk(&path, offset)?)).await?
+            run_blocking(move || gzip::compress(&read_chunk(&path, offset)?)).await?
         }
-        Method::GET => blocking(move || read_chunk(&path, offset)).await?,
+        Method::GET => run_blocking(move || read_chunk(&path, offset)).await?,
         Method::PUT => {
             let is_compressed = headers.contains_key(header::CONTENT_ENCODING);
             let write = move || {
@@ -55,12 +55,13 @@ pub(super) async fn handle(
                 };
                 write_chunk(&dir, offset, &chunk)
             };
-            blocking(write).await?;
+            run_blocking(write).await?;
             Vec::new()
         }
         Method::POST => {
             let binary = Binary {
                 digest: digest.to_owned(),
+                // In a `POST`, the number in the path is the total size.
                 size: offset,
                 ..Binary::default()
             };
@@ -94,8 +95,8 @@ pub(super) async fn complete(dir: PathBuf, binary: Binary) -> Result<(), ApiErro
         return Err(errors::bad_request("digest: must be 64 hexadecimal digits"));
     }
 
-    blocking(move || {
-        let upload = dir.join(UPLOAD);
+    run_blocking(move || {
+        let upload = dir.join(UPLOAD_FILE);
         let target = dir.join(&binary.digest);
         if target.exists() {
             return Ok(());
@@ -131,7 +132,7 @@ fn write_chunk(dir: &Path, offset: u64, chunk: &[u8]) -> io::Result<()> {
         .write(true)
         .create(true)
         .truncate(offset == 0)
-        .open(dir.join(UPLOAD))?;
+        .open(dir.join(UPLOAD_FILE))?;
     file.write_all_at(chunk, offset)?;
 
     // Sync each chunk. Otherwise the next sync of the Raft log could wait for the whole binary.
@@ -139,7 +140,7 @@ fn write_chunk(dir: &Path, offset: u64, chunk: &[u8]) -> io::Result<()> {
 }
 
 /// Runs file operations on a blocking thread, and converts their error to a response.
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, ApiError> {
     let result = match tokio::task::spawn_blocking(work).await {

@@ -24,9 +24,9 @@ struct QueuedEvents {
     /// Total size of the events in `batches`.
     bytes: usize,
     /// Whether events were dropped, so that the watch must end.
-    aborted: bool,
+    is_aborted: bool,
     /// Revision at which the queue was closed. `None` while the queue accepts events.
-    closed: Option<u64>,
+    closed_at: Option<u64>,
     waker: Option<Waker>,
 }
 
@@ -38,7 +38,7 @@ pub(super) enum QueueItem {
     /// The queue is empty and closed. It contained all events up to this revision.
     Closed(u64),
     /// The queue was too full, or the state was replaced. All queued events were dropped.
-    Overflowed,
+    Aborted,
 }
 
 // === impl WatchQueue ===
@@ -47,7 +47,7 @@ impl WatchQueue {
     /// Adds a batch and wakes the watch. If the queue is full, aborts the watch instead.
     pub(super) fn put(&self, batch: &Arc<EventBatch>) {
         let mut queue = self.0.lock();
-        if queue.aborted || queue.closed.is_some() {
+        if queue.is_aborted || queue.closed_at.is_some() {
             return;
         }
 
@@ -64,7 +64,7 @@ impl WatchQueue {
     /// Stops accepting events. The watch ends after it has sent the queued events.
     pub(super) fn close(&self, revision: u64) {
         let mut queue = self.0.lock();
-        queue.closed.get_or_insert(revision);
+        queue.closed_at.get_or_insert(revision);
         wake(queue);
     }
 
@@ -78,8 +78,8 @@ impl WatchQueue {
     /// Removes the oldest batch.
     pub(super) fn take(&self, waker: &Waker) -> QueueItem {
         let mut queue = self.0.lock();
-        if queue.aborted {
-            return QueueItem::Overflowed;
+        if queue.is_aborted {
+            return QueueItem::Aborted;
         }
 
         if let Some(batch) = queue.batches.pop_front() {
@@ -87,7 +87,7 @@ impl WatchQueue {
             queue.bytes -= batch.bytes;
             return QueueItem::Batch(batch);
         }
-        if let Some(revision) = queue.closed {
+        if let Some(revision) = queue.closed_at {
             return QueueItem::Closed(revision);
         }
 
@@ -113,7 +113,7 @@ fn wake(mut queue: MutexGuard<'_, QueuedEvents>) {
 
 impl QueuedEvents {
     fn abort(&mut self) {
-        self.aborted = true;
+        self.is_aborted = true;
         self.batches = VecDeque::new();
     }
 }

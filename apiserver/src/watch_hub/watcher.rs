@@ -61,16 +61,16 @@ pub(crate) struct WatchStream {
     /// Time of the next bookmark. Unused if the watch requests no bookmarks.
     bookmark: Pin<Box<Sleep>>,
     /// Timeout of the watch.
-    end: Pin<Box<Sleep>>,
+    timeout: Pin<Box<Sleep>>,
     /// Completes when the server stops.
     stop: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     /// Converter for objects, if conversion needs a webhook.
     converter: Option<Box<dyn Convert>>,
-    converting: Option<PendingConversion>,
+    pending_conversion: Option<PendingConversion>,
     /// Threads for expensive requests, and the user of the watch.
     workers: Option<(Arc<WorkerPool>, UserLimit)>,
     /// Lines that these threads are encoding.
-    encoding: Option<BoxFuture<'static, Result<Vec<Bytes>, Aborted>>>,
+    pending_encoding: Option<BoxFuture<'static, Result<Vec<Bytes>, Aborted>>>,
     /// Permit of an expensive request, released when the initial objects and the backlog are sent.
     start_permit: Option<Arc<InflightPermit>>,
 }
@@ -102,7 +102,7 @@ impl WatchStream {
         let history_revision = history.newest.max(plan.after);
         let now = Instant::now();
         let initial = std::mem::take(&mut plan.initial);
-        let end = now + plan.timeout.unwrap_or_else(default_timeout);
+        let deadline = now + plan.timeout.unwrap_or_else(default_timeout);
         WatchStream {
             subscription,
             plan: Arc::new(plan),
@@ -112,12 +112,12 @@ impl WatchStream {
             backlog: history.events.into_iter(),
             history_revision,
             bookmark: Box::pin(tokio::time::sleep_until(now + BOOKMARK_INTERVAL)),
-            end: Box::pin(tokio::time::sleep_until(end)),
+            timeout: Box::pin(tokio::time::sleep_until(deadline)),
             stop: None,
             converter: None,
-            converting: None,
+            pending_conversion: None,
             workers: None,
-            encoding: None,
+            pending_encoding: None,
             start_permit: None,
         }
     }
@@ -179,17 +179,17 @@ impl WatchStream {
             }
 
             // Finish the work in progress first, so that the events stay in order.
-            if self.converting.is_some() {
-                ready!(self.poll_converted(context));
+            if self.pending_conversion.is_some() {
+                ready!(self.poll_conversion(context));
                 continue;
             }
-            if let Some(encoding) = &mut self.encoding {
+            if let Some(encoding) = &mut self.pending_encoding {
                 match ready!(encoding.as_mut().poll(context)) {
                     Ok(lines) => self.lines.extend(lines),
                     // The server is stopping.
                     Err(Aborted) => self.is_ending = true,
                 }
-                self.encoding = None;
+                self.pending_encoding = None;
                 continue;
             }
 
@@ -216,9 +216,10 @@ impl WatchStream {
                     Some(encoding) => return Poll::Ready(Some(batch.unfiltered_lines(encoding))),
                     None => self.push_batch(&batch),
                 },
-                // The hub may be behind the history.
+                // The backlog may have reached a later revision than the hub, and the last
+                // bookmark must not go backwards.
                 QueueItem::Closed(revision) => self.finish(revision.max(self.history_revision)),
-                QueueItem::Overflowed => {
+                QueueItem::Aborted => {
                     let (group, _, resource) = self.plan.path();
                     tracing::debug!(group, resource, "watch has missed events; ending it");
                     self.is_ending = true;
@@ -322,8 +323,8 @@ impl WatchStream {
             Some((workers, user)) if bytes > MAX_INLINE_BYTES => {
                 let workers = workers.clone();
                 let user = user.clone();
-                self.encoding = Some(Box::pin(async move {
-                    workers.run(user.user_key(), encode).await
+                self.pending_encoding = Some(Box::pin(async move {
+                    workers.run(user.worker_queue(), encode).await
                 }));
             }
             _ => self.lines.extend(encode()),
@@ -347,7 +348,7 @@ impl WatchStream {
         match &self.converter {
             Some(converter) if !stored.is_empty() => {
                 let converted = converter.convert(self.plan.path(), stored);
-                self.converting = Some(PendingConversion { events, converted });
+                self.pending_conversion = Some(PendingConversion { events, converted });
             }
             _ => self.lines.extend(
                 events
@@ -367,19 +368,19 @@ impl WatchStream {
 
     /// Waits for the conversion. The watch ends if it fails, because later events would hide the
     /// missing ones.
-    fn poll_converted(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    fn poll_conversion(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.poll_stopping(context) {
             self.is_ending = true;
-            self.converting = None;
+            self.pending_conversion = None;
             return Poll::Ready(());
         }
 
-        let Some(conversion) = &mut self.converting else {
+        let Some(conversion) = &mut self.pending_conversion else {
             return Poll::Ready(());
         };
         let result = ready!(conversion.converted.as_mut().poll(context));
         let events = std::mem::take(&mut conversion.events);
-        self.converting = None;
+        self.pending_conversion = None;
 
         match result {
             Ok(objects) => {
@@ -400,7 +401,7 @@ impl WatchStream {
     /// Sends a bookmark or ends the watch, if it is time for that.
     fn poll_timers(&mut self, revision: u64, context: &mut Context<'_>) -> Poll<()> {
         let revision = revision.max(self.history_revision);
-        if self.poll_stopping(context) || self.end.as_mut().poll(context).is_ready() {
+        if self.poll_stopping(context) || self.timeout.as_mut().poll(context).is_ready() {
             self.finish(revision);
             return Poll::Ready(());
         }

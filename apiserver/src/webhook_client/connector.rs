@@ -90,11 +90,11 @@ impl WebhookConnector {
 
     /// Tries the endpoints in random order, and returns the first connection that succeeds.
     async fn connect_to_any(&self, endpoints: &[Endpoint]) -> io::Result<Box<dyn ByteStream>> {
-        let mut order: Vec<&Endpoint> = endpoints.iter().collect();
-        order.shuffle(&mut rand::rng());
+        let mut candidates: Vec<&Endpoint> = endpoints.iter().collect();
+        candidates.shuffle(&mut rand::rng());
 
         let mut last_error = io::Error::from(io::ErrorKind::NotConnected);
-        for endpoint in order {
+        for endpoint in candidates {
             match self.connect_to_endpoint(endpoint).await {
                 Ok(transport) => return Ok(transport),
                 Err(error) => {

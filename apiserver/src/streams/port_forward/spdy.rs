@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
-use super::{ForwardInput, ForwardOutput, PodConnector, QUEUE_LIMIT};
+use super::{ForwardInput, ForwardOutput, PodConnector, QUEUE_LIMIT, Shutdown};
 use crate::streams::spdy::{
     SpdyError, SpdyFrame, SpdyReader, SpdyWriter, frames, stream_header, write_all,
 };
@@ -88,7 +88,7 @@ pub(super) async fn run(
     // Reading ends when the client disconnects. This also ends its connections.
     tokio::select! {
         () = write_all(write, queue) => {}
-        ended = streams.run(SpdyReader::new(read)) => if let Err(error) = ended {
+        result = streams.run(SpdyReader::new(read)) => if let Err(error) = result {
             let error: &dyn std::error::Error = &error;
             tracing::debug!(error, "closed SPDY connection after an error");
         },
@@ -111,15 +111,15 @@ impl ForwardStreams {
                 } => {
                     self.open(stream, &headers).await?;
                     if fin {
-                        self.input(stream, ForwardInput::End).await;
+                        self.send_input(stream, ForwardInput::End).await;
                     }
                 }
                 SpdyFrame::Data { stream, bytes, fin } => {
                     if !bytes.is_empty() {
-                        self.input(stream, ForwardInput::Bytes(bytes)).await;
+                        self.send_input(stream, ForwardInput::Bytes(bytes)).await;
                     }
                     if fin {
-                        self.input(stream, ForwardInput::End).await;
+                        self.send_input(stream, ForwardInput::End).await;
                     }
                 }
                 SpdyFrame::Reset { stream } => {
@@ -140,7 +140,7 @@ impl ForwardStreams {
     }
 
     /// Passes input to the connection whose data stream is `stream`, if there is such a connection.
-    async fn input(&self, stream: u32, input: ForwardInput) {
+    async fn send_input(&self, stream: u32, input: ForwardInput) {
         if let Some(sender) = self.inputs.get(&stream) {
             // An error means that the connection has failed. Its error stream has already reported
             // that.
@@ -257,17 +257,22 @@ fn parse_headers(stream: u32, headers: &[(String, String)]) -> Option<StreamHead
 // === impl StreamPair ===
 
 impl ForwardOutput for StreamPair {
-    async fn bytes(&self, bytes: &[u8]) -> bool {
+    async fn send_data(&self, bytes: &[u8]) -> bool {
         self.frames
             .send(frames::data(self.data, bytes))
             .await
             .is_ok()
     }
 
-    async fn end(&self) -> bool {
+    async fn end(&self) -> Shutdown {
         // The client waits for the end of the error stream before it closes its own direction.
-        self.frames.send(frames::fin(self.data)).await.is_ok()
-            && self.frames.send(frames::fin(self.error)).await.is_ok()
+        for stream in [self.data, self.error] {
+            if self.frames.send(frames::fin(stream)).await.is_err() {
+                // The client has disconnected.
+                return Shutdown::Full;
+            }
+        }
+        Shutdown::Half
     }
 
     async fn fail(&self, message: &str) {

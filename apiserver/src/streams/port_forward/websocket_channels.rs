@@ -6,7 +6,7 @@ use futures::{SinkExt as _, StreamExt as _, stream::SplitStream};
 use tokio::sync::mpsc;
 use tokio_tungstenite::tungstenite::Message;
 
-use super::{ForwardInput, ForwardOutput, PodConnector, QUEUE_LIMIT};
+use super::{ForwardInput, ForwardOutput, PodConnector, QUEUE_LIMIT, Shutdown};
 use crate::streams::channel_protocol::ChannelEncoding;
 use crate::streams::websocket::{self, Socket};
 
@@ -20,7 +20,7 @@ const MESSAGE_QUEUE_LIMIT: usize = 16;
 /// The two channels of one port, for output to the client.
 struct PortChannels {
     /// Number of the data channel. The error channel has the next number.
-    data: u8,
+    data_channel: u8,
     encoding: ChannelEncoding,
     messages: mpsc::Sender<Message>,
 }
@@ -38,12 +38,12 @@ pub(super) async fn run(
     let mut senders = Vec::new();
     let mut connections = Vec::new();
     let data_channels = (0..=u8::MAX).step_by(2);
-    for (data, port) in data_channels.zip(ports) {
+    for (data_channel, port) in data_channels.zip(ports) {
         let (sender, input) = mpsc::channel(QUEUE_LIMIT);
         senders.push(sender);
         let connector = &connector;
         let output = PortChannels {
-            data,
+            data_channel,
             encoding,
             messages: messages.clone(),
         };
@@ -108,7 +108,7 @@ fn port_index(channel: u8) -> Option<usize> {
 impl PortChannels {
     /// Sends the port number, with which both channels must begin.
     async fn send_port(&self, port: u16) {
-        for channel in [self.data, self.data + 1] {
+        for channel in [self.data_channel, self.data_channel + 1] {
             // An error means that the client has disconnected.
             let _ = self
                 .messages
@@ -119,24 +119,27 @@ impl PortChannels {
 }
 
 impl ForwardOutput for PortChannels {
-    async fn bytes(&self, bytes: &[u8]) -> bool {
+    async fn send_data(&self, bytes: &[u8]) -> bool {
         self.messages
-            .send(self.encoding.encode(self.data, bytes))
+            .send(self.encoding.encode(self.data_channel, bytes))
             .await
             .is_ok()
     }
 
     /// The protocol has no message for the end of a channel, in either direction. The WebSocket
     /// closes after the last connection.
-    async fn end(&self) -> bool {
-        false
+    async fn end(&self) -> Shutdown {
+        Shutdown::Full
     }
 
     async fn fail(&self, message: &str) {
         // An error means that the client has disconnected.
         let _ = self
             .messages
-            .send(self.encoding.encode(self.data + 1, message.as_bytes()))
+            .send(
+                self.encoding
+                    .encode(self.data_channel + 1, message.as_bytes()),
+            )
             .await;
     }
 }

@@ -20,7 +20,7 @@ pub(super) async fn rewrite_links(
     proxied: ProxyRequest,
     host: String,
 ) -> Result<Response<ServerBody>, BodyError> {
-    if !is_page(&response) {
+    if !is_html_page(&response) {
         return Ok(response);
     }
 
@@ -60,7 +60,7 @@ pub(super) async fn rewrite_links(
 }
 
 /// Whether the response contains a complete HTML page, and is not a redirect.
-fn is_page(response: &Response<ServerBody>) -> bool {
+fn is_html_page(response: &Response<ServerBody>) -> bool {
     let content_type = response
         .headers()
         .get(header::CONTENT_TYPE)

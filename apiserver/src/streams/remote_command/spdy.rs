@@ -43,20 +43,20 @@ pub(in crate::streams) async fn run(
     let (read, write) = spdy::split(upgraded);
     let (sender, receiver) = session.split();
     let (frames, queue) = mpsc::channel(FRAME_QUEUE_LIMIT);
-    let (opened, ready) = oneshot::channel();
+    let (stream_ids_sender, stream_ids) = oneshot::channel();
 
     let input = CommandInput {
         reader: SpdyReader::new(read),
-        kinds: HashMap::new(),
-        expected: expected_streams(streams),
-        opened: Some(opened),
+        stream_types: HashMap::new(),
+        expected_types: expected_streams(streams),
+        stream_ids_sender: Some(stream_ids_sender),
         frames: frames.clone(),
         sender,
         resize_buffer: BytesMut::new(),
     };
     let output = async {
         tokio::join!(
-            output(ready, receiver, frames),
+            copy_output(stream_ids, receiver, frames),
             spdy::write_all(write, queue)
         );
     };
@@ -64,7 +64,7 @@ pub(in crate::streams) async fn run(
     // The output ends with the command. The input ends when the client disconnects.
     tokio::select! {
         () = output => {}
-        ended = input.run() => if let Err(error) = ended {
+        result = input.run() => if let Err(error) = result {
             let error: &dyn std::error::Error = &error;
             tracing::debug!(error, "closed SPDY connection after an error");
         },
@@ -94,10 +94,10 @@ fn expected_streams(streams: StdioFlags) -> Vec<StreamType> {
 struct CommandInput<R> {
     reader: SpdyReader<R>,
     /// Type of each open stream, by stream ID.
-    kinds: HashMap<u32, StreamType>,
-    expected: Vec<StreamType>,
+    stream_types: HashMap<u32, StreamType>,
+    expected_types: Vec<StreamType>,
     /// Receives the stream ids by type, once all expected streams are open.
-    opened: Option<oneshot::Sender<HashMap<StreamType, u32>>>,
+    stream_ids_sender: Option<oneshot::Sender<HashMap<StreamType, u32>>>,
     /// Queue of the frames for the client.
     frames: mpsc::Sender<Bytes>,
     sender: SessionSender,
@@ -117,12 +117,12 @@ impl<R: tokio::io::AsyncRead + Unpin> CommandInput<R> {
                     headers,
                     fin,
                 } => {
-                    self.open(stream, &headers);
+                    self.record_stream(stream, &headers);
                     let reply = writer.reply(stream).ok_or(SpdyError::Headers)?;
                     // An error means that the output has ended.
                     let _ = self.frames.send(reply).await;
                     self.report_open_streams();
-                    if fin && self.kinds.get(&stream) == Some(&StreamType::Stdin) {
+                    if fin && self.stream_types.get(&stream) == Some(&StreamType::Stdin) {
                         self.send_to_agent(frame::Frame::CloseStdin(true)).await;
                     }
                 }
@@ -130,7 +130,7 @@ impl<R: tokio::io::AsyncRead + Unpin> CommandInput<R> {
                     self.handle_data(stream, bytes, fin).await
                 }
                 SpdyFrame::Reset { stream }
-                    if self.kinds.get(&stream) == Some(&StreamType::Stdin) =>
+                    if self.stream_types.get(&stream) == Some(&StreamType::Stdin) =>
                 {
                     self.send_to_agent(frame::Frame::CloseStdin(true)).await;
                 }
@@ -145,7 +145,7 @@ impl<R: tokio::io::AsyncRead + Unpin> CommandInput<R> {
     }
 
     /// Records the type of a new stream. Streams of unknown types are ignored.
-    fn open(&mut self, stream: u32, headers: &[(String, String)]) {
+    fn record_stream(&mut self, stream: u32, headers: &[(String, String)]) {
         let kind = match spdy::stream_header(headers, "streamtype") {
             Some("error") => StreamType::Error,
             Some("stdin") => StreamType::Stdin,
@@ -154,26 +154,29 @@ impl<R: tokio::io::AsyncRead + Unpin> CommandInput<R> {
             Some("resize") => StreamType::Resize,
             _ => return,
         };
-        self.kinds.insert(stream, kind);
+        self.stream_types.insert(stream, kind);
     }
 
     /// Lets the output begin, once the client has opened all expected streams.
     fn report_open_streams(&mut self) {
         let open: HashMap<StreamType, u32> = self
-            .kinds
+            .stream_types
             .iter()
             .map(|(stream, kind)| (*kind, *stream))
             .collect();
-        if self.expected.iter().all(|kind| open.contains_key(kind))
-            && let Some(opened) = self.opened.take()
+        if self
+            .expected_types
+            .iter()
+            .all(|kind| open.contains_key(kind))
+            && let Some(stream_ids_sender) = self.stream_ids_sender.take()
         {
             // An error means that the output has ended.
-            let _ = opened.send(open);
+            let _ = stream_ids_sender.send(open);
         }
     }
 
     async fn handle_data(&mut self, stream: u32, bytes: Bytes, fin: bool) {
-        match self.kinds.get(&stream) {
+        match self.stream_types.get(&stream) {
             Some(StreamType::Stdin) => {
                 if !bytes.is_empty() {
                     self.send_to_agent(frame::Frame::Stdin(bytes.into())).await;
@@ -207,12 +210,12 @@ impl<R: tokio::io::AsyncRead + Unpin> CommandInput<R> {
 
 /// Transfers output from the agent to the client. Sending to `frames` fails only if the client has
 /// disconnected, which the writer logs.
-async fn output(
-    ready: oneshot::Receiver<HashMap<StreamType, u32>>,
+async fn copy_output(
+    stream_ids: oneshot::Receiver<HashMap<StreamType, u32>>,
     mut receiver: SessionReceiver,
     frames: mpsc::Sender<Bytes>,
 ) {
-    let Ok(Ok(streams)) = tokio::time::timeout(OPEN_TIMEOUT, ready).await else {
+    let Ok(Ok(streams)) = tokio::time::timeout(OPEN_TIMEOUT, stream_ids).await else {
         tracing::debug!("client did not open its streams in time; closing the connection");
         let _ = frames.send(spdy::END_OF_FRAMES).await;
         return;

@@ -54,9 +54,9 @@ struct ChannelVersion {
     encoding: ChannelEncoding,
     /// Whether the protocol is v5. Its clients can close stdin, and some of them lose output that
     /// arrives too early.
-    v5: bool,
+    is_v5: bool,
     /// Whether channel 3 contains a Status.
-    status: bool,
+    sends_status: bool,
 }
 
 /// Transfers data until the command ends or the client disconnects.
@@ -73,12 +73,12 @@ pub(in crate::streams) async fn run(
 
     // The output ends with the command. The input ends when the client disconnects.
     tokio::select! {
-        result = output(&mut sink, receiver, streams, version, pong) => {
+        result = copy_output(&mut sink, receiver, streams, version, pong) => {
             if let Err(error) = result {
                 tracing::debug!(%error, "cannot write to the client; dropping the output");
             }
         }
-        () = input(&mut stream, sender, version, pong_sender) => return,
+        () = copy_input(&mut stream, sender, version, pong_sender) => return,
     }
 
     // Close only the sending side, which some clients wait for, and discard further input. If input
@@ -100,14 +100,14 @@ pub(in crate::streams) async fn run(
 }
 
 /// Transfers output from the agent to the client, until the command ends or the client disconnects.
-async fn output(
+async fn copy_output(
     sink: &mut SplitSink<Socket, Message>,
     mut receiver: SessionReceiver,
     streams: StdioFlags,
     version: ChannelVersion,
     pong: oneshot::Receiver<()>,
 ) -> Result<(), tungstenite::Error> {
-    if version.v5 {
+    if version.is_v5 {
         wait_for_client(sink, pong).await?;
     }
 
@@ -161,7 +161,7 @@ async fn wait_for_client(
 
 /// Transfers input from the client to the agent, until the client closes the connection. Notifies
 /// `pong_sender` when the client reads.
-async fn input(
+async fn copy_input(
     stream: &mut SplitStream<Socket>,
     sender: SessionSender,
     version: ChannelVersion,
@@ -183,7 +183,7 @@ async fn input(
         let Some((channel, data)) = version.encoding.decode(message) else {
             continue;
         };
-        let Some(frame) = input_frame(channel, data, version.v5) else {
+        let Some(frame) = input_frame(channel, data, version.is_v5) else {
             continue;
         };
         // An error means that the command has ended, which the other direction reports.
@@ -196,11 +196,11 @@ async fn input(
 
 /// Converts a client's message to a frame for the agent; `None` if the message is not relevant for
 /// commands.
-fn input_frame(channel: u8, data: Bytes, half_close: bool) -> Option<Frame> {
+fn input_frame(channel: u8, data: Bytes, can_close_stdin: bool) -> Option<Frame> {
     match channel {
         STDIN if !data.is_empty() => Some(Frame::Stdin(data.into())),
         RESIZE => parse_resize(&data).map(Frame::Resize),
-        CLOSE if half_close && data.first() == Some(&STDIN) => Some(Frame::CloseStdin(true)),
+        CLOSE if can_close_stdin && data.first() == Some(&STDIN) => Some(Frame::CloseStdin(true)),
         _ => None,
     }
 }
@@ -209,18 +209,18 @@ fn input_frame(channel: u8, data: Bytes, half_close: bool) -> Option<Frame> {
 
 impl ChannelVersion {
     fn from_protocol(protocol: &str) -> ChannelVersion {
-        let v5 = protocol.starts_with("v5.");
-        let status = protocol.starts_with('v');
+        let is_v5 = protocol.starts_with("v5.");
+        let sends_status = protocol.starts_with('v');
         ChannelVersion {
             encoding: ChannelEncoding::from_protocol(protocol),
-            v5,
-            status,
+            is_v5,
+            sends_status,
         }
     }
 
     /// Returns the last message of the error channel, or `None` if this version sends no message.
     fn final_status(self, status: String) -> Option<String> {
-        if self.status {
+        if self.sends_status {
             Some(status)
         } else {
             failure_message(&status)
@@ -233,9 +233,9 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(channel: u8, data: &'static [u8], half_close: bool, expected: Option<Frame>) {
+    fn check(channel: u8, data: &'static [u8], can_close_stdin: bool, expected: Option<Frame>) {
         assert_eq!(
-            input_frame(channel, Bytes::from_static(data), half_close),
+            input_frame(channel, Bytes::from_static(data), can_close_stdin),
             expected
         );
     }

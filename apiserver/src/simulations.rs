@@ -12,7 +12,7 @@ use store::{Role, Snapshot, Store};
 
 use crate::explainer::Cluster;
 use crate::server_state::{AuthenticatedUser, ServerState};
-use crate::worker_pool::UserKey;
+use crate::worker_pool::{UserKey, WorkerQueue};
 
 /// Maximum work of the requests of one simulation, as [`work::charge`] measures it.
 const MAX_WORK: u64 = 4 << 30;
@@ -24,13 +24,14 @@ pub(crate) async fn respond(
     state: &ServerState,
     caller: &AuthenticatedUser,
     snapshot: Arc<Snapshot>,
-    mut review: ExplainPlan,
+    mut request: ExplainPlan,
 ) -> Response {
     let Some(explainer) = state.explainer.clone() else {
         return *errors::internal("this server cannot compute plans");
     };
-    // The writes can contain Secrets, so the response does not repeat them.
-    let spec: PlanSpec = match serde_json::from_value(review.take_spec()) {
+    // Take the spec out of the request, so that the response does not repeat it: the writes to
+    // simulate can contain Secrets.
+    let spec: PlanSpec = match serde_json::from_value(request.take_spec()) {
         Ok(spec) => spec,
         Err(error) => {
             return Response::bad_request(&format!("the spec of the Plan is invalid: {error}"));
@@ -56,14 +57,17 @@ pub(crate) async fn respond(
             explainer.plan(&cluster, &user, now, &voters, &spec)
         })
     };
-    let queue = caller.limit.user_key().unwrap_or(ADMINISTRATORS);
-    let outcome = match state.plan_workers.run(Some(queue), simulate).await {
+    let queue = match caller.limit.worker_queue() {
+        WorkerQueue::Priority => WorkerQueue::User(ADMINISTRATORS),
+        user_queue @ WorkerQueue::User(_) => user_queue,
+    };
+    let outcome = match state.simulation_workers.run(queue, simulate).await {
         Ok(outcome) => outcome,
         Err(error) => return *errors::internal(&error.to_string()),
     };
 
     match outcome {
-        Ok(Ok(report)) => review.render(serde_json::json!(report)),
+        Ok(Ok(report)) => request.render(serde_json::json!(report)),
         Ok(Err(invalid_spec)) => Response::bad_request(&invalid_spec.to_string()),
         Err(_) => {
             Response::bad_request("the plan needs too much processing time; plan fewer objects")
